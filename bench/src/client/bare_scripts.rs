@@ -148,7 +148,7 @@ impl Client for BareScripts {
             let channel = key("redisson_lock__channel");
             acquire_keys.push(key("lockkeeper_yield"));
             let queues = ["lockkeeper_yield", "redisson_lock_queue"].map(key);
-            let mut release_keys = vec![name.to_owned(), channel.clone(), key("lockkeeper_line"), record, peer];
+            let mut release_keys = vec![name.to_owned(), channel.clone(), key("lockkeeper_queue"), record, peer];
             release_keys.extend(queues);
             (channel, release_keys)
         };

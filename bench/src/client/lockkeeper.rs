@@ -11,10 +11,14 @@ pub(crate) struct Lockkeeper {
 }
 
 impl Lockkeeper {
-    pub(crate) async fn connect(url: &str, layout: Layout, hand_over: bool) -> Self {
+    pub(crate) async fn connect(url: &str, layout: Layout, local_handoff: bool) -> Self {
         let builder = Keeper::builder();
         // Said only where it is not the default: what a user gets who sets nothing is what counts.
-        let builder = if hand_over { builder } else { builder.hand_over(false) };
+        let builder = if local_handoff {
+            builder
+        } else {
+            builder.local_handoff(false)
+        };
         Self {
             keeper: builder.connect(url).await.expect("the server answers"),
             layout,

@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::client::{LEASE, connection, connection_with_messages};
 use crate::stage::{CHILD_LIMIT, two_workers};
-use crate::work::hand_over::HOLD;
+use crate::work::remote_handoff::HOLD;
 use crate::work::{ready_and_wait, tell};
 
 const PASS: &str = "redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]) return redis.call('PUBLISH', KEYS[2], ARGV[1])";

@@ -2,12 +2,12 @@
 
 mod baton;
 mod four_processes;
-mod hand_over;
-mod hand_over_scripts;
+mod handoff_scripts;
 mod idle_waiters;
 mod many_names;
 mod one_process;
 mod re_entry;
+mod remote_handoff;
 mod renewal;
 mod uncontended;
 
@@ -67,9 +67,9 @@ impl Work {
             Self::ManyNames => many_names::measure(stage),
             Self::OneProcess => one_process::measure(stage),
             Self::FourProcesses => four_processes::measure(stage),
-            Self::HandOver => hand_over::measure(stage),
+            Self::HandOver => remote_handoff::measure(stage),
             Self::IdleWaiters => idle_waiters::measure(stage),
-            Self::HandOverScripts => hand_over_scripts::measure(stage),
+            Self::HandOverScripts => handoff_scripts::measure(stage),
             Self::ReEntry => re_entry::measure(stage),
             Self::Renewal => renewal::measure(stage),
         }
@@ -168,14 +168,14 @@ pub(crate) fn run_child(role: Role) {
             tasks,
             milliseconds,
         } => four_processes::contend(&url, line, &name, tasks, milliseconds),
-        Role::Pass { url, line, name, turns } => hand_over::pass(&url, line, &name, turns),
+        Role::Pass { url, line, name, turns } => remote_handoff::pass(&url, line, &name, turns),
         Role::Baton {
             url,
             name,
             place,
             turns,
         } => baton::carry(&url, &name, place, turns),
-        Role::Queue { url, line, name, tasks } => hand_over_scripts::queue(&url, line, &name, tasks),
+        Role::Queue { url, line, name, tasks } => handoff_scripts::queue(&url, line, &name, tasks),
     }
 }
 

@@ -105,7 +105,7 @@ function facts(lock) {
   const pairs = [];
   if (lock.state !== "held") pairs.push(["state", lock.state]);
   for (const [name, value] of Object.entries(lock.counts ?? {})) pairs.push([name, count(value)]);
-  if (lock.resting_ms !== undefined) pairs.push(["rests for", time(lock.resting_ms)]);
+  if (lock.cooldown_ms !== undefined) pairs.push(["rests for", time(lock.cooldown_ms)]);
   if (lock.layout === "plain") pairs.push(["layout", "plain"]);
   if (lock.token !== null) pairs.push(["token", String(lock.token)]);
   const place = make("dl", undefined, "pairs");

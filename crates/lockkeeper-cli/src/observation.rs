@@ -147,8 +147,8 @@ fn timeless(lock: &LockReport) -> LockReport {
     for left in lock.waiters.iter_mut().map(|waiter| &mut waiter.ttl_ms) {
         *left = left.map(|_| 0);
     }
-    if lock.state == LockState::Resting {
-        lock.resting_ms = Some(0);
+    if lock.state == LockState::Cooldown {
+        lock.cooldown_ms = Some(0);
     }
     lock
 }

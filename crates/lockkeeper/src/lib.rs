@@ -43,7 +43,7 @@
 //! | [`CountDownLatch`] | [`Keeper::latch`] | wait until so many things have happened |
 //! | [`Barrier`] | [`Keeper::barrier`] | so many parties meet, round by round |
 //! | [`Election`] | [`Keeper::election`] | at most one leader, with a rising term |
-//! | [`Periodic`] | [`Keeper::periodic`] | at most one run in a period |
+//! | [`JobLock`] | [`Keeper::job_lock`] | at most one run in a period |
 //!
 //! # What it promises
 //!
@@ -123,10 +123,10 @@ pub use base::lease::Lease;
 pub use base::token::Token;
 pub use engine::Layout;
 pub use error::{
-    CandidateError, Effect, Error, LeaseError, LossReason, NameError, NodeReport, NodeSaid, PartiesError, PermitsError,
-    Refusal, TlsFault, UrlError,
+    CandidateError, Effect, Error, LeaseError, LossReason, NameError, NodeOutcome, NodeReport, PartiesError,
+    PermitsError, Refusal, TlsFault, UrlError,
 };
-pub use keeper::{CloseReport, Holder, InLine, Inspection, Keeper, KeeperBuilder, NodeInspection, Scan};
+pub use keeper::{CloseReport, Holder, Inspection, Keeper, KeeperBuilder, NodeInspection, QueuedWaiter, Scan};
 pub use object::*;
 pub use service::hold::HoldState;
 pub use service::release::Unlocked;

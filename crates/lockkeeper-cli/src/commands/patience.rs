@@ -55,8 +55,8 @@ pub(super) fn no_answer(doing: &'static str, effect: Effect) -> Error {
 impl Wish {
     /// Whether the server is asked once, whatever it says.
     fn is_one_try(&self) -> bool {
-        let is_periodic = matches!(self.what, What::Periodic { .. });
-        self.wait.map_or(is_periodic, |wait| wait.is_zero())
+        let is_job_lock = matches!(self.what, What::JobLock { .. });
+        self.wait.map_or(is_job_lock, |wait| wait.is_zero())
     }
 
     /// When the wait for the server and for the lock ends; `None` is never. One try may take as long as one answer.

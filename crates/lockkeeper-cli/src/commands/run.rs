@@ -81,7 +81,7 @@ fn wish(arguments: &RunArguments) -> Wish {
         names: arguments.distinct_names(),
         what: match (arguments.kind, arguments.at_least) {
             (Kind::Mutex, None) => What::Mutex(layout),
-            (Kind::Mutex, Some(at_least)) => What::Periodic { layout, at_least },
+            (Kind::Mutex, Some(at_least)) => What::JobLock { layout, at_least },
             (Kind::Fair, _) => What::Fair,
             (Kind::Read, _) => What::Read,
             (Kind::Write, _) => What::Write,

@@ -71,7 +71,7 @@ pub(crate) fn ask<T>(question: impl Future<Output = Result<T, Error>>) -> Result
 /// The exit code for an error before or after the command ran.
 pub(crate) fn exit_for(error: &Error) -> Exit {
     match error {
-        Error::Busy { .. } | Error::TimedOut { .. } | Error::AttemptsUsedUp { .. } => Exit::NotAcquired,
+        Error::Busy { .. } | Error::TimedOut { .. } | Error::AttemptsExhausted { .. } => Exit::NotAcquired,
         Error::Lost(_) | Error::NotHeld => Exit::Lost,
         Error::Unreachable { .. } | Error::Tls { .. } => Exit::Unreachable,
         Error::Unconfirmed { .. } | Error::Quarantined { .. } => Exit::Unreachable,

@@ -54,8 +54,8 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
         name: found.name.clone(),
         kind: found.kind,
         layout: found.layout.map(|layout| layout_word(layout).to_owned()),
-        state: match found.resting {
-            Some(_) => LockState::Resting,
+        state: match found.cooldown {
+            Some(_) => LockState::Cooldown,
             None if !holders.is_empty() => LockState::Held,
             None if found.kind.is_none_or(ObjectKind::has_holders) => LockState::Free,
             None => LockState::Set,
@@ -63,7 +63,7 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
         holders,
         waiters: waiters.collect(),
         counts: found.counts.clone(),
-        resting_ms: found.resting.map(milliseconds),
+        cooldown_ms: found.cooldown.map(milliseconds),
         token: found.token.map(lockkeeper::Token::get),
     }
 }

@@ -31,7 +31,7 @@ pub(super) enum What {
     Write,
     /// One permit; how many there are, if nobody has set that.
     Permit(Option<u32>),
-    Periodic {
+    JobLock {
         layout: lockkeeper::Layout,
         at_least: Duration,
     },
@@ -48,7 +48,7 @@ impl What {
             Self::Read => "a writer holds it, or waits for it",
             Self::Write => "readers or another writer hold it",
             Self::Permit(_) => "all its permits are taken",
-            Self::Periodic { .. } => "somebody else does it in this period",
+            Self::JobLock { .. } => "somebody else does it in this period",
             Self::Leadership { .. } => "somebody else leads",
         }
     }
@@ -72,7 +72,7 @@ impl fmt::Display for NotTaken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.error {
             Error::Busy { name, .. } => write!(f, "\"{name}\" is not to be had: {}", self.in_the_way),
-            error @ (Error::TimedOut { .. } | Error::AttemptsUsedUp { .. }) => {
+            error @ (Error::TimedOut { .. } | Error::AttemptsExhausted { .. }) => {
                 write!(f, "{error}: {}", self.in_the_way)
             }
             error => error.fmt(f),
@@ -103,7 +103,7 @@ macro_rules! with_settings {
             handle = handle.wait(wait);
         }
         if let Some(longest) = $wish.max_hold {
-            handle = handle.longest_hold(longest);
+            handle = handle.max_hold(longest);
         }
         handle
     }};
@@ -231,9 +231,9 @@ async fn take_one(keeper: &Keeper, name: &str, wish: &Wish, wait: Option<Duratio
             }
             taken!(names, semaphore.acquire().await?)
         }
-        What::Periodic { layout, at_least } => {
-            let periodic = with_settings!(keeper.periodic(name), wish, wait);
-            match periodic.layout(*layout).at_least(*at_least).try_start().await? {
+        What::JobLock { layout, at_least } => {
+            let job_lock = with_settings!(keeper.job_lock(name), wish, wait);
+            match job_lock.layout(*layout).at_least(*at_least).try_start().await? {
                 None => None,
                 Some(guard) => taken!(names, guard, |guard, ran| if ran {
                     guard.unlock().await

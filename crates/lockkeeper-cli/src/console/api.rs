@@ -125,7 +125,7 @@ impl Shown {
         let shown = |lock: LockReport| ShownLock {
             can_be_freed: !read_only
                 && lock.kind.is_some_and(ObjectKind::has_holders)
-                && (!lock.holders.is_empty() || lock.resting_ms.is_some()),
+                && (!lock.holders.is_empty() || lock.cooldown_ms.is_some()),
             waiters_are: match lock.kind {
                 Some(ObjectKind::Mutex | ObjectKind::FairMutex) => "waiting, in this order",
                 Some(ObjectKind::RwLock) => "writers waiting",

@@ -93,7 +93,7 @@ fn row(lock: &LockReport) -> Vec<Cell> {
     let (state, colour) = match lock.state {
         LockState::Held => ("held", Color::Yellow),
         LockState::Free => ("free", Color::Green),
-        LockState::Resting => ("resting", Color::Yellow),
+        LockState::Cooldown => ("resting", Color::Yellow),
         LockState::Set => ("set", Color::Reset),
     };
     let holders = lock.holders.iter().map(|holder| {
@@ -112,7 +112,7 @@ fn row(lock: &LockReport) -> Vec<Cell> {
     let counts = lock.counts.iter().map(|(what, number)| format!("{number} {what}"));
     let held_by = some_of(holders.chain(counts), lock.holders.len() + lock.counts.len());
     let ends = lock.holders.iter().map(|holder| left(holder.ttl_ms));
-    let ends = ends.chain(lock.resting_ms.map(|rest| left(Some(rest))));
+    let ends = ends.chain(lock.cooldown_ms.map(|rest| left(Some(rest))));
     let ends = Cell::new(ends.take(LISTED).collect::<Vec<_>>().join("\n"));
     // A hold without an end does not free itself, whatever became of its holder.
     let has_no_end = lock.holders.iter().any(|holder| holder.ttl_ms.is_none());
@@ -217,7 +217,7 @@ mod tests {
                 })
                 .collect(),
             counts: BTreeMap::new(),
-            resting_ms: None,
+            cooldown_ms: None,
             token: Some(7),
         };
         let view = View {

@@ -16,7 +16,7 @@ pub enum LockState {
     /// No holder.
     Free,
     /// No holder, but taken until its period is over.
-    Resting,
+    Cooldown,
     /// There, and of a kind that nobody holds.
     Set,
 }
@@ -69,7 +69,7 @@ pub struct LockReport {
     pub counts: BTreeMap<&'static str, i64>,
     /// How long it still rests, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub resting_ms: Option<u64>,
+    pub cooldown_ms: Option<u64>,
     /// The last fencing token given out, if it is still known.
     pub token: Option<u64>,
 }
@@ -103,7 +103,7 @@ pub fn write_lock(out: &mut impl Write, lock: &LockReport, json: bool, paint: Pa
     let state = match lock.state {
         LockState::Held => paint.yellow("held"),
         LockState::Free => paint.green("free"),
-        LockState::Resting => paint.yellow("resting"),
+        LockState::Cooldown => paint.yellow("resting"),
         LockState::Set => paint.yellow("set"),
     };
     writeln!(out, "{} {state}", paint.bold(shown(&lock.name)))?;
@@ -116,7 +116,7 @@ pub fn write_lock(out: &mut impl Write, lock: &LockReport, json: bool, paint: Pa
     for holder in &lock.holders {
         write_holder(out, holder, "holder")?;
     }
-    if let Some(milliseconds) = lock.resting_ms {
+    if let Some(milliseconds) = lock.cooldown_ms {
         writeln!(out, "  rests   for {}", seconds(milliseconds))?;
     }
     for waiter in &lock.waiters {
@@ -201,7 +201,7 @@ mod tests {
             }],
             waiters: Vec::new(),
             counts: BTreeMap::new(),
-            resting_ms: None,
+            cooldown_ms: None,
             token: Some(1_790_000_000_000_001),
         }
     }
@@ -234,8 +234,8 @@ mod tests {
     fn what_only_some_kinds_have_is_told_of_them_alone() {
         let mut lock = held();
         lock.kind = Some(ObjectKind::FairMutex);
-        lock.state = LockState::Resting;
-        lock.resting_ms = Some(1_500);
+        lock.state = LockState::Cooldown;
+        lock.cooldown_ms = Some(1_500);
         lock.holders[0].mode = Some("write");
         lock.holders[0].candidate = Some("node\r7".to_owned());
         lock.waiters = vec![WaiterReport {
@@ -253,7 +253,7 @@ mod tests {
         assert!(
             json.contains(
                 "\"mode\":\"write\",\"candidate\":\"node\\r7\"}],\"waiters\":[{\"owner\":\"b:8\",\"ttl_ms\":5000}],\
-                 \"counts\":{\"acquired\":2,\"available\":-1},\"resting_ms\":1500,"
+                 \"counts\":{\"acquired\":2,\"available\":-1},\"cooldown_ms\":1500,"
             ),
             "{json}"
         );

@@ -234,7 +234,7 @@ fn a_job_runs_once_in_a_period_and_nobody_stays_for_the_rest() {
         let found = show(&server, layout);
         assert_eq!((&found["kind"], &found["state"]), (&"mutex".into(), &"resting".into()));
         assert!(found["holders"].as_array().unwrap().is_empty());
-        assert!(found["resting_ms"].as_u64().is_some_and(|left| left <= 3_000));
+        assert!(found["cooldown_ms"].as_u64().is_some_and(|left| left <= 3_000));
         // Without a wait, whoever comes in between ends at once.
         let second = ran(&server, &words);
         assert_eq!(code(&second), 75, "{second:?}");

@@ -24,7 +24,7 @@ pub enum ObjectKind {
     FairMutex,
     /// [`Keeper::multi_mutex`](crate::Keeper::multi_mutex).
     MultiMutex,
-    /// [`Keeper::periodic`](crate::Keeper::periodic).
+    /// [`Keeper::job_lock`](crate::Keeper::job_lock).
     JobLock,
     /// [`Keeper::rwlock`](crate::Keeper::rwlock).
     RwLock,

@@ -7,19 +7,19 @@ use std::time::Duration;
 use crate::base::token::Token;
 use crate::error::Error;
 use crate::object::HoldHandle;
+use crate::service::guard::GuardInner;
 use crate::service::hold::HoldState;
 use crate::service::parking::{block_on, block_on_with};
 use crate::service::release::Unlocked;
-use crate::service::turn::Turn;
 use crate::service::wait_queue::WaitQueue;
 
 thread_local! {
     /// What this thread holds, for re-entry.
-    static HELD: RefCell<Vec<Weak<Turn>>> = const { RefCell::new(Vec::new()) };
+    static HELD: RefCell<Vec<Weak<GuardInner>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// The turn that this thread has, if any.
-pub(super) fn held_by_this_thread(queue: &WaitQueue) -> Option<Arc<Turn>> {
+pub(super) fn held_by_this_thread(queue: &WaitQueue) -> Option<Arc<GuardInner>> {
     HELD.with_borrow(|held| {
         held.iter()
             .filter_map(Weak::upgrade)
@@ -27,14 +27,14 @@ pub(super) fn held_by_this_thread(queue: &WaitQueue) -> Option<Arc<Turn>> {
     })
 }
 
-fn remember(turn: &Arc<Turn>) {
+fn remember(turn: &Arc<GuardInner>) {
     HELD.with_borrow_mut(|held| {
         held.retain(|turn| turn.strong_count() > 0);
         held.push(Arc::downgrade(turn));
     });
 }
 
-fn forget(turn: &Arc<Turn>) {
+fn forget(turn: &Arc<GuardInner>) {
     HELD.with_borrow_mut(|held| held.retain(|known| !std::ptr::eq(known.as_ptr(), Arc::as_ptr(turn))));
 }
 

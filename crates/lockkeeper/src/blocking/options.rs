@@ -15,11 +15,11 @@ macro_rules! blocking_options {
         }
 
         #[doc = concat!(
-            "Sets the longest total time of a hold; see [`lockkeeper::", stringify!($object), "::longest_hold`](crate::",
-            stringify!($object), "::longest_hold)."
+            "Sets the longest total time of a hold; see [`lockkeeper::", stringify!($object), "::max_hold`](crate::",
+            stringify!($object), "::max_hold)."
         )]
-        pub fn longest_hold(self, longest: Duration) -> Self {
-            Self::new(self.inner.longest_hold(longest))
+        pub fn max_hold(self, longest: Duration) -> Self {
+            Self::new(self.inner.max_hold(longest))
         }
 
         #[doc = concat!(

@@ -19,7 +19,7 @@ use crate::service::waiting::Polling;
 /// drop((inner, writer));
 ///
 /// let reader = prices.read()?;
-/// assert!(matches!(prices.write(), Err(Error::WouldWaitForItself { .. })));
+/// assert!(matches!(prices.write(), Err(Error::WouldDeadlock { .. })));
 /// let writer = reader.try_upgrade().map_err(|(_, error)| error)?;
 /// # drop(writer); Ok::<(), Error>(())
 /// ```
@@ -65,7 +65,7 @@ impl RwLock {
     ///
     /// # Errors
     /// Those of [`lockkeeper::RwLock::write`](crate::RwLock::write), and of [`read`](Self::read) on re-entry;
-    /// [`Error::WouldWaitForItself`], at once, if this thread reads: [`RwLockReadGuard::try_upgrade`] is the way from reading to
+    /// [`Error::WouldDeadlock`], at once, if this thread reads: [`RwLockReadGuard::try_upgrade`] is the way from reading to
     /// writing.
     pub fn write(&self) -> Result<RwLockWriteGuard, Error> {
         match write_inside(&self.inner, held_by_this_thread)? {

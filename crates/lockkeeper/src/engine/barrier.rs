@@ -22,13 +22,13 @@ pub(crate) enum BarrierAction {
 
 /// What a party is told of its round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum ParticipantState {
     /// It is not open yet; the next party that is not heard of ends in so many milliseconds.
-    Waiting { place: Place, time_left: Option<u64> },
+    Waiting { place: BarrierSeat, time_left: Option<u64> },
     /// All have come, this one last: its action is awaited.
-    Acting(Place),
+    Acting(BarrierSeat),
     /// All have come, and its action is done.
-    Opened(Place),
+    Opened(BarrierSeat),
     /// It was broken, or nothing is known of it any more.
     Broken,
     /// It was broken by this very step.
@@ -42,7 +42,7 @@ pub(crate) enum Standing {
 
 /// A party's round, and how many came before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct BarrierSeat {
     pub(crate) round: u64,
     pub(crate) index: u64,
 }

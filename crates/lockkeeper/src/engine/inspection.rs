@@ -14,11 +14,11 @@ pub(crate) struct Inspection {
     pub(crate) layout: Option<Layout>,
     pub(crate) holders: Vec<Holder>,
     /// How many milliseconds the name still rests, if nobody holds it and it does.
-    pub(crate) resting: Option<u64>,
+    pub(crate) cooldown: Option<u64>,
     /// The candidate's text of an election's leader.
     pub(crate) candidate: Option<String>,
     /// Who waits in a queue on the server, head first.
-    pub(crate) waiting: Vec<InLine>,
+    pub(crate) waiting: Vec<QueuedWaiter>,
     /// Numbers that belong to its kind, each with a word for it.
     pub(crate) counts: BTreeMap<&'static str, i64>,
     /// The last token granted, if any is on record.
@@ -46,13 +46,13 @@ pub(crate) struct NodeInspection {
 
 /// One waiter in a queue on the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct InLine {
+pub(crate) struct QueuedWaiter {
     pub(crate) owner: String,
     /// Milliseconds until it counts as dead unless it is heard of; `None` if that is not on record.
     pub(crate) time_left: Option<u64>,
 }
 
-impl InLine {
+impl QueuedWaiter {
     /// A waiter that keeps its place for as long as it is connected.
     pub(crate) fn of(owner: &Owner) -> Self {
         Self {
@@ -99,12 +99,12 @@ pub(crate) struct Facts {
     /// For each holder of a read-write lock, how long its longest read hold has left.
     pub(crate) read_holds: BTreeMap<String, Option<u64>>,
     /// The processes in the queue of a mutex.
-    pub(crate) queue: Vec<InLine>,
-    pub(crate) fair_queue: Vec<InLine>,
+    pub(crate) queue: Vec<QueuedWaiter>,
+    pub(crate) fair_queue: Vec<QueuedWaiter>,
     /// The writers that wait for a read-write lock.
-    pub(crate) writers: Vec<InLine>,
+    pub(crate) writers: Vec<QueuedWaiter>,
     /// The parties that wait at a barrier.
-    pub(crate) parties: Vec<InLine>,
+    pub(crate) parties: Vec<QueuedWaiter>,
 }
 
 /// The permits of a semaphore that somebody has.

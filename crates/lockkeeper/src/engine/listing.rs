@@ -6,7 +6,7 @@ use std::pin::Pin;
 use super::StepError;
 
 /// How many keys a server looks at in one step: it stands still for others while it does.
-pub(crate) const KEYS_A_STEP: u32 = 100;
+pub(crate) const KEYS_PER_STEP: u32 = 100;
 
 /// The keys that one step met, and where the next one goes on; `None` at the end.
 pub(crate) type Page = (Vec<String>, Option<Cursor>);

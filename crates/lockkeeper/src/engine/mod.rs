@@ -4,10 +4,10 @@
 //! says whether it may have run. Repeating, waiting and cleaning up is the business of the services above.
 
 mod barrier;
-mod copies;
 mod hand_off;
 mod inspection;
 mod listing;
+mod requests;
 mod signal;
 mod spec;
 mod step;
@@ -34,30 +34,30 @@ use tokio::sync::watch;
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
-use crate::error::{Effect, Error, LeaseError, NodeReport, NodeSaid, Refusal, TlsFault, may_find_a_quorum, rounded};
+use crate::error::{Effect, Error, LeaseError, NodeOutcome, NodeReport, Refusal, TlsFault, may_find_a_quorum, rounded};
 
-pub(crate) use barrier::{BARRIER_REST, BROKEN_ROUNDS, BarrierAction, BarrierState, Place, Standing};
-pub(crate) use copies::Copies;
+pub(crate) use barrier::{BARRIER_REST, BROKEN_ROUNDS, BarrierAction, BarrierSeat, BarrierState, ParticipantState};
 pub(crate) use hand_off::{HandoffMessage, RemoteGrant};
-pub(crate) use inspection::{Holder, InLine, Inspection, NodeInspection};
-pub(crate) use listing::{Cursor, KEYS_A_STEP, Listing, Page};
+pub(crate) use inspection::{Holder, Inspection, NodeInspection, QueuedWaiter};
+pub(crate) use listing::{Cursor, KEYS_PER_STEP, Listing, Page};
 pub(crate) use object::{
     Action, BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX,
     READER, SEMAPHORE, WRITER, job_lock_in, kind_of_found, mutex_in,
 };
+pub(crate) use requests::InFlightRequests;
 pub(crate) use signal::{Channel, Message, OUTSIDE_TURN, Seen, SignalChange, SignalTable, Subscription, Topic};
 pub(crate) use spec::{ObjectSpec, OwnerIds};
 pub(crate) use step::{
-    ANSWER_LIFE, Acquire, Acquired, Busy, Claim, ForceRelease, Inspect, LATCH_END_LIFE, LATCH_GONE, LATCH_OPENED,
-    LATCH_REMOVED, LINE_LIFE, LOOK_IN_QUEUE, NEVER, NUMBER_RECORD_LIFE, Operation, Outcome, Release, Released, Renew,
-    Renewed, Reply, Rest, Step, TypedStep, UNLOCK_LATCH, Waiting, is_data, is_name, is_number, is_resting_mark,
-    is_unlock_latch, resting_mark,
+    Acquire, Acquired, Busy, Cooldown, ForceRelease, IDEMPOTENCY_TTL, Inspect, LATCH_END_TTL, LATCH_GONE, LATCH_OPENED,
+    LATCH_REMOVED, NEVER, NUMBER_RECORD_TTL, Operation, Outcome, QUEUE_POLL_INTERVAL, QUEUE_TTL, QueueEntry, Release,
+    Released, Renew, Renewed, Reply, Step, TypedStep, UNLOCK_LATCH, Waiting, cooldown_marker, is_cooldown_marker,
+    is_data, is_name, is_number, is_unlock_latch,
 };
 pub use target::Layout;
 pub(crate) use target::Target;
 
 /// A request without an answer for so long is more than a slow one: the server counts as not there.
-pub(crate) const SILENCE: Duration = Duration::from_millis(250);
+pub(crate) const NO_REPLY_AFTER: Duration = Duration::from_millis(250);
 
 /// What a [`Cause::NoReply`] is told as.
 pub(crate) fn no_reply(missing: &str, silence: Duration) -> String {
@@ -65,7 +65,7 @@ pub(crate) fn no_reply(missing: &str, silence: Duration) -> String {
 }
 
 /// A boxed future of an engine call.
-pub(crate) type Answering<'a> = Pin<Box<dyn Future<Output = Result<Answer, StepError>> + Send + 'a>>;
+pub(crate) type StepFuture<'a> = Pin<Box<dyn Future<Output = Result<Answer, StepError>> + Send + 'a>>;
 
 /// What keeps the state.
 pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
@@ -74,9 +74,9 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Performs one step, once. The answer comes within `limit`, or the error says whether it may have run.
     ///
-    /// Dropping the future is safe for the connection; whether the step was sent is then unknown, and its [`Copies`]
+    /// Dropping the future is safe for the connection; whether the step was sent is then unknown, and its [`InFlightRequests`]
     /// tell until when it could still run.
-    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> Answering<'_>;
+    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_>;
 
     /// One small step through all keys, from `cursor` on: those that match the glob pattern, each at least once in the whole walk if
     /// it is there all the time. An engine may also give keys that do not match.
@@ -240,11 +240,11 @@ impl StepError {
     /// Whether it only says that no reply came yet, after too short a time to call that an outage.
     pub(crate) fn is_inconclusive(&self) -> bool {
         match &self.cause {
-            Cause::NoReply(_, silence) => *silence < SILENCE,
+            Cause::NoReply(_, silence) => *silence < NO_REPLY_AFTER,
             Cause::NoQuorum(NoQuorum { needed, nodes }) => {
                 let is_lost =
-                    |node: &&NodeReport| matches!(node.said, NodeSaid::Unreachable(_) | NodeSaid::Refused(..));
-                let is_pending = |node: &NodeReport| node.said == NodeSaid::Pending;
+                    |node: &&NodeReport| matches!(node.outcome, NodeOutcome::Unreachable(_) | NodeOutcome::Refused(..));
+                let is_pending = |node: &NodeReport| node.outcome == NodeOutcome::Pending;
                 nodes.len() - nodes.iter().filter(is_lost).count() >= *needed && nodes.iter().any(is_pending)
             }
             _ => false,

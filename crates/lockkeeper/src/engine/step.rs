@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Action, BarrierState, Cause, Copies, Inspection, Standing, StepError, Target};
+use super::{Action, BarrierState, Cause, InFlightRequests, Inspection, ParticipantState, StepError, Target};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 
@@ -104,7 +104,7 @@ pub(crate) struct Acquire {
     pub(crate) will_queue: bool,
     /// What an election tells others of its leader.
     pub(crate) candidate: Option<Arc<str>>,
-    pub(crate) copies: Arc<Copies>,
+    pub(crate) requests: Arc<InFlightRequests>,
 }
 
 impl Acquire {
@@ -120,7 +120,7 @@ impl Acquire {
             waiting: None,
             will_queue: false,
             candidate: None,
-            copies: Arc::new(Copies::new()),
+            requests: Arc::new(InFlightRequests::new()),
         }
     }
 
@@ -130,9 +130,9 @@ impl Acquire {
     }
 
     /// With what its owner takes its place in the line of a mutex if it is refused.
-    pub(crate) fn claim(&self) -> Option<Claim> {
+    pub(crate) fn queue_entry(&self) -> Option<QueueEntry> {
         let waiting = self.waiting.filter(|_| self.target.spec.hands_off_remotely())?;
-        Some(Claim {
+        Some(QueueEntry {
             life: waiting.grace.clamp(1, self.lease.max(1)),
             block: self.block.max(1),
             pause: waiting.pause,
@@ -154,7 +154,7 @@ pub(crate) struct Waiting {
 
 /// What an owner that waits in the line of a mutex is to get when the lock is passed on to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Claim {
+pub(crate) struct QueueEntry {
     /// How long the lock is kept for it before it is heard of, in milliseconds.
     pub(crate) life: u64,
     /// How many tokens are to be set aside.
@@ -163,16 +163,16 @@ pub(crate) struct Claim {
     pub(crate) pause: u64,
 }
 
-impl Claim {
+impl QueueEntry {
     /// What an entry of the line says.
     pub(crate) fn read(entry: &str) -> Option<(Owner, Self)> {
         let mut words = entry.splitn(4, ' ');
-        let claim = Self {
+        let queue_entry = Self {
             life: words.next()?.parse().ok()?,
             block: words.next()?.parse().ok()?,
             pause: words.next()?.parse().ok()?,
         };
-        Some((Owner::from_text(words.next()?), claim))
+        Some((Owner::from_text(words.next()?), queue_entry))
     }
 
     /// How it is written in the line.
@@ -182,15 +182,15 @@ impl Claim {
 }
 
 /// How long the line of a mutex is remembered if nobody takes a place in it, in milliseconds: longer than a waiter goes without looking.
-pub(crate) const LINE_LIFE: u64 = 10 * 60 * 1000;
+pub(crate) const QUEUE_TTL: u64 = 10 * 60 * 1000;
 
 /// A waiter in the queue of a mutex looks again at least this often, in milliseconds: the lock may have been handed to a process that
 /// never reacts.
-pub(crate) const LOOK_IN_QUEUE: u64 = 5_000;
+pub(crate) const QUEUE_POLL_INTERVAL: u64 = 5_000;
 
 /// Until when a name stays taken after its hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rest {
+pub(crate) struct Cooldown {
     /// In milliseconds of the server's time.
     pub(crate) until: u64,
     /// No longer than this from the end of the hold, in milliseconds: more than that is a clock that stepped back.
@@ -199,11 +199,11 @@ pub(crate) struct Rest {
 
 /// The mark of a name that rests, before the text of its last owner: no step of that owner finds itself there any more,
 /// but for a repeat of the one that laid it to rest.
-const RESTING: &str = "lockkeeper_resting:";
+const COOLDOWN_PREFIX: &str = "lockkeeper_cooldown:";
 
 /// The text in the place of an owner's while its name rests.
-pub(crate) fn resting_mark(owner: &Owner) -> String {
-    format!("{RESTING}{}", owner.as_str())
+pub(crate) fn cooldown_marker(owner: &Owner) -> String {
+    format!("{COOLDOWN_PREFIX}{}", owner.as_str())
 }
 
 /// What `show` calls the note that Redisson makes of an unlock, for a repeat. Old ones leave it behind, by the thousand.
@@ -239,8 +239,8 @@ fn is_digits(text: &str) -> bool {
 }
 
 /// Whether the text of a holder is that of a name at rest.
-pub(crate) fn is_resting_mark(text: &str) -> bool {
-    text.starts_with(RESTING)
+pub(crate) fn is_cooldown_marker(text: &str) -> bool {
+    text.starts_with(COOLDOWN_PREFIX)
 }
 
 /// Frees the object if this owner holds it, and removes the owner from any queue in which it waits. A mutex is handed to the next waiter
@@ -250,9 +250,9 @@ pub(crate) struct Release {
     pub(crate) target: Arc<Target>,
     pub(crate) owner: Owner,
     /// The owner's entry in the queue of a mutex, if it may have one.
-    pub(crate) claim: Option<Claim>,
+    pub(crate) queue_entry: Option<QueueEntry>,
     /// Keeps the name taken, by nobody, for some time after the hold.
-    pub(crate) rest: Option<Rest>,
+    pub(crate) cooldown: Option<Cooldown>,
 }
 
 impl Release {
@@ -261,8 +261,8 @@ impl Release {
         Self {
             target: Arc::clone(target),
             owner: owner.clone(),
-            claim: None,
-            rest: None,
+            queue_entry: None,
+            cooldown: None,
         }
     }
 }
@@ -286,7 +286,7 @@ pub(crate) struct Renew {
     pub(crate) longest: u64,
     /// Whether the token record's life is to be refreshed too.
     pub(crate) refresh_token: bool,
-    pub(crate) copies: Arc<Copies>,
+    pub(crate) requests: Arc<InFlightRequests>,
 }
 
 /// What an object does beside being held. An operation that changes something carries a mark, under which its answer is
@@ -296,7 +296,7 @@ pub(crate) struct Operation {
     pub(crate) target: Arc<Target>,
     pub(crate) action: Action,
     pub(crate) mark: Owner,
-    pub(crate) copies: Arc<Copies>,
+    pub(crate) requests: Arc<InFlightRequests>,
 }
 
 impl Operation {
@@ -305,7 +305,7 @@ impl Operation {
             target: Arc::clone(target),
             action,
             mark: mark.clone(),
-            copies: Arc::new(Copies::new()),
+            requests: Arc::new(InFlightRequests::new()),
         }
     }
 }
@@ -320,17 +320,17 @@ pub(crate) const LATCH_REMOVED: i64 = -1;
 pub(crate) const LATCH_GONE: i64 = -2;
 
 /// How long it is remembered how a latch ended, in milliseconds: longer than a waiter goes without looking.
-pub(crate) const LATCH_END_LIFE: u64 = 10 * 60 * 1000;
+pub(crate) const LATCH_END_TTL: u64 = 10 * 60 * 1000;
 
 /// How long it is remembered what a number is, a semaphore or a latch, in milliseconds, from when it was last set, added to or counted
 /// down.
-pub(crate) const NUMBER_RECORD_LIFE: u64 = 24 * 60 * 60 * 1000;
+pub(crate) const NUMBER_RECORD_TTL: u64 = 24 * 60 * 60 * 1000;
 
 /// The end of a permit that never ends, as Java writes it.
 pub(crate) const NEVER: i64 = 922_337_203_685_477;
 
 /// How long the answer to an operation is kept, in milliseconds: longer than any copy of it may come late.
-pub(crate) const ANSWER_LIFE: u64 = 60_000;
+pub(crate) const IDEMPOTENCY_TTL: u64 = 60_000;
 
 /// The reply to a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -373,7 +373,7 @@ pub(crate) enum Outcome {
         time_left: Option<u64>,
     },
     /// What a party of a barrier is told.
-    Standing(Standing),
+    ParticipantState(ParticipantState),
     Barrier(BarrierState),
     Permits {
         available: i64,
@@ -383,10 +383,10 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     /// What a participant of a barrier is told.
-    pub(crate) const fn standing(&self) -> Standing {
+    pub(crate) const fn standing(&self) -> ParticipantState {
         match self {
-            Self::Standing(standing) => *standing,
-            _ => Standing::Left,
+            Self::ParticipantState(standing) => *standing,
+            _ => ParticipantState::Left,
         }
     }
 
@@ -394,7 +394,7 @@ impl Outcome {
     pub(crate) const fn number(&self) -> i64 {
         match self {
             Self::Number(number) | Self::Latch { count: number, .. } => *number,
-            Self::Standing(_) | Self::Barrier(_) => 0,
+            Self::ParticipantState(_) | Self::Barrier(_) => 0,
             Self::Permits { available, .. } => *available,
         }
     }
@@ -407,7 +407,7 @@ pub(crate) struct Busy {
     pub(crate) time_left: Option<u64>,
     /// Whoever goes on waiting must look again after so many milliseconds, whatever it hears; `None` where the time left
     /// says enough.
-    pub(crate) look_again: Option<u64>,
+    pub(crate) retry_after: Option<u64>,
     /// Which member of several is held; 0 where there is but one thing to hold.
     pub(crate) member: usize,
 }
@@ -416,7 +416,7 @@ impl Busy {
     pub(crate) const fn until(time_left: Option<u64>) -> Self {
         Self {
             time_left,
-            look_again: None,
+            retry_after: None,
             member: 0,
         }
     }
@@ -435,7 +435,7 @@ pub(crate) enum Released {
     /// Freed; so many subscribers heard of it.
     Freed { receivers: u64 },
     /// It rests, for so many more milliseconds; nobody was told.
-    Resting { time_left: Option<u64> },
+    Cooldown { time_left: Option<u64> },
     /// This owner does not hold it.
     NotThere,
     /// This owner is in nobody's way any more, but whether it held it until now is not known. There is nothing of it, and an earlier

@@ -31,7 +31,7 @@ pub(crate) struct Target {
     /// Redisson's token key: a floor, raised where it exists. Only the fenced mutex makes it.
     pub(crate) peer_token_key: String,
     /// The line of those to whom a mutex is passed on, each with its claim; and what the channels begin with on which they are told.
-    pub(crate) line_key: String,
+    pub(crate) queue_key: String,
     /// When the lock is left free for waiters outside of the queue.
     pub(crate) yield_key: String,
     /// What a multi mutex takes together, in the order of their names; empty for every other kind.
@@ -45,7 +45,7 @@ impl Target {
             channel: (spec.channel)(&name).into(),
             token_key: name.prefixed("lockkeeper_token"),
             peer_token_key: name.prefixed("redisson_lock_token"),
-            line_key: name.prefixed("lockkeeper_line"),
+            queue_key: name.prefixed("lockkeeper_queue"),
             yield_key: name.prefixed("lockkeeper_yield"),
             members: Box::default(),
             name,
@@ -75,8 +75,8 @@ impl Target {
     }
 
     /// Where the answer to one operation is kept for a while, so that a repeat gets the same.
-    pub(crate) fn answer_key(&self, mark: &Owner) -> String {
-        format!("{}:{}", self.name.prefixed("lockkeeper_answer"), mark.as_str())
+    pub(crate) fn result_key(&self, mark: &Owner) -> String {
+        format!("{}:{}", self.name.prefixed("lockkeeper_result"), mark.as_str())
     }
 
     /// The ids of the permits that are held, as 16 bytes each, with their ends in milliseconds of the server's time.
@@ -104,7 +104,7 @@ impl Target {
                 Arc::clone(self.members.get(*member).map_or(&self.channel, |one| &one.channel))
             }
             Topic::Handoff { process } => self.process_channel(process),
-            Topic::Queue => self.line_key.as_str().into(),
+            Topic::Queue => self.queue_key.as_str().into(),
         }
     }
 
@@ -115,11 +115,11 @@ impl Target {
 
     /// The channel on which a process is told that the lock was handed off to it.
     pub(crate) fn process_channel(&self, process: &str) -> Arc<str> {
-        format!("{}:{process}", self.line_key).into()
+        format!("{}:{process}", self.queue_key).into()
     }
 
     /// The line of a fair mutex, head first.
-    pub(crate) fn queue_key(&self) -> String {
+    pub(crate) fn fair_queue_key(&self) -> String {
         self.name.prefixed("redisson_lock_queue")
     }
 

@@ -10,7 +10,7 @@ pub enum LossReason {
     GoneOnServer,
     /// The longest total time that was allowed for the hold is over.
     #[error("its longest total time is over")]
-    LongestHoldReached,
+    MaxHoldReached,
     /// This process was forked from the one that holds it.
     #[error("it belongs to the parent process")]
     Forked,
@@ -26,7 +26,7 @@ impl LossReason {
         match self {
             Self::DeadlinePassed => "deadline",
             Self::GoneOnServer => "gone",
-            Self::LongestHoldReached => "longest_hold",
+            Self::MaxHoldReached => "max_hold",
             Self::Forked => "forked",
             Self::KeeperClosed => "closed",
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub use argument::{CandidateError, LeaseError, NameError, PartiesError, PermitsError, UrlError};
 pub use loss::LossReason;
 pub(crate) use node::may_find_a_quorum;
-pub use node::{NodeReport, NodeSaid};
+pub use node::{NodeOutcome, NodeReport};
 use node::{are_out_of_reach, told};
 pub use refusal::Refusal;
 pub use tls::TlsFault;
@@ -53,7 +53,7 @@ pub enum Error {
 
     /// The limit on attempts of a polling wait was reached while somebody else held it.
     #[error("\"{name}\" was still not free after {attempts} attempts")]
-    AttemptsUsedUp {
+    AttemptsExhausted {
         /// The name, control characters escaped.
         name: String,
         /// How many attempts were made.
@@ -228,7 +228,7 @@ pub enum Error {
     #[error(
         "the caller reads \"{name}\" itself and would wait for itself; make the read guard a write guard by try_upgrade, or give it up first"
     )]
-    WouldWaitForItself {
+    WouldDeadlock {
         /// The name, control characters escaped.
         name: String,
     },
@@ -297,7 +297,7 @@ impl Error {
             self,
             Self::Busy { .. }
                 | Self::TimedOut { .. }
-                | Self::AttemptsUsedUp { .. }
+                | Self::AttemptsExhausted { .. }
                 | Self::OtherReaders { .. }
                 | Self::Conflict { .. }
         )

@@ -7,12 +7,12 @@ use crate::base::kind::ObjectKind;
 /// What one of several independent masters said, when too few of them could be counted.
 ///
 /// ```
-/// use lockkeeper::{Error, NodeSaid};
+/// use lockkeeper::{Error, NodeOutcome};
 ///
 /// /// The nodes that an operator should look at.
 /// fn ill(error: &Error) -> Vec<&str> {
 ///     let Error::NoQuorum { nodes, .. } = error else { return Vec::new() };
-///     let ill = nodes.iter().filter(|node| matches!(node.said, NodeSaid::Unreachable(_)));
+///     let ill = nodes.iter().filter(|node| matches!(node.outcome, NodeOutcome::Unreachable(_)));
 ///     ill.map(|node| node.node.as_str()).collect()
 /// }
 /// # assert!(ill(&Error::Closed).is_empty());
@@ -23,13 +23,13 @@ pub struct NodeReport {
     /// Its host and port, without credentials.
     pub node: String,
     /// What it said.
-    pub said: NodeSaid,
+    pub outcome: NodeOutcome,
 }
 
 /// One node's answer, or why it has none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum NodeSaid {
+pub enum NodeOutcome {
     /// It did what it was asked to.
     Done,
     /// Somebody else holds the lock there.
@@ -58,7 +58,7 @@ pub enum NodeSaid {
     },
 }
 
-impl NodeSaid {
+impl NodeOutcome {
     /// Whether another answer may come without anybody changing the deployment.
     pub(super) const fn is_passing(&self) -> bool {
         match self {
@@ -77,18 +77,18 @@ impl NodeSaid {
 impl fmt::Display for NodeReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ", self.node)?;
-        match &self.said {
-            NodeSaid::Done => f.write_str("agreed"),
-            NodeSaid::Busy => f.write_str("is held by another owner"),
-            NodeSaid::NotThere => f.write_str("knows no such hold"),
-            NodeSaid::Pending => f.write_str("had not answered yet"),
-            NodeSaid::Unreachable(detail) => write!(f, "was not reached ({detail})"),
-            NodeSaid::Refused(refusal, detail) => write!(f, "refused ({refusal}: {detail})"),
-            NodeSaid::WrongKind(found) => write!(f, "holds a {found} there"),
-            NodeSaid::Restarted { counts_in } => {
+        match &self.outcome {
+            NodeOutcome::Done => f.write_str("agreed"),
+            NodeOutcome::Busy => f.write_str("is held by another owner"),
+            NodeOutcome::NotThere => f.write_str("knows no such hold"),
+            NodeOutcome::Pending => f.write_str("had not answered yet"),
+            NodeOutcome::Unreachable(detail) => write!(f, "was not reached ({detail})"),
+            NodeOutcome::Refused(refusal, detail) => write!(f, "refused ({refusal}: {detail})"),
+            NodeOutcome::WrongKind(found) => write!(f, "holds a {found} there"),
+            NodeOutcome::Restarted { counts_in } => {
                 write!(f, "restarted, and counts again in {:?}", super::rounded(*counts_in))
             }
-            NodeSaid::Unconfirmed { confirmed, wanted } => {
+            NodeOutcome::Unconfirmed { confirmed, wanted } => {
                 write!(f, "had it confirmed by {confirmed} of {wanted} replicas")
             }
         }
@@ -105,7 +105,7 @@ pub(super) fn told(nodes: &[NodeReport]) -> String {
 pub(crate) const fn may_find_a_quorum(nodes: &[NodeReport], needed: usize) -> bool {
     let (mut passing, mut at) = (0, 0);
     while at < nodes.len() {
-        if nodes[at].said.is_passing() {
+        if nodes[at].outcome.is_passing() {
             passing += 1;
         }
         at += 1;
@@ -117,7 +117,7 @@ pub(crate) const fn may_find_a_quorum(nodes: &[NodeReport], needed: usize) -> bo
 pub(super) const fn are_out_of_reach(nodes: &[NodeReport], needed: usize) -> bool {
     let (mut silent, mut at) = (0, 0);
     while at < nodes.len() {
-        if nodes[at].said.is_silent() {
+        if nodes[at].outcome.is_silent() {
             silent += 1;
         }
         at += 1;
@@ -129,34 +129,40 @@ pub(super) const fn are_out_of_reach(nodes: &[NodeReport], needed: usize) -> boo
 mod tests {
     use super::*;
 
-    fn reports(said: [NodeSaid; 3]) -> Vec<NodeReport> {
-        let report = |said| NodeReport {
+    fn reports(outcome: [NodeOutcome; 3]) -> Vec<NodeReport> {
+        let report = |outcome| NodeReport {
             node: "host:1".to_owned(),
-            said,
+            outcome,
         };
-        said.into_iter().map(report).collect()
+        outcome.into_iter().map(report).collect()
     }
 
-    fn unreachable() -> NodeSaid {
-        NodeSaid::Unreachable("no connection".to_owned())
+    fn unreachable() -> NodeOutcome {
+        NodeOutcome::Unreachable("no connection".to_owned())
     }
 
-    fn full() -> NodeSaid {
-        NodeSaid::Refused(Refusal::OutOfMemory, "OOM".to_owned())
+    fn full() -> NodeOutcome {
+        NodeOutcome::Refused(Refusal::OutOfMemory, "OOM".to_owned())
     }
 
     #[test]
     fn two_of_three_that_are_silent_are_an_outage_and_one_is_not() {
         assert!(are_out_of_reach(
-            &reports([NodeSaid::Done, unreachable(), NodeSaid::Pending]),
+            &reports([NodeOutcome::Done, unreachable(), NodeOutcome::Pending]),
             2
         ));
-        assert!(!are_out_of_reach(&reports([NodeSaid::Done, unreachable(), full()]), 2));
+        assert!(!are_out_of_reach(
+            &reports([NodeOutcome::Done, unreachable(), full()]),
+            2
+        ));
     }
 
     #[test]
     fn what_a_majority_refuses_for_good_is_not_tried_again() {
-        assert!(may_find_a_quorum(&reports([NodeSaid::Done, unreachable(), full()]), 2));
-        assert!(!may_find_a_quorum(&reports([full(), NodeSaid::Done, full()]), 2));
+        assert!(may_find_a_quorum(
+            &reports([NodeOutcome::Done, unreachable(), full()]),
+            2
+        ));
+        assert!(!may_find_a_quorum(&reports([full(), NodeOutcome::Done, full()]), 2));
     }
 }

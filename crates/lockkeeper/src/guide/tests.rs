@@ -60,7 +60,7 @@ fn the_table_of_reasons_is_the_codes() {
     let reasons = [
         LossReason::DeadlinePassed,
         LossReason::GoneOnServer,
-        LossReason::LongestHoldReached,
+        LossReason::MaxHoldReached,
         LossReason::Forked,
         LossReason::KeeperClosed,
     ];

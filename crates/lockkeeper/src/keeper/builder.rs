@@ -8,7 +8,7 @@ use crate::engine::quorum::{QuorumConfig, QuorumEngine};
 use crate::engine::redis::cluster::ClusterEngine;
 use crate::engine::redis::{Deployment, RedisConfig, RedisEngine};
 use crate::error::Error;
-use crate::service::core::{Settings, TurnBudget};
+use crate::service::core::{HandoffBudget, Settings};
 use crate::service::executor::Executor;
 
 /// The settings of a [`Keeper`].
@@ -18,7 +18,7 @@ use crate::service::executor::Executor;
 ///
 /// let keeper = lockkeeper::Keeper::builder()
 ///     .response_limit(Duration::from_millis(500))
-///     .hand_over(false)
+///     .local_handoff(false)
 ///     .embedded();
 /// # let _ = keeper;
 /// ```
@@ -77,20 +77,20 @@ impl KeeperBuilder {
     /// The longest time and the most hand-overs for which this process may keep a lock among its own callers before it
     /// gives other processes their chance; by default 1.5 ms and 4000. More is faster on a hot name, and less fair. The time is
     /// a second at most: a longer one would only keep others out.
-    pub fn turn_budget(mut self, time: Duration, hand_overs: u32) -> Self {
-        self.settings.turn = TurnBudget {
-            count: hand_overs,
+    pub fn handoff_budget(mut self, time: Duration, handoffs: u32) -> Self {
+        self.settings.turn = HandoffBudget {
+            count: handoffs,
             time: time.min(Duration::from_secs(1)),
         };
         self
     }
 
     /// Switches local hand-over off: every unlock then frees the lock on the server.
-    pub fn hand_over(mut self, on: bool) -> Self {
+    pub fn local_handoff(mut self, on: bool) -> Self {
         self.settings.turn = if on {
-            TurnBudget::default()
+            HandoffBudget::default()
         } else {
-            TurnBudget {
+            HandoffBudget {
                 count: 1,
                 time: Duration::ZERO,
             }

@@ -119,7 +119,7 @@ async fn settled(core: &Core, closing: &mut [ClosingQueue]) {
             sleep_until(core, core.clock_now().plus(LOOK)).await;
         }
     }
-    core.meetings.settled().await;
+    core.barrier_waits.settled().await;
     core.pending.settled().await;
 }
 

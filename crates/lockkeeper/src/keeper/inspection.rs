@@ -26,12 +26,12 @@ pub struct Inspection {
     pub layout: Option<Layout>,
     /// Who holds it; of a semaphore with leased permits, one holder for each permit, under its id.
     pub holders: Vec<Holder>,
-    /// How long a name that nobody holds still stays taken; see [`Periodic`](crate::Periodic).
-    pub resting: Option<Duration>,
+    /// How long a name that nobody holds still stays taken; see [`JobLock`](crate::JobLock).
+    pub cooldown: Option<Duration>,
     /// Who waits in a line on the server, head first: of a fair mutex, and of a mutex in Redisson's layout, there one for each process; which
     /// writers wait for a read-write lock, one for each process, in no order; and the parties at a barrier, in no order. Of other kinds,
     /// and of peers' waiters for a mutex, the server knows nothing.
-    pub waiting: Vec<InLine>,
+    pub waiting: Vec<QueuedWaiter>,
     /// What the leader of an election tells of itself.
     pub candidate: Option<String>,
     /// Numbers that belong to its kind: `available` and `acquired` permits of a semaphore, the `count` of a latch, the
@@ -72,7 +72,7 @@ pub struct Holder {
 /// One that waits in a line on the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct InLine {
+pub struct QueuedWaiter {
     /// The text that marks the waiter, and will mark its hold: keep it out of logs.
     pub owner: String,
     /// When it counts as dead unless it is heard of; `None` if that is not on record.
@@ -100,7 +100,7 @@ impl Inspection {
             node: node.node,
             holders: node.holders.map(holders),
         };
-        let waiter = |waiter: engine::InLine| InLine {
+        let waiter = |waiter: engine::QueuedWaiter| QueuedWaiter {
             owner: waiter.owner,
             time_left: waiter.time_left.map(Duration::from_millis),
         };
@@ -109,7 +109,7 @@ impl Inspection {
             kind: found.kind,
             layout: found.layout,
             holders: holders(found.holders),
-            resting: found.resting.map(Duration::from_millis),
+            cooldown: found.cooldown.map(Duration::from_millis),
             waiting: found.waiting.into_iter().map(waiter).collect(),
             candidate: found.candidate,
             counts: found.counts,

@@ -176,7 +176,7 @@ fn is_read_hold(key: &str) -> bool {
 fn is_recognised(found: &Inspection) -> bool {
     let are_owners = || found.holders.iter().all(|holder| has_owner_shape(&holder.owner));
     match (found.kind, found.layout) {
-        (Some(ObjectKind::Mutex), _) if found.resting.is_some() => true,
+        (Some(ObjectKind::Mutex), _) if found.cooldown.is_some() => true,
         (Some(ObjectKind::Mutex), Some(Layout::Plain)) => {
             let mut holders = found.holders.iter();
             holders.all(|holder| may_be_plain(&holder.owner, holder.time_left.is_some()))
@@ -196,7 +196,7 @@ mod tests {
     fn helpers_are_no_names_and_lines_tell_of_one() {
         for helper in [
             "lockkeeper_token:{x}",
-            "lockkeeper_answer:{x}:6f0a:1",
+            "lockkeeper_result:{x}:6f0a:1",
             "lockkeeper_number:order{7}",
             "redisson_lock_token:{x}",
             "redisson_lock_timeout:{x}",

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use crate::base::lease::Lease;
 use crate::base::name::Name;
-use crate::engine::{Action, BARRIER, BarrierAction, Outcome, Place, Target};
+use crate::engine::{Action, BARRIER, BarrierAction, BarrierSeat, Outcome, Target};
 use crate::error::{Error, PartiesError};
 use crate::keeper::Keeper;
+use crate::service::barrier::{BarrierEvent, Participant};
 use crate::service::core::Core;
-use crate::service::meeting::{Party, Turn};
 use crate::service::operation::operate;
 
 /// The most parties of one barrier.
@@ -143,7 +143,7 @@ impl Barrier {
     /// The party leaves, which breaks the barrier for the others unless all had come.
     pub async fn wait(&self) -> Result<BarrierRound, Error> {
         let place = match self.arrive(false)?.turn(self.limit).await? {
-            Turn::Over(place) | Turn::Acting(place) => place,
+            BarrierEvent::Over(place) | BarrierEvent::Acting(place) => place,
         };
         Ok(self.round(place))
     }
@@ -185,8 +185,8 @@ impl Barrier {
     ) -> Result<Result<BarrierRound, E>, Error> {
         let mut party = self.arrive(true)?;
         let place = match party.turn(self.limit).await? {
-            Turn::Over(place) => place,
-            Turn::Acting(_) => {
+            BarrierEvent::Over(place) => place,
+            BarrierEvent::Acting(_) => {
                 let acted = tokio::select! {
                     acted = action() => acted,
                     end = party.end() => return end.map(|place| Ok(self.round(place))),
@@ -257,16 +257,23 @@ impl Barrier {
         self.parties
     }
 
-    fn arrive(&self, acts: bool) -> Result<Party, Error> {
+    fn arrive(&self, acts: bool) -> Result<Participant, Error> {
         let target = self.target()?;
         let lease = Lease::renewed(self.lease).terms(None)?;
         self.core.check(target)?;
         self.core.now();
         let patient = self.limit.is_some();
-        Ok(Party::arrive(&self.core, target, self.parties, lease, acts, patient))
+        Ok(Participant::arrive(
+            &self.core,
+            target,
+            self.parties,
+            lease,
+            acts,
+            patient,
+        ))
     }
 
-    fn round(&self, place: Place) -> BarrierRound {
+    fn round(&self, place: BarrierSeat) -> BarrierRound {
         BarrierRound {
             round: place.round,
             index: small(place.index),

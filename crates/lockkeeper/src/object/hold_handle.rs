@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::base::token::Token;
 use crate::error::LossReason;
 use crate::service::core::Core;
+use crate::service::guard::GuardInner;
 use crate::service::hold::{Hold, HoldState};
-use crate::service::turn::Turn;
 use crate::service::waiting::sleep_until;
 
 /// A view of a hold that does not keep it: what work under a lock needs to know about it.
@@ -27,14 +27,14 @@ use crate::service::waiting::sleep_until;
 /// ```
 #[derive(Clone)]
 pub struct HoldHandle {
-    turn: Weak<Turn>,
+    turn: Weak<GuardInner>,
     hold: Arc<Hold>,
     core: Arc<Core>,
     token: Token,
 }
 
 impl HoldHandle {
-    pub(crate) fn new(turn: &Arc<Turn>) -> Self {
+    pub(crate) fn new(turn: &Arc<GuardInner>) -> Self {
         Self {
             turn: Arc::downgrade(turn),
             hold: Arc::clone(&turn.hold),

@@ -5,13 +5,13 @@ use crate::base::lease::Lease;
 use crate::engine::{Lane, Renew, Renewed};
 use crate::error::{Error, LossReason};
 use crate::object::hold_handle::HoldHandle;
+use crate::service::guard::GuardInner;
 use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
 use crate::service::retry::ask_until;
-use crate::service::turn::Turn;
 
 /// Lengthens the hold so that it ends no sooner than `duration` from now.
-pub(crate) async fn extend(turn: &Arc<Turn>, duration: Duration) -> Result<(), Error> {
+pub(crate) async fn extend(turn: &Arc<GuardInner>, duration: Duration) -> Result<(), Error> {
     let hold = &turn.hold;
     let core = turn.core();
     let terms = Lease::fixed(duration).terms(hold.spec.terms.margin)?;
@@ -24,7 +24,7 @@ pub(crate) async fn extend(turn: &Arc<Turn>, duration: Duration) -> Result<(), E
         lease: terms.milliseconds,
         longest: hold.longest_lease(terms.milliseconds),
         refresh_token: true,
-        copies: Arc::clone(&hold.copies),
+        requests: Arc::clone(&hold.requests),
     };
     let until = hold.deadline();
     let answer = tokio::select! {
@@ -45,7 +45,7 @@ pub(crate) async fn extend(turn: &Arc<Turn>, duration: Duration) -> Result<(), E
 }
 
 /// Gives a turn up, and tells what became of the hold.
-pub(crate) async fn unlock(turn: Arc<Turn>) -> Result<Unlocked, Error> {
+pub(crate) async fn unlock(turn: Arc<GuardInner>) -> Result<Unlocked, Error> {
     match Arc::try_unwrap(turn) {
         Ok(turn) => turn.unlock().await,
         Err(_) => Ok(Unlocked::StillHeld),
@@ -147,7 +147,7 @@ macro_rules! hold_methods {
         /// assert!(working.await.unwrap().value.is_some());
         /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
         /// ```
-        pub async fn run<W, F>(self, work: W) -> $crate::Ran<F::Output>
+        pub async fn run<W, F>(self, work: W) -> $crate::RunOutcome<F::Output>
         where
             W: FnOnce($crate::HoldHandle) -> F,
             F: Future,

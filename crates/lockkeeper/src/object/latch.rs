@@ -200,7 +200,10 @@ impl CountDownLatch {
     /// How a latch ended that a peer ended: by its messages, of which the last may still be on its way. Only 0 says for sure what
     /// it says. 1 stands for a removal, and for a count that was set, of which a waiter may hear late.
     async fn told(&self, watch: &Watch, closed: Heard) -> Result<LatchEnd, Error> {
-        if watch.hears_zero(closed, self.core.settings.recheck_unheard).await? {
+        if watch
+            .hears_zero(closed, self.core.settings.recheck_unsubscribed)
+            .await?
+        {
             return Ok(LatchEnd::Open);
         }
         Ok(match watch.message_since(closed) {

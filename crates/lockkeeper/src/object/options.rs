@@ -12,7 +12,7 @@ pub(crate) struct Options {
     pub(crate) lease: Lease,
     pub(crate) wait: Option<Duration>,
     pub(crate) margin: Option<Duration>,
-    pub(crate) longest_hold: Option<Duration>,
+    pub(crate) max_hold: Option<Duration>,
     pub(crate) polling: Option<Polling>,
     /// What an election tells others of its leader.
     pub(crate) candidate: Option<Arc<str>>,
@@ -37,7 +37,7 @@ impl Options {
         Ok(Request {
             spec: HoldSpec {
                 terms: self.lease.terms(self.margin)?,
-                longest: self.longest_hold,
+                longest: self.max_hold,
                 candidate: self.candidate.clone(),
                 permits: 1,
             },
@@ -65,8 +65,8 @@ macro_rules! lease_options {
 
         /// Sets the longest total time of a renewed hold, so that hung work does not keep the lock for ever; by default there is
         /// no limit.
-        pub const fn longest_hold(mut self, longest: Duration) -> Self {
-            self.options.longest_hold = Some(longest);
+        pub const fn max_hold(mut self, longest: Duration) -> Self {
+            self.options.max_hold = Some(longest);
             self
         }
     };

@@ -8,9 +8,9 @@ use super::options::Options;
 use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard, read_inside, write_inside};
 use crate::error::Error;
 use crate::keeper::Keeper;
+use crate::service::guard::GuardInner;
 use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
-use crate::service::turn::Turn;
 use crate::service::wait_queue::WaitQueue;
 
 /// One logical caller of async code, for re-entry: made by [`Keeper::scope`](crate::Keeper::scope).
@@ -19,7 +19,7 @@ use crate::service::wait_queue::WaitQueue;
 /// of its guards is given up. Others, tasks of the same program included, wait as usual.
 pub struct Scope {
     /// Told apart by their keepers, since two keepers may have locks of the same name.
-    held: StdMutex<Vec<Weak<Turn>>>,
+    held: StdMutex<Vec<Weak<GuardInner>>>,
 }
 
 impl Keeper {
@@ -100,7 +100,7 @@ impl Scope {
     /// Comes in as the writer, or shares the hold if this scope writes already.
     ///
     /// # Errors
-    /// Those of [`RwLock::write`], and of [`lock`](Self::lock) on re-entry; [`Error::WouldWaitForItself`], at once, if this scope
+    /// Those of [`RwLock::write`], and of [`lock`](Self::lock) on re-entry; [`Error::WouldDeadlock`], at once, if this scope
     /// reads: [`RwLockReadGuard::try_upgrade`] is the way from reading to writing.
     ///
     /// # Cancelling
@@ -119,7 +119,7 @@ impl Scope {
     }
 
     /// The turn that this scope has there, if any.
-    fn held(&self, queue: &WaitQueue) -> Option<Arc<Turn>> {
+    fn held(&self, queue: &WaitQueue) -> Option<Arc<GuardInner>> {
         // All are taken out first: the last use of a turn must not end under the lock.
         let turns: Vec<_> = {
             let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
@@ -129,7 +129,7 @@ impl Scope {
     }
 
     /// A guard of a new hold, which becomes this scope's.
-    fn keep<G>(&self, turn: Arc<Turn>, guard: impl FnOnce(Arc<Turn>) -> G) -> ScopedGuard<'_, G> {
+    fn keep<G>(&self, turn: Arc<GuardInner>, guard: impl FnOnce(Arc<GuardInner>) -> G) -> ScopedGuard<'_, G> {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.retain(|turn| turn.strong_count() > 0);
         held.push(Arc::downgrade(&turn));
@@ -138,7 +138,7 @@ impl Scope {
     }
 
     /// One more guard of a hold that is this scope's.
-    fn share<G>(&self, turn: Arc<Turn>, guard: impl FnOnce(Arc<Turn>) -> G) -> ScopedGuard<'_, G> {
+    fn share<G>(&self, turn: Arc<GuardInner>, guard: impl FnOnce(Arc<GuardInner>) -> G) -> ScopedGuard<'_, G> {
         ScopedGuard {
             scope: self,
             turn: Arc::downgrade(&turn),
@@ -146,7 +146,7 @@ impl Scope {
         }
     }
 
-    fn forget(&self, turn: &Weak<Turn>) {
+    fn forget(&self, turn: &Weak<GuardInner>) {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.retain(|known| !known.ptr_eq(turn));
     }
@@ -159,7 +159,7 @@ impl fmt::Debug for Scope {
 }
 
 /// The same turn, if its hold can give what is asked for.
-pub(crate) fn check_reentry(turn: Arc<Turn>, options: &Options) -> Result<Arc<Turn>, Error> {
+pub(crate) fn check_reentry(turn: Arc<GuardInner>, options: &Options) -> Result<Arc<GuardInner>, Error> {
     if let HoldState::Lost(reason) = turn.state() {
         return Err(Error::Lost(reason));
     }
@@ -180,7 +180,7 @@ pub struct ScopedGuard<'scope, G = MutexGuard> {
     scope: &'scope Scope,
     guard: G,
     /// The guard's own.
-    turn: Weak<Turn>,
+    turn: Weak<GuardInner>,
 }
 
 impl<G> ScopedGuard<'_, G> {

@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::cleanup::{Closing, lease_over};
+use super::cleanup::{Revocation, lease_over};
 use super::core::Core;
 use super::hold::{Grant, Hold};
 use super::request::{Budget, HoldSpec, Request};
@@ -12,8 +12,8 @@ use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Answer, Busy, Cause, Copies, LOOK_IN_QUEUE, Lane, OwnerIds, Release, RemoteGrant, SILENCE,
-    StepError, Target, Waiting,
+    Acquire, Acquired, Answer, Busy, Cause, InFlightRequests, Lane, NO_REPLY_AFTER, OwnerIds, QUEUE_POLL_INTERVAL,
+    Release, RemoteGrant, StepError, Target, Waiting,
 };
 use crate::error::Refusal;
 
@@ -31,7 +31,7 @@ const POLL_TIME: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct Attempt {
     pub(crate) owner: Owner,
-    pub(crate) copies: Arc<Copies>,
+    pub(crate) requests: Arc<InFlightRequests>,
     target: Arc<Target>,
     /// The hold in whose place this one is to be, if there is one.
     from: Option<Owner>,
@@ -76,7 +76,7 @@ impl Attempt {
                 OwnerIds::Writer => owner.writing(),
                 OwnerIds::Permits => core.owners.next_permits(request.spec.permits),
             },
-            copies: Arc::new(Copies::new()),
+            requests: Arc::new(InFlightRequests::new()),
             target: Arc::clone(target),
             from: None,
             spec: request.spec.clone(),
@@ -99,7 +99,7 @@ impl Attempt {
                 OwnerIds::Writer => from.owner.writing(),
                 _ => from.owner.reading(),
             },
-            copies: Arc::new(Copies::new()),
+            requests: Arc::new(InFlightRequests::new()),
             target: Arc::clone(target),
             from: Some(from.owner.clone()),
             spec: HoldSpec {
@@ -130,7 +130,7 @@ impl Attempt {
 
     /// Begins another round under the same owner text: the answers of earlier rounds were final.
     pub(crate) fn begin_round(&self) {
-        self.copies.forget_answered();
+        self.requests.forget_answered();
     }
 
     fn wish(&self, core: &Core) -> Acquire {
@@ -144,7 +144,7 @@ impl Attempt {
             waiting: self.waits_since.map(|since| self.waiting(core, since)),
             will_queue: self.will_queue,
             candidate: self.spec.candidate.clone(),
-            copies: Arc::clone(&self.copies),
+            requests: Arc::clone(&self.requests),
         }
     }
 
@@ -189,7 +189,7 @@ impl Attempt {
             }
         }
         // A grant is useless once its lease has expired, but a refusal is not.
-        let until = until.min(core.clock_now().plus(self.spec.terms.trusted().max(SILENCE)));
+        let until = until.min(core.clock_now().plus(self.spec.terms.trusted().max(NO_REPLY_AFTER)));
         // A replica that returns counts after a second or two. Callers that wait try again later, the others get the error now.
         let is_final = |error: &StepError| matches!(error.cause, Cause::Refused(Refusal::Durability, _));
         let Answer {
@@ -203,7 +203,11 @@ impl Attempt {
         self.server_time.store(server_time, Ordering::Release);
         match reply {
             Acquired::Granted { first_token, block } => Outcome::Granted(Grant {
-                late_claim: if self.is_open() { self.wish(core).claim() } else { None },
+                late_queue_entry: if self.is_open() {
+                    self.wish(core).queue_entry()
+                } else {
+                    None
+                },
                 ..self.grant(sent, server_time, first_token, block, Box::default())
             }),
             Acquired::GrantedAll { tokens } => Outcome::Granted(self.grant(sent, server_time, 0, 1, tokens)),
@@ -215,7 +219,7 @@ impl Attempt {
         Grant {
             target: Arc::clone(&self.target),
             owner: self.owner.clone(),
-            copies: Arc::clone(&self.copies),
+            requests: Arc::clone(&self.requests),
             spec: self.spec.clone(),
             asked: self.asked,
             trusted: self.spec.terms.trusted().saturating_add(self.turns),
@@ -223,13 +227,13 @@ impl Attempt {
             block,
             member_tokens,
             // Which copy was granted cannot be told: the oldest is the safe one.
-            granted: self.copies.first_sent().unwrap_or(sent),
+            granted: self.requests.first_sent().unwrap_or(sent),
             // The answer may be that to a repeat; the token is the grant's own, but may be ahead of the time.
             server_time: match first_token {
                 0 => server_time,
                 token => token.min(server_time),
             },
-            late_claim: None,
+            late_queue_entry: None,
         }
     }
 
@@ -251,7 +255,7 @@ impl Attempt {
         }
         // When the last request left, the server's clock may have shown already what its answer told; and it may be faster than ours.
         let left = Duration::from_micros(ends.checked_sub(asked)?);
-        let ends = self.copies.first_sent()?.plus(left - left / 100);
+        let ends = self.requests.first_sent()?.plus(left - left / 100);
         // The message may have been on its way for long, or the server's clock been set.
         let deadline = ends.min(now.plus(told.life - told.life / 100));
         let trusted = deadline
@@ -269,7 +273,7 @@ impl Attempt {
 
     /// Whether a copy may still take effect although the attempt is over, or took effect and does not count.
     pub(crate) fn is_open(&self) -> bool {
-        self.copies.is_open()
+        self.requests.is_open()
     }
 
     /// Whether the server may have something of it that is to be given up with it.
@@ -279,8 +283,8 @@ impl Attempt {
 
     /// How often its caller looks again while it has an entry in the queue, in milliseconds: the lock may have been handed to somebody who never
     /// reacts.
-    pub(crate) fn look_again(&self) -> u64 {
-        whole_milliseconds(self.handed_off_life()).min(LOOK_IN_QUEUE)
+    pub(crate) fn retry_after(&self) -> u64 {
+        whole_milliseconds(self.handed_off_life()).min(QUEUE_POLL_INTERVAL)
     }
 
     /// Whether it may have an entry in the server's queue.
@@ -290,13 +294,13 @@ impl Attempt {
     }
 
     /// What is to be done so that nothing comes of it any more.
-    pub(crate) fn closing(&self, core: &Core) -> Closing {
-        Closing {
+    pub(crate) fn closing(&self, core: &Core) -> Revocation {
+        Revocation {
             release: Release {
-                claim: self.wish(core).claim(),
+                queue_entry: self.wish(core).queue_entry(),
                 ..Release::new(&self.target, &self.owner)
             },
-            copies: Arc::clone(&self.copies),
+            requests: Arc::clone(&self.requests),
             lease_over: lease_over(core, self.asked),
             may_have_ended: false,
         }

@@ -11,7 +11,7 @@ use super::in_flight::InFlightRelease;
 use super::waiting::sleep_until;
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
-use crate::engine::{Cause, Copies, Lane, Release, Released, StepError};
+use crate::engine::{Cause, InFlightRequests, Lane, Release, Released, StepError};
 use crate::error::{Effect, Refusal};
 
 /// How many clean-ups are under way, and a way to wait until none is.
@@ -67,9 +67,9 @@ impl Drop for PendingOne {
 
 /// An owner text that is to be closed: whatever was granted under it is given back, and nothing more can come of it.
 #[derive(Clone, Debug)]
-pub(crate) struct Closing {
+pub(crate) struct Revocation {
     pub(crate) release: Release,
-    pub(crate) copies: Arc<Copies>,
+    pub(crate) requests: Arc<InFlightRequests>,
     /// When the key is over even if no release ever arrives.
     pub(crate) lease_over: Moment,
     /// An earlier release had no reply, and may have ended the hold.
@@ -82,7 +82,7 @@ pub(crate) enum Closed {
     /// A release freed the lock; so many subscribers were told.
     Freed { receivers: u64 },
     /// The name rests, held by nobody.
-    Resting,
+    Cooldown,
     /// The server has no such hold.
     NotThere,
     /// The hold has ended, but whether this release ended it is unknown: a reply was lost, or some nodes do not answer.
@@ -95,23 +95,23 @@ impl From<Released> for Closed {
     fn from(released: Released) -> Self {
         match released {
             Released::Freed { receivers } => Self::Freed { receivers },
-            Released::Resting { .. } => Self::Resting,
+            Released::Cooldown { .. } => Self::Cooldown,
             Released::NotThere => Self::NotThere,
             Released::Unclear => Self::Unclear,
         }
     }
 }
 
-impl Closing {
+impl Revocation {
     /// The text of a hold that was given up or lost.
     pub(crate) fn of(core: &Core, hold: &Hold) -> Self {
         Self {
             release: Release {
-                claim: hold.late_claim,
-                rest: hold.rest(),
+                queue_entry: hold.late_queue_entry,
+                cooldown: hold.cooldown(),
                 ..Release::new(&hold.target, &hold.owner)
             },
-            copies: Arc::clone(&hold.copies),
+            requests: Arc::clone(&hold.requests),
             lease_over: lease_over(core, hold.longest_lease(0)),
             may_have_ended: false,
         }
@@ -134,13 +134,13 @@ impl Closing {
                         Released::NotThere if may_have_ended => Closed::Unclear,
                         released => Closed::from(released),
                     };
-                    if matches!(closed, Closed::Freed { .. } | Closed::Resting) {
+                    if matches!(closed, Closed::Freed { .. } | Closed::Cooldown) {
                         freed = Some(closed);
                     }
                     if let Some(first) = first.take() {
                         first(closed);
                     }
-                    let Some(rest) = self.copies.open_after(answer.server_time) else {
+                    let Some(rest) = self.requests.open_after(answer.server_time) else {
                         break freed.unwrap_or(closed);
                     };
                     // A late copy mostly comes soon: look early and often, then once when it can come no more.
@@ -174,8 +174,8 @@ impl Closing {
 }
 
 /// Closes an owner text in the background; `first` hears the first answer.
-pub(crate) fn close(core: &Arc<Core>, closing: Closing, first: impl FnOnce(Closed) + Send + 'static) {
-    if closing.copies.are_void() {
+pub(crate) fn close(core: &Arc<Core>, closing: Revocation, first: impl FnOnce(Closed) + Send + 'static) {
+    if closing.requests.are_void() {
         // A server that was never asked has nothing to give back, and may not even be there.
         first(Closed::NotThere);
         return;

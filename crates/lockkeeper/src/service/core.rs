@@ -9,7 +9,7 @@ use super::cleanup::Pending;
 use super::executor::Executor;
 use super::in_flight::InFlightReleases;
 use super::meters::Meters;
-use super::register::Register;
+use super::registry::Registry;
 use super::renewal::Renewal;
 use super::wait_queue::WaitQueue;
 use crate::base::clock::{Clock, Moment};
@@ -29,9 +29,9 @@ pub(crate) struct Core {
     pub(crate) pending: Arc<Pending>,
     pub(crate) releases: Arc<InFlightReleases>,
     /// Who waits at a barrier, and leaves it when the keeper closes.
-    pub(crate) meetings: Arc<Pending>,
+    pub(crate) barrier_waits: Arc<Pending>,
     pub(crate) executor: Executor,
-    pub(crate) queues: Register<WaitQueue>,
+    pub(crate) queues: Registry<WaitQueue>,
     closed: AtomicBool,
     /// Told when the keeper closes.
     closing: Notify,
@@ -44,9 +44,9 @@ pub(crate) struct Settings {
     pub(crate) response_limit: Duration,
     /// How long a waiting call without a limit of its own puts up with an unreachable server.
     pub(crate) unreachable_after: Duration,
-    pub(crate) turn: TurnBudget,
+    pub(crate) turn: HandoffBudget,
     /// How long a grant lies ready for a caller that nobody polls.
-    pub(crate) claim_time: Duration,
+    pub(crate) pickup_timeout: Duration,
     /// How long a fair mutex keeps the place of a waiter that is not heard of.
     pub(crate) fair_grace: Duration,
     /// How long this process leaves a contended lock to others after its turn.
@@ -54,19 +54,19 @@ pub(crate) struct Settings {
     /// The longest sleep of a waiter that can rely on its subscription.
     pub(crate) recheck: Duration,
     /// The longest sleep of a waiter that cannot.
-    pub(crate) recheck_unheard: Duration,
+    pub(crate) recheck_unsubscribed: Duration,
     /// The longest sleep in the plain layout, whose peers send no signal.
     pub(crate) recheck_plain: Duration,
 }
 
 /// How long one process may keep a lock among its own callers while others may be waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TurnBudget {
+pub(crate) struct HandoffBudget {
     pub(crate) count: u32,
     pub(crate) time: Duration,
 }
 
-impl TurnBudget {
+impl HandoffBudget {
     /// The tokens to set aside for a turn: never more than its microseconds, else tokens would outrun the time floor.
     pub(crate) fn block(&self) -> u32 {
         let microseconds = u32::try_from(self.time.as_micros()).unwrap_or(u32::MAX);
@@ -74,7 +74,7 @@ impl TurnBudget {
     }
 }
 
-impl Default for TurnBudget {
+impl Default for HandoffBudget {
     /// Short against the time for which a process gives way after its turn, so that a few processes take turns in a ring.
     fn default() -> Self {
         Self {
@@ -89,12 +89,12 @@ impl Default for Settings {
         Self {
             response_limit: Duration::from_secs(2),
             unreachable_after: Duration::from_secs(10),
-            turn: TurnBudget::default(),
-            claim_time: Duration::from_secs(1),
+            turn: HandoffBudget::default(),
+            pickup_timeout: Duration::from_secs(1),
             fair_grace: Duration::from_secs(5),
             yield_time: Duration::from_millis(5),
             recheck: Duration::from_secs(30),
-            recheck_unheard: Duration::from_secs(1),
+            recheck_unsubscribed: Duration::from_secs(1),
             recheck_plain: Duration::from_millis(100),
         }
     }
@@ -110,9 +110,9 @@ impl Core {
             meters,
             pending: Arc::default(),
             releases: Arc::default(),
-            meetings: Arc::default(),
+            barrier_waits: Arc::default(),
             executor,
-            queues: Register::default(),
+            queues: Registry::default(),
             closed: AtomicBool::new(false),
             closing: Notify::new(),
             engine,

@@ -8,7 +8,7 @@ use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::base::owner::Owner;
 use crate::base::token::Token;
-use crate::engine::{Claim, Copies, Rest, Target};
+use crate::engine::{Cooldown, InFlightRequests, QueueEntry, Target};
 use crate::error::LossReason;
 use crate::service::meters::Meters;
 use crate::service::request::HoldSpec;
@@ -30,7 +30,7 @@ pub enum HoldState {
 pub(crate) struct Grant {
     pub(crate) target: Arc<Target>,
     pub(crate) owner: Owner,
-    pub(crate) copies: Arc<Copies>,
+    pub(crate) requests: Arc<InFlightRequests>,
     pub(crate) spec: HoldSpec,
     /// The life in milliseconds that was asked for: the lease, and with a block of tokens the time of the local turns.
     pub(crate) asked: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Grant {
     /// The server's time in microseconds at the grant; at times a little later, never earlier.
     pub(crate) server_time: u64,
     /// The entry in the queue that a late copy of the request may still make, if there is such a copy.
-    pub(crate) late_claim: Option<Claim>,
+    pub(crate) late_queue_entry: Option<QueueEntry>,
 }
 
 /// One grant by the engine to one owner. Local guards take turns under it and share its state and deadline.
@@ -53,7 +53,7 @@ pub(crate) struct Grant {
 pub(crate) struct Hold {
     pub(crate) target: Arc<Target>,
     pub(crate) owner: Owner,
-    pub(crate) copies: Arc<Copies>,
+    pub(crate) requests: Arc<InFlightRequests>,
     /// What the local turns agree on.
     pub(crate) spec: HoldSpec,
     pub(crate) first_token: u64,
@@ -62,13 +62,13 @@ pub(crate) struct Hold {
     /// The tokens of the members, where several are held together.
     pub(crate) member_tokens: Box<[u64]>,
     /// The entry in the queue that a late copy of the request may still make.
-    pub(crate) late_claim: Option<Claim>,
+    pub(crate) late_queue_entry: Option<QueueEntry>,
     /// When the request that was granted left.
     pub(crate) granted: Moment,
     /// The server's time in microseconds when it was granted.
     pub(crate) server_time: u64,
     /// Until when the name stays taken after the hold, however that ends; set when a run begins.
-    rest: OnceLock<Rest>,
+    cooldown: OnceLock<Cooldown>,
     rest_forgone: AtomicBool,
     /// When the time of the local turns began. A slow line must not use it up before the first turn; a fixed lease counts
     /// from the request, so that each of its turns has all of it.
@@ -106,15 +106,15 @@ impl Hold {
         let hold = Self {
             target: grant.target,
             owner: grant.owner,
-            copies: grant.copies,
+            requests: grant.requests,
             spec: grant.spec,
             first_token: grant.first_token,
             block: grant.block,
             member_tokens: grant.member_tokens,
-            late_claim: grant.late_claim,
+            late_queue_entry: grant.late_queue_entry,
             granted,
             server_time: grant.server_time,
-            rest: OnceLock::new(),
+            cooldown: OnceLock::new(),
             rest_forgone: AtomicBool::new(false),
             turns_from: if terms.lease.is_renewed() { now } else { granted },
             longest_until,
@@ -161,7 +161,7 @@ impl Hold {
         }
         if now >= self.deadline() {
             self.lose(if now >= self.longest_until {
-                LossReason::LongestHoldReached
+                LossReason::MaxHoldReached
             } else {
                 LossReason::DeadlinePassed
             });
@@ -282,21 +282,21 @@ impl Hold {
     }
 
     /// From now on, when the hold ends its name stays taken until so long after the grant.
-    pub(crate) fn rest_for(&self, span: Duration) {
+    pub(crate) fn set_cooldown(&self, span: Duration) {
         let longest = whole_milliseconds(span);
         let until = self.server_time.div_ceil(1_000).saturating_add(longest);
         // Only the first word counts, and there is only one.
-        let _ = self.rest.set(Rest { until, longest });
+        let _ = self.cooldown.set(Cooldown { until, longest });
     }
 
     /// The name is to be free at the end of the hold after all.
-    pub(crate) fn forgo_rest(&self) {
+    pub(crate) fn skip_cooldown(&self) {
         self.rest_forgone.store(true, Ordering::Release);
     }
 
-    pub(crate) fn rest(&self) -> Option<Rest> {
+    pub(crate) fn cooldown(&self) -> Option<Cooldown> {
         let forgone = self.rest_forgone.load(Ordering::Acquire);
-        self.rest.get().copied().filter(|_| !forgone)
+        self.cooldown.get().copied().filter(|_| !forgone)
     }
 
     /// Told when the hold ends or its deadline moves.
@@ -308,7 +308,7 @@ impl Hold {
 const REASONS: [LossReason; 5] = [
     LossReason::DeadlinePassed,
     LossReason::GoneOnServer,
-    LossReason::LongestHoldReached,
+    LossReason::MaxHoldReached,
     LossReason::Forked,
     LossReason::KeeperClosed,
 ];

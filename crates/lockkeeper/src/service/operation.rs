@@ -6,7 +6,9 @@ use super::retry::ask_until;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
-use crate::engine::{ANSWER_LIFE, Action, Answer, Copies, Lane, Operation, Outcome, StepError, Target, TypedStep};
+use crate::engine::{
+    Action, Answer, IDEMPOTENCY_TTL, InFlightRequests, Lane, Operation, Outcome, StepError, Target, TypedStep,
+};
 use crate::error::Error;
 
 /// Performs one operation, and repeats it under the same mark while the server does not answer: a repeat of what was done
@@ -36,13 +38,13 @@ pub(crate) async fn operate_within(
     core.check(target)?;
     core.engine.settle();
     // No longer than half the life of a kept answer: a repeat must find it.
-    let patience = limit.min(Duration::from_millis(ANSWER_LIFE / 2));
+    let patience = limit.min(Duration::from_millis(IDEMPOTENCY_TTL / 2));
     let until = core.clock_now().plus(patience);
     let operation = Operation {
         target: Arc::clone(target),
         action,
         mark: core.owners.next(),
-        copies: Arc::new(Copies::new()),
+        requests: Arc::new(InFlightRequests::new()),
     };
     Ok(repeat(core, Lane::Foreground, &operation, until).await)
 }

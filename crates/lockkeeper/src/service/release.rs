@@ -1,7 +1,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use super::cleanup::{Closed, Closing, close};
+use super::cleanup::{Closed, Revocation, close};
 use super::core::Core;
 use super::hold::Hold;
 use super::in_flight::InFlightRelease;
@@ -17,9 +17,9 @@ pub enum Unlocked {
     /// It is free on the server, by this call.
     Freed,
     /// It passed to the next caller in this process without being freed.
-    PassedOn,
-    /// Its work is over, and nobody holds it, but it stays taken until its [least time](crate::Periodic::at_least) is over.
-    Resting,
+    HandedOff,
+    /// Its work is over, and nobody holds it, but it stays taken until its [least time](crate::JobLock::at_least) is over.
+    Cooldown,
     /// Another guard of the same hold (re-entry) still has it.
     StillHeld,
     /// The hold has ended on the server. Whether this call ended it is not known, since the reply that would have said so was lost.
@@ -52,15 +52,15 @@ impl<'a, F: Fn(Closed) + Clone + Send + 'static> Releasing<'a, F> {
         // No longer than the hold has left: after that nobody is kept out any more.
         let over = self.hold.deadline();
         let limit = over.since(core.clock_now()).min(core.settings.response_limit);
-        let step = Closing::of(core, self.hold).release;
+        let step = Revocation::of(core, self.hold).release;
         match core.engine.ask(Lane::Foreground, step, limit).await {
             Ok(answer) => {
                 let closed = Closed::from(answer.reply);
                 self.done = true;
                 (self.told)(closed);
-                if self.hold.copies.open_after(answer.server_time).is_some() {
+                if self.hold.requests.open_after(answer.server_time).is_some() {
                     // An unanswered copy of the acquire may still arrive, and would take the lock for nobody.
-                    close(core, Closing::of(core, self.hold), |_| {});
+                    close(core, Revocation::of(core, self.hold), |_| {});
                 }
                 outcome_of(closed, String::new())
             }
@@ -74,9 +74,9 @@ impl<'a, F: Fn(Closed) + Clone + Send + 'static> Releasing<'a, F> {
         let core = self.core;
         let (tell, heard) = tokio::sync::oneshot::channel();
         let told = self.told.clone();
-        let closing = Closing {
+        let closing = Revocation {
             may_have_ended: error.effect == Effect::Possible,
-            ..Closing::of(core, self.hold)
+            ..Revocation::of(core, self.hold)
         };
         let detail = error.into_error("releasing", &self.hold.target).to_string();
         core.meters.clean_ups.increment(1);
@@ -99,7 +99,7 @@ impl<'a, F: Fn(Closed) + Clone + Send + 'static> Releasing<'a, F> {
 fn outcome_of(closed: Closed, detail: String) -> Result<Unlocked, Error> {
     match closed {
         Closed::Freed { .. } => Ok(Unlocked::Freed),
-        Closed::Resting => Ok(Unlocked::Resting),
+        Closed::Cooldown => Ok(Unlocked::Cooldown),
         Closed::Unclear => Ok(Unlocked::Ended),
         Closed::NotThere => Err(Error::NotHeld),
         Closed::LeaseOver => Err(Error::OutcomeUnknown { detail }),
@@ -109,7 +109,7 @@ fn outcome_of(closed: Closed, detail: String) -> Result<Unlocked, Error> {
 impl<F: Fn(Closed) + Clone + Send + 'static> Drop for Releasing<'_, F> {
     fn drop(&mut self) {
         if !self.done {
-            close(self.core, Closing::of(self.core, self.hold), self.told.clone());
+            close(self.core, Revocation::of(self.core, self.hold), self.told.clone());
         }
     }
 }

@@ -188,7 +188,7 @@ impl Renewal {
                 lease,
                 longest: hold.longest_lease(lease),
                 refresh_token: hold.token_refresh_is_due(now, TOKEN_REFRESH),
-                copies: Arc::clone(&hold.copies),
+                requests: Arc::clone(&hold.requests),
             });
             asking.push(hold);
         }

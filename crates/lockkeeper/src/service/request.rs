@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::core::{Core, Settings};
-use super::turn::Turn;
+use super::guard::GuardInner;
 use super::waiting::Polling;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
@@ -77,7 +77,7 @@ pub(crate) fn account(
     target: &Target,
     request: &Request,
     started: Moment,
-    result: &Result<Arc<Turn>, Error>,
+    result: &Result<Arc<GuardInner>, Error>,
 ) {
     let meters = &core.meters;
     let waited = core.clock_now().since(started);
@@ -92,7 +92,7 @@ pub(crate) fn account(
         Err(error) => {
             match error {
                 Error::Busy { .. } => meters.busy.increment(1),
-                Error::TimedOut { .. } | Error::AttemptsUsedUp { .. } => {
+                Error::TimedOut { .. } | Error::AttemptsExhausted { .. } => {
                     meters.timed_out.increment(1);
                     meters.waited(waited);
                 }

@@ -5,7 +5,7 @@ use super::waiting::sleep_until;
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::name::Name;
-use crate::engine::{Answer, Cause, Lane, SILENCE, StepError, TypedStep};
+use crate::engine::{Answer, Cause, Lane, NO_REPLY_AFTER, StepError, TypedStep};
 use crate::error::Effect;
 
 /// How often a request that the server refused as too late is repeated at once: the first repeat knows the server's time.
@@ -114,7 +114,7 @@ pub(crate) fn outage(
 
 /// Whether this is longer than a reply usually takes.
 fn is_silence(settings: &Settings, silent_for: Duration) -> bool {
-    silent_for >= SILENCE.min(settings.response_limit)
+    silent_for >= NO_REPLY_AFTER.min(settings.response_limit)
 }
 
 #[cfg(test)]

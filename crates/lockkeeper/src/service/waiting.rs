@@ -13,7 +13,7 @@ use crate::engine::{Busy, ObjectSpec, Subscription, Target, Topic};
 ///
 /// For deployments without pub/sub, or to match a peer's habits. The first pause is `pause`; each next one is `growth`
 /// times as long, up to `longest`; a random part of up to a tenth keeps waiters out of step. With a limit on attempts
-/// the call ends with [`Error::AttemptsUsedUp`](crate::Error::AttemptsUsedUp) once that many were made.
+/// the call ends with [`Error::AttemptsExhausted`](crate::Error::AttemptsExhausted) once that many were made.
 ///
 /// ```
 /// use lockkeeper::Polling;
@@ -97,9 +97,9 @@ pub(crate) fn recheck_after(settings: &Settings, spec: &ObjectSpec, busy: Busy, 
     } else if live {
         settings.recheck
     } else {
-        settings.recheck_unheard
+        settings.recheck_unsubscribed
     };
-    if let Some(again) = busy.look_again {
+    if let Some(again) = busy.retry_after {
         cap = cap.min(Duration::from_millis(again));
     }
     let cap = jittered(cap);
@@ -117,7 +117,7 @@ pub(crate) async fn subscribe(
     interrupted: impl Future<Output = ()>,
 ) -> Subscription {
     let subscription = core.engine.subscribe(target, topic);
-    let patience = core.clock_now().plus(core.settings.recheck_unheard);
+    let patience = core.clock_now().plus(core.settings.recheck_unsubscribed);
     tokio::select! {
         () = subscription.channel().becomes_live() => {}
         () = interrupted => {}

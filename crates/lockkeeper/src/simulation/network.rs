@@ -12,8 +12,8 @@ use crate::base::clock::{Clock, Moment};
 use crate::base::name::Name;
 use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::{
-    Acquired, Answer, Answering, Cause, Copies, Cursor, Engine, Inspect, Lane, Listing, Reply, SignalChange,
-    SignalTable, Step, StepError, Subscription, Target, Topic,
+    Acquired, Answer, Cause, Cursor, Engine, InFlightRequests, Inspect, Lane, Listing, Reply, SignalChange,
+    SignalTable, Step, StepError, StepFuture, Subscription, Target, Topic,
 };
 
 /// What happens to one request.
@@ -231,7 +231,7 @@ impl Engine for Link {
         self.server.clock()
     }
 
-    fn perform(&self, _lane: Lane, step: Step, limit: Duration) -> Answering<'_> {
+    fn perform(&self, _lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
         let fate = self.traffic.fate();
         let sent = Moment::of(&**self.clock());
         self.process.meets(fate, sent);
@@ -243,9 +243,9 @@ impl Engine for Link {
             limit,
             fate,
         };
-        let copies = copies_of(&step);
+        let requests = copies_of(&step);
         Box::pin(async move {
-            let tickets: Vec<_> = copies.iter().map(|one| one.sending(sent, request.use_by)).collect();
+            let tickets: Vec<_> = requests.iter().map(|one| one.sending(sent, request.use_by)).collect();
             let (answer, answered) = oneshot::channel();
             let counts_from_the_answer = request.traffic.network.counts_from_the_answer;
             // It goes its way, whatever its sender does meanwhile.
@@ -346,7 +346,7 @@ impl Request {
     fn distort(&self, acquired: &mut Acquired) {
         let network = self.traffic.network;
         match acquired {
-            Acquired::Busy(busy) if network.tells_no_time_left => (busy.time_left, busy.look_again) = (None, None),
+            Acquired::Busy(busy) if network.tells_no_time_left => (busy.time_left, busy.retry_after) = (None, None),
             Acquired::Granted { first_token, .. } if network.repeats_tokens => *first_token = 1,
             _ => {}
         }
@@ -367,11 +367,11 @@ impl Request {
 }
 
 /// Where the client notes what it has in flight.
-fn copies_of(step: &Step) -> Vec<Arc<Copies>> {
+fn copies_of(step: &Step) -> Vec<Arc<InFlightRequests>> {
     match step {
-        Step::Acquire(acquire) => vec![Arc::clone(&acquire.copies)],
-        Step::Renew(entries) => entries.iter().map(|entry| Arc::clone(&entry.copies)).collect(),
-        Step::Operate(operation) => vec![Arc::clone(&operation.copies)],
+        Step::Acquire(acquire) => vec![Arc::clone(&acquire.requests)],
+        Step::Renew(entries) => entries.iter().map(|entry| Arc::clone(&entry.requests)).collect(),
+        Step::Operate(operation) => vec![Arc::clone(&operation.requests)],
         Step::Release(_) | Step::ForceRelease(_) | Step::Inspect(_) => Vec::new(),
     }
 }
@@ -379,11 +379,11 @@ fn copies_of(step: &Step) -> Vec<Arc<Copies>> {
 /// The server must not write to the client's notes.
 fn with_own_copies(mut step: Step) -> Step {
     match &mut step {
-        Step::Acquire(acquire) => acquire.copies = Arc::new(Copies::new()),
+        Step::Acquire(acquire) => acquire.requests = Arc::new(InFlightRequests::new()),
         Step::Renew(entries) => entries
             .iter_mut()
-            .for_each(|entry| entry.copies = Arc::new(Copies::new())),
-        Step::Operate(operation) => operation.copies = Arc::new(Copies::new()),
+            .for_each(|entry| entry.requests = Arc::new(InFlightRequests::new())),
+        Step::Operate(operation) => operation.requests = Arc::new(InFlightRequests::new()),
         Step::Release(_) | Step::ForceRelease(_) | Step::Inspect(_) => {}
     }
     step

@@ -14,8 +14,8 @@ use crate::engine::{Action, Engine, Inspect, ObjectSpec, Operation, SEMAPHORE};
 use crate::object::options::Options;
 use crate::service::core::{Core, Settings};
 use crate::service::executor::Executor;
+use crate::service::guard::GuardInner;
 use crate::service::hold::{Hold, HoldState};
-use crate::service::turn::Turn;
 
 /// What must never be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,7 +129,7 @@ struct Judge {
 }
 
 impl Judge {
-    fn granted(&self, turn: &Turn, now: Moment) {
+    fn granted(&self, turn: &GuardInner, now: Moment) {
         let mut holds = self.holds.lock().unwrap();
         if holds
             .iter()
@@ -146,7 +146,7 @@ impl Judge {
         *last = token;
     }
 
-    fn gives_up(&self, turn: &Turn) {
+    fn gives_up(&self, turn: &GuardInner) {
         let mut holds = self.holds.lock().unwrap();
         holds.retain(|hold| !Arc::ptr_eq(hold, &turn.hold));
     }

@@ -442,7 +442,7 @@ async fn who_waits_in_line_over_an_orderly_failover_has_its_turn() {
             before
         });
         wait_until("a place in line", SOON, async || {
-            let line = format!("lockkeeper_line:{{{name}}}");
+            let line = format!("lockkeeper_queue:{{{name}}}");
             let places: usize = cluster.master(0).query(cmd("ZCARD").arg(line)).await;
             if places == count { Ok(()) } else { Err(places) }
         })

@@ -80,9 +80,9 @@ async fn a_wait_takes_exactly_its_budget() {
 #[tokio::test(start_paused = true)]
 async fn the_longest_hold_is_kept_to() {
     let keeper = Keeper::embedded();
-    let guard = keeper.mutex("hung").longest_hold(100 * SECOND).lock().await.unwrap();
+    let guard = keeper.mutex("hung").max_hold(100 * SECOND).lock().await.unwrap();
     let started = Instant::now();
-    assert_eq!(guard.lost().await, LossReason::LongestHoldReached);
+    assert_eq!(guard.lost().await, LossReason::MaxHoldReached);
     assert!(started.elapsed() >= 100 * SECOND && started.elapsed() < 101 * SECOND);
 }
 
@@ -95,7 +95,7 @@ async fn polling_pauses_as_it_was_told() {
     let polling = Polling::every(10 * SECOND).attempts(4);
     let refused = other.mutex("polled").polling(polling).lock().await;
     assert!(
-        matches!(refused, Err(Error::AttemptsUsedUp { attempts: 4, .. })),
+        matches!(refused, Err(Error::AttemptsExhausted { attempts: 4, .. })),
         "{refused:?}"
     );
     // Three pauses, each with up to a tenth of jitter.
@@ -154,7 +154,7 @@ async fn a_fleet_does_a_daily_job_once_a_day() {
         let runs = Arc::clone(&runs);
         tokio::spawn(async move {
             let job = keeper
-                .periodic("nightly")
+                .job_lock("nightly")
                 .at_least(24 * 60 * MINUTE)
                 .at_most(90 * MINUTE);
             // Not in step, and not for the whole of the last day.
@@ -191,7 +191,7 @@ async fn a_run_that_dies_costs_its_most_time_and_no_more() {
     let other = keeper.embedded_peer().unwrap();
     let job = |keeper: &Keeper| {
         keeper
-            .periodic("dies")
+            .job_lock("dies")
             .at_least(24 * 3600 * SECOND)
             .at_most(3600 * SECOND)
     };
@@ -209,10 +209,10 @@ async fn a_run_that_dies_costs_its_most_time_and_no_more() {
 #[tokio::test(start_paused = true)]
 async fn a_rest_ends_to_the_millisecond() {
     let keeper = Keeper::embedded();
-    let job = keeper.periodic("exact").at_least(20 * 3600 * SECOND);
+    let job = keeper.job_lock("exact").at_least(20 * 3600 * SECOND);
     let ran = job.run(|_| tokio::time::sleep(1800 * SECOND)).await.unwrap().unwrap();
-    assert_eq!(ran.release, Ok(Unlocked::Resting));
-    let left = keeper.inspect("exact").await.unwrap().resting.unwrap();
+    assert_eq!(ran.release, Ok(Unlocked::Cooldown));
+    let left = keeper.inspect("exact").await.unwrap().cooldown.unwrap();
     let expected = 20 * 3600 * SECOND - 1800 * SECOND;
     assert!(left.abs_diff(expected) <= Duration::from_millis(2), "{left:?}");
     advance(left - Duration::from_millis(3)).await;

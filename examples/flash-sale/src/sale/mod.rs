@@ -24,7 +24,7 @@ pub(crate) use outcome::{Outcome, Receipt, SaleError};
 use crate::deployment::Deployment;
 use crate::stock::{Condition, Sale, Sight, Stock};
 use crate::waiting_room::{Place, WaitingRoom};
-use lockkeeper::{Keeper, Lease, Mutex, Ran};
+use lockkeeper::{Keeper, Lease, Mutex, RunOutcome};
 use outcome::Asked;
 use std::sync::Arc;
 use std::time::Duration;
@@ -202,7 +202,7 @@ impl Purchase {
 }
 
 /// What came of a turn that is cancelled when its hold is lost.
-fn settle(ran: Ran<Result<Outcome, SaleError>>) -> Result<Outcome, SaleError> {
+fn settle(ran: RunOutcome<Result<Outcome, SaleError>>) -> Result<Outcome, SaleError> {
     if let Err(error) = &ran.release {
         tracing::debug!(%error, "a turn was not given up in the normal way");
     }

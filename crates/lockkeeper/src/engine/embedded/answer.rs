@@ -2,7 +2,7 @@
 
 use super::keyspace::Value;
 use super::store::Store;
-use crate::engine::{ANSWER_LIFE, Outcome};
+use crate::engine::{IDEMPOTENCY_TTL, Outcome};
 
 pub(crate) fn known(store: &mut Store<'_>, key: &str) -> Option<Outcome> {
     match &store.get(key)?.value {
@@ -14,5 +14,5 @@ pub(crate) fn known(store: &mut Store<'_>, key: &str) -> Option<Outcome> {
 pub(crate) fn keep(store: &mut Store<'_>, key: &str, outcome: &Outcome) {
     // What only looks is asked again.
     let Outcome::Number(number) = outcome else { return };
-    store.put_for(key, Value::Text(number.to_string()), ANSWER_LIFE);
+    store.put_for(key, Value::Text(number.to_string()), IDEMPOTENCY_TTL);
 }

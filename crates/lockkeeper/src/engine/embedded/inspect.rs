@@ -8,7 +8,7 @@ use super::token;
 use crate::base::name::Name;
 use crate::engine::inspection::{Content, Facts, Permits};
 use crate::engine::object::{self, MUTEX};
-use crate::engine::{Holder, InLine, Inspection, NEVER, Target};
+use crate::engine::{Holder, Inspection, NEVER, QueuedWaiter, Target};
 
 pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
     let now = store.now;
@@ -52,8 +52,8 @@ fn scores(store: &mut Store<'_>, key: &str) -> Option<BTreeMap<String, i64>> {
 }
 
 /// Waiters with the moments at which they count as dead.
-fn waiting(ends: &BTreeMap<String, i64>, now: i64) -> Vec<InLine> {
-    let waiter = |(owner, end): (&String, &i64)| InLine {
+fn waiting(ends: &BTreeMap<String, i64>, now: i64) -> Vec<QueuedWaiter> {
+    let waiter = |(owner, end): (&String, &i64)| QueuedWaiter {
         owner: owner.clone(),
         time_left: Some(u64::try_from(end - now).unwrap_or(0)),
     };

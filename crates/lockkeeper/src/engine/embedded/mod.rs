@@ -25,8 +25,8 @@ use self::keyspace::{Keyspace, Now};
 use self::store::Store;
 use self::timeline::Timeline;
 use super::{
-    Answer, Answering, Copies, Cursor, Engine, ForceRelease, Inspect, Lane, Listing, Operation, Outcome, Renew, Reply,
-    SignalChange, SignalTable, Step, StepError, Subscription, Target, Topic, TypedStep,
+    Answer, Cursor, Engine, ForceRelease, InFlightRequests, Inspect, Lane, Listing, Operation, Outcome, Renew, Reply,
+    SignalChange, SignalTable, Step, StepError, StepFuture, Subscription, Target, Topic, TypedStep,
 };
 use crate::base::clock::{Clock, Moment};
 
@@ -156,12 +156,12 @@ impl EmbeddedEngine {
 fn take(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
     Ok(match step {
         Step::Acquire(step) => {
-            note_copy(&step.copies, store.now.at);
+            note_copy(&step.requests, store.now.at);
             Reply::Acquired(step.target.spec.steps.acquire(store, &step)?)
         }
         Step::Renew(entries) => {
             let mut renew = |entry: &Renew| {
-                note_copy(&entry.copies, store.now.at);
+                note_copy(&entry.requests, store.now.at);
                 Ok(entry.target.spec.steps.renew(store, entry))
             };
             Reply::Renewed(entries.iter().map(&mut renew).collect())
@@ -171,7 +171,7 @@ fn take(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
             Reply::ForceReleased(target.spec.steps.force_release(store, &target)?)
         }
         Step::Operate(step) => {
-            note_copy(&step.copies, store.now.at);
+            note_copy(&step.requests, store.now.at);
             Reply::Operated(operate(store, &step)?)
         }
         Step::Inspect(Inspect(name)) => Reply::Inspected(inspect::inspect(store, &name)),
@@ -180,7 +180,7 @@ fn take(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
 
 /// An operation, whose answer is kept if it changed something.
 fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
-    let kept = step.action.is_change().then(|| step.target.answer_key(&step.mark));
+    let kept = step.action.is_change().then(|| step.target.result_key(&step.mark));
     if let Some(key) = &kept
         && let Some(answer) = answer::known(store, key)
     {
@@ -194,8 +194,8 @@ fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError
 }
 
 /// A copy that is answered at once: it only tells when the first one was sent.
-fn note_copy(copies: &Copies, at: Moment) {
-    copies.sending(at, 0).answered();
+fn note_copy(requests: &InFlightRequests, at: Moment) {
+    requests.sending(at, 0).answered();
 }
 
 impl fmt::Debug for EmbeddedEngine {
@@ -210,7 +210,7 @@ impl Engine for EmbeddedEngine {
     }
 
     /// Answers at the first poll; the limit cannot be reached.
-    fn perform(&self, _lane: Lane, step: Step, _limit: Duration) -> Answering<'_> {
+    fn perform(&self, _lane: Lane, step: Step, _limit: Duration) -> StepFuture<'_> {
         Box::pin(async move { self.perform_now(step) })
     }
 

@@ -6,7 +6,7 @@ use super::OBJECTS;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::engine::inspection::{Content, Facts, Permits};
-use crate::engine::{Holder, Inspection, Layout, UNLOCK_LATCH, is_data, is_resting_mark, is_unlock_latch};
+use crate::engine::{Holder, Inspection, Layout, UNLOCK_LATCH, is_cooldown_marker, is_data, is_unlock_latch};
 
 pub(crate) fn inspect(name: &Name, facts: Facts) -> Inspection {
     let token = facts.token;
@@ -67,7 +67,7 @@ fn holders(fields: &BTreeMap<String, String>, time_left: Option<u64>) -> Option<
 
 fn lock(layout: Layout, mut holders: Vec<Holder>, facts: Facts) -> Inspection {
     let all = holders.len();
-    holders.retain(|holder| !is_resting_mark(&holder.owner));
+    holders.retain(|holder| !is_cooldown_marker(&holder.owner));
     // Without waiters in Redisson's queue a fair mutex cannot be told from another.
     let (kind, waiting) = match (layout, facts.fair_queue) {
         (_, waiting) if !waiting.is_empty() => (ObjectKind::FairMutex, waiting),
@@ -76,7 +76,7 @@ fn lock(layout: Layout, mut holders: Vec<Holder>, facts: Facts) -> Inspection {
     };
     Inspection {
         layout: Some(layout),
-        resting: facts.time_left.filter(|_| holders.len() < all),
+        cooldown: facts.time_left.filter(|_| holders.len() < all),
         holders,
         waiting,
         ..kind.into()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::engine::embedded::keyspace::Value;
 use crate::engine::embedded::store::Store;
 use crate::engine::spec::OwnerIds;
-use crate::engine::{Cause, NUMBER_RECORD_LIFE, StepError, Target, is_name};
+use crate::engine::{Cause, NUMBER_RECORD_TTL, StepError, Target, is_name};
 
 /// The text of the number under the name, `None` if there is none. Whatever else is there is another kind.
 pub(crate) fn text(store: &mut Store<'_>, target: &Target) -> Result<Option<String>, StepError> {
@@ -43,7 +43,7 @@ pub(crate) fn kind_on_record(store: &mut Store<'_>, target: &Target) -> Option<S
 pub(crate) fn note(store: &mut Store<'_>, target: &Target) {
     let now = store.now;
     let life = store.get(target.name.as_str()).and_then(|entry| entry.expiry);
-    let expiry = now.at.plus(Duration::from_millis(NUMBER_RECORD_LIFE));
+    let expiry = now.at.plus(Duration::from_millis(NUMBER_RECORD_TTL));
     let expiry = life.map_or(expiry, |life| life.min(expiry));
     let word = Value::Text(target.spec.kind.name().to_owned());
     store.put(&target.number_record_key(), word, Some(expiry));

@@ -11,7 +11,8 @@ use crate::base::owner::Owner;
 use crate::engine::redis::calls::{Part, Window};
 use crate::engine::redis::script::Script;
 use crate::engine::{
-    Acquire, Copies, ForceRelease, Inspect, ObjectSpec, Operation, Release, Renew, Rest, Step, Target, Waiting,
+    Acquire, Cooldown, ForceRelease, InFlightRequests, Inspect, ObjectSpec, Operation, Release, Renew, Step, Target,
+    Waiting,
 };
 
 const LEASE: u64 = 5_000;
@@ -61,7 +62,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
                 lease: LEASE,
                 longest: LEASE,
                 refresh_token: false,
-                copies: Arc::new(Copies::new()),
+                requests: Arc::new(InFlightRequests::new()),
             }]));
         }
         if target.spec.kind == ObjectKind::RwLock {
@@ -75,7 +76,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
         }
         if target.spec.kind == ObjectKind::JobLock {
             steps.push(Step::Release(Release {
-                rest: Some(Rest { until: 1, longest: 1 }),
+                cooldown: Some(Cooldown { until: 1, longest: 1 }),
                 ..Release::new(target, owner)
             }));
         }

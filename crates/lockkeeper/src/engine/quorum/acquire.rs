@@ -15,7 +15,7 @@ use super::round::Round;
 use super::tally::Tally;
 use super::{Members, TWINS, parts};
 use crate::engine::{Acquire, Acquired, Action, Answer, Busy, Cause, Lane, Operation, Reply, StepError, Target};
-use crate::error::{Effect, NodeSaid, Refusal};
+use crate::error::{Effect, NodeOutcome, Refusal};
 
 /// How long slow nodes are waited for at least, once a majority has answered and one of them may make the difference.
 const GRACE: Duration = Duration::from_millis(10);
@@ -40,9 +40,9 @@ pub(super) async fn acquire(
 ) -> Result<Answer, StepError> {
     let sent = members.now();
     members.note_lease(step.lease);
-    let ballot = members.ballots.of(&step.owner, &step.copies, members.nodes.len());
+    let ballot = members.ballots.of(&step.owner, &step.requests, members.nodes.len());
     ballot.may_count();
-    let ticket = step.copies.sending(sent, OPEN);
+    let ticket = step.requests.sending(sent, OPEN);
     let answer = |acquired| Answer {
         reply: Reply::Acquired(acquired),
         sent,
@@ -58,9 +58,9 @@ pub(super) async fn acquire(
         }
         FirstRound::Busy { busy, split } => {
             ballot.was_refused();
-            let look_again = members.contention.refused(&step.target.name, split, sent);
+            let retry_after = members.contention.refused(&step.target.name, split, sent);
             Ok(answer(Acquired::Busy(Busy {
-                look_again: Some(look_again),
+                retry_after: Some(retry_after),
                 ..busy
             })))
         }
@@ -69,7 +69,7 @@ pub(super) async fn acquire(
     if ballot.is_all_clean() {
         ticket.answered();
         // An earlier copy that was given up is still to be closed, and that needs to know that nothing came of it.
-        if !step.copies.is_open() {
+        if !step.requests.is_open() {
             members.ballots.forget(&step.owner);
         }
     }
@@ -108,7 +108,7 @@ async fn first_round(
     for node in 0..members.nodes.len() {
         let step = Acquire {
             block: 1,
-            copies: Arc::clone(ballot.copies(node)),
+            requests: Arc::clone(ballot.requests(node)),
             ..step.clone()
         };
         round.ask(
@@ -128,10 +128,10 @@ async fn first_round(
                 votes.push((node, tokens));
             }
             Vote::Busy(refused) => {
-                tally.said(node, NodeSaid::Busy);
+                tally.outcome(node, NodeOutcome::Busy);
                 busy.push(refused);
             }
-            Vote::Abstains(counts_in) => tally.said(node, NodeSaid::Restarted { counts_in }),
+            Vote::Abstains(counts_in) => tally.outcome(node, NodeOutcome::Restarted { counts_in }),
             Vote::Failed(error) => tally.failed(node, &error),
         }
         let answered = votes.len() + busy.len();
@@ -284,7 +284,7 @@ pub(super) async fn give_again(members: &Arc<Members>, node: usize, lane: Lane, 
         return;
     }
     let step = Acquire {
-        copies: Arc::clone(ballot.copies(node)),
+        requests: Arc::clone(ballot.requests(node)),
         ..step
     };
     let name = step.target.name.clone();

@@ -1,7 +1,7 @@
 //! What is known of one owner text on each node.
 //!
 //! The nodes have clocks of their own, so no moment of "the server's time" speaks for all of them. Each node has its own
-//! [`Copies`], on its own clock, and is *clean* when a release was answered there later than anything that could still give
+//! [`InFlightRequests`], on its own clock, and is *clean* when a release was answered there later than anything that could still give
 //! this owner something. The copies of the step itself know only two moments: [`OPEN`], until which something may come to
 //! life as long as a node is not clean, and [`CLOSED`], the time of a release after which all of them are.
 
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::Notify;
 
 use crate::base::owner::Owner;
-use crate::engine::Copies;
+use crate::engine::InFlightRequests;
 
 /// Until when something of an owner could come to life while any node is not clean.
 pub(super) const OPEN: u64 = u64::MAX - 1;
@@ -34,14 +34,14 @@ pub(super) struct Ballot {
     given_up: Notify,
     /// Told when a node has answered a release.
     answered: Notify,
-    step: Weak<Copies>,
+    step: Weak<InFlightRequests>,
     known: bool,
 }
 
 /// One owner text on one node. Times are the node's.
 #[derive(Debug)]
 struct Vote {
-    copies: Arc<Copies>,
+    requests: Arc<InFlightRequests>,
     /// The last time at which it was seen to have a record.
     held_at: AtomicU64,
     /// The last time at which a release was answered.
@@ -54,9 +54,9 @@ struct Vote {
 }
 
 impl Ballot {
-    fn new(nodes: usize, step: Weak<Copies>) -> Self {
+    fn new(nodes: usize, step: Weak<InFlightRequests>) -> Self {
         let vote = || Vote {
-            copies: Arc::new(Copies::new()),
+            requests: Arc::new(InFlightRequests::new()),
             held_at: AtomicU64::new(0),
             released_at: AtomicU64::new(0),
             freed: AtomicBool::new(false),
@@ -87,8 +87,8 @@ impl Ballot {
         !self.known
     }
 
-    pub(super) fn copies(&self, node: usize) -> &Arc<Copies> {
-        &self.votes[node].copies
+    pub(super) fn requests(&self, node: usize) -> &Arc<InFlightRequests> {
+        &self.votes[node].requests
     }
 
     /// The node has a record of this owner, or had one at that time.
@@ -131,7 +131,7 @@ impl Ballot {
         if vote.asking.load(Ordering::Acquire) > 0 {
             return false;
         }
-        let open_until = vote.copies.open_until();
+        let open_until = vote.requests.open_until();
         let held_at = vote.held_at.load(Ordering::Acquire);
         let released_at = vote.released_at.load(Ordering::Acquire);
         // Within a microsecond it cannot be told which came first.
@@ -245,7 +245,7 @@ impl Ballots {
     }
 
     /// The ballot of an owner, whose steps carry these copies.
-    pub(super) fn of(&self, owner: &Owner, copies: &Arc<Copies>, nodes: usize) -> Arc<Ballot> {
+    pub(super) fn of(&self, owner: &Owner, requests: &Arc<InFlightRequests>, nodes: usize) -> Arc<Ballot> {
         let mut register = self.lock();
         if let Some(ballot) = register.ballots.get(owner) {
             return Arc::clone(ballot);
@@ -255,7 +255,7 @@ impl Ballots {
             register.ballots.retain(|_, ballot| ballot.step.strong_count() > 0);
             register.sweep_at = register.ballots.len() * 2;
         }
-        let ballot = Arc::new(Ballot::new(nodes, Arc::downgrade(copies)));
+        let ballot = Arc::new(Ballot::new(nodes, Arc::downgrade(requests)));
         register.ballots.insert(owner.clone(), Arc::clone(&ballot));
         ballot
     }
@@ -289,7 +289,7 @@ mod tests {
     fn a_node_is_clean_when_a_release_came_after_all_that_could_give_something() {
         let ballot = ballot();
         assert!(ballot.is_all_clean());
-        drop(ballot.copies(1).sending(Moment::from_nanos(1), 500));
+        drop(ballot.requests(1).sending(Moment::from_nanos(1), 500));
         assert!(!ballot.is_clean(1) && ballot.is_clean(0));
         // A copy may still come: "not there" only means "not yet".
         ballot.releasing(1).answered(false, 500);
@@ -328,12 +328,12 @@ mod tests {
     #[test]
     fn owners_of_whom_nobody_asks_any_more_are_let_go() {
         let ballots = Ballots::default();
-        let kept = Arc::new(Copies::new());
+        let kept = Arc::new(InFlightRequests::new());
         ballots.of(&Owner::from_text("kept:1"), &kept, 3);
         for number in 0..10_000 {
             ballots.of(
                 &Owner::from_text(&format!("gone:{number}")),
-                &Arc::new(Copies::new()),
+                &Arc::new(InFlightRequests::new()),
                 3,
             );
         }

@@ -36,7 +36,7 @@ use self::round::Round;
 use self::tally::Tally;
 use super::redis::keeper_ended;
 use super::{
-    Answer, Answering, Cursor, Engine, Lane, Listing, ObjectSpec, Released, Reply, SignalTable, Step, StepError,
+    Answer, Cursor, Engine, Lane, Listing, ObjectSpec, Released, Reply, SignalTable, Step, StepError, StepFuture,
     Subscription, Target, Topic,
 };
 use crate::base::clock::{Clock, Moment};
@@ -205,7 +205,7 @@ impl Engine for QuorumEngine {
         &self.members.clock
     }
 
-    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> Answering<'_> {
+    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
         Box::pin(async move {
             let work = perform(Arc::clone(&self.members), lane, step, limit);
             if Handle::try_current().is_ok() {

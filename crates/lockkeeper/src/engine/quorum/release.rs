@@ -13,7 +13,7 @@ use super::{Members, nothing_there};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{Answer, ForceRelease, Lane, Release, Released, Reply, StepError, Target};
-use crate::error::{Effect, NodeSaid};
+use crate::error::{Effect, NodeOutcome};
 
 /// How long a release waits for an earlier one of the same owner that is on its way to the same node, instead of sending
 /// another.
@@ -71,7 +71,7 @@ pub(super) async fn release(
         if ballot.freed(node) {
             tally.done(node);
         } else if ballot.is_clean(node) && !ballot.is_unknown() {
-            tally.said(node, NodeSaid::NotThere);
+            tally.outcome(node, NodeOutcome::NotThere);
         }
     }
     let mut receivers = 0;
@@ -79,7 +79,7 @@ pub(super) async fn release(
     // Nodes that have nothing of it any more, and may have freed it with a reply that was lost.
     let mut unclear = 0;
     let outcome = loop {
-        let (done, not_there) = (tally.count(), tally.count_of(&NodeSaid::NotThere));
+        let (done, not_there) = (tally.count(), tally.count_of(&NodeOutcome::NotThere));
         let is_certain = done >= members.needed || not_there >= members.needed;
         let is_settled = done + not_there + unclear >= members.needed;
         // Those that are clean without being asked say nothing of a hold by themselves.
@@ -106,7 +106,7 @@ pub(super) async fn release(
                 heard = true;
                 // Freed by an earlier release of this owner, it stays freed.
                 if !ballot.freed(node) {
-                    tally.said(node, NodeSaid::NotThere);
+                    tally.outcome(node, NodeOutcome::NotThere);
                 }
             }
             Some((node, Err(error))) => tally.failed(node, &error),

@@ -11,7 +11,7 @@ use super::ballot::{Ballot, OPEN};
 use super::round::Round;
 use super::tally::Tally;
 use crate::engine::{Acquire, Answer, Lane, Renew, Renewed, Reply, StepError};
-use crate::error::{Effect, NodeSaid};
+use crate::error::{Effect, NodeOutcome};
 
 /// How long slow nodes are waited for at least, once some holds are certain and others are not.
 const GRACE: Duration = Duration::from_millis(10);
@@ -31,14 +31,14 @@ pub(super) async fn renew(
         .iter()
         .map(|entry| {
             members.note_lease(entry.lease);
-            drop(entry.copies.sending(sent, OPEN));
-            members.ballots.of(&entry.owner, &entry.copies, nodes)
+            drop(entry.requests.sending(sent, OPEN));
+            members.ballots.of(&entry.owner, &entry.requests, nodes)
         })
         .collect();
     let mut round = Round::new();
     for node in 0..nodes {
         let entries = entries.iter().zip(&ballots).map(|(entry, ballot)| Renew {
-            copies: Arc::clone(ballot.copies(node)),
+            requests: Arc::clone(ballot.requests(node)),
             ..entry.clone()
         });
         round.ask(
@@ -84,7 +84,7 @@ pub(super) async fn renew(
 fn verdict(tally: &Tally<'_>) -> Option<Renewed> {
     if tally.count() >= tally.needed() {
         Some(Renewed::Held)
-    } else if tally.count_of(&NodeSaid::NotThere) >= tally.needed() {
+    } else if tally.count_of(&NodeOutcome::NotThere) >= tally.needed() {
         Some(Renewed::Gone)
     } else {
         None
@@ -96,7 +96,7 @@ fn take(tallies: &mut [Tally<'_>], node: usize, told: &Told) -> impl Iterator<It
     for (entry, tally) in tallies.iter_mut().enumerate() {
         match told.as_ref().map(|told| told.get(entry)) {
             Ok(Some(Ok(Renewed::Held))) => tally.done(node),
-            Ok(Some(Ok(Renewed::Gone))) => tally.said(node, NodeSaid::NotThere),
+            Ok(Some(Ok(Renewed::Gone))) => tally.outcome(node, NodeOutcome::NotThere),
             Ok(Some(Err(error))) | Err(error) => tally.failed(node, error),
             Ok(None) => {}
         }
@@ -162,7 +162,7 @@ impl Mending {
             target, owner, lease, ..
         } = &self.entries[entry];
         let step = Acquire {
-            copies: Arc::clone(self.ballots[entry].copies(node)),
+            requests: Arc::clone(self.ballots[entry].requests(node)),
             ..Acquire::new(target, owner, *lease)
         };
         give_again(&self.members, node, self.lane, step, &self.ballots[entry]).await;

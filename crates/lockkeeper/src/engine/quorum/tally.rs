@@ -1,12 +1,12 @@
 //! What each node said to one question.
 
 use super::Members;
-use crate::engine::{Cause, NoQuorum, SILENCE, StepError, kind_of_found, no_reply};
-use crate::error::{Effect, NodeReport, NodeSaid, Refusal};
+use crate::engine::{Cause, NO_REPLY_AFTER, NoQuorum, StepError, kind_of_found, no_reply};
+use crate::error::{Effect, NodeOutcome, NodeReport, Refusal};
 
 pub(super) struct Tally<'a> {
     members: &'a Members,
-    said: Vec<NodeSaid>,
+    outcome: Vec<NodeOutcome>,
     /// Something may have been done somewhere.
     effect: Effect,
     /// Some node's quarantine is shorter than the lease. They are all configured alike.
@@ -19,7 +19,7 @@ impl<'a> Tally<'a> {
     pub(super) fn new(members: &'a Members) -> Self {
         Self {
             members,
-            said: vec![NodeSaid::Pending; members.nodes.len()],
+            outcome: vec![NodeOutcome::Pending; members.nodes.len()],
             effect: Effect::None,
             too_long: None,
             wrong: None,
@@ -28,7 +28,7 @@ impl<'a> Tally<'a> {
 
     pub(super) fn done(&mut self, node: usize) {
         self.effect = Effect::Possible;
-        self.said[node] = NodeSaid::Done;
+        self.outcome[node] = NodeOutcome::Done;
     }
 
     /// Something may be done somewhere, though nobody said so.
@@ -36,46 +36,46 @@ impl<'a> Tally<'a> {
         self.effect = Effect::Possible;
     }
 
-    pub(super) fn said(&mut self, node: usize, said: NodeSaid) {
-        self.said[node] = said;
+    pub(super) fn outcome(&mut self, node: usize, outcome: NodeOutcome) {
+        self.outcome[node] = outcome;
     }
 
     pub(super) fn failed(&mut self, node: usize, error: &StepError) {
         if error.effect == Effect::Possible {
             self.effect = Effect::Possible;
         }
-        self.said[node] = match &error.cause {
-            Cause::Unreachable(detail) => NodeSaid::Unreachable(detail.clone()),
-            Cause::NoReply(_, silence) if *silence < SILENCE => NodeSaid::Pending,
-            Cause::NoReply(missing, silence) => NodeSaid::Unreachable(no_reply(missing, *silence)),
-            Cause::Late => NodeSaid::Unreachable("too slow".to_owned()),
-            Cause::Refused(refusal, detail) => NodeSaid::Refused(*refusal, detail.clone()),
+        self.outcome[node] = match &error.cause {
+            Cause::Unreachable(detail) => NodeOutcome::Unreachable(detail.clone()),
+            Cause::NoReply(_, silence) if *silence < NO_REPLY_AFTER => NodeOutcome::Pending,
+            Cause::NoReply(missing, silence) => NodeOutcome::Unreachable(no_reply(missing, *silence)),
+            Cause::Late => NodeOutcome::Unreachable("too slow".to_owned()),
+            Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
             Cause::WrongKind(found) | Cause::WrongMember(_, found) => {
                 self.wrong.get_or_insert_with(|| error.cause.clone());
-                NodeSaid::WrongKind(kind_of_found(found))
+                NodeOutcome::WrongKind(kind_of_found(found))
             }
-            Cause::Tls(fault, detail) => NodeSaid::Unreachable(format!("{fault}: {detail}")),
-            Cause::NotHeld => NodeSaid::NotThere,
-            Cause::Quarantined { left } => NodeSaid::Restarted { counts_in: *left },
-            Cause::Unconfirmed { confirmed, wanted } => NodeSaid::Unconfirmed {
+            Cause::Tls(fault, detail) => NodeOutcome::Unreachable(format!("{fault}: {detail}")),
+            Cause::NotHeld => NodeOutcome::NotThere,
+            Cause::Quarantined { left } => NodeOutcome::Restarted { counts_in: *left },
+            Cause::Unconfirmed { confirmed, wanted } => NodeOutcome::Unconfirmed {
                 confirmed: *confirmed,
                 wanted: *wanted,
             },
             Cause::LeaseTooLong { .. } => {
                 self.too_long = Some(error.cause.clone());
-                NodeSaid::Refused(Refusal::Other, "the lease is longer than its quarantine".to_owned())
+                NodeOutcome::Refused(Refusal::Other, "the lease is longer than its quarantine".to_owned())
             }
-            Cause::NoQuorum(_) => NodeSaid::Unreachable("it is no single server".to_owned()),
+            Cause::NoQuorum(_) => NodeOutcome::Unreachable("it is no single server".to_owned()),
         };
     }
 
     /// How many did as asked.
     pub(super) fn count(&self) -> usize {
-        self.count_of(&NodeSaid::Done)
+        self.count_of(&NodeOutcome::Done)
     }
 
-    pub(super) fn count_of(&self, wanted: &NodeSaid) -> usize {
-        self.said.iter().filter(|said| *said == wanted).count()
+    pub(super) fn count_of(&self, wanted: &NodeOutcome) -> usize {
+        self.outcome.iter().filter(|outcome| *outcome == wanted).count()
     }
 
     pub(super) fn needed(&self) -> usize {
@@ -91,19 +91,22 @@ impl<'a> Tally<'a> {
                 effect: self.effect,
             };
         }
-        let wrong = self.said.iter().filter(|said| matches!(said, NodeSaid::WrongKind(_)));
+        let wrong = self
+            .outcome
+            .iter()
+            .filter(|outcome| matches!(outcome, NodeOutcome::WrongKind(_)));
         let cause = match self.wrong {
-            Some(cause) if self.said.len() - wrong.count() < self.members.needed => cause,
+            Some(cause) if self.outcome.len() - wrong.count() < self.members.needed => cause,
             _ => Cause::NoQuorum(NoQuorum {
                 needed: self.members.needed,
                 nodes: self
                     .members
                     .nodes
                     .iter()
-                    .zip(self.said)
-                    .map(|(member, said)| NodeReport {
+                    .zip(self.outcome)
+                    .map(|(member, outcome)| NodeReport {
                         node: member.name().to_owned(),
-                        said,
+                        outcome,
                     })
                     .collect(),
             }),

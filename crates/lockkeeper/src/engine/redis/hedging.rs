@@ -18,7 +18,7 @@ use super::link::{Checkout, Link};
 use super::session::Session;
 use super::{hold, inspect, operation, renewal};
 use crate::engine::{
-    Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, Released, Reply, SILENCE, Step, StepError,
+    Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, NO_REPLY_AFTER, Released, Reply, Step, StepError,
 };
 
 /// The shortest silence after which another connection is tried. Replies are often this late on a busy machine.
@@ -194,7 +194,7 @@ impl<'a> Route<'a> {
         match self.confirming {
             // The reply waits for the replicas, and nothing else uses the connection meanwhile.
             Some(_) => useful * 2 / 3,
-            None => (useful / 4).clamp(MIN_PATIENCE, SILENCE),
+            None => (useful / 4).clamp(MIN_PATIENCE, NO_REPLY_AFTER),
         }
     }
 

@@ -40,7 +40,7 @@ pub(super) async fn acquire(
     }
     let window = Window::of(session, sent, until);
     let (script, command) = step.target.spec.calls.acquire(step, window)?;
-    let ticket = step.copies.sending(sent, window.use_by);
+    let ticket = step.requests.sending(sent, window.use_by);
     // The wait for replicas comes last: it holds up what follows it.
     let then = || {
         let record = quarantine.map(|_| Quarantine::read()).into_iter();
@@ -63,12 +63,12 @@ pub(super) async fn acquire(
             (Status::Not, [left]) => Acquired::Busy(Busy::until(time_left(left))),
             (Status::Not, [left, again]) => Acquired::Busy(Busy {
                 time_left: time_left(left),
-                look_again: time_left(again),
+                retry_after: time_left(again),
                 member: 0,
             }),
             (Status::Not, [left, again, member]) => Acquired::Busy(Busy {
                 time_left: time_left(left),
-                look_again: time_left(again),
+                retry_after: time_left(again),
                 member: place(member)?,
             }),
             _ => return None,
@@ -84,7 +84,7 @@ pub(super) async fn acquire(
                 Reply::Acquired(Acquired::Granted { .. } | Acquired::GrantedAll { .. })
             ) && let Some(error) = does_not_count(session, lent, &after, answer.server_time)
             {
-                step.copies.undo();
+                step.requests.undo();
                 return Err(error);
             }
             Ok(answer)
@@ -132,7 +132,7 @@ pub(super) async fn release(session: &Session, step: &Release) -> Result<Answer,
             (Status::Done, [receivers]) => Released::Freed {
                 receivers: number(receivers)?,
             },
-            (Status::Done, [_, left]) => Released::Resting {
+            (Status::Done, [_, left]) => Released::Cooldown {
                 time_left: time_left(left),
             },
             (Status::Not, []) => Released::NotThere,

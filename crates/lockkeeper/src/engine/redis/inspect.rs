@@ -12,7 +12,7 @@ use super::session::Session;
 use crate::base::name::Name;
 use crate::engine::inspection::{Content, Facts, Permits};
 use crate::engine::object::{self, MUTEX};
-use crate::engine::{Answer, Claim, Holder, InLine, NEVER, Reply, StepError, Target};
+use crate::engine::{Answer, Holder, NEVER, QueueEntry, QueuedWaiter, Reply, StepError, Target};
 
 pub(super) static INSPECT: LazyLock<Script> = LazyLock::new(|| {
     let parts = [OPENING, object::READ_HOLDS];
@@ -42,14 +42,14 @@ pub(super) fn inspect_call(name: Name) -> Cmd {
         .arg(name)
         .arg(&target.token_key)
         .arg(&target.peer_token_key)
-        .arg(target.queue_key())
+        .arg(target.fair_queue_key())
         .arg(target.timeout_key())
         .arg(target.writers_key())
         .arg(target.hold_key_base())
         .arg(target.permits_key())
         .arg(target.number_record_key())
         .arg(target.barrier_parties_key())
-        .arg(&target.line_key)
+        .arg(&target.queue_key)
         .arg(MOST_FIELDS);
     command
 }
@@ -144,15 +144,15 @@ fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<(S
         .collect()
 }
 
-fn waiting(pairs: &Value, now: u64) -> Option<Vec<InLine>> {
-    let waiter = |(owner, time_left)| InLine { owner, time_left };
+fn waiting(pairs: &Value, now: u64) -> Option<Vec<QueuedWaiter>> {
+    let waiter = |(owner, time_left)| QueuedWaiter { owner, time_left };
     Some(timed(pairs, now, any_text)?.into_iter().map(waiter).collect())
 }
 
 /// The processes in the queue of a mutex.
-fn queued(entries: &Value) -> Option<Vec<InLine>> {
+fn queued(entries: &Value) -> Option<Vec<QueuedWaiter>> {
     let entries = entries.as_sequence()?.iter().map(any_text);
-    let waiters = entries.filter_map(|entry| Claim::read(&entry).map(|(owner, _)| InLine::of(&owner)));
+    let waiters = entries.filter_map(|entry| QueueEntry::read(&entry).map(|(owner, _)| QueuedWaiter::of(&owner)));
     Some(waiters.collect())
 }
 

@@ -14,7 +14,7 @@ use super::hedging::MIN_PATIENCE;
 use super::node::Node;
 use super::session::Session;
 use crate::base::backoff::Backoff;
-use crate::engine::{Cause, SILENCE, StepError};
+use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
 
 type Outcome = Result<Arc<Session>, StepError>;
 
@@ -148,14 +148,14 @@ impl Link {
         {
             let session = Arc::clone(session);
             let there = futures_util::future::ready(Ok(session)).boxed();
-            return Ok(Dialling::new(there, Arc::default(), now, SILENCE));
+            return Ok(Dialling::new(there, Arc::default(), now, NO_REPLY_AFTER));
         }
         let under_way = state.dialling.as_ref().filter(|one| one.outcome.peek().is_none());
         let patience = match under_way {
             Some(dialling) if now < dialling.hangs_from => return Ok(dialling.clone()),
             Some(hanging) => hanging.patience * 2,
             // Another attempt must still fit into the caller's time.
-            None => ((until - now) / 4).clamp(MIN_PATIENCE, SILENCE),
+            None => ((until - now) / 4).clamp(MIN_PATIENCE, NO_REPLY_AFTER),
         };
         let begin = match &state.failed {
             Some((not_before, error)) if *not_before > until => return Err(error.clone()),
@@ -249,7 +249,10 @@ impl Drop for Checkout<'_> {
     fn drop(&mut self) {
         if self.unanswered && !self.session.is_over() && self.session.replies() == self.replies {
             // If no attempt may begin soon, the next request without a reply causes one.
-            drop(self.link.dial(Some(self.session.id()), Instant::now() + SILENCE * 4));
+            drop(
+                self.link
+                    .dial(Some(self.session.id()), Instant::now() + NO_REPLY_AFTER * 4),
+            );
         }
     }
 }
@@ -287,7 +290,7 @@ impl Attempt {
             () = silent.ping() => return Ok(Arc::clone(silent)),
             opened = async {
                 // A caller that waits for the outcome has already been patient.
-                drop(timeout(SILENCE, self.urgent.notified()).await);
+                drop(timeout(NO_REPLY_AFTER, self.urgent.notified()).await);
                 self.open().await
             } => opened,
         };

@@ -9,7 +9,7 @@ use super::link::Link;
 use super::reply::{any_text, not_understood, text, time_left};
 use super::session::Session;
 use crate::base::owner::{LONGEST_PLAIN, may_be_plain};
-use crate::engine::{Cause, Cursor, KEYS_A_STEP, Page, StepError};
+use crate::engine::{Cause, Cursor, KEYS_PER_STEP, Page, StepError};
 use crate::error::Refusal;
 
 pub(super) async fn list(link: &Arc<Link>, cursor: Cursor, pattern: &str, until: Instant) -> Result<Page, StepError> {
@@ -24,7 +24,7 @@ pub(super) async fn list(link: &Arc<Link>, cursor: Cursor, pattern: &str, until:
         .arg("MATCH")
         .arg(pattern)
         .arg("COUNT")
-        .arg(KEYS_A_STEP);
+        .arg(KEYS_PER_STEP);
     let reply = session
         .request(&command, until)
         .await

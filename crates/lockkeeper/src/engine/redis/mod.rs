@@ -61,7 +61,7 @@ pub use self::loading::{Loaded, LuaScript, load_scripts, load_scripts_everywhere
 use self::node::Node;
 use self::uptime::Run;
 use super::{
-    Answering, Cause, Cursor, Engine, Lane, Listing, SignalTable, Step, StepError, Subscription, Target, Topic,
+    Cause, Cursor, Engine, Lane, Listing, SignalTable, Step, StepError, StepFuture, Subscription, Target, Topic,
 };
 use crate::base::clock::Clock;
 use crate::error::Error;
@@ -210,7 +210,7 @@ impl Engine for RedisEngine {
         &self.node.clock
     }
 
-    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> Answering<'_> {
+    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
         Box::pin(async move {
             if let Ok(current) = Handle::try_current() {
                 let link = self.lanes.choose(lane, &current);

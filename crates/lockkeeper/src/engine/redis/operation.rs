@@ -13,7 +13,7 @@ pub(super) async fn operate(session: &Session, operation: &Operation, until: Ins
     let window = Window::of(session, sent, until);
     let calls = operation.target.spec.calls;
     let (script, command) = calls.operate(operation, window)?;
-    let ticket = operation.copies.sending(sent, window.use_by);
+    let ticket = operation.requests.sending(sent, window.use_by);
     let settled = run(session, script, &command, sent, |told| {
         (told.status == Status::Done).then_some(())?;
         Some(Reply::Operated(calls.outcome(operation.action, told.rest)?))

@@ -130,7 +130,7 @@ async fn renew_once(
     let (script, command) = renew_call(batch, window);
     let tickets: Vec<_> = batch
         .iter()
-        .map(|part| part.entry.copies.sending(sent, window.use_by))
+        .map(|part| part.entry.requests.sending(sent, window.use_by))
         .collect();
     let wait = || lent.map(|lent| lent.wait(until)).into_iter().collect();
     let outcome = match session.evaluate(script, &command, &wait).await {

@@ -14,7 +14,7 @@ use crate::engine::redis::inspect::{INSPECT, inspect_call};
 use crate::engine::redis::loading::all;
 use crate::engine::redis::quarantine::look_call;
 use crate::engine::redis::renewal::first_renew_call;
-use crate::engine::{Copies, MULTI_MUTEX, ObjectSpec, READER, Renew, SEMAPHORE, Step, Target};
+use crate::engine::{InFlightRequests, MULTI_MUTEX, ObjectSpec, READER, Renew, SEMAPHORE, Step, Target};
 
 /// What the header of a script declares for `KEYS` or `ARGV`: numbers, and where a range begins.
 #[derive(Debug, Default, PartialEq)]
@@ -63,7 +63,7 @@ fn holds(entries: usize, kind: &'static ObjectSpec, refresh: usize) -> Vec<Renew
             lease: 1000,
             longest: 1000,
             refresh_token: number < refresh,
-            copies: Arc::new(Copies::new()),
+            requests: Arc::new(InFlightRequests::new()),
         })
         .collect()
 }

@@ -6,9 +6,9 @@ use crate::base::token::Token;
 use crate::error::{Error, LossReason};
 use crate::object::hold_handle::{HoldHandle, remaining};
 use crate::object::holding::hold_methods;
+use crate::service::guard::GuardInner;
 use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
-use crate::service::turn::Turn;
 
 /// A term of an [`Election`](crate::Election) as its leader has it in hand. Giving it up ends the term.
 ///
@@ -30,11 +30,11 @@ use crate::service::turn::Turn;
 /// ```
 #[must_use = "a leadership that is not kept ends at once"]
 pub struct Leadership {
-    pub(crate) turn: Arc<Turn>,
+    pub(crate) turn: Arc<GuardInner>,
 }
 
 impl Leadership {
-    pub(crate) fn new(turn: Arc<Turn>) -> Self {
+    pub(crate) fn new(turn: Arc<GuardInner>) -> Self {
         Self { turn }
     }
 

@@ -6,9 +6,9 @@ use crate::base::token::Token;
 use crate::error::{Error, LossReason};
 use crate::object::hold_handle::{HoldHandle, remaining, token_of};
 use crate::object::holding::hold_methods;
+use crate::service::guard::GuardInner;
 use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
-use crate::service::turn::Turn;
 
 /// The value that the holder of a [`MultiMutex`](crate::MultiMutex) has in hand. Giving it up frees all names, each with a
 /// signal of its own.
@@ -28,11 +28,11 @@ use crate::service::turn::Turn;
 /// ```
 #[must_use = "a guard that is not kept frees the locks at once"]
 pub struct MultiMutexGuard {
-    pub(crate) turn: Arc<Turn>,
+    pub(crate) turn: Arc<GuardInner>,
 }
 
 impl MultiMutexGuard {
-    pub(crate) fn new(turn: Arc<Turn>) -> Self {
+    pub(crate) fn new(turn: Arc<GuardInner>) -> Self {
         Self { turn }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 pub use guard::MultiMutexGuard;
 
 use super::hold_handle::HoldHandle;
-use super::mutex::{Ran, run_under};
+use super::mutex::{RunOutcome, run_under};
 use super::options::{Options, hold_options};
 use crate::base::lease::Lease;
 use crate::base::name::Name;
@@ -132,7 +132,7 @@ impl MultiMutex {
     /// assert!(ran.value.is_some() && ran.lost.is_none());
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
-    pub async fn run<W, F>(&self, work: W) -> Result<Ran<F::Output>, Error>
+    pub async fn run<W, F>(&self, work: W) -> Result<RunOutcome<F::Output>, Error>
     where
         W: FnOnce(HoldHandle) -> F,
         F: Future,

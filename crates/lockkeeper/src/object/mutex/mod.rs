@@ -16,7 +16,7 @@ use crate::service::core::Core;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::waiting::{Polling, SPINNING};
 pub use guard::MutexGuard;
-pub use run::Ran;
+pub use run::RunOutcome;
 pub(crate) use run::run_under;
 
 /// A lock by name, shared by every process that uses the same deployment and layout.

@@ -5,14 +5,14 @@ use super::Mutex;
 use crate::error::{Error, LossReason};
 use crate::object::hold_handle::HoldHandle;
 use crate::object::holding::unlock;
+use crate::service::guard::GuardInner;
 use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
-use crate::service::turn::Turn;
 
-/// What became of work that ran under a hold: by [`Mutex::run`], [`Periodic::run`](crate::Periodic::run), or a guard's `run`.
+/// What became of work that ran under a hold: by [`Mutex::run`], [`JobLock::run`](crate::JobLock::run), or a guard's `run`.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Ran<T> {
+pub struct RunOutcome<T> {
     /// What the work returned; `None` if it was cancelled because the hold was lost.
     pub value: Option<T>,
     /// Why the hold was lost, if it was, while the work ran or just as it ended.
@@ -43,7 +43,7 @@ impl Mutex {
     /// # Ok(()) }
     /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
     /// ```
-    pub async fn run<W, F>(&self, work: W) -> Result<Ran<F::Output>, Error>
+    pub async fn run<W, F>(&self, work: W) -> Result<RunOutcome<F::Output>, Error>
     where
         W: FnOnce(HoldHandle) -> F,
         F: Future,
@@ -53,7 +53,7 @@ impl Mutex {
 }
 
 /// Runs `work` under a hold, cancels it when that is lost, and gives the hold up after its end.
-pub(crate) async fn run_under<W, F>(turn: Arc<Turn>, work: W) -> Ran<F::Output>
+pub(crate) async fn run_under<W, F>(turn: Arc<GuardInner>, work: W) -> RunOutcome<F::Output>
 where
     W: FnOnce(HoldHandle) -> F,
     F: Future,
@@ -72,7 +72,7 @@ where
         HoldState::Lost(reason) => Some(reason),
         _ => None,
     };
-    Ran {
+    RunOutcome {
         value,
         lost,
         release: unlock(turn).await,

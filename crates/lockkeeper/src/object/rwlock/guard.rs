@@ -7,9 +7,9 @@ use crate::engine::{ObjectSpec, READER, WRITER};
 use crate::error::{Error, LossReason};
 use crate::object::hold_handle::{HoldHandle, remaining};
 use crate::object::holding::hold_methods;
+use crate::service::guard::GuardInner;
 use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
-use crate::service::turn::Turn;
 use crate::service::wait_queue::WaitQueue;
 
 /// The value that a reader of a [`RwLock`](crate::RwLock) has in hand. Giving it up ends the read hold.
@@ -28,11 +28,11 @@ use crate::service::wait_queue::WaitQueue;
 /// ```
 #[must_use = "a guard that is not kept frees the lock at once"]
 pub struct RwLockReadGuard {
-    pub(crate) turn: Arc<Turn>,
+    pub(crate) turn: Arc<GuardInner>,
 }
 
 impl RwLockReadGuard {
-    pub(crate) fn new(turn: Arc<Turn>) -> Self {
+    pub(crate) fn new(turn: Arc<GuardInner>) -> Self {
         Self { turn }
     }
 
@@ -97,11 +97,11 @@ impl RwLockReadGuard {
 /// ```
 #[must_use = "a guard that is not kept frees the lock at once"]
 pub struct RwLockWriteGuard {
-    pub(crate) turn: Arc<Turn>,
+    pub(crate) turn: Arc<GuardInner>,
 }
 
 impl RwLockWriteGuard {
-    pub(crate) fn new(turn: Arc<Turn>) -> Self {
+    pub(crate) fn new(turn: Arc<GuardInner>) -> Self {
         Self { turn }
     }
 

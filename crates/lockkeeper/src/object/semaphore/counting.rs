@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use super::{Place, checked};
 use crate::base::lease::Lease;
-use crate::engine::{ANSWER_LIFE, Action, COUNTING_SEMAPHORE};
+use crate::engine::{Action, COUNTING_SEMAPHORE, IDEMPOTENCY_TTL};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::object::options::Options;
@@ -70,7 +70,7 @@ impl CountingSemaphore {
             place: Place::new(core, &COUNTING_SEMAPHORE, name),
             options: Options {
                 // A grant is nobody's until its caller has taken it: for so long the server remembers whom it was for.
-                lease: Lease::fixed(Duration::from_millis(ANSWER_LIFE)),
+                lease: Lease::fixed(Duration::from_millis(IDEMPOTENCY_TTL)),
                 ..Options::default()
             },
         }

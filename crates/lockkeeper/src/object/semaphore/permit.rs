@@ -5,9 +5,9 @@ use std::time::Duration;
 use crate::error::{Error, LossReason};
 use crate::object::hold_handle::{HoldHandle, remaining};
 use crate::object::holding::hold_methods;
+use crate::service::guard::GuardInner;
 use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
-use crate::service::turn::Turn;
 
 /// One or more permits of a [`Semaphore`](crate::Semaphore), held together. Giving it up makes them available again.
 ///
@@ -31,11 +31,11 @@ use crate::service::turn::Turn;
 /// ```
 #[must_use = "a permit that is not kept is given back at once"]
 pub struct SemaphorePermit {
-    pub(crate) turn: Arc<Turn>,
+    pub(crate) turn: Arc<GuardInner>,
 }
 
 impl SemaphorePermit {
-    pub(crate) fn new(turn: Arc<Turn>) -> Self {
+    pub(crate) fn new(turn: Arc<GuardInner>) -> Self {
         Self { turn }
     }
 

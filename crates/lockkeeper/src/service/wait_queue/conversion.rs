@@ -10,13 +10,17 @@ use crate::base::clock::Moment;
 use crate::engine::{Cause, Lane, StepError};
 use crate::error::{Effect, Error, LossReason};
 use crate::service::attempt::{Attempt, Outcome};
-use crate::service::cleanup::{Closing, close};
+use crate::service::cleanup::{Revocation, close};
+use crate::service::guard::GuardInner;
 use crate::service::hold::{Grant, Hold, HoldState};
-use crate::service::turn::Turn;
 
 impl WaitQueue {
     /// Makes the writer's turn a reader's, in the queue `to`. Whatever goes wrong, the write hold is given up.
-    pub(crate) async fn downgrade(self: &Arc<Self>, turn: Arc<Turn>, to: &Arc<Self>) -> Result<Arc<Turn>, Error> {
+    pub(crate) async fn downgrade(
+        self: &Arc<Self>,
+        turn: Arc<GuardInner>,
+        to: &Arc<Self>,
+    ) -> Result<Arc<GuardInner>, Error> {
         let Ok(turn) = Arc::try_unwrap(turn) else {
             return Err(self.shared());
         };
@@ -45,9 +49,9 @@ impl WaitQueue {
     /// unclear, the turn is lost.
     pub(crate) async fn upgrade(
         self: &Arc<Self>,
-        turn: Arc<Turn>,
+        turn: Arc<GuardInner>,
         to: &Arc<Self>,
-    ) -> Result<Arc<Turn>, (Arc<Turn>, Error)> {
+    ) -> Result<Arc<GuardInner>, (Arc<GuardInner>, Error)> {
         if let HoldState::Lost(reason) = turn.state() {
             return Err((turn, Error::Lost(reason)));
         }
@@ -106,13 +110,13 @@ impl WaitQueue {
     }
 
     /// The turn of a grant, unless that came so late that it is worth nothing.
-    fn turn_of(self: &Arc<Self>, grant: Grant) -> Option<Arc<Turn>> {
+    fn turn_of(self: &Arc<Self>, grant: Grant) -> Option<Arc<GuardInner>> {
         let now = self.core.now();
         let hold = self.install(grant, now)?;
         Some(self.first_turn(&hold, now))
     }
 
-    fn end_for_conversion(self: &Arc<Self>, turn: &Turn) -> Result<(), LossReason> {
+    fn end_for_conversion(self: &Arc<Self>, turn: &GuardInner) -> Result<(), LossReason> {
         let now = self.core.now();
         turn.record(now);
         self.give_up(&turn.hold, false, now)
@@ -129,7 +133,7 @@ impl WaitQueue {
 struct Converting<'a> {
     queue: &'a Arc<WaitQueue>,
     to: &'a Arc<WaitQueue>,
-    old: Closing,
+    old: Revocation,
     attempt: Attempt,
     open: bool,
 }
@@ -140,7 +144,7 @@ impl<'a> Converting<'a> {
         Self {
             queue,
             to,
-            old: Closing::of(&queue.core, hold),
+            old: Revocation::of(&queue.core, hold),
             attempt: Attempt::converting(&to.target, hold, queue.core.clock_now()),
             open: true,
         }
@@ -157,7 +161,7 @@ impl<'a> Converting<'a> {
     /// It was done. An unanswered copy of the old hold's requests could yet take the lock again, for nobody.
     fn done(mut self) {
         self.open = false;
-        if self.old.copies.open_until() > 0 {
+        if self.old.requests.open_until() > 0 {
             close(&self.queue.core, self.old.clone(), |_| {});
         }
     }

@@ -6,12 +6,12 @@ use crate::base::clock::Moment;
 use crate::engine::Lane;
 use crate::error::Error;
 use crate::service::attempt::{Attempt, Outcome};
+use crate::service::guard::GuardInner;
 use crate::service::request::{Budget, Request};
-use crate::service::turn::Turn;
 
 /// How a direct attempt ended.
 pub(super) enum Direct {
-    Granted(Arc<Turn>),
+    Granted(Arc<GuardInner>),
     /// The caller waits, before all others.
     Queued(Arc<Waiter>),
     /// The grant came too late to be worth anything.

@@ -115,8 +115,8 @@ impl Dispatcher {
                 queue.keep(&attempt);
                 if self.queue.target.spec.hands_off_remotely() && attempt.has_entry() {
                     // An attempt that was not kept gets a new entry at once.
-                    let again = if attempt.is_open() { 1 } else { attempt.look_again() };
-                    busy.look_again = Some(busy.look_again.map_or(again, |sooner| sooner.min(again)));
+                    let again = if attempt.is_open() { 1 } else { attempt.retry_after() };
+                    busy.retry_after = Some(busy.retry_after.map_or(again, |sooner| sooner.min(again)));
                 }
                 queue.update(|state| {
                     state.count_attempt(waiter);
@@ -181,7 +181,7 @@ impl Dispatcher {
         Some(if is_woken {
             Duration::ZERO
         } else {
-            longest_jittered(core.settings.recheck_unheard)
+            longest_jittered(core.settings.recheck_unsubscribed)
         })
     }
 

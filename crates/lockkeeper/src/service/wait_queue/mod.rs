@@ -27,10 +27,10 @@ use tracing::Instrument;
 use waiter::{Wait, Waited, Waiter};
 
 use super::core::Core;
+use super::guard::GuardInner;
 use super::hold::{Grant, Hold, HoldState};
 use super::request::{Budget, Request, account};
 use super::retry::outage;
-use super::turn::Turn;
 use super::waiting::sleep_until;
 use crate::base::clock::Moment;
 use crate::engine::{Busy, Target};
@@ -106,7 +106,7 @@ impl WaitQueue {
     }
 
     /// Gets a turn, within the request's budget.
-    pub(crate) async fn acquire(self: &Arc<Self>, request: &Request) -> Result<Arc<Turn>, Error> {
+    pub(crate) async fn acquire(self: &Arc<Self>, request: &Request) -> Result<Arc<GuardInner>, Error> {
         self.core.check(&self.target)?;
         let started = self.core.now();
         let span = tracing::debug_span!("acquire", name = %self.target.name);
@@ -125,7 +125,7 @@ impl WaitQueue {
         result
     }
 
-    async fn acquire_from(self: &Arc<Self>, request: &Request, started: Moment) -> Result<Arc<Turn>, Error> {
+    async fn acquire_from(self: &Arc<Self>, request: &Request, started: Moment) -> Result<Arc<GuardInner>, Error> {
         let deadline = request.deadline(&self.core.settings, started);
         loop {
             if request.budget == Budget::Try && self.target.spec.has_one_hold() {

@@ -5,10 +5,10 @@ use super::state::Call;
 use crate::base::clock::Moment;
 use crate::error::{Error, LossReason};
 use crate::service::attempt::Attempt;
-use crate::service::cleanup::{Closed, Closing, close};
+use crate::service::cleanup::{Closed, Revocation, close};
+use crate::service::guard::GuardInner;
 use crate::service::hold::{Hold, HoldState};
 use crate::service::release::{Releasing, Unlocked};
-use crate::service::turn::Turn;
 
 /// What the end of a turn leads to.
 enum Ended {
@@ -19,9 +19,9 @@ enum Ended {
 
 impl WaitQueue {
     /// The turn of the caller whose own attempt was granted.
-    pub(super) fn first_turn(self: &Arc<Self>, hold: &Arc<Hold>, now: Moment) -> Arc<Turn> {
+    pub(super) fn first_turn(self: &Arc<Self>, hold: &Arc<Hold>, now: Moment) -> Arc<GuardInner> {
         let token = self.update(|state| state.next_token(hold));
-        Turn::new(self, hold, token, now)
+        GuardInner::new(self, hold, token, now)
     }
 
     /// Hands a hold off to the next caller of this process; false if none may use it.
@@ -29,7 +29,7 @@ impl WaitQueue {
         let settings = &self.core.settings;
         while let Some((next, token)) = self.update(|state| state.hand_off(hold, settings, now)) {
             hold.set_claimed(false);
-            match next.grant(Turn::new(self, hold, token, now)) {
+            match next.grant(GuardInner::new(self, hold, token, now)) {
                 Ok(waker) => {
                     if let Some(waker) = waker {
                         waker.wake();
@@ -46,13 +46,13 @@ impl WaitQueue {
     }
 
     /// Ends a turn. Local state changes before any request leaves.
-    fn end(self: &Arc<Self>, turn: &Turn) -> Ended {
+    fn end(self: &Arc<Self>, turn: &GuardInner) -> Ended {
         let now = self.core.now();
         turn.record(now);
         let hold = &turn.hold;
         let may_pass_on = self.target.spec.hands_off_locally() && hold.state(now) == HoldState::Held;
         if may_pass_on && self.hand_off(hold, now) {
-            self.core.meters.handed_over.increment(1);
+            self.core.meters.local_handoffs.increment(1);
             return Ended::HandedOff;
         }
         match self.give_up(hold, true, now) {
@@ -92,7 +92,7 @@ impl WaitQueue {
     }
 
     /// The end of a turn whose guard was dropped. It never blocks, and needs no runtime.
-    pub(crate) fn end_in_background(self: &Arc<Self>, turn: &Turn) {
+    pub(crate) fn end_in_background(self: &Arc<Self>, turn: &GuardInner) {
         if !turn.hold.is_of_this_process() {
             // A forked child has the memory, not the lock.
             return;
@@ -100,12 +100,12 @@ impl WaitQueue {
         match self.end(turn) {
             Ended::HandedOff => {}
             Ended::Release => self.release(&turn.hold),
-            Ended::Lost(_) => close(&self.core, Closing::of(&self.core, &turn.hold), |_| {}),
+            Ended::Lost(_) => close(&self.core, Revocation::of(&self.core, &turn.hold), |_| {}),
         }
     }
 
     /// Gives a turn up and tells what became of the hold. Dropping the future leaves the release to the background.
-    pub(crate) async fn unlock(self: &Arc<Self>, turn: &Turn) -> Result<Unlocked, Error> {
+    pub(crate) async fn unlock(self: &Arc<Self>, turn: &GuardInner) -> Result<Unlocked, Error> {
         if !turn.end() {
             return Ok(Unlocked::StillHeld);
         }
@@ -113,10 +113,10 @@ impl WaitQueue {
             return Err(Error::Lost(LossReason::Forked));
         }
         match self.end(turn) {
-            Ended::HandedOff => Ok(Unlocked::PassedOn),
+            Ended::HandedOff => Ok(Unlocked::HandedOff),
             Ended::Release => Releasing::new(&self.core, &turn.hold, self.hears()).send().await,
             Ended::Lost(reason) => {
-                close(&self.core, Closing::of(&self.core, &turn.hold), |_| {});
+                close(&self.core, Revocation::of(&self.core, &turn.hold), |_| {});
                 Err(Error::Lost(reason))
             }
         }
@@ -126,7 +126,7 @@ impl WaitQueue {
     ///
     /// # Errors
     /// [`Error::Closed`] if it was given back meanwhile, because the keeper closed.
-    pub(crate) fn forget(self: &Arc<Self>, turn: &Turn) -> Result<(), Error> {
+    pub(crate) fn forget(self: &Arc<Self>, turn: &GuardInner) -> Result<(), Error> {
         if !turn.end() {
             return Err(Error::Closed);
         }
@@ -137,11 +137,11 @@ impl WaitQueue {
 
     /// Releases a hold in the background that was given up.
     pub(super) fn release(self: &Arc<Self>, hold: &Hold) {
-        close(&self.core, Closing::of(&self.core, hold), self.hears());
+        close(&self.core, Revocation::of(&self.core, hold), self.hears());
     }
 
     /// The same for a hold that may have been converted.
-    pub(super) fn release_converted(self: &Arc<Self>, closing: Closing) {
+    pub(super) fn release_converted(self: &Arc<Self>, closing: Revocation) {
         let now = self.core.clock_now();
         self.update(|state| state.begin_release(now));
         close(&self.core, closing, self.hears());

@@ -9,8 +9,8 @@ use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::base::owner::OwnerSource;
 use crate::engine::{
-    Busy, COUNTING_SEMAPHORE, Cause, Copies, FENCED_MUTEX, MUTEX, ObjectSpec, SEMAPHORE, StepError, Target, Topic,
-    WRITER,
+    Busy, COUNTING_SEMAPHORE, Cause, FENCED_MUTEX, InFlightRequests, MUTEX, ObjectSpec, SEMAPHORE, StepError, Target,
+    Topic, WRITER,
 };
 use crate::error::Error;
 use crate::object::options::Options;
@@ -82,7 +82,7 @@ impl Bench {
         let grant = Grant {
             target: Arc::clone(&self.target),
             owner: OwnerSource::new().next(),
-            copies: Arc::new(Copies::new()),
+            requests: Arc::new(InFlightRequests::new()),
             spec: request.spec.clone(),
             asked: request.spec.terms.milliseconds,
             trusted: request.spec.terms.trusted(),
@@ -91,7 +91,7 @@ impl Bench {
             member_tokens: Box::default(),
             granted: self.now(),
             server_time: 7,
-            late_claim: None,
+            late_queue_entry: None,
         };
         let hold = Arc::new(Hold::new(grant, self.now(), Arc::new(Meters::new())));
         assert!(self.state.install(&hold, self.now()).is_none());
@@ -184,7 +184,7 @@ fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
     assert!(Arc::ptr_eq(&bench.asked(), &first));
     bench.refuse(&first);
     assert!(
-        matches!(&bench.state.ended[..], [(waiter, Error::AttemptsUsedUp { attempts: 2, .. })] if Arc::ptr_eq(waiter, &first))
+        matches!(&bench.state.ended[..], [(waiter, Error::AttemptsExhausted { attempts: 2, .. })] if Arc::ptr_eq(waiter, &first))
     );
     assert!(Arc::ptr_eq(&bench.asked(), &next));
 }

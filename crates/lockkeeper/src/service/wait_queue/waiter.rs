@@ -6,8 +6,8 @@ use std::task::{Context, Poll, Waker, ready};
 use super::WaitQueue;
 use crate::base::clock::Moment;
 use crate::error::Error;
+use crate::service::guard::GuardInner;
 use crate::service::request::Request;
-use crate::service::turn::Turn;
 use crate::service::waiting::DeadlineTimer;
 
 /// One waiting caller, and the slot into which its turn is put.
@@ -23,7 +23,7 @@ pub(super) struct Waiter {
 #[derive(Debug)]
 enum Slot {
     Waiting(Option<Waker>),
-    Granted(Arc<Turn>),
+    Granted(Arc<GuardInner>),
     Failed(Error),
     /// The turn lay there for too long and was passed on.
     Evicted,
@@ -56,7 +56,7 @@ impl Waiter {
     }
 
     /// Puts a turn into the slot and returns whom to wake; gives the turn back if nobody waits here any more.
-    pub(super) fn grant(&self, turn: Arc<Turn>) -> Result<Option<Waker>, Arc<Turn>> {
+    pub(super) fn grant(&self, turn: Arc<GuardInner>) -> Result<Option<Waker>, Arc<GuardInner>> {
         let mut slot = self.slot();
         match &mut *slot {
             Slot::Waiting(waker) => {
@@ -82,7 +82,7 @@ impl Waiter {
     }
 
     /// Takes back a turn that was not taken.
-    pub(super) fn evict(&self) -> Option<Arc<Turn>> {
+    pub(super) fn evict(&self) -> Option<Arc<GuardInner>> {
         let mut slot = self.slot();
         if matches!(*slot, Slot::Granted(_))
             && let Slot::Granted(turn) = std::mem::replace(&mut *slot, Slot::Evicted)
@@ -105,7 +105,7 @@ impl Waiter {
 /// How a wait ended.
 #[derive(Debug)]
 pub(super) enum Waited {
-    Granted(Arc<Turn>),
+    Granted(Arc<GuardInner>),
     Failed(Error),
     Evicted,
     TimedOut,

@@ -128,10 +128,10 @@ fn calls() -> Vec<(&'static str, Make)> {
             }),
         ),
         (
-            "periodic",
+            "job_lock",
             call(move |keeper| async move {
-                let periodic = keeper.periodic("periodic").lease(lease).wait(SOON);
-                periodic.try_start().await.map(drop)
+                let job_lock = keeper.job_lock("job_lock").lease(lease).wait(SOON);
+                job_lock.try_start().await.map(drop)
             }),
         ),
     ]
@@ -154,7 +154,7 @@ async fn take_all(keeper: &Keeper) -> impl Sized + use<> {
             keeper.semaphore("permits").acquire_many(3).await.unwrap(),
             keeper.election("election").campaign().await.unwrap(),
             keeper
-                .periodic("periodic")
+                .job_lock("job_lock")
                 .wait(SOON)
                 .try_start()
                 .await

@@ -40,7 +40,7 @@ async fn a_view_of_a_turn_that_was_passed_on_is_not_held() {
     let first = first.await.unwrap().unwrap();
     let view = first.handle();
     assert_eq!(view.state(), HoldState::Held);
-    assert_eq!(first.unlock().await.unwrap(), Unlocked::PassedOn);
+    assert_eq!(first.unlock().await.unwrap(), Unlocked::HandedOff);
     let second = second.await.unwrap().unwrap();
     assert_ne!(view.token(), second.token());
     assert_eq!(second.state(), HoldState::Held);

@@ -81,7 +81,7 @@ async fn limits_without_end_are_long_ones() {
     };
     let on_redis = endless().connect(&server.url()).await.unwrap();
     for holder in [on_redis, endless().embedded()] {
-        let fair = holder.fair_mutex("fair").longest_hold(Duration::MAX);
+        let fair = holder.fair_mutex("fair").max_hold(Duration::MAX);
         let held = soon("the first", fair.lock()).await.unwrap();
         let next = tokio::spawn({
             let fair = fair.clone().wait(Duration::MAX);
@@ -98,7 +98,7 @@ async fn limits_without_end_are_long_ones() {
 
         let told = holder.barrier("meet", 2).lease(Duration::MAX).wait().await;
         assert!(matches!(told, Err(Error::Lease(_))), "{told:?}");
-        let told = holder.periodic("job").at_least(Duration::MAX).try_start().await;
+        let told = holder.job_lock("job").at_least(Duration::MAX).try_start().await;
         assert!(matches!(told, Err(Error::Lease(_))), "{told:?}");
         let slots = holder.semaphore("slots");
         assert!(slots.try_set_permits_for(1, Duration::MAX).await.is_err());

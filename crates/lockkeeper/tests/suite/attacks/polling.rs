@@ -51,7 +51,7 @@ async fn the_pause_of_a_caller_whose_attempts_are_used_up_goes_with_it() {
     let behind = tokio::spawn(async move { mutex.lock().await });
     assert!(soon("the first", in_front).await.unwrap().is_err());
     let used_up = soon("the polling one", polling).await.unwrap();
-    assert!(matches!(used_up, Err(Error::AttemptsUsedUp { .. })), "{used_up:?}");
+    assert!(matches!(used_up, Err(Error::AttemptsExhausted { .. })), "{used_up:?}");
     held.unlock().await.unwrap();
     drop(soon("the one behind", behind).await.unwrap().unwrap());
 }
@@ -74,7 +74,7 @@ async fn a_lone_caller_whose_attempts_are_used_up_wakes_the_line() {
     tokio::time::sleep(SHORT).await;
     slow.release();
     let used_up = soon("the polling one", polling).await.unwrap();
-    assert!(matches!(used_up, Err(Error::AttemptsUsedUp { .. })), "{used_up:?}");
+    assert!(matches!(used_up, Err(Error::AttemptsExhausted { .. })), "{used_up:?}");
     let freed = std::time::Instant::now();
     held.unlock().await.unwrap();
     drop(soon("the one behind", behind).await.unwrap().unwrap());

@@ -212,7 +212,7 @@ async fn an_election_and_a_lock_refuse_each_other(stage: Stage) {
         wrong(mutex.force_unlock().await.map(drop), word, "election");
     }
     wrong(
-        keeper.periodic("both").try_start().await.map(drop),
+        keeper.job_lock("both").try_start().await.map(drop),
         "job lock",
         "election",
     );

@@ -197,13 +197,13 @@ async fn the_longest_hold_ends_a_renewed_lease(stage: Stage) {
     let lease = Lease::renewed(Duration::from_millis(1500));
     let guard = first
         .lease(lease)
-        .longest_hold(Duration::from_millis(2500))
+        .max_hold(Duration::from_millis(2500))
         .lock()
         .await
         .unwrap();
     assert_eq!(
         soon("the end of the hold", guard.lost()).await,
-        LossReason::LongestHoldReached
+        LossReason::MaxHoldReached
     );
     drop(soon("the lock after the hung work", second.lock()).await.unwrap());
 }

@@ -53,7 +53,7 @@ async fn an_attempt_after_a_drop_succeeds_whatever_the_kinds_are(stage: Stage) {
         "fenced mutex": |keeper| keeper.fenced_mutex("a").try_lock().await?;
         "several names": |keeper| keeper.multi_mutex(["a", "b"]).try_lock().await?;
         "job": |keeper| {
-            let run = keeper.periodic("a").try_start().await?;
+            let run = keeper.job_lock("a").try_start().await?;
             run.ok_or_else(|| Error::Busy { name: "a".to_owned(), time_left: None })?
         };
     };

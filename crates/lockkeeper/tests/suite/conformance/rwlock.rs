@@ -303,12 +303,12 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
 async fn a_converted_hold_keeps_its_longest_total_time(stage: Stage) {
     let (first, _) = two(&stage, "longest").await;
     let longest = ms(700);
-    let reader = first.longest_hold(longest).read().await.unwrap();
+    let reader = first.max_hold(longest).read().await.unwrap();
     let writer = reader.try_upgrade().await.unwrap();
     let reader = writer.downgrade().await.unwrap();
     assert!(reader.remaining() <= longest);
     let reason = soon("its longest time", reader.lost()).await;
-    assert_eq!(reason, LossReason::LongestHoldReached);
+    assert_eq!(reason, LossReason::MaxHoldReached);
 }
 
 /// B23: a mutex and a read-write lock of one name are told apart, and neither spoils the other.

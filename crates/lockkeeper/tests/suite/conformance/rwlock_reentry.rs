@@ -54,7 +54,7 @@ async fn a_scope_that_reads_is_told_that_it_would_wait_for_itself(stage: Stage) 
             let before = keeper.round_trips();
             let refused = soon("an answer at once", scope.write(&lock)).await;
             assert!(
-                matches!(&refused, Err(error @ Error::WouldWaitForItself { .. }) if error.to_string().contains("try_upgrade")),
+                matches!(&refused, Err(error @ Error::WouldDeadlock { .. }) if error.to_string().contains("try_upgrade")),
                 "{refused:?}"
             );
             assert_eq!(keeper.round_trips(), before);
@@ -202,7 +202,7 @@ fn a_thread_reenters(pair: &Pair) {
     let reader = lock.read().unwrap();
     let again = lock.read().unwrap();
     for refused in [lock.write(), lock.try_write()] {
-        assert!(matches!(refused, Err(Error::WouldWaitForItself { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(Error::WouldDeadlock { .. })), "{refused:?}");
     }
     assert_eq!(reader.unlock(), Ok(Unlocked::StillHeld));
     assert!(is_busy(&other.try_write()));

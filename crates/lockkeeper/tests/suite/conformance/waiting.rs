@@ -180,7 +180,7 @@ async fn polling_gives_up_after_its_attempts(stage: Stage) {
     let refused = soon("giving up", second.polling(polling).lock()).await;
     assert_eq!(
         refused.map(|_| ()),
-        Err(Error::AttemptsUsedUp {
+        Err(Error::AttemptsExhausted {
             name: "polled".to_owned(),
             attempts: 5
         })

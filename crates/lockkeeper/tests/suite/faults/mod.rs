@@ -3,15 +3,15 @@
 
 mod barrier;
 mod bed;
+mod cooldown;
 mod data;
 mod election;
 mod hands;
 mod kinds;
 mod latch;
-mod passing_on;
 mod reach;
 mod refusals;
-mod resting;
+mod remote_handoff;
 mod rwlock;
 mod scripts;
 mod semaphores;

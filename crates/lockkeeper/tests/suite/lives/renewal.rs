@@ -122,7 +122,7 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
 
 async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
     let stage = Stage::with_record(layout);
-    let builder = Keeper::builder().hand_over(false);
+    let builder = Keeper::builder().local_handoff(false);
     let keeper = builder.connect(&stage.proxy.url()).await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0_u64..8 {

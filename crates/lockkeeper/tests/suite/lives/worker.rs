@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, Keeper, Layout, Leadership, Lease, MutexGuard, Periodic, PeriodicGuard};
+use lockkeeper::{Error, JobLock, JobLockGuard, Keeper, Layout, Leadership, Lease, MutexGuard};
 use lockkeeper_testkit::Process;
 use lockkeeper_testkit::register::RegisterClient;
 
@@ -81,7 +81,7 @@ async fn take_orders(url: &str, layout: &str) {
     let builder = Keeper::builder().flush_on_drop(Duration::from_secs(5));
     let mut keeper = Some(builder.connect(url).await.unwrap());
     let mut guard: Option<MutexGuard> = None;
-    let mut run: Option<PeriodicGuard> = None;
+    let mut run: Option<JobLockGuard> = None;
     let mut leadership: Option<Leadership> = None;
     for line in std::io::stdin().lock().lines() {
         let line = line.unwrap();
@@ -95,7 +95,7 @@ async fn take_orders(url: &str, layout: &str) {
                 answer
             }
             ["begin", name, least, most] => {
-                match periodic(&keeper, name, layout, least, most).try_start().await.unwrap() {
+                match job_lock(&keeper, name, layout, least, most).try_start().await.unwrap() {
                     Some(run) => {
                         let token = run.token();
                         run.unlock().await.unwrap();
@@ -105,7 +105,7 @@ async fn take_orders(url: &str, layout: &str) {
                 }
             }
             ["work", name, least, most] => {
-                run = periodic(&keeper, name, layout, least, most).try_start().await.unwrap();
+                run = job_lock(&keeper, name, layout, least, most).try_start().await.unwrap();
                 run.as_ref().map_or("none".to_owned(), |run| run.token().to_string())
             }
             ["campaign", name, candidate, lease] => {
@@ -185,12 +185,12 @@ fn mutex(keeper: &Option<Keeper>, name: &str, layout: Layout) -> lockkeeper::Mut
         .layout(layout)
 }
 
-fn periodic(keeper: &Option<Keeper>, name: &str, layout: Layout, least: &str, most: &str) -> Periodic {
+fn job_lock(keeper: &Option<Keeper>, name: &str, layout: Layout, least: &str, most: &str) -> JobLock {
     let milliseconds = |text: &str| Duration::from_millis(text.parse().unwrap());
     keeper
         .as_ref()
         .expect("a keeper that was not let go")
-        .periodic(name)
+        .job_lock(name)
         .layout(layout)
         .at_least(milliseconds(least))
         .at_most(milliseconds(most))

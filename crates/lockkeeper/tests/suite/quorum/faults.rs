@@ -1,6 +1,6 @@
 //! Slow nodes, dead nodes, late and lost answers: a minority of them costs nothing and changes nothing.
 
-use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, NodeSaid, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, NodeOutcome, Unlocked};
 use lockkeeper_testkit::{Proxy, RedisServer, Rule, wait_until};
 use redis::cmd;
 
@@ -318,17 +318,23 @@ async fn each_node_is_told_of_by_itself() {
         panic!("{error:?}")
     };
     assert!(
-        matches!(nodes[0].said, NodeSaid::Refused(lockkeeper::Refusal::OutOfMemory, _)),
+        matches!(
+            nodes[0].outcome,
+            NodeOutcome::Refused(lockkeeper::Refusal::OutOfMemory, _)
+        ),
         "{nodes:?}"
     );
-    assert!(matches!(nodes[1].said, NodeSaid::Unreachable(_)), "{nodes:?}");
+    assert!(matches!(nodes[1].outcome, NodeOutcome::Unreachable(_)), "{nodes:?}");
     assert!(
-        matches!(nodes[2].said, NodeSaid::Unreachable(_) | NodeSaid::Pending),
+        matches!(nodes[2].outcome, NodeOutcome::Unreachable(_) | NodeOutcome::Pending),
         "{nodes:?}"
     );
-    assert!(matches!(nodes[3].said, NodeSaid::WrongKind(_)), "{nodes:?}");
+    assert!(matches!(nodes[3].outcome, NodeOutcome::WrongKind(_)), "{nodes:?}");
     // The others may have decided before this one answered.
-    assert!(matches!(nodes[4].said, NodeSaid::Done | NodeSaid::Pending), "{nodes:?}");
+    assert!(
+        matches!(nodes[4].outcome, NodeOutcome::Done | NodeOutcome::Pending),
+        "{nodes:?}"
+    );
     for (node, proxy) in nodes.iter().zip(&bed.proxies) {
         assert_eq!(node.node, proxy.address().to_string());
         assert!(error.to_string().contains(&node.node));

@@ -1,7 +1,7 @@
 //! What a majority decides: grants, refusals, releases, renewals, and what each node is told.
 
 use lockkeeper::redis::RedisConfig;
-use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, NodeSaid, ObjectKind, Unlocked, UrlError};
+use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, NodeOutcome, ObjectKind, Unlocked, UrlError};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
@@ -192,7 +192,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(bed: Bed) {
         assert_eq!((*needed, nodes.len()), (majority, bed.servers.len()));
         let down = nodes
             .iter()
-            .filter(|node| matches!(node.said, NodeSaid::Unreachable(_)));
+            .filter(|node| matches!(node.outcome, NodeOutcome::Unreachable(_)));
         assert_eq!(down.count(), majority, "{nodes:?}");
         let error = soon("the end", bed.mutex(&keeper, name).wait(ms(900)).lock())
             .await
@@ -422,8 +422,8 @@ async fn a_server_by_two_addresses_has_one_vote() {
         let Error::NoQuorum { nodes, .. } = &error else {
             panic!("{error:?}")
         };
-        match &nodes[2].said {
-            NodeSaid::Refused(_, told) if told.contains("same server") => Ok(()),
+        match &nodes[2].outcome {
+            NodeOutcome::Refused(_, told) if told.contains("same server") => Ok(()),
             _ => Err(error.to_string()),
         }
     })
@@ -458,8 +458,11 @@ async fn credentials_and_the_database_go_for_all_nodes() {
     let Error::NoQuorum { nodes, .. } = error else {
         panic!("{error:?}")
     };
-    let denied = |said: &NodeSaid| matches!(said, NodeSaid::Refused(lockkeeper::Refusal::Permission, _));
-    assert!(nodes.iter().filter(|node| denied(&node.said)).count() >= 2, "{nodes:?}");
+    let denied = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(lockkeeper::Refusal::Permission, _));
+    assert!(
+        nodes.iter().filter(|node| denied(&node.outcome)).count() >= 2,
+        "{nodes:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -489,8 +492,8 @@ async fn a_failed_write_is_told_by_each_node() {
     let Error::NoQuorum { nodes, .. } = &error else {
         panic!("{error:?}")
     };
-    let full = |said: &NodeSaid| matches!(said, NodeSaid::Refused(lockkeeper::Refusal::OutOfMemory, _));
-    assert_eq!(nodes.iter().filter(|node| full(&node.said)).count(), 2, "{nodes:?}");
+    let full = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(lockkeeper::Refusal::OutOfMemory, _));
+    assert_eq!(nodes.iter().filter(|node| full(&node.outcome)).count(), 2, "{nodes:?}");
     bed.everywhere("a", 0).await;
     // What is held stays held, and can be freed.
     held.extend(ms(40_000)).await.unwrap();

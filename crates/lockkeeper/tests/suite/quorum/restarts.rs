@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Keeper, Lease, MutexGuard, NodeSaid, Refusal};
+use lockkeeper::{Error, HoldState, Keeper, Lease, MutexGuard, NodeOutcome, Refusal};
 use lockkeeper_testkit::wait_until;
 
 use super::bed::{Bed, SOON, assert_unreachable, ms, soon};
@@ -42,8 +42,9 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
             match mutex.try_lock().await {
                 Ok(next) => return next,
                 Err(Error::NoQuorum { nodes, .. }) => {
-                    abstained +=
-                        u32::from(matches!(nodes[1].said, NodeSaid::Restarted { counts_in } if counts_in <= LEASE));
+                    abstained += u32::from(
+                        matches!(nodes[1].outcome, NodeOutcome::Restarted { counts_in } if counts_in <= LEASE),
+                    );
                 }
                 // The node that is held and the one that is free: a majority answered.
                 Err(error) => assert!(error.is_contention(), "{error:?}"),
@@ -151,9 +152,10 @@ async fn servers_that_have_only_just_started_count_after_the_quarantine() {
     let Error::NoQuorum { nodes, .. } = &error else {
         panic!("{error:?}")
     };
-    let restarted = |said: &NodeSaid| matches!(said, NodeSaid::Restarted { counts_in } if *counts_in <= ms(3_000));
+    let restarted =
+        |said: &NodeOutcome| matches!(said, NodeOutcome::Restarted { counts_in } if *counts_in <= ms(3_000));
     assert!(
-        nodes.iter().filter(|node| restarted(&node.said)).count() >= 2,
+        nodes.iter().filter(|node| restarted(&node.outcome)).count() >= 2,
         "{nodes:?}"
     );
     assert!(bed.servers[0].keys().await.is_empty());
@@ -186,9 +188,9 @@ async fn a_node_that_does_not_tell_its_uptime_does_not_count() {
     let Error::NoQuorum { nodes, .. } = &error else {
         panic!("{error:?}")
     };
-    let refused = |said: &NodeSaid| matches!(said, NodeSaid::Refused(Refusal::Permission, _));
+    let refused = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(Refusal::Permission, _));
     assert!(
-        nodes.iter().filter(|node| refused(&node.said)).count() >= 2,
+        nodes.iter().filter(|node| refused(&node.outcome)).count() >= 2,
         "{nodes:?}"
     );
     assert!(!format!("{error} {error:?}").contains("hunter2"));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Keeper, Lease, NodeSaid, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Lease, NodeOutcome, Unlocked};
 use lockkeeper_testkit::{Authority, Identity, RedisServer, wait_until};
 use redis::cmd;
 
@@ -71,7 +71,7 @@ async fn masters_that_nobody_vouches_for_are_told_one_by_one() {
     assert_eq!(nodes.len(), 3);
     for node in nodes {
         assert!(
-            matches!(&node.said, NodeSaid::Unreachable(why) if why.contains("certificate")),
+            matches!(&node.outcome, NodeOutcome::Unreachable(why) if why.contains("certificate")),
             "{node:?}"
         );
     }

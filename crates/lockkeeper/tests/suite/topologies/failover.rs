@@ -225,7 +225,7 @@ async fn who_waits_listens_at_the_new_master_behind_the_same_address() {
     let guard = holder.mutex("kept").lock().await.unwrap();
     let mutex = waiter.mutex("kept");
     let waiting = tokio::spawn(async move { mutex.lock().await });
-    is_copied(&group, 1, "lockkeeper_line:{kept}").await;
+    is_copied(&group, 1, "lockkeeper_queue:{kept}").await;
     let new = &group.nodes()[1];
     new.query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE")).await;
     proxy.set_upstream(new.address());

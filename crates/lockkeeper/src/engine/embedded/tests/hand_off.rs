@@ -119,7 +119,7 @@ impl Scene {
 
     fn release(&self, process: &Process, waits: bool) -> Released {
         let step = Release {
-            claim: self.ask(process).claim().filter(|_| waits),
+            queue_entry: self.ask(process).queue_entry().filter(|_| waits),
             ..Release::new(&self.target, &process.owner)
         };
         self.stage.reply(step).unwrap()

@@ -61,11 +61,11 @@ impl Stage {
     }
 }
 
-fn busy(time_left: u64, look_again: Option<u64>) -> Acquired {
+fn busy(time_left: u64, retry_after: Option<u64>) -> Acquired {
     Acquired::Busy(Busy {
         member: 0,
         time_left: Some(time_left),
-        look_again,
+        retry_after,
     })
 }
 

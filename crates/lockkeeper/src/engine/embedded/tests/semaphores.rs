@@ -8,9 +8,9 @@ use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::{
-    Acquire, Acquired, Action, Busy, COUNTING_SEMAPHORE, Cause, Copies, Inspect, Inspection, LATCH, LATCH_GONE,
-    LATCH_OPENED, LATCH_REMOVED, NEVER, ObjectSpec, Operation, Outcome, Release, Released, Renew, Renewed, SEMAPHORE,
-    StepError, Target, TypedStep,
+    Acquire, Acquired, Action, Busy, COUNTING_SEMAPHORE, Cause, InFlightRequests, Inspect, Inspection, LATCH,
+    LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, NEVER, ObjectSpec, Operation, Outcome, Release, Released, Renew, Renewed,
+    SEMAPHORE, StepError, Target, TypedStep,
 };
 
 const EPOCH: u64 = 1_800_000_000_000_000;
@@ -81,7 +81,7 @@ impl Stage {
             lease,
             longest,
             refresh_token: true,
-            copies: Arc::new(Copies::new()),
+            requests: Arc::new(InFlightRequests::new()),
         };
         self.reply(step).unwrap()
     }

@@ -9,8 +9,8 @@ use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::{
-    Acquire, Acquired, Cause, Copies, Engine, ForceRelease, Inspect, Inspection, Layout, Release, Released, Renew,
-    Renewed, StepError, Target, TypedStep, mutex_in,
+    Acquire, Acquired, Cause, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, Layout, Release, Released,
+    Renew, Renewed, StepError, Target, TypedStep, mutex_in,
 };
 use crate::error::{Effect, Refusal};
 
@@ -106,7 +106,7 @@ pub(super) fn renewal(target: &Arc<Target>, owner: &Owner, lease: u64, longest: 
         lease,
         longest,
         refresh_token: false,
-        copies: Arc::new(Copies::new()),
+        requests: Arc::new(InFlightRequests::new()),
     }
 }
 
@@ -509,15 +509,15 @@ fn inspection_tells_the_higher_of_both_tokens() {
 fn an_answer_carries_its_times_and_its_copy_is_answered() {
     let stage = Stage::new();
     stage.pass(250);
-    let copies = Arc::new(Copies::new());
+    let requests = Arc::new(InFlightRequests::new());
     let answer = stage.engine.perform_now(Acquire {
-        copies: Arc::clone(&copies),
+        requests: Arc::clone(&requests),
         ..Acquire::new(&target(Layout::Redisson, "a"), &stage.owner(), 1000)
     });
     let answer = answer.unwrap();
     assert_eq!(answer.server_time, EPOCH + 250_000);
-    assert_eq!(copies.first_sent(), Some(answer.sent));
-    assert_eq!(copies.open_until(), 0);
+    assert_eq!(requests.first_sent(), Some(answer.sent));
+    assert_eq!(requests.open_until(), 0);
     assert_eq!(stage.engine.round_trips(), 1);
 }
 

@@ -8,7 +8,7 @@ use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::embedded::{EmbeddedEngine, Participant};
-use crate::engine::{Acquire, Acquired, Busy, Copies, Engine, Inspect, MUTEX, Renew, Renewed, Target};
+use crate::engine::{Acquire, Acquired, Busy, Engine, InFlightRequests, Inspect, MUTEX, Renew, Renewed, Target};
 
 fn target(name: &str) -> Arc<Target> {
     Arc::new(Target::new(&MUTEX, Name::new(name).unwrap()))
@@ -84,7 +84,7 @@ impl Participant for Renewing {
             lease,
             longest: lease,
             refresh_token: true,
-            copies: Arc::new(Copies::new()),
+            requests: Arc::new(InFlightRequests::new()),
         };
         let answer = engine.perform_at(at, step).unwrap();
         assert_eq!(answer.sent, at, "a due step belongs to its due moment");

@@ -14,8 +14,8 @@ use crate::engine::embedded::keyspace::Value;
 use crate::engine::embedded::steps::Steps;
 use crate::engine::embedded::store::Store;
 use crate::engine::{
-    ANSWER_LIFE, Action, BARRIER_REST, BarrierAction, BarrierState, Operation, Outcome, Place, Standing, StepError,
-    Target,
+    Action, BARRIER_REST, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, Operation, Outcome,
+    ParticipantState, StepError, Target,
 };
 
 /// The record of a party that left before it arrived: a place in a round that nobody remembers.
@@ -30,16 +30,18 @@ impl Steps for BarrierSteps {
         let mut party = Party {
             barrier: read(store, target)?,
             parties: target.barrier_parties_key(),
-            record: target.answer_key(&step.mark),
+            record: target.result_key(&step.mark),
             party: step.mark.as_str(),
             target,
             store,
         };
         Ok(match action {
-            BarrierAction::Arrive { parties, lease, acts } => Outcome::Standing(party.arrive(parties, lease, acts)),
-            BarrierAction::Attend { lease } => Outcome::Standing(party.attend(lease)),
-            BarrierAction::Open => Outcome::Standing(party.open()),
-            BarrierAction::Leave => Outcome::Standing(party.leave()),
+            BarrierAction::Arrive { parties, lease, acts } => {
+                Outcome::ParticipantState(party.arrive(parties, lease, acts))
+            }
+            BarrierAction::Attend { lease } => Outcome::ParticipantState(party.attend(lease)),
+            BarrierAction::Open => Outcome::ParticipantState(party.open()),
+            BarrierAction::Leave => Outcome::ParticipantState(party.leave()),
             BarrierAction::Reset { parties } => {
                 party.reset(parties);
                 Outcome::Number(1)
@@ -60,46 +62,47 @@ struct Party<'a, 'b> {
 }
 
 impl Party<'_, '_> {
-    fn arrive(&mut self, parties: u64, lease: u64, acts: bool) -> Standing {
+    fn arrive(&mut self, parties: u64, lease: u64, acts: bool) -> ParticipantState {
         if self.place().is_some() {
             return self.attend(lease);
         }
         let mut barrier = match self.barrier.take() {
             None => Record::new(parties, self.store.now.server_time),
-            Some(barrier) if barrier.parties != parties => return Standing::OtherParties(barrier.parties),
+            Some(barrier) if barrier.parties != parties => return ParticipantState::OtherParties(barrier.parties),
             Some(barrier) => barrier,
         };
         self.sweep(&mut barrier);
         if barrier.broken {
             self.write(&barrier, lease);
-            return Standing::Broken;
+            return ParticipantState::Broken;
         }
         if let Some(acting) = &barrier.acting
             && self.waiting().contains_key(acting)
         {
             self.write(&barrier, lease);
-            return Standing::Full {
+            return ParticipantState::Full {
                 time_left: self.time_left(),
             };
         }
-        let place = Place {
+        let place = BarrierSeat {
             round: barrier.round,
             index: self.waiting().len() as u64,
         };
         let text = format!("{} {}", place.round, place.index);
-        self.store.put_for(&self.record, Value::Text(text), lease + ANSWER_LIFE);
+        self.store
+            .put_for(&self.record, Value::Text(text), lease + IDEMPOTENCY_TTL);
         let nearest = self.nearest_end();
         self.live_for(lease);
         let standing = if place.index + 1 < parties {
             self.waits(place)
         } else if acts {
             barrier.acting = Some(self.party.to_owned());
-            Standing::Acting(place)
+            ParticipantState::Acting(place)
         } else {
             self.begin_next(&mut barrier);
-            Standing::Opened(place)
+            ParticipantState::Opened(place)
         };
-        if !matches!(standing, Standing::Opened(_)) && self.nearest_end() < nearest {
+        if !matches!(standing, ParticipantState::Opened(_)) && self.nearest_end() < nearest {
             // Those who wait would look too late for one with a shorter lease than theirs.
             self.store.publish(&self.target.channel, 0);
         }
@@ -107,21 +110,21 @@ impl Party<'_, '_> {
         standing
     }
 
-    fn attend(&mut self, lease: u64) -> Standing {
+    fn attend(&mut self, lease: u64) -> ParticipantState {
         let (mut barrier, place) = match self.standing() {
             Ok(live) => live,
             Err(ended) => return ended,
         };
         self.live_for(lease);
-        self.store.live_for(&self.record, lease + ANSWER_LIFE);
+        self.store.live_for(&self.record, lease + IDEMPOTENCY_TTL);
         self.write(&barrier, lease);
         if barrier.acting.take().is_some_and(|acting| acting == self.party) {
-            return Standing::Acting(place);
+            return ParticipantState::Acting(place);
         }
         self.waits(place)
     }
 
-    fn open(&mut self) -> Standing {
+    fn open(&mut self) -> ParticipantState {
         let (mut barrier, place) = match self.standing() {
             Ok(live) => live,
             Err(ended) => return ended,
@@ -131,25 +134,25 @@ impl Party<'_, '_> {
         }
         self.begin_next(&mut barrier);
         self.write(&barrier, 0);
-        Standing::Opened(place)
+        ParticipantState::Opened(place)
     }
 
-    fn leave(&mut self) -> Standing {
+    fn leave(&mut self) -> ParticipantState {
         let Some(place) = self.place() else {
             // An arrival that comes late finds that it is over.
             let text = Value::Text(LEFT.to_owned());
-            self.store.put_for(&self.record, text, ANSWER_LIFE);
-            return Standing::Left;
+            self.store.put_for(&self.record, text, IDEMPOTENCY_TTL);
+            return ParticipantState::Left;
         };
         let Some(mut barrier) = self.barrier.take() else {
-            return Standing::Broken;
+            return ParticipantState::Broken;
         };
         if let Some(ended) = barrier.end_of(place) {
             return ended;
         }
         self.break_round(&mut barrier);
         self.write(&barrier, 0);
-        Standing::Left
+        ParticipantState::Left
     }
 
     fn reset(&mut self, parties: u64) {
@@ -180,11 +183,11 @@ impl Party<'_, '_> {
     }
 
     /// The party's own round and place, if it arrived.
-    fn place(&mut self) -> Option<Place> {
+    fn place(&mut self) -> Option<BarrierSeat> {
         match &self.store.get(&self.record)?.value {
             Value::Text(text) => {
                 let (round, index) = text.split_once(' ')?;
-                Some(Place {
+                Some(BarrierSeat {
                     round: round.parse().ok()?,
                     index: index.parse().ok()?,
                 })
@@ -194,9 +197,9 @@ impl Party<'_, '_> {
     }
 
     /// The party's round, if it is still waited for, or how it ended.
-    fn standing(&mut self) -> Result<(Record, Place), Standing> {
-        let place = self.place().ok_or(Standing::Broken)?;
-        let mut barrier = self.barrier.take().ok_or(Standing::Broken)?;
+    fn standing(&mut self) -> Result<(Record, BarrierSeat), ParticipantState> {
+        let place = self.place().ok_or(ParticipantState::Broken)?;
+        let mut barrier = self.barrier.take().ok_or(ParticipantState::Broken)?;
         if let Some(ended) = barrier.end_of(place) {
             return Err(ended);
         }
@@ -204,7 +207,7 @@ impl Party<'_, '_> {
             self.write(&barrier, 0);
         }
         if barrier.broken || !self.waiting().contains_key(self.party) {
-            return Err(Standing::Broken);
+            return Err(ParticipantState::Broken);
         }
         Ok((barrier, place))
     }
@@ -262,8 +265,8 @@ impl Party<'_, '_> {
         self.store.put(&self.parties, Value::Scores(ends), Some(expiry));
     }
 
-    fn waits(&mut self, place: Place) -> Standing {
-        Standing::Waiting {
+    fn waits(&mut self, place: BarrierSeat) -> ParticipantState {
+        ParticipantState::Waiting {
             place,
             time_left: self.time_left(),
         }

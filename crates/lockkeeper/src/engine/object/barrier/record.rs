@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::BARRIER;
 use crate::engine::embedded::keyspace::Value;
 use crate::engine::embedded::store::Store;
-use crate::engine::{BROKEN_ROUNDS, Cause, Place, Standing, StepError, Target};
+use crate::engine::{BROKEN_ROUNDS, BarrierSeat, Cause, ParticipantState, StepError, Target};
 
 #[derive(Clone)]
 pub(crate) struct Record {
@@ -84,15 +84,15 @@ impl Record {
     }
 
     /// How the round of this place ended; `None` while it has not.
-    pub(crate) fn end_of(&self, place: Place) -> Option<Standing> {
+    pub(crate) fn end_of(&self, place: BarrierSeat) -> Option<ParticipantState> {
         if place.round == self.round {
-            return self.broken.then_some(Standing::Broken);
+            return self.broken.then_some(ParticipantState::Broken);
         }
         let opened = (self.since..self.round).contains(&place.round) && !self.broken_rounds.contains(&place.round);
         Some(if opened {
-            Standing::Opened(place)
+            ParticipantState::Opened(place)
         } else {
-            Standing::Broken
+            ParticipantState::Broken
         })
     }
 

@@ -5,7 +5,8 @@ use crate::engine::redis::calls::{Call, Calls, Window};
 use crate::engine::redis::reply::number;
 use crate::engine::redis::script::{OPENING, Script, scripts};
 use crate::engine::{
-    ANSWER_LIFE, Action, BARRIER_REST, BarrierAction, BarrierState, Operation, Outcome, Place, Standing, StepError,
+    Action, BARRIER_REST, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, Operation, Outcome,
+    ParticipantState, StepError,
 };
 
 const SHARED: &str = include_str!("shared.lua");
@@ -50,7 +51,7 @@ impl Calls for BarrierSteps {
             }
             BarrierAction::Leave => {
                 let mut command = call(&LEAVE, step, 2);
-                command.arg(BARRIER_REST).arg(ANSWER_LIFE);
+                command.arg(BARRIER_REST).arg(IDEMPOTENCY_TTL);
                 (&LEAVE, command)
             }
             BarrierAction::Reset { parties } => {
@@ -60,7 +61,7 @@ impl Calls for BarrierSteps {
                     .arg(BARRIER_REST)
                     .arg(window.use_by)
                     .arg(window.limit)
-                    .arg(ANSWER_LIFE);
+                    .arg(IDEMPOTENCY_TTL);
                 (&RESET, command)
             }
             BarrierAction::Tell => {
@@ -81,17 +82,17 @@ impl Calls for BarrierSteps {
                 waiting,
                 broken: broken == 1,
             }),
-            (_, told) => Outcome::Standing(match *told {
-                [0, round, index, left] => Standing::Waiting {
-                    place: Place { round, index },
+            (_, told) => Outcome::ParticipantState(match *told {
+                [0, round, index, left] => ParticipantState::Waiting {
+                    place: BarrierSeat { round, index },
                     time_left: Some(left),
                 },
-                [1, round, index] => Standing::Acting(Place { round, index }),
-                [2, round, index] => Standing::Opened(Place { round, index }),
-                [3] => Standing::Broken,
-                [4] => Standing::Left,
-                [5, parties] => Standing::OtherParties(parties),
-                [6, left] => Standing::Full { time_left: Some(left) },
+                [1, round, index] => ParticipantState::Acting(BarrierSeat { round, index }),
+                [2, round, index] => ParticipantState::Opened(BarrierSeat { round, index }),
+                [3] => ParticipantState::Broken,
+                [4] => ParticipantState::Left,
+                [5, parties] => ParticipantState::OtherParties(parties),
+                [6, left] => ParticipantState::Full { time_left: Some(left) },
                 _ => return None,
             }),
         })
@@ -124,7 +125,7 @@ fn call(script: &Script, operation: &Operation, arguments: usize) -> Cmd {
         .arg(target.name.as_str())
         .arg(target.barrier_parties_key())
         .arg(&*target.channel)
-        .arg(target.answer_key(&operation.mark));
+        .arg(target.result_key(&operation.mark));
     command
 }
 
@@ -133,7 +134,7 @@ fn add_lives(command: &mut Cmd, lease: u64, window: Window) {
     command
         .arg(lease)
         .arg(lease.saturating_add(BARRIER_REST))
-        .arg(lease.saturating_add(ANSWER_LIFE))
+        .arg(lease.saturating_add(IDEMPOTENCY_TTL))
         .arg(BARRIER_REST)
         .arg(window.use_by)
         .arg(window.limit);

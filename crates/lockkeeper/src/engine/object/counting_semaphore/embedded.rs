@@ -6,7 +6,9 @@ use crate::engine::embedded::keyspace::Value;
 use crate::engine::embedded::steps::Steps;
 use crate::engine::embedded::store::Store;
 use crate::engine::object::semaphore::{add, available, number, operate, tell};
-use crate::engine::{ANSWER_LIFE, Acquire, Acquired, Busy, Operation, Outcome, Release, Released, StepError, Target};
+use crate::engine::{
+    Acquire, Acquired, Busy, IDEMPOTENCY_TTL, Operation, Outcome, Release, Released, StepError, Target,
+};
 
 impl Steps for CountingSemaphoreSteps {
     /// Takes permits of the plain semaphore. The owner that has them already gets the same answer again, and one that has
@@ -56,9 +58,13 @@ impl Steps for CountingSemaphoreSteps {
 }
 
 fn taken(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Option<i64> {
-    number(&store.get(&target.answer_key(owner))?.value)
+    number(&store.get(&target.result_key(owner))?.value)
 }
 
 fn remember(store: &mut Store<'_>, target: &Target, owner: &Owner, taken: i64) {
-    store.put_for(&target.answer_key(owner), Value::Text(taken.to_string()), ANSWER_LIFE);
+    store.put_for(
+        &target.result_key(owner),
+        Value::Text(taken.to_string()),
+        IDEMPOTENCY_TTL,
+    );
 }

@@ -4,7 +4,7 @@ use super::CountingSemaphoreSteps;
 use crate::engine::object::semaphore::{self, SHARED, operate_call, scripts_of_both};
 use crate::engine::redis::calls::{Call, Calls, Window};
 use crate::engine::redis::script::{NUMBER, OPENING, RECORD, Script, scripts};
-use crate::engine::{ANSWER_LIFE, Acquire, Action, Operation, Outcome, Release, StepError};
+use crate::engine::{Acquire, Action, IDEMPOTENCY_TTL, Operation, Outcome, Release, StepError};
 
 scripts! { "counting_semaphore":
     ACQUIRE = "acquire" after (OPENING RECORD NUMBER SHARED);
@@ -23,9 +23,9 @@ impl Calls for CountingSemaphoreSteps {
             .arg(name)
             .arg(target.permits_key())
             .arg(target.number_record_key())
-            .arg(target.answer_key(&step.owner))
+            .arg(target.result_key(&step.owner))
             .arg(step.permits)
-            .arg(ANSWER_LIFE)
+            .arg(IDEMPOTENCY_TTL)
             .arg(window.use_by)
             .arg(window.limit);
         Ok((&ACQUIRE, command))
@@ -39,8 +39,8 @@ impl Calls for CountingSemaphoreSteps {
             .arg(target.permits_key())
             .arg(&*target.channel)
             .arg(target.number_record_key())
-            .arg(target.answer_key(&step.owner))
-            .arg(ANSWER_LIFE);
+            .arg(target.result_key(&step.owner))
+            .arg(IDEMPOTENCY_TTL);
         Ok((&RELEASE, command))
     }
 

@@ -15,7 +15,8 @@ use crate::engine::embedded::store::Store;
 use crate::engine::embedded::token;
 use crate::engine::object::mutex::{self, Hold};
 use crate::engine::{
-    Acquire, Acquired, Busy, Cause, InLine, Message, Release, Released, Renew, Renewed, StepError, Target, Waiting,
+    Acquire, Acquired, Busy, Cause, Message, QueuedWaiter, Release, Released, Renew, Renewed, StepError, Target,
+    Waiting,
 };
 
 /// The grace of Redisson's waiters, which it takes off the moments of all others when it leaves the line.
@@ -45,7 +46,7 @@ struct Line<'a> {
 impl<'a> Line<'a> {
     fn take(store: &mut Store<'_>, target: &'a Target) -> Result<Self, StepError> {
         let wrong = |value: &Value| StepError::none(Cause::WrongKind(value.kind()));
-        let waiters = match store.get(&target.queue_key()).map(|entry| &entry.value) {
+        let waiters = match store.get(&target.fair_queue_key()).map(|entry| &entry.value) {
             None => VecDeque::new(),
             Some(Value::List(waiters)) => waiters.clone(),
             Some(other) => return Err(wrong(other)),
@@ -69,7 +70,12 @@ impl<'a> Line<'a> {
         let Self {
             target, waiters, ends, ..
         } = self;
-        put(store, &target.queue_key(), waiters.is_empty(), Value::List(waiters));
+        put(
+            store,
+            &target.fair_queue_key(),
+            waiters.is_empty(),
+            Value::List(waiters),
+        );
         put(store, &target.timeout_key(), ends.is_empty(), Value::Scores(ends));
     }
 
@@ -217,12 +223,12 @@ impl Steps for FairMutexSteps {
             (Some(left), Some(waiting)) => {
                 let position = line.wait(owner, grace_of(waiting), lock_left(left));
                 let again = position.map_or(10 * CLOSE_LOOK.unsigned_abs(), |position| {
-                    look_again(&line, owner, position)
+                    retry_after(&line, owner, position)
                 });
                 Busy {
                     member: 0,
                     time_left: left,
-                    look_again: Some(again),
+                    retry_after: Some(again),
                 }
             }
         };
@@ -290,7 +296,7 @@ fn grace_of(waiting: &Waiting) -> i64 {
 
 /// When a waiter in this place must look again while the lock is held: behind a peer every second, since that goes without a
 /// word; else the nearer the head the sooner, since a head may be deaf; and always in time to move its end on.
-fn look_again(line: &Line<'_>, owner: &str, position: usize) -> u64 {
+fn retry_after(line: &Line<'_>, owner: &str, position: usize) -> u64 {
     let rest = line.ends.get(owner).map_or(0, |end| end - line.now);
     let in_time = (rest / 2).max(1);
     let close = if line.peers_before(position) > 0 {
@@ -315,9 +321,9 @@ fn remove_field(entry: &mut Entry, owner: &Owner) -> bool {
 }
 
 /// Who waits, head first, for whoever asks.
-pub(crate) fn fair_queue(store: &mut Store<'_>, target: &Target) -> Vec<InLine> {
+pub(crate) fn fair_queue(store: &mut Store<'_>, target: &Target) -> Vec<QueuedWaiter> {
     let now = store.now;
-    let waiters = match store.get(&target.queue_key()).map(|entry| &entry.value) {
+    let waiters = match store.get(&target.fair_queue_key()).map(|entry| &entry.value) {
         Some(Value::List(waiters)) => waiters.clone(),
         _ => VecDeque::new(),
     };
@@ -326,7 +332,7 @@ pub(crate) fn fair_queue(store: &mut Store<'_>, target: &Target) -> Vec<InLine> 
         _ => BTreeMap::new(),
     };
     let now = now.server_time / 1_000;
-    let waiter = |owner: String| InLine {
+    let waiter = |owner: String| QueuedWaiter {
         time_left: ends
             .get(&owner)
             .map(|end| u64::try_from(*end).unwrap_or(0).saturating_sub(now)),

@@ -25,7 +25,7 @@ impl Calls for FairMutexSteps {
             .arg(target.name.as_str())
             .arg(&target.token_key)
             .arg(&target.peer_token_key)
-            .arg(target.queue_key())
+            .arg(target.fair_queue_key())
             .arg(target.timeout_key())
             .arg(&*target.channel);
         add_grant(&mut command, step, window);
@@ -48,7 +48,7 @@ fn freeing_call(target: &Target, script: &Script) -> Cmd {
     let mut command = script.call(4, 1, size(target));
     command
         .arg(target.name.as_str())
-        .arg(target.queue_key())
+        .arg(target.fair_queue_key())
         .arg(target.timeout_key())
         .arg(&*target.channel);
     command

@@ -9,7 +9,7 @@ use crate::engine::embedded::steps::Steps;
 use crate::engine::embedded::store::Store;
 use crate::engine::object::number;
 use crate::engine::{
-    Action, Cause, LATCH_END_LIFE, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome, StepError, Target,
+    Action, Cause, LATCH_END_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome, StepError, Target,
 };
 
 const OPEN: i64 = 0;
@@ -90,7 +90,7 @@ fn end(store: &mut Store<'_>, target: &Target, how: &str) {
     store.remove(target.name.as_str());
     number::forget(store, target);
     let record = Value::Text(format!("{how} {}", now.server_time));
-    store.put_for(&target.latch_record_key(), record, LATCH_END_LIFE);
+    store.put_for(&target.latch_record_key(), record, LATCH_END_TTL);
 }
 
 /// The count; anything but a number above zero is of another kind.

@@ -4,7 +4,7 @@ use super::LatchSteps;
 use crate::engine::redis::calls::{Call, Calls, Window};
 use crate::engine::redis::reply::time_left;
 use crate::engine::redis::script::{NUMBER, OPENING, RECORD, Script, scripts};
-use crate::engine::{ANSWER_LIFE, Action, LATCH_END_LIFE, NUMBER_RECORD_LIFE, Operation, Outcome, StepError, Target};
+use crate::engine::{Action, IDEMPOTENCY_TTL, LATCH_END_TTL, NUMBER_RECORD_TTL, Operation, Outcome, StepError, Target};
 
 const SHARED: &str = include_str!("shared.lua");
 const CHANGE: &str = include_str!("shared_change.lua");
@@ -25,8 +25,8 @@ impl Calls for LatchSteps {
     fn operate(&self, step: &Operation, window: Window) -> Result<Call, StepError> {
         let target = &*step.target;
         let (script, life, count) = match step.action {
-            Action::SetCount(count) => (&*SET_COUNT, Some(NUMBER_RECORD_LIFE), Some(count)),
-            Action::CountDown => (&*COUNT_DOWN, Some(NUMBER_RECORD_LIFE), None),
+            Action::SetCount(count) => (&*SET_COUNT, Some(NUMBER_RECORD_TTL), Some(count)),
+            Action::CountDown => (&*COUNT_DOWN, Some(NUMBER_RECORD_TTL), None),
             Action::RemoveLatch => (&*REMOVE, None, None),
             Action::Count => return Ok((&COUNT, call(&COUNT, 3, 0, target))),
             Action::AwaitLatch { since } => {
@@ -39,12 +39,12 @@ impl Calls for LatchSteps {
         let mut command = call(script, 6, 6, target);
         command
             .arg(&*target.channel)
-            .arg(target.answer_key(&step.mark))
+            .arg(target.result_key(&step.mark))
             .arg(target.latch_record_key())
             .arg(window.use_by)
             .arg(window.limit)
-            .arg(ANSWER_LIFE)
-            .arg(LATCH_END_LIFE);
+            .arg(IDEMPOTENCY_TTL)
+            .arg(LATCH_END_TTL);
         for argument in [life, count].into_iter().flatten() {
             command.arg(argument);
         }

@@ -25,7 +25,7 @@ impl Calls for MultiMutexSteps {
         add_each(&mut command, members, |member| &member.token_key);
         add_each(&mut command, members, |member| &member.peer_token_key);
         add_each(&mut command, members, |member| &*member.channel);
-        add_each(&mut command, members, Target::queue_key);
+        add_each(&mut command, members, Target::fair_queue_key);
         add_each(&mut command, members, |member| &*member.yield_key);
         command
             .arg(step.owner.as_str())
@@ -41,7 +41,7 @@ impl Calls for MultiMutexSteps {
         let mut command = RELEASE.call(3 * members.len(), 1, size(members));
         add_each(&mut command, members, |member| member.name.as_str());
         add_each(&mut command, members, |member| &*member.channel);
-        add_each(&mut command, members, Target::queue_key);
+        add_each(&mut command, members, Target::fair_queue_key);
         command.arg(step.owner.as_str());
         Ok((&RELEASE, command))
     }

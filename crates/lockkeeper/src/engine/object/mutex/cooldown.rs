@@ -6,24 +6,32 @@ use super::hold::{Hold, free, hold};
 use crate::base::owner::Owner;
 use crate::engine::embedded::keyspace::{Entry, Value};
 use crate::engine::embedded::store::Store;
-use crate::engine::{Released, Rest, StepError, Target, resting_mark};
+use crate::engine::{Cooldown, Released, StepError, Target, cooldown_marker};
 
 /// Puts a mark in the place of the owner, for exactly as long as its rest has left; frees the name if that is over. A repeat
 /// finds the mark, and changes nothing. Nobody is told before the rest is over: its end needs no message.
-pub(crate) fn rest(store: &mut Store<'_>, target: &Target, owner: &Owner, rest: Rest) -> Result<Released, StepError> {
+pub(crate) fn cooldown(
+    store: &mut Store<'_>,
+    target: &Target,
+    owner: &Owner,
+    cooldown: Cooldown,
+) -> Result<Released, StepError> {
     let now = store.now;
-    let mark = resting_mark(owner);
+    let mark = cooldown_marker(owner);
     let entry = match hold(store, target, Some(owner))? {
         Hold::Nobody => return Ok(Released::NotThere),
         Hold::Theirs(entry) if is_there(entry, &mark) => {
-            return Ok(Released::Resting {
+            return Ok(Released::Cooldown {
                 time_left: entry.time_left(now),
             });
         }
         Hold::Theirs(_) => return Ok(Released::NotThere),
         Hold::Ours(entry) => entry,
     };
-    let left = rest.until.saturating_sub(now.server_time / 1_000).min(rest.longest);
+    let left = cooldown
+        .until
+        .saturating_sub(now.server_time / 1_000)
+        .min(cooldown.longest);
     if left < 1 {
         return free(store, target, owner);
     }
@@ -35,7 +43,7 @@ pub(crate) fn rest(store: &mut Store<'_>, target: &Target, owner: &Owner, rest: 
         value => *value = Value::Text(mark),
     }
     entry.expiry = Some(now.at.plus(Duration::from_millis(left)));
-    Ok(Released::Resting {
+    Ok(Released::Cooldown {
         time_left: entry.time_left(now),
     })
 }

@@ -57,26 +57,26 @@ pub(crate) fn acquire(
     let block = match hold(store, target, Some(&step.owner))? {
         Hold::Theirs(_) => {
             let busy = in_the_way(store, target)?;
-            if let Some(claim) = step.claim() {
-                hand_off::enqueue(store, target, &step.owner, claim);
+            if let Some(queue_entry) = step.queue_entry() {
+                hand_off::enqueue(store, target, &step.owner, queue_entry);
             } else if !step.queues_later() && target.spec.layout == Layout::Redisson {
                 hand_off::note_outside(store, target);
             }
             return Ok(Acquired::Busy(busy));
         }
         Hold::Nobody => {
-            if (step.queues_later() || step.claim().is_some())
+            if (step.queues_later() || step.queue_entry().is_some())
                 && let Some(left) = hand_off::left_to_outside(store, target)
             {
-                if let Some(claim) = step.claim() {
-                    hand_off::enqueue(store, target, &step.owner, claim);
+                if let Some(queue_entry) = step.queue_entry() {
+                    hand_off::enqueue(store, target, &step.owner, queue_entry);
                 }
                 return Ok(Acquired::Busy(Busy::until(Some(left))));
             }
             let block = tokens(store, step, false)?;
             take(store, target, &step.owner, step.lease);
-            if let Some(claim) = step.claim() {
-                hand_off::dequeue(store, target, &step.owner, claim);
+            if let Some(queue_entry) = step.queue_entry() {
+                hand_off::dequeue(store, target, &step.owner, queue_entry);
             }
             block
         }
@@ -110,16 +110,16 @@ pub(crate) fn renew(store: &mut Store<'_>, target: &Target, entry: &Renew) -> Re
 /// Ends the hold of this owner, if it has one: the mutex is handed to the next owner in the queue, or becomes free. Also removes this owner
 /// from the queue.
 pub(crate) fn release(store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
-    let (target, owner, claim) = (&*step.target, &step.owner, step.claim);
-    if let Some(rest) = step.rest {
-        return cooldown::rest(store, target, owner, rest);
+    let (target, owner, queue_entry) = (&*step.target, &step.owner, step.queue_entry);
+    if let Some(cooldown) = step.cooldown {
+        return cooldown::cooldown(store, target, owner, cooldown);
     }
-    if let Some(claim) = claim {
-        hand_off::dequeue(store, target, owner, claim);
+    if let Some(queue_entry) = queue_entry {
+        hand_off::dequeue(store, target, owner, queue_entry);
     }
     let next = match end(store, target, owner)? {
         None => {
-            if claim.is_some() {
+            if queue_entry.is_some() {
                 hand_off::left_by_one(store, target);
             }
             return Ok(Released::NotThere);

@@ -15,7 +15,7 @@ use crate::base::owner::Owner;
 use crate::engine::embedded::keyspace::{Now, Value};
 use crate::engine::embedded::store::Store;
 use crate::engine::embedded::token;
-use crate::engine::{Claim, HandoffMessage, InLine, LINE_LIFE, LOOK_IN_QUEUE, RemoteGrant, Target};
+use crate::engine::{HandoffMessage, QUEUE_POLL_INTERVAL, QUEUE_TTL, QueueEntry, QueuedWaiter, RemoteGrant, Target};
 
 /// How many entries one release looks at.
 const TRIES: usize = 16;
@@ -63,7 +63,7 @@ impl Outside {
     }
 
     fn write(self, store: &mut Store<'_>, target: &Target) {
-        store.put_for(&target.yield_key, self.record(), LINE_LIFE);
+        store.put_for(&target.yield_key, self.record(), QUEUE_TTL);
     }
 
     fn record(self) -> Value {
@@ -92,39 +92,39 @@ pub(crate) enum Next {
 
 /// Gives an owner its entry in the queue, or lets it keep the one it has. An entry from before the server's clock stepped back counts
 /// from now.
-pub(crate) fn enqueue(store: &mut Store<'_>, target: &Target, owner: &Owner, claim: Claim) {
+pub(crate) fn enqueue(store: &mut Store<'_>, target: &Target, owner: &Owner, queue_entry: QueueEntry) {
     let now = store.now;
-    let (key, entry) = (&target.line_key, claim.entry(owner));
+    let (key, entry) = (&target.queue_key, queue_entry.entry(owner));
     let since = i64::try_from(now.server_time).unwrap_or(i64::MAX);
     match store.get(key) {
         Some(queue) => {
             if let Value::Scores(entries) = &mut queue.value {
                 let known = entries.entry(entry).or_insert(since);
                 *known = since.min(*known);
-                queue.live_for(now, LINE_LIFE);
+                queue.live_for(now, QUEUE_TTL);
             }
         }
         None => {
             let entries = BTreeMap::from([(entry, since)]);
-            store.put_for(key, Value::Scores(entries), LINE_LIFE);
+            store.put_for(key, Value::Scores(entries), QUEUE_TTL);
         }
     }
 }
 
 /// Takes an owner out of the queue.
-pub(crate) fn dequeue(store: &mut Store<'_>, target: &Target, owner: &Owner, claim: Claim) {
-    remove(store, target, &claim.entry(owner));
+pub(crate) fn dequeue(store: &mut Store<'_>, target: &Target, owner: &Owner, queue_entry: QueueEntry) {
+    remove(store, target, &queue_entry.entry(owner));
 }
 
 /// The processes that wait, the first one first. One that listened and is gone keeps its entry until it is passed over, and is not
 /// told.
-pub(crate) fn queued(store: &mut Store<'_>, target: &Target) -> Vec<InLine> {
+pub(crate) fn queued(store: &mut Store<'_>, target: &Target) -> Vec<QueuedWaiter> {
     let entries = in_order(store, target).into_iter();
-    let claims: Vec<_> = entries.filter_map(|(_, entry)| Claim::read(entry)).collect();
-    let there = claims
-        .into_iter()
-        .filter(|(owner, claim)| claim.pause > 0 || store.subscribers(&target.process_channel(owner.process())) > 0);
-    there.map(|(owner, _)| InLine::of(&owner)).collect()
+    let claims: Vec<_> = entries.filter_map(|(_, entry)| QueueEntry::read(entry)).collect();
+    let there = claims.into_iter().filter(|(owner, queue_entry)| {
+        queue_entry.pause > 0 || store.subscribers(&target.process_channel(owner.process())) > 0
+    });
+    there.map(|(owner, _)| QueuedWaiter::of(&owner)).collect()
 }
 
 /// For how many milliseconds the lock, which is free, is left to waiters outside of the queue.
@@ -154,13 +154,13 @@ pub(crate) fn hand_off(store: &mut Store<'_>, target: &Target) -> Next {
         let Some((entry, since)) = entry_at(store, target, place) else {
             return Next::Free;
         };
-        let Some((owner, claim)) = Claim::read(&entry) else {
+        let Some((owner, queue_entry)) = QueueEntry::read(&entry) else {
             remove(store, target, &entry);
             continue;
         };
         let ear = target.process_channel(owner.process());
-        if claim.pause > 0 {
-            if now.server_time < since.saturating_add(PAUSES * claim.pause * 1_000) {
+        if queue_entry.pause > 0 {
+            if now.server_time < since.saturating_add(PAUSES * queue_entry.pause * 1_000) {
                 place += 1;
                 continue;
             }
@@ -169,7 +169,7 @@ pub(crate) fn hand_off(store: &mut Store<'_>, target: &Target) -> Next {
             continue;
         }
         if let Some(lasts) = outside_turn(store, target, since) {
-            if claim.pause == 0 {
+            if queue_entry.pause == 0 {
                 store.hand_off(
                     &ear,
                     HandoffMessage::RetryAfter(Duration::from_millis(lasts.div_ceil(1_000))),
@@ -177,24 +177,24 @@ pub(crate) fn hand_off(store: &mut Store<'_>, target: &Target) -> Next {
             }
             return Next::OutsideTurn;
         }
-        let Ok(block) = token::next_block(store, target, claim.block) else {
+        let Ok(block) = token::next_block(store, target, queue_entry.block) else {
             return Next::Free;
         };
         remove(store, target, &entry);
-        token::record_block(store, target, &owner, claim.life, block);
-        take(store, target, &owner, claim.life);
-        let life = Duration::from_millis(claim.life);
-        if claim.pause == 0 {
+        token::record_block(store, target, &owner, queue_entry.life, block);
+        take(store, target, &owner, queue_entry.life);
+        let life = Duration::from_millis(queue_entry.life);
+        if queue_entry.pause == 0 {
             let grant = RemoteGrant {
                 first_token: block.first,
                 block: block.size,
-                ends: now.server_time / 1_000 + claim.life,
+                ends: now.server_time / 1_000 + queue_entry.life,
                 life,
             };
             store.hand_off(&ear, HandoffMessage::Granted(owner.clone(), grant));
         }
         // Should this one never react, the next looks when its time is over. Within longer times everybody looks anyway.
-        if claim.life < LOOK_IN_QUEUE {
+        if queue_entry.life < QUEUE_POLL_INTERVAL {
             tell_first(store, target, life);
         }
         return Next::Holds;
@@ -213,7 +213,7 @@ pub(crate) fn left_by_one(store: &mut Store<'_>, target: &Target) {
 /// Tells the first in the queue when it is to look at the lock.
 fn tell_first(store: &mut Store<'_>, target: &Target, after: Duration) {
     if let Some((first, _)) = entry_at(store, target, 0)
-        && let Some((first, _)) = Claim::read(&first)
+        && let Some((first, _)) = QueueEntry::read(&first)
     {
         store.hand_off(
             &target.process_channel(first.process()),
@@ -227,8 +227,8 @@ fn tell_first(store: &mut Store<'_>, target: &Target, after: Duration) {
 fn outside_turn(store: &mut Store<'_>, target: &Target, since: u64) -> Option<u64> {
     let now = store.now;
     // Each process in the queue listens on both channels.
-    let listen = store.subscribers(&target.channel) > store.subscribers(&target.line_key)
-        || store.get(&target.queue_key()).is_some();
+    let listen = store.subscribers(&target.channel) > store.subscribers(&target.queue_key)
+        || store.get(&target.fair_queue_key()).is_some();
     let Some(outside) = Outside::read(store, target) else {
         Outside::turn(now, 0).write(store, target);
         return None;
@@ -247,7 +247,7 @@ fn outside_turn(store: &mut Store<'_>, target: &Target, since: u64) -> Option<u6
 }
 
 fn entries<'a>(store: &'a mut Store<'_>, target: &Target) -> Option<&'a mut BTreeMap<String, i64>> {
-    match &mut store.get(&target.line_key)?.value {
+    match &mut store.get(&target.queue_key)?.value {
         Value::Scores(entries) => Some(entries),
         _ => None,
     }
@@ -272,7 +272,7 @@ fn remove(store: &mut Store<'_>, target: &Target, entry: &str) {
     if let Some(entries) = entries(store, target) {
         entries.remove(entry);
         if entries.is_empty() {
-            store.remove(&target.line_key);
+            store.remove(&target.queue_key);
         }
     }
 }

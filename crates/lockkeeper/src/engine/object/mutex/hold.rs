@@ -123,7 +123,7 @@ pub(crate) fn signal(store: &mut Store<'_>, target: &Target, message: Message) -
 
 /// Tells the first fair waiter that hears that the lock is free. Tells how many heard.
 fn call_fair_waiter(store: &mut Store<'_>, target: &Target) -> u64 {
-    let Some(Value::List(waiters)) = store.get(&target.queue_key()).map(|entry| &entry.value) else {
+    let Some(Value::List(waiters)) = store.get(&target.fair_queue_key()).map(|entry| &entry.value) else {
         return 0;
     };
     let first: Vec<_> = waiters.iter().take(MOST_CALLED).cloned().collect();

@@ -1,7 +1,7 @@
 use super::MutexSteps;
 use crate::engine::redis::calls::{Call, Calls, RENEW, Window, add_grant, record_life};
 use crate::engine::redis::script::{DATA, GRANT, OPENING, SIGNAL, Script, scripts};
-use crate::engine::{Acquire, Action, Claim, Operation, Release, Rest, StepError, Target, resting_mark};
+use crate::engine::{Acquire, Action, Cooldown, Operation, QueueEntry, Release, StepError, Target, cooldown_marker};
 
 const LOOK: &str = include_str!("shared_look.lua");
 const HAND_OFF: &str = include_str!("shared_hand_off.lua");
@@ -29,8 +29,8 @@ impl Calls for MutexSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<Call, StepError> {
-        if let Some(claim) = step.claim() {
-            return Ok(wait_call(step, claim, window));
+        if let Some(queue_entry) = step.queue_entry() {
+            return Ok(wait_call(step, queue_entry, window));
         }
         let (target, owner) = (&*step.target, step.owner.as_str());
         let mut command = ACQUIRE.call(4, 7, 4 * target.token_key.len() + owner.len() + 96);
@@ -45,8 +45,8 @@ impl Calls for MutexSteps {
     }
 
     fn release(&self, step: &Release) -> Result<Call, StepError> {
-        if let Some(rest) = step.rest {
-            return Ok(rest_call(step, rest));
+        if let Some(cooldown) = step.cooldown {
+            return Ok(rest_call(step, cooldown));
         }
         let (target, owner) = (&*step.target, &step.owner);
         let name = target.name.as_str();
@@ -54,20 +54,24 @@ impl Calls for MutexSteps {
         command
             .arg(name)
             .arg(&*target.channel)
-            .arg(&target.line_key)
+            .arg(&target.queue_key)
             .arg(&target.token_key)
             .arg(&target.peer_token_key)
             .arg(&target.yield_key)
-            .arg(target.queue_key())
+            .arg(target.fair_queue_key())
             .arg(owner.as_str())
-            .arg(step.claim.map(|claim| claim.entry(owner)).unwrap_or_default());
+            .arg(
+                step.queue_entry
+                    .map(|queue_entry| queue_entry.entry(owner))
+                    .unwrap_or_default(),
+            );
         Ok((&RELEASE, command))
     }
 
     fn force_release(&self, target: &Target) -> Result<Call, StepError> {
         let name = target.name.as_str();
         let mut command = FORCE_RELEASE.call(3, 0, 2 * name.len() + target.channel.len() + 24);
-        command.arg(name).arg(&*target.channel).arg(target.queue_key());
+        command.arg(name).arg(&*target.channel).arg(target.fair_queue_key());
         Ok((&FORCE_RELEASE, command))
     }
 
@@ -93,31 +97,31 @@ impl Calls for MutexSteps {
 }
 
 /// The acquire of an owner that gets an entry in the queue if it is refused.
-fn wait_call(step: &Acquire, claim: Claim, window: Window) -> Call {
+fn wait_call(step: &Acquire, queue_entry: QueueEntry, window: Window) -> Call {
     let (target, owner) = (&*step.target, step.owner.as_str());
     let mut command = WAIT.call(5, 7, 5 * (target.name.as_str().len() + 24) + 2 * owner.len() + 112);
     command
         .arg(target.name.as_str())
         .arg(&target.token_key)
         .arg(&target.peer_token_key)
-        .arg(&target.line_key)
+        .arg(&target.queue_key)
         .arg(&target.yield_key);
     add_grant(&mut command, step, window);
-    command.arg(claim.entry(&step.owner));
+    command.arg(queue_entry.entry(&step.owner));
     (&WAIT, command)
 }
 
-fn rest_call(step: &Release, rest: Rest) -> Call {
+fn rest_call(step: &Release, cooldown: Cooldown) -> Call {
     let (target, owner) = (&*step.target, step.owner.as_str());
     let name = target.name.as_str();
     let mut command = REST.call(3, 4, 2 * name.len() + target.channel.len() + 2 * owner.len() + 96);
     command
         .arg(name)
         .arg(&*target.channel)
-        .arg(target.queue_key())
+        .arg(target.fair_queue_key())
         .arg(owner)
-        .arg(resting_mark(&step.owner))
-        .arg(rest.until)
-        .arg(rest.longest);
+        .arg(cooldown_marker(&step.owner))
+        .arg(cooldown.until)
+        .arg(cooldown.longest);
     (&REST, command)
 }

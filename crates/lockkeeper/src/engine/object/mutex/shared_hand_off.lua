@@ -4,7 +4,7 @@
 -- Others may wait outside of the queue: Redisson, whoever wants several names, a loop of attempts. All of them together have their turn
 -- as if they had one entry: then the lock is left free for a moment, and only they are told.
 local TRIES, PAUSES, SHORTEST_YIELD, LEAST_WAIT = 16, 4, 5000, 20000
-local QUEUE_LIFE, RECORD_LIFE, LOOK_IN_QUEUE = 600000, 600000, 5000
+local QUEUE_LIFE, RECORD_LIFE, QUEUE_POLL_INTERVAL = 600000, 600000, 5000
 
 local function whole(number)
   return string.format('%.0f', number)
@@ -88,7 +88,7 @@ local function give(now, entry, life, size, pause, owner)
     publish(key_ear, message)
   end
   -- Should this one never react, the next looks when its time is over. Within longer times everybody looks anyway.
-  if tonumber(life) < LOOK_IN_QUEUE then
+  if tonumber(life) < QUEUE_POLL_INTERVAL then
     tell_first(life)
   end
   return true

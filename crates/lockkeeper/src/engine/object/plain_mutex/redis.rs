@@ -4,7 +4,7 @@ use super::PlainMutexSteps;
 use crate::engine::object::mutex::MutexSteps;
 use crate::engine::redis::calls::{Call, Calls, Part, Window, add_grant, renew_command};
 use crate::engine::redis::script::{GRANT, OPENING, RECORD, RENEWAL, Script, scripts};
-use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target, resting_mark};
+use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target, cooldown_marker};
 
 scripts! { "plain_mutex":
     ACQUIRE = "acquire" after (RECORD) then GRANT;
@@ -42,7 +42,7 @@ impl Calls for PlainMutexSteps {
     fn release(&self, step: &Release) -> Result<Call, StepError> {
         let (target, owner) = (&*step.target, step.owner.as_str());
         let (name, channel) = (target.name.as_str(), &*target.channel);
-        let Some(rest) = step.rest else {
+        let Some(cooldown) = step.cooldown else {
             let mut command = RELEASE.call(2, 1, name.len() + channel.len() + owner.len());
             command.arg(name).arg(channel).arg(owner);
             return Ok((&RELEASE, command));
@@ -52,9 +52,9 @@ impl Calls for PlainMutexSteps {
             .arg(name)
             .arg(channel)
             .arg(owner)
-            .arg(resting_mark(&step.owner))
-            .arg(rest.until)
-            .arg(rest.longest);
+            .arg(cooldown_marker(&step.owner))
+            .arg(cooldown.until)
+            .arg(cooldown.longest);
         Ok((&REST, command))
     }
 

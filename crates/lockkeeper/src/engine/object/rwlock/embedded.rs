@@ -100,14 +100,14 @@ fn read(store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
     if !is_in && let Some(notice) = turns::notice_left(store, target) {
         let passes = is_patient && (lock.is_none() || turns::is_marked(store, target));
         if !passes {
-            let look_again = waited.map(|waited| match &lock {
+            let retry_after = waited.map(|waited| match &lock {
                 Some(_) => notice + 1,
                 None => (notice + 1).min((LONG_WAIT + 1).saturating_sub(waited)),
             });
             return Ok(Acquired::Busy(Busy {
                 member: 0,
                 time_left: lock.map_or(Some(notice), |lock| lock.time_left),
-                look_again,
+                retry_after,
             }));
         }
     }
@@ -148,7 +148,7 @@ fn write(store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         return Ok(Acquired::Busy(Busy {
             member: 0,
             time_left,
-            look_again: step.waiting.map(|_| LOOK_AGAIN),
+            retry_after: step.waiting.map(|_| LOOK_AGAIN),
         }));
     }
     let block = token::new_block(store, target, &step.owner, step.lease, step.block)?;

@@ -17,7 +17,7 @@ use super::hash::put_for;
 use crate::base::owner::Owner;
 use crate::engine::embedded::keyspace::Value;
 use crate::engine::embedded::store::Store;
-use crate::engine::{InLine, Target};
+use crate::engine::{QueuedWaiter, Target};
 
 /// How long the notice of a writer stands that is not heard of, in milliseconds.
 pub(crate) const NOTICE: u64 = 2_000;
@@ -35,12 +35,12 @@ pub(crate) const ROUND: u64 = 50;
 pub(crate) const MARK_BEYOND: u64 = 1_000;
 
 /// The writers that wait, in the order in which their notices fall.
-pub(crate) fn waiting_writers(store: &mut Store<'_>, target: &Target) -> Vec<InLine> {
+pub(crate) fn waiting_writers(store: &mut Store<'_>, target: &Target) -> Vec<QueuedWaiter> {
     let now_in_milliseconds = store.now.milliseconds();
     let mut notices: Vec<_> = notices(store, target).into_iter().collect();
     notices.retain(|(_, end)| *end > now_in_milliseconds);
     notices.sort_by(|(one, end), (other, other_end)| (end, one).cmp(&(other_end, other)));
-    let waiter = |(owner, end): (String, i64)| InLine {
+    let waiter = |(owner, end): (String, i64)| QueuedWaiter {
         owner,
         time_left: Some((end - now_in_milliseconds).unsigned_abs()),
     };

@@ -6,7 +6,7 @@ use super::SemaphoreSteps;
 use crate::engine::redis::calls::{Call, Calls, Part, Window, add_leases, add_owners};
 use crate::engine::redis::script::{NUMBER, OPENING, RECORD, Script, scripts};
 use crate::engine::{
-    ANSWER_LIFE, Acquire, Action, NUMBER_RECORD_LIFE, ObjectSpec, Operation, Outcome, Release, StepError, Target,
+    Acquire, Action, IDEMPOTENCY_TTL, NUMBER_RECORD_TTL, ObjectSpec, Operation, Outcome, Release, StepError, Target,
 };
 
 pub(crate) const SHARED: &str = include_str!("shared.lua");
@@ -127,14 +127,14 @@ pub(crate) fn operate_call(step: &Operation, window: Window) -> Result<Call, Ste
         .arg(name)
         .arg(target.permits_key())
         .arg(&*target.channel)
-        .arg(target.answer_key(&step.mark))
+        .arg(target.result_key(&step.mark))
         .arg(target.number_record_key())
         .arg(window.use_by)
         .arg(window.limit)
-        .arg(ANSWER_LIFE)
+        .arg(IDEMPOTENCY_TTL)
         .arg(target.spec.kind.name());
     if step.action != Action::RemovePermits {
-        command.arg(NUMBER_RECORD_LIFE);
+        command.arg(NUMBER_RECORD_TTL);
     }
     for argument in [first, second].into_iter().flatten() {
         command.arg(argument);

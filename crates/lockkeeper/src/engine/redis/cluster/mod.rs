@@ -24,7 +24,7 @@ pub(super) use self::survey::Survey;
 use super::{RedisConfig, RedisEngine};
 use crate::base::clock::Clock;
 use crate::engine::{
-    Answer, Answering, Cause, Cursor, Engine, Lane, Listing, Page, Reply, SignalTable, Step, StepError, Subscription,
+    Answer, Cause, Cursor, Engine, Lane, Listing, Page, Reply, SignalTable, Step, StepError, StepFuture, Subscription,
     Target, Topic, TypedStep,
 };
 use crate::error::{Error, Refusal};
@@ -116,7 +116,7 @@ impl Engine for ClusterEngine {
         self.shards.clock()
     }
 
-    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> Answering<'_> {
+    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
         let shards = Arc::clone(&self.shards);
         Box::pin(async move {
             let work = perform(Arc::clone(&shards), lane, step, limit);

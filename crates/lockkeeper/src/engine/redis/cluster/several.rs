@@ -68,10 +68,10 @@ pub(super) async fn acquire(
     // Giving back needs time too, though a shard does not answer at all.
     let (until, over) = (began + limit * 3 / 4, began + limit);
     // An earlier copy may have got further than this one does.
-    let doubtful = step.copies.is_open();
+    let doubtful = step.requests.is_open();
     let sent = Moment::of(&**shards.clock());
     // What is in hand when this future is dropped counts as a copy that was not answered, and so does what is not given back.
-    let ticket = step.copies.sending(sent, 0);
+    let ticket = step.requests.sending(sent, 0);
     let mut tokens = vec![0; step.target.members.len()];
     let mut server_time = u64::MAX;
     for (index, portion) in portions.iter().enumerate() {

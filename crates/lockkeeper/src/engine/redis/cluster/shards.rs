@@ -150,7 +150,7 @@ impl Shards {
             if let Some(engine) = self.known_master(slot)? {
                 return Ok(engine);
             }
-            self.look_again();
+            self.retry_after();
             if tokio::time::timeout_at(until, changes.changed()).await.is_err() {
                 return Err(StepError::none(Cause::Refused(
                     Refusal::NotReady,
@@ -225,7 +225,7 @@ impl Shards {
     pub(super) fn moved(&self, slot: u16, to: Address) -> Result<Arc<RedisEngine>, StepError> {
         self.write().map.moved(slot, to.clone());
         self.generation.send_modify(|generation| *generation += 1);
-        self.look_again();
+        self.retry_after();
         self.engine_at(&to)
     }
 
@@ -243,7 +243,7 @@ impl Shards {
             },
             // What is unreachable, or not the master it was, may have another in its place.
             Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Refused(Refusal::ReadOnly | Refusal::NotReady, _) => {
-                self.look_again();
+                self.retry_after();
                 Ok(None)
             }
             _ => Ok(None),
@@ -251,7 +251,7 @@ impl Shards {
     }
 
     /// The map may be wrong: it is asked for anew, though not too often.
-    pub(super) fn look_again(&self) {
+    pub(super) fn retry_after(&self) {
         self.doubt.notify_one();
     }
 

@@ -65,8 +65,8 @@ async fn a_repeat_on_another_connection_is_no_confirmation() {
             let (one, other) = tokio::join!(stage.acquire(&acquire), stage.acquire(&acquire));
             assert!(is_unconfirmed(&one) && is_unconfirmed(&other), "{one:?} {other:?}");
         }
-        assert!(acquire.copies.is_open(), "it is to be undone");
-        assert_eq!(acquire.copies.open_until(), 0, "nothing more can come of it");
+        assert!(acquire.requests.is_open(), "it is to be undone");
+        assert_eq!(acquire.requests.open_until(), 0, "nothing more can come of it");
         stage.group.mend_link(1).await;
         let confirmed = stage.acquire(&acquire).await;
         assert!(matches!(confirmed, Ok(Acquired::Granted { .. })), "{confirmed:?}");

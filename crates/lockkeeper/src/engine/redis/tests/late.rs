@@ -93,7 +93,7 @@ async fn one_refusal_corrects_a_wrong_estimate() {
         stage.acquire_on(Lane::Background, late.clone()).await,
         Err(StepError::none(Cause::Late))
     );
-    assert_eq!(late.copies.open_until(), 0, "a refused copy can do nothing more");
+    assert_eq!(late.requests.open_until(), 0, "a refused copy can do nothing more");
     ask().await.unwrap();
 
     // A renewal does the same by itself.
@@ -123,6 +123,6 @@ async fn every_answer_brings_its_times() {
         assert!((theirs..=server_time(&stage).await).contains(&answer.server_time));
         first_sent.get_or_insert(answer.sent);
     }
-    assert_eq!(acquire.copies.first_sent(), first_sent);
-    assert_eq!(acquire.copies.open_until(), 0);
+    assert_eq!(acquire.requests.first_sent(), first_sent);
+    assert_eq!(acquire.requests.open_until(), 0);
 }

@@ -30,8 +30,8 @@ use crate::base::clock::SystemClock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Answer, Copies, Engine, ForceRelease, Inspect, Inspection, Lane, Layout, Release, Released,
-    Renew, Renewed, Reply, Step, StepError, Target, TypedStep, mutex_in,
+    Acquire, Acquired, Answer, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, Lane, Layout, Release,
+    Released, Renew, Renewed, Reply, Step, StepError, Target, TypedStep, mutex_in,
 };
 use crate::error::Error;
 
@@ -193,7 +193,7 @@ fn renewing(target: &Arc<Target>, owner: &Owner) -> Renew {
         lease: 30_000,
         longest: 30_000,
         refresh_token: false,
-        copies: Arc::new(Copies::new()),
+        requests: Arc::new(InFlightRequests::new()),
     }
 }
 

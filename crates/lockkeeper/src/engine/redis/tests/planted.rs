@@ -97,7 +97,7 @@ const PLANTED: [Planted; 10] = [
         what: "a long line",
         make: "if is_smaller(300000, 'LLEN') then fill(300000, 'RPUSH', function(i) return 'waiter:' .. i end) end
             if redis.call('LINDEX', key, 0) ~= asker then redis.call('LPUSH', key, asker) end",
-        under: |target| vec![target.queue_key()],
+        under: |target| vec![target.fair_queue_key()],
     },
     Planted {
         what: "many members",
@@ -107,7 +107,7 @@ const PLANTED: [Planted; 10] = [
             redis.call('ZADD', key, '9000000000000', asker)",
         under: |target| {
             vec![
-                target.line_key.clone(),
+                target.queue_key.clone(),
                 target.timeout_key(),
                 target.writers_key(),
                 target.permits_key(),
@@ -129,7 +129,7 @@ fn texts(target: &Target) -> Vec<String> {
         target.yield_key.clone(),
         target.number_record_key(),
         target.latch_record_key(),
-        target.answer_key(&samples::owner(target.spec)),
+        target.result_key(&samples::owner(target.spec)),
     ]
 }
 
@@ -229,13 +229,13 @@ async fn a_line_of_the_dead_is_dropped_part_by_part() {
     let mut connection = stage.server.connection().await;
     let target = Arc::new(Target::new(&FAIR_MUTEX, Name::new("line").unwrap()));
     let dead = "fill(2500, 'RPUSH', function(i) return 'dead:' .. i end)";
-    plant(&mut connection, dead, &target.queue_key(), &FAIR_MUTEX).await;
+    plant(&mut connection, dead, &target.fair_queue_key(), &FAIR_MUTEX).await;
     let ends = "fill(2500, 'ZADD', function(i) return '1', 'dead:' .. i end)";
     plant(&mut connection, ends, &target.timeout_key(), &FAIR_MUTEX).await;
     for left in [1_500, 500] {
         let tried = stage.acquire(&asking(&target, &owner())).await;
         assert_eq!(tried, Ok(Acquired::Busy(Busy::until(Some(0)))));
-        assert_eq!(stage.ask::<u64>(&["LLEN", &target.queue_key()]).await, left);
+        assert_eq!(stage.ask::<u64>(&["LLEN", &target.fair_queue_key()]).await, left);
     }
     stage.granted(&asking(&target, &owner())).await;
 }
@@ -251,9 +251,9 @@ async fn a_line_has_an_end() {
     stage.granted(&first).await;
     embedded.perform_now(first).unwrap();
     let fill = "fill(10000, 'RPUSH', function(i) return 'waiter:' .. i end)";
-    plant(&mut connection, fill, &target.queue_key(), &FAIR_MUTEX).await;
+    plant(&mut connection, fill, &target.fair_queue_key(), &FAIR_MUTEX).await;
     let waiters = (1..=10_000).map(|number| format!("waiter:{number}")).collect();
-    embedded.put_foreign(&target.queue_key(), Foreign::Queue(waiters), None);
+    embedded.put_foreign(&target.fair_queue_key(), Foreign::Queue(waiters), None);
     let late = Acquire {
         waiting: Some(Waiting {
             waited: 0,
@@ -268,7 +268,7 @@ async fn a_line_has_an_end() {
         let Acquired::Busy(busy) = answer.reply else {
             panic!("{answer:?}");
         };
-        assert_eq!(busy.look_again, Some(10_000));
+        assert_eq!(busy.retry_after, Some(10_000));
     }
-    assert_eq!(stage.ask::<u64>(&["LLEN", &target.queue_key()]).await, 10_000);
+    assert_eq!(stage.ask::<u64>(&["LLEN", &target.fair_queue_key()]).await, 10_000);
 }

@@ -38,7 +38,7 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
             "{error:?}"
         );
         assert_eq!(error.effect, Effect::None);
-        assert_eq!(refused.copies.open_until(), 0);
+        assert_eq!(refused.requests.open_until(), 0);
         assert!(
             !stage.server.keys().await.contains(&free.token_key),
             "nothing is half written"

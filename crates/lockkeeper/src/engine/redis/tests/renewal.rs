@@ -118,7 +118,7 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
     stage.renew(entries.clone()).await.unwrap();
     assert_eq!(stage.engine.round_trips() - before, 6);
     for entry in &entries {
-        assert_eq!(entry.copies.open_until(), 0);
+        assert_eq!(entry.requests.open_until(), 0);
     }
 }
 

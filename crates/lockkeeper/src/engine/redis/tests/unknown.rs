@@ -33,7 +33,7 @@ async fn a_copy_that_a_frozen_server_finds_later_does_nothing() {
         let outcome = acquire_within(&stage, &acquire, limit).await;
         assert!(began.elapsed() < limit * 4);
         assert!(is_unreachable(&outcome, Effect::Possible), "{outcome:?}");
-        let use_by = acquire.copies.open_until();
+        let use_by = acquire.requests.open_until();
         assert!(use_by > 0, "the copy is still on its way");
         // The wider the server's time was known, the later the copy is too late. It is this machine's time.
         wait_until("its use-by to pass", PATIENCE, async || {
@@ -76,14 +76,14 @@ async fn a_lost_reply_is_unknown_and_the_same_owner_gets_the_same_tokens() {
         let outcome = stage.acquire(&acquire).await;
         lost.fired().await;
         assert!(is_unreachable(&outcome, Effect::Possible), "{outcome:?}");
-        let open_until = acquire.copies.open_until();
+        let open_until = acquire.requests.open_until();
         assert!(open_until > 0);
 
         let (first, _) = stage.granted(&acquire).await;
         assert_eq!(stage.inspect(&acquire.target).await.token, Some(first));
         assert_eq!(stage.inspect(&acquire.target).await.holders[0].holds, 1);
         assert!(
-            acquire.copies.open_until() >= open_until,
+            acquire.requests.open_until() >= open_until,
             "the first copy was never answered"
         );
     }
@@ -221,8 +221,8 @@ async fn dropped_calls_do_not_disturb_the_others() {
         stage.granted(&asking(&mine, &owner)).await;
         let held = stage.inspect(&mine).await;
         assert_eq!(held.holders[0].owner, owner.as_str());
-        if dropped && impatient.copies.first_sent().is_some() {
-            assert!(impatient.copies.open_until() > 0);
+        if dropped && impatient.requests.first_sent().is_some() {
+            assert!(impatient.requests.open_until() > 0);
         }
     }
 }

@@ -95,8 +95,8 @@ fn at_barrier(step: &mut Step) -> Option<&mut BarrierAction> {
 /// The same set of several without its last member; any other target as it is.
 fn without_last(target: &Arc<Target>) -> Arc<Target> {
     match &*target.members {
-        [rest @ .., _] => {
-            let names = rest.iter().map(|member| member.name.clone()).collect();
+        [cooldown @ .., _] => {
+            let names = cooldown.iter().map(|member| member.name.clone()).collect();
             Arc::new(Target::of_members(&MULTI_MUTEX, target.name.clone(), names))
         }
         [] => Arc::clone(target),
@@ -315,18 +315,22 @@ const PLANTED: &[(&str, Alteration)] = &[
         }
     }),
     ("a waiter that leaves and keeps its place", |step| {
-        if let Step::Release(Release { claim, .. }) = step {
-            *claim = None;
+        if let Step::Release(Release { queue_entry, .. }) = step {
+            *queue_entry = None;
         }
     }),
     ("a rest of half the time", |step| {
-        if let Step::Release(Release { rest: Some(rest), .. }) = step {
-            rest.longest /= 2;
+        if let Step::Release(Release {
+            cooldown: Some(cooldown),
+            ..
+        }) = step
+        {
+            cooldown.longest /= 2;
         }
     }),
     ("a rest that frees", |step| {
         if let Step::Release(release) = step {
-            release.rest = None;
+            release.cooldown = None;
         }
     }),
     ("a forced release that frees nothing", |step| {

@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::engine::{
-    Acquired, Cause, HandoffMessage, Outcome, READER, Release, Released, Renewed, Reply, Standing, Step, StepError,
-    WRITER,
+    Acquired, Cause, HandoffMessage, Outcome, ParticipantState, READER, Release, Released, Renewed, Reply, Step,
+    StepError, WRITER,
 };
 
 /// Times left mostly agree up to this: milliseconds are rounded down here and up there.
@@ -88,19 +88,19 @@ impl Tally {
             }),
             Ok(Reply::Released(Released::Freed { receivers: 0 })) => count("freed unheard"),
             Ok(Reply::Released(Released::Freed { .. })) => count("freed heard"),
-            Ok(Reply::Released(Released::Resting { .. })) => count("resting"),
+            Ok(Reply::Released(Released::Cooldown { .. })) => count("resting"),
             Ok(Reply::Released(Released::NotThere)) => count("not there"),
             Ok(Reply::Released(Released::Unclear)) => count("unclear"),
             Ok(Reply::ForceReleased(true)) => count("forced"),
             Ok(Reply::ForceReleased(false)) => count("nothing to force"),
-            Ok(Reply::Operated(Outcome::Standing(standing))) => count(match standing {
-                Standing::Waiting { .. } => "waiting",
-                Standing::Acting(_) => "acting",
-                Standing::Opened(_) => "opened",
-                Standing::Broken => "broken",
-                Standing::Left => "left",
-                Standing::OtherParties(_) => "other parties",
-                Standing::Full { .. } => "full",
+            Ok(Reply::Operated(Outcome::ParticipantState(standing))) => count(match standing {
+                ParticipantState::Waiting { .. } => "waiting",
+                ParticipantState::Acting(_) => "acting",
+                ParticipantState::Opened(_) => "opened",
+                ParticipantState::Broken => "broken",
+                ParticipantState::Left => "left",
+                ParticipantState::OtherParties(_) => "other parties",
+                ParticipantState::Full { .. } => "full",
             }),
             Ok(Reply::Operated(_)) => count("operated"),
             Ok(Reply::Inspected(_)) => count("inspected"),

@@ -10,8 +10,8 @@ use super::moves::{Move, Moves, PROCESS};
 use super::sides::Sides;
 use super::tally::Tally;
 use crate::engine::{
-    Acquired, Cause, Engine, HandoffMessage, Inspect, Lane, Outcome, Released, Reply, Standing, Step, StepError,
-    Subscription, Target, Topic,
+    Acquired, Cause, Engine, HandoffMessage, Inspect, Lane, Outcome, ParticipantState, Released, Reply, Step,
+    StepError, Subscription, Target, Topic,
 };
 
 /// Times left may differ by this, and by as long as the call was held up: the server counts each expiry from the moment
@@ -270,13 +270,15 @@ impl Walk {
         match &mut outcome {
             Ok(Reply::Acquired(Acquired::Busy(busy))) => {
                 times.push(busy.time_left.take());
-                times.push(busy.look_again.take());
+                times.push(busy.retry_after.take());
             }
             Ok(Reply::Operated(Outcome::Latch { time_left, .. })) => times.push(time_left.take()),
-            Ok(Reply::Released(Released::Resting { time_left })) => times.push(time_left.take()),
-            Ok(Reply::Operated(Outcome::Standing(Standing::Waiting { time_left, .. }))) => times.push(time_left.take()),
+            Ok(Reply::Released(Released::Cooldown { time_left })) => times.push(time_left.take()),
+            Ok(Reply::Operated(Outcome::ParticipantState(ParticipantState::Waiting { time_left, .. }))) => {
+                times.push(time_left.take())
+            }
             Ok(Reply::Inspected(inspection)) => {
-                times.push(inspection.resting.take());
+                times.push(inspection.cooldown.take());
                 inspection.holders.sort_by(|a, b| a.owner.cmp(&b.owner));
                 times.extend(inspection.holders.iter_mut().map(|holder| holder.time_left.take()));
                 times.extend(inspection.waiting.iter_mut().map(|waiter| waiter.time_left.take()));

@@ -35,7 +35,7 @@ impl QueueState {
     /// A caller whose direct attempt was not granted goes on waiting, before all others.
     ///
     /// # Errors
-    /// [`Error::AttemptsUsedUp`] if it was to be the only attempt.
+    /// [`Error::AttemptsExhausted`] if it was to be the only attempt.
     pub(in crate::service::wait_queue) fn enqueue_first(
         &mut self,
         request: &Request,
@@ -49,7 +49,7 @@ impl QueueState {
 
     fn check_attempts(&self, request: &Request, attempts: u32) -> Result<(), Error> {
         match request.polling.and_then(|polling| polling.limit()) {
-            Some(limit) if attempts >= limit => Err(Error::AttemptsUsedUp {
+            Some(limit) if attempts >= limit => Err(Error::AttemptsExhausted {
                 name: self.target.name.to_string(),
                 attempts,
             }),

@@ -52,7 +52,7 @@ impl QueueState {
         let pickup = self
             .not_picked_up
             .front()
-            .map_or(Moment::FAR, |(_, since)| since.plus(settings.claim_time));
+            .map_or(Moment::FAR, |(_, since)| since.plus(settings.pickup_timeout));
         if now >= pickup
             && let Some((waiter, _)) = self.not_picked_up.pop_front()
         {
@@ -83,10 +83,10 @@ impl QueueState {
     /// What the dispatcher waits for while this process has the lock, gives it back, or leaves it to others.
     fn next_of_shared(&mut self, settings: &Settings, now: Moment) -> Option<Next> {
         // Callers get their turns without the dispatcher, and some may not pick them up.
-        let look_again = now.plus(settings.claim_time);
+        let retry_after = now.plus(settings.pickup_timeout);
         if let Some(hold) = self.shared_hold().cloned() {
             self.pause = None;
-            let until = hold.deadline().min(look_again);
+            let until = hold.deadline().min(retry_after);
             return Some(Next::Pause(Pause::until(until), Some(hold)));
         }
         if let Some(since) = self.first_direct {
@@ -97,7 +97,7 @@ impl QueueState {
                 .map(|one| one.request.attempt_window(settings))
                 .max();
             let window = window.unwrap_or_default().max(settings.response_limit);
-            let until = since.plus(window.saturating_add(settings.claim_time));
+            let until = since.plus(window.saturating_add(settings.pickup_timeout));
             if now < until {
                 return Some(Next::Pause(Pause::until(until), None));
             }
@@ -114,7 +114,7 @@ impl QueueState {
                 detail: format!("a release had no answer for {silence:?}"),
                 effect: Effect::None,
             });
-            return Some(Next::Pause(Pause::until(look_again), None));
+            return Some(Next::Pause(Pause::until(retry_after), None));
         }
         let until = self.yields_until(now)?;
         let seen = self.live_channel().map(|channel| channel.seen(false));

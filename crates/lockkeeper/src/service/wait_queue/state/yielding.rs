@@ -2,7 +2,7 @@
 
 use super::QueueState;
 use crate::base::clock::Moment;
-use crate::service::core::{Settings, TurnBudget};
+use crate::service::core::{HandoffBudget, Settings};
 
 /// Grants to this process that followed each other.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +32,7 @@ impl QueueState {
     /// others never use it up, since each refusal begins a new one.
     pub(super) fn give_way(&mut self, receivers: u64, settings: &Settings, now: Moment) {
         let Some(run) = self.run else { return };
-        let least = TurnBudget::default();
+        let least = HandoffBudget::default();
         if run.grants < settings.turn.count.max(least.count)
             && now.since(run.started) <= settings.turn.time.max(least.time)
         {

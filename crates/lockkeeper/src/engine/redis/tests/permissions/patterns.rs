@@ -31,7 +31,7 @@ pub(super) fn channels(object: &str) -> BTreeSet<String> {
         let target = samples::target(spec, Name::new(NAME).unwrap());
         let keys = samples::keys(&target);
         let part = &target.parts()[0];
-        let channels = [part.channel.to_string(), part.line_key.clone()];
+        let channels = [part.channel.to_string(), part.queue_key.clone()];
         channels.map(|channel| keys.contains(&channel).then_some(channel))
     });
     starts(channels.flatten())

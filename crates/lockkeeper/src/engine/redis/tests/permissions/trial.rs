@@ -12,8 +12,8 @@ use crate::base::owner::OwnerSource;
 use crate::engine::object::samples;
 use crate::engine::redis::permissions::{BASE, LISTING, Needs};
 use crate::engine::{
-    Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cursor, FAIR_MUTEX, ForceRelease, Inspect, JOB_LOCK,
-    LATCH, MULTI_MUTEX, ObjectSpec, Operation, PLAIN_JOB_LOCK, READER, Release, Rest, SEMAPHORE, WRITER, Waiting,
+    Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cooldown, Cursor, FAIR_MUTEX, ForceRelease, Inspect,
+    JOB_LOCK, LATCH, MULTI_MUTEX, ObjectSpec, Operation, PLAIN_JOB_LOCK, READER, Release, SEMAPHORE, WRITER, Waiting,
 };
 use crate::error::Refusal;
 
@@ -192,8 +192,8 @@ impl Trial {
         self.release(&target, &third).await;
         // A fenced mutex passes on to those that wait for a plain one.
         let next = owner();
-        let claim = format!("1000 1 0 {}", next.as_str());
-        self.admin(&["ZADD", &target.line_key, "1", &claim]).await;
+        let queue_entry = format!("1000 1 0 {}", next.as_str());
+        self.admin(&["ZADD", &target.queue_key, "1", &queue_entry]).await;
         let listener = self.listener(&target.process_channel(next.process())).await;
         self.release(&target, &first).await;
         drop(listener);
@@ -231,10 +231,10 @@ impl Trial {
             spec if [&JOB_LOCK, &PLAIN_JOB_LOCK].contains(&spec) => {
                 for until in [u64::MAX >> 12, 1] {
                     self.acquire(&target, &first, 5_000, None).await;
-                    let rest = Rest { until, longest: 60_000 };
+                    let cooldown = Cooldown { until, longest: 60_000 };
                     for _ in 0..2 {
                         self.step(Step::Release(Release {
-                            rest: Some(rest),
+                            cooldown: Some(cooldown),
                             ..Release::new(&target, &first)
                         }))
                         .await;
@@ -244,7 +244,8 @@ impl Trial {
             }
             spec if spec == &FAIR_MUTEX => {
                 // A dead waiter ahead, and one that is not the head while the lock is free.
-                self.admin(&["RPUSH", &target.queue_key(), "dead:1", "alive:2"]).await;
+                self.admin(&["RPUSH", &target.fair_queue_key(), "dead:1", "alive:2"])
+                    .await;
                 self.admin(&["ZADD", &target.timeout_key(), "1", "dead:1"]).await;
                 self.admin(&["ZADD", &target.timeout_key(), "9000000000000", "alive:2"])
                     .await;
@@ -395,11 +396,11 @@ impl Trial {
             self.admin(&["DEL", name.as_str()]).await;
             self.admin(&command).await;
             self.admin(&["ZADD", &target.permits_key(), "1", "id"]).await;
-            self.admin(&["ZADD", &target.line_key, "1", "1000 1 0 u:3"]).await;
+            self.admin(&["ZADD", &target.queue_key, "1", "1000 1 0 u:3"]).await;
             self.step(Step::Inspect(Inspect(name.clone()))).await;
-            self.admin(&["RPUSH", &target.queue_key(), "u:2"]).await;
+            self.admin(&["RPUSH", &target.fair_queue_key(), "u:2"]).await;
             self.step(Step::Inspect(Inspect(name.clone()))).await;
-            self.admin(&["DEL", &target.queue_key()]).await;
+            self.admin(&["DEL", &target.fair_queue_key()]).await;
         }
     }
 }

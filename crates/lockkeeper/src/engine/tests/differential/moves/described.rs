@@ -55,8 +55,8 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f,
             "release {} {:?} {:?}",
             of(&step.target, &step.owner),
-            step.claim,
-            step.rest
+            step.queue_entry,
+            step.cooldown
         ),
         Step::ForceRelease(ForceRelease(target)) => write!(f, "force {:?} {}", target.spec, target.name),
         Step::Operate(step) => write!(f, "{:?} of {}", step.action, of(&step.target, &step.mark)),

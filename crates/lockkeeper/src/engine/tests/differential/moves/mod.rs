@@ -15,8 +15,8 @@ use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::embedded::tests::Foreign;
 use crate::engine::{
-    BARRIER, COUNTING_SEMAPHORE, Claim, ELECTION, FAIR_MUTEX, FENCED_MUTEX, ForceRelease, Inspect, JOB_LOCK,
-    MULTI_MUTEX, MUTEX, ObjectSpec, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, SEMAPHORE, Step, Target, WRITER,
+    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, ForceRelease, Inspect, JOB_LOCK, MULTI_MUTEX,
+    MUTEX, ObjectSpec, PLAIN_JOB_LOCK, PLAIN_MUTEX, QueueEntry, READER, SEMAPHORE, Step, Target, WRITER,
 };
 
 /// What happens next on both sides.
@@ -88,7 +88,7 @@ pub(super) struct Moves {
     /// Who was last granted which target, the sets counted behind the others.
     granted: HashMap<usize, Owner>,
     /// Who last stood in the line of each name, and with what.
-    claims: HashMap<Name, (Owner, Claim)>,
+    claims: HashMap<Name, (Owner, QueueEntry)>,
     /// What comes next, whatever chance says.
     planned: Option<Step>,
 }
@@ -157,7 +157,7 @@ impl Moves {
             320..370 => self.barrier(),
             370..420 => Move::Step(self.convert()),
             420..570 => Move::Step(self.release()),
-            570..630 => Move::Step(self.rest()),
+            570..630 => Move::Step(self.cooldown()),
             630..760 => Move::Step(Step::Renew(self.renewals())),
             760..775 => Move::Step(Step::ForceRelease(ForceRelease(self.lock().1))),
             775..830 => Move::Step(self.operate()),
@@ -172,9 +172,9 @@ impl Moves {
             975..980 => {
                 let target = self.target().1;
                 Move::Remove(match self.random.u32(0..4) {
-                    0 => target.queue_key(),
+                    0 => target.fair_queue_key(),
                     1 => target.timeout_key(),
-                    2 => target.line_key.clone(),
+                    2 => target.queue_key.clone(),
                     _ => target.yield_key.clone(),
                 })
             }

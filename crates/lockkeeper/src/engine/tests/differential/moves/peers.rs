@@ -96,8 +96,8 @@ impl Moves {
             ),
         };
         let key = match (&value, self.random.bool()) {
-            (Foreign::Queue(_), _) | (Foreign::Text(_), true) => target.queue_key(),
-            (Foreign::Text(_), false) => [&target.line_key, &target.yield_key][self.random.usize(0..2)].clone(),
+            (Foreign::Queue(_), _) | (Foreign::Text(_), true) => target.fair_queue_key(),
+            (Foreign::Text(_), false) => [&target.queue_key, &target.yield_key][self.random.usize(0..2)].clone(),
             _ => target.timeout_key(),
         };
         Move::Write { key, value, life: None }

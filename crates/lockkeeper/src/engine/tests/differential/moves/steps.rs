@@ -8,8 +8,8 @@ use super::{
 };
 use crate::engine::object::OBJECTS;
 use crate::engine::{
-    Acquire, Action, BarrierAction, Copies, Inspect, LATCH, Operation, Release, Renew, Rest, Target, Waiting,
-    job_lock_in,
+    Acquire, Action, BarrierAction, Cooldown, InFlightRequests, Inspect, LATCH, Operation, Release, Renew, Target,
+    Waiting, job_lock_in,
 };
 
 impl Moves {
@@ -78,9 +78,9 @@ impl Moves {
         let owner = self.owners[self.random.usize(0..3)].clone();
         let what = self.random.u32(0..12);
         let leaving = self.claims.get(&target.name).filter(|_| what == 0).cloned();
-        if let Some((owner, claim)) = leaving {
+        if let Some((owner, queue_entry)) = leaving {
             return Step::Release(Release {
-                claim: Some(claim),
+                queue_entry: Some(queue_entry),
                 ..Release::new(&target, &owner)
             });
         }
@@ -102,9 +102,9 @@ impl Moves {
 
     /// Remembers with what the owner stands in line, if it comes to that.
     fn waits(&mut self, acquire: Acquire) -> Step {
-        if let Some(claim) = acquire.claim() {
+        if let Some(queue_entry) = acquire.queue_entry() {
             let name = acquire.target.name.clone();
-            self.claims.insert(name, (acquire.owner.clone(), claim));
+            self.claims.insert(name, (acquire.owner.clone(), queue_entry));
         }
         Step::Acquire(acquire)
     }
@@ -112,8 +112,8 @@ impl Moves {
     pub(super) fn release(&mut self) -> Step {
         let (target, owner) = self.target_and_owner();
         match self.claims.get(&target.name).filter(|_| self.random.bool()).cloned() {
-            Some((owner, claim)) if target.spec.hands_off_remotely() => Step::Release(Release {
-                claim: Some(claim),
+            Some((owner, queue_entry)) if target.spec.hands_off_remotely() => Step::Release(Release {
+                queue_entry: Some(queue_entry),
                 ..Release::new(&target, &owner)
             }),
             _ => Step::Release(Release::new(&target, &owner)),
@@ -121,7 +121,7 @@ impl Moves {
     }
 
     /// A rest that is over already, or that goes on for its longest time.
-    pub(super) fn rest(&mut self) -> Step {
+    pub(super) fn cooldown(&mut self) -> Step {
         let (target, owner) = self.target_and_owner();
         let kind = job_lock_in(target.spec.layout);
         let target = Arc::new(Target::new(kind, target.name.clone()));
@@ -130,12 +130,12 @@ impl Moves {
             // Far ahead of every server's time, so that a seed replays whatever the time is.
             _ => u64::from(u32::MAX) * 1_000_000,
         };
-        let rest = Rest {
+        let cooldown = Cooldown {
             until,
             longest: self.random.u64(0..=LONGEST_LEASE),
         };
         Step::Release(Release {
-            rest: Some(rest),
+            cooldown: Some(cooldown),
             ..Release::new(&target, &owner)
         })
     }
@@ -285,7 +285,7 @@ impl Moves {
                 lease,
                 longest: lease + if self.random.bool() { 0 } else { self.lease() },
                 refresh_token: self.random.bool(),
-                copies: Arc::new(Copies::new()),
+                requests: Arc::new(InFlightRequests::new()),
             });
         }
         entries

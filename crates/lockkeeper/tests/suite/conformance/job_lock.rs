@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, ObjectKind, Periodic, Unlocked};
+use lockkeeper::{Error, HoldState, JobLock, Keeper, Layout, Lease, LossReason, ObjectKind, Unlocked};
 
 use super::stage::{SOON, soon};
 use super::{Stage, on_every_stage, on_every_topology};
@@ -28,18 +28,18 @@ on_every_topology!(
 
 const LEAST: Duration = Duration::from_millis(700);
 
-fn periodic(stage: &Stage, keeper: &Keeper, name: &str) -> Periodic {
-    keeper.periodic(name).layout(stage.layout())
+fn job_lock(stage: &Stage, keeper: &Keeper, name: &str) -> JobLock {
+    keeper.job_lock(name).layout(stage.layout())
 }
 
-async fn is_none(what: &str, periodic: &Periodic) {
-    let started = soon(what, periodic.try_start()).await.unwrap();
+async fn is_none(what: &str, job_lock: &JobLock) {
+    let started = soon(what, job_lock.try_start()).await.unwrap();
     assert!(started.is_none(), "{what}: {started:?}");
 }
 
 /// Waits until somebody may begin, and tells when.
-async fn begin(periodic: &Periodic) -> Instant {
-    let patient = periodic.clone().wait(SOON);
+async fn begin(job_lock: &JobLock) -> Instant {
+    let patient = job_lock.clone().wait(SOON);
     let started = soon("the next run", patient.try_start()).await.unwrap();
     let began = Instant::now();
     let run = started.expect("the rest has an end");
@@ -50,34 +50,34 @@ async fn begin(periodic: &Periodic) -> Instant {
 async fn a_run_keeps_others_out_for_its_least_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
-    let job = periodic(&stage, &first, "job").at_least(LEAST);
+    let job = job_lock(&stage, &first, "job").at_least(LEAST);
     let run = job.try_start().await.unwrap().expect("nobody else is here");
-    is_none("a second run", &periodic(&stage, &second, "job").at_least(LEAST)).await;
+    is_none("a second run", &job_lock(&stage, &second, "job").at_least(LEAST)).await;
     let found = second.inspect("job").await.unwrap();
-    assert_eq!((found.holders.len(), found.resting), (1, None));
-    assert_eq!(run.unlock().await, Ok(Unlocked::Resting));
+    assert_eq!((found.holders.len(), found.cooldown), (1, None));
+    assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
     let found = second.inspect("job").await.unwrap();
     assert_eq!(
         (found.kind, found.layout),
         (Some(ObjectKind::Mutex), Some(stage.layout()))
     );
     assert!(found.holders.is_empty() && !found.is_held());
-    assert!(found.resting.is_some_and(|left| left <= LEAST), "{found:?}");
+    assert!(found.cooldown.is_some_and(|left| left <= LEAST), "{found:?}");
     // Neither the process that ran, nor another, nor an ordinary lock.
     is_none("a run in the rest", &job).await;
-    is_none("another's run in the rest", &periodic(&stage, &second, "job")).await;
+    is_none("another's run in the rest", &job_lock(&stage, &second, "job")).await;
     for keeper in [&first, &second] {
         let refused = stage.mutex(keeper, "job").try_lock().await;
         assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
     }
-    let next = begin(&periodic(&stage, &second, "job")).await;
+    let next = begin(&job_lock(&stage, &second, "job")).await;
     assert!(next - before >= LEAST, "{:?}", next - before);
 }
 
 async fn a_run_longer_than_its_least_time_frees_at_once(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     for least in [Duration::ZERO, Duration::from_millis(20)] {
-        let job = periodic(&stage, &first, "long").at_least(least);
+        let job = job_lock(&stage, &first, "long").at_least(least);
         let ran = job
             .run(|_| tokio::time::sleep(Duration::from_millis(60)))
             .await
@@ -97,7 +97,7 @@ async fn one_of_many_begins(stage: Stage) {
     for round in 0..20 {
         let name = format!("round {round}");
         let tries = (0..12).map(|number| {
-            let job = periodic(&stage, &keepers[number % 3], &name).at_least(SOON);
+            let job = job_lock(&stage, &keepers[number % 3], &name).at_least(SOON);
             tokio::spawn(async move { job.run(|hold| async move { hold.token() }).await })
         });
         let mut began = 0;
@@ -110,9 +110,9 @@ async fn one_of_many_begins(stage: Stage) {
 
 async fn a_dropped_run_rests_and_so_does_cancelled_work(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let other = periodic(&stage, &second, "dropped");
+    let other = job_lock(&stage, &second, "dropped");
     let before = Instant::now();
-    let job = periodic(&stage, &first, "dropped").at_least(LEAST);
+    let job = job_lock(&stage, &first, "dropped").at_least(LEAST);
     drop(job.try_start().await.unwrap().expect("nobody else is here"));
     is_none("a run after a drop", &other).await;
     assert!(begin(&other).await - before >= LEAST);
@@ -137,12 +137,12 @@ async fn a_dropped_run_rests_and_so_does_cancelled_work(stage: Stage) {
 async fn a_run_beyond_its_most_time_is_cancelled_and_rests_all_the_same(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
-    let job = periodic(&stage, &first, "hung").at_least(2 * LEAST).at_most(LEAST);
+    let job = job_lock(&stage, &first, "hung").at_least(2 * LEAST).at_most(LEAST);
     let ran = soon("cancelled work", job.run(|_| std::future::pending::<()>())).await;
     let ran = ran.unwrap().expect("nobody else is here");
     assert_eq!((ran.value, ran.lost), (None, Some(LossReason::DeadlinePassed)));
     assert!(before.elapsed() < LEAST, "cancelled before the key could end");
-    let next = begin(&periodic(&stage, &second, "hung")).await;
+    let next = begin(&job_lock(&stage, &second, "hung")).await;
     assert!(next - before >= 2 * LEAST, "{:?}", next - before);
 }
 
@@ -150,35 +150,35 @@ async fn a_renewed_run_rests_too(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
     let lease = Lease::renewed(Duration::from_secs(2));
-    let job = periodic(&stage, &first, "renewed").lease(lease).at_least(5 * LEAST);
+    let job = job_lock(&stage, &first, "renewed").lease(lease).at_least(5 * LEAST);
     let run = job.try_start().await.unwrap().expect("nobody else is here");
     // Beyond the lease, so that only renewal can have kept it.
     tokio::time::sleep(3 * LEAST).await;
     assert_eq!(run.state(), HoldState::Held);
-    assert_eq!(run.unlock().await, Ok(Unlocked::Resting));
-    let next = begin(&periodic(&stage, &second, "renewed")).await;
+    assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
+    let next = begin(&job_lock(&stage, &second, "renewed")).await;
     assert!(next - before >= 5 * LEAST, "{:?}", next - before);
 }
 
 async fn nothing_of_the_old_run_touches_the_rest(stage: Stage) {
     let keeper = stage.keeper().await;
-    let job = periodic(&stage, &keeper, "late").at_least(SOON);
+    let job = job_lock(&stage, &keeper, "late").at_least(SOON);
     let run = job.try_start().await.unwrap().expect("nobody else is here");
     let owner = run.owner().to_owned();
-    assert_eq!(run.unlock().await, Ok(Unlocked::Resting));
-    let before = keeper.inspect("late").await.unwrap().resting.expect("a rest");
+    assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
+    let before = keeper.inspect("late").await.unwrap().cooldown.expect("a rest");
     // A guard of another owner, and the process that goes away, with all that they may still send.
     is_none("a run in the rest", &job.clone().at_least(4 * SOON)).await;
     drop(job);
     keeper.close().await;
     let found = stage.keeper().await.inspect("late").await.unwrap();
-    assert!(found.resting.is_some_and(|left| left <= before), "{found:?}");
+    assert!(found.cooldown.is_some_and(|left| left <= before), "{found:?}");
     assert!(!format!("{found:?}").contains(&owner));
 }
 
 async fn a_rest_is_ended_by_force_alone(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let job = periodic(&stage, &first, "forced").at_least(SOON);
+    let job = job_lock(&stage, &first, "forced").at_least(SOON);
     job.run(|_| async {}).await.unwrap().expect("nobody else is here");
     assert_eq!(stage.mutex(&second, "forced").force_unlock().await, Ok(true));
     assert!(job.try_start().await.unwrap().is_some());
@@ -186,17 +186,17 @@ async fn a_rest_is_ended_by_force_alone(stage: Stage) {
 
 async fn a_run_that_is_taken_back_counts_as_none(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let job = periodic(&stage, &first, "taken back").at_least(SOON);
+    let job = job_lock(&stage, &first, "taken back").at_least(SOON);
     let run = job.try_start().await.unwrap().expect("nobody else is here");
     assert_eq!(run.abandon().await, Ok(Unlocked::Freed));
-    let next = periodic(&stage, &second, "taken back").try_start().await.unwrap();
+    let next = job_lock(&stage, &second, "taken back").try_start().await.unwrap();
     assert!(next.is_some());
 }
 
 async fn who_waits_begins_when_the_rest_is_over(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
-    let job = periodic(&stage, &first, "waited").at_least(LEAST);
+    let job = job_lock(&stage, &first, "waited").at_least(LEAST);
     job.run(|_| async {}).await.unwrap().expect("nobody else is here");
     // An ordinary lock of another process, which hears of nothing, and learns by the time left.
     let mutex = stage.mutex(&second, "waited").wait(SOON);
@@ -211,7 +211,7 @@ async fn who_waits_begins_when_the_rest_is_over(stage: Stage) {
 async fn a_closing_keeper_lays_to_rest(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
-    let run = periodic(&stage, &first, "closed")
+    let run = job_lock(&stage, &first, "closed")
         .at_least(LEAST)
         .try_start()
         .await
@@ -219,24 +219,24 @@ async fn a_closing_keeper_lays_to_rest(stage: Stage) {
     let run = run.expect("nobody else is here");
     assert_eq!(first.close().await.freed, ["closed"]);
     assert_eq!(run.state(), HoldState::Lost(LossReason::KeeperClosed));
-    assert!(begin(&periodic(&stage, &second, "closed")).await - before >= LEAST);
+    assert!(begin(&job_lock(&stage, &second, "closed")).await - before >= LEAST);
 }
 
 async fn bad_times_and_other_kinds_are_told(stage: Stage) {
     let keeper = stage.keeper().await;
     let day = Duration::from_secs(24 * 3600);
-    let refused = keeper.periodic("a").at_least(401 * day).try_start().await;
+    let refused = keeper.job_lock("a").at_least(401 * day).try_start().await;
     assert!(matches!(refused, Err(Error::Lease(_))), "{refused:?}");
-    let refused = keeper.periodic("a").at_most(Duration::ZERO).try_start().await;
+    let refused = keeper.job_lock("a").at_most(Duration::ZERO).try_start().await;
     assert!(matches!(refused, Err(Error::Lease(_))), "{refused:?}");
-    let refused = keeper.periodic("").try_start().await;
+    let refused = keeper.job_lock("").try_start().await;
     assert!(matches!(refused, Err(Error::Name(_))), "{refused:?}");
     let guard = stage.mutex(&keeper, "a").lock().await.unwrap();
     let other = match stage.layout() {
         Layout::Plain => Layout::Redisson,
         _ => Layout::Plain,
     };
-    let refused = keeper.periodic("a").layout(other).try_start().await;
+    let refused = keeper.job_lock("a").layout(other).try_start().await;
     assert!(matches!(refused, Err(Error::WrongKind { .. })), "{refused:?}");
     guard.unlock().await.unwrap();
 }

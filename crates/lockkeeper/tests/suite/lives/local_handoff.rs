@@ -84,12 +84,12 @@ fn long_lease() -> Lease {
 }
 
 async fn the_budget_ends_by_time(layout: Layout) {
-    let builder = Keeper::builder().turn_budget(ms(20), 1_000_000);
+    let builder = Keeper::builder().handoff_budget(ms(20), 1_000_000);
     let turns = Turns::new(layout, builder, long_lease()).await;
     let (first, mut line) = turns.begin(2).await;
     let (owner, token) = (first.owner().to_owned(), first.token().get());
     turns.clock.put_forward(ms(5));
-    assert_eq!(first.unlock().await, Ok(Unlocked::PassedOn));
+    assert_eq!(first.unlock().await, Ok(Unlocked::HandedOff));
     let second = soon("the second", line.remove(0)).await.unwrap();
     assert_eq!(second.owner(), owner, "the same hold");
     assert_eq!(second.token().get(), token + 1);
@@ -101,7 +101,7 @@ async fn the_budget_ends_by_time(layout: Layout) {
 }
 
 async fn the_budget_ends_by_count(layout: Layout) {
-    let builder = Keeper::builder().turn_budget(Duration::from_secs(10), 3);
+    let builder = Keeper::builder().handoff_budget(Duration::from_secs(10), 3);
     let turns = Turns::new(layout, builder, long_lease()).await;
     let (mut guard, line) = turns.begin(6).await;
     let before = turns.keeper.round_trips();
@@ -112,8 +112,8 @@ async fn the_budget_ends_by_count(layout: Layout) {
         guard = soon("the next", next).await.unwrap();
         owners.push((guard.owner().to_owned(), guard.token()));
     }
-    use Unlocked::{Freed, PassedOn};
-    assert_eq!(unlocked, [PassedOn, PassedOn, Freed, PassedOn, PassedOn, Freed]);
+    use Unlocked::{Freed, HandedOff};
+    assert_eq!(unlocked, [HandedOff, HandedOff, Freed, HandedOff, HandedOff, Freed]);
     assert!(owners.is_sorted_by_key(|(_, token)| *token));
     let runs: Vec<usize> = owners.chunk_by(|one, next| one.0 == next.0).map(<[_]>::len).collect();
     assert_eq!(runs, [3, 3, 1]);
@@ -127,9 +127,9 @@ async fn the_budget_ends_by_count(layout: Layout) {
 async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
     let budgets = [
         (Keeper::builder(), 1500),
-        (Keeper::builder().turn_budget(ms(1), 4000), 1000),
-        (Keeper::builder().turn_budget(Duration::from_secs(1), 5), 5),
-        (Keeper::builder().hand_over(false), 1),
+        (Keeper::builder().handoff_budget(ms(1), 4000), 1000),
+        (Keeper::builder().handoff_budget(Duration::from_secs(1), 5), 5),
+        (Keeper::builder().local_handoff(false), 1),
     ];
     for (builder, expected) in budgets {
         let turns = Turns::new(layout, builder, long_lease()).await;
@@ -141,7 +141,7 @@ async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
         assert_eq!(size, expected);
         assert_eq!((first.token().get(), last), (start, start + size - 1));
         let unlocked = first.unlock().await.unwrap();
-        assert_eq!(unlocked == Unlocked::PassedOn, expected > 1);
+        assert_eq!(unlocked == Unlocked::HandedOff, expected > 1);
         let second = soon("the second", line.remove(0)).await.unwrap();
         if expected > 1 {
             assert_eq!(second.token().get(), start + 1);
@@ -159,7 +159,7 @@ async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
 async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
     let lease = Duration::from_secs(5);
     let trusted = lease - lease / 100 - ms(2) - lease / 10;
-    let builder = Keeper::builder().turn_budget(ms(50), 100);
+    let builder = Keeper::builder().handoff_budget(ms(50), 100);
     let turns = Turns::new(layout, builder, Lease::fixed(lease)).await;
     let (first, line) = turns.begin(3).await;
     let started = first.remaining();
@@ -167,7 +167,7 @@ async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
     let mut guard = first;
     for (index, next) in (1..).zip(line) {
         turns.clock.put_forward(ms(15));
-        assert_eq!(guard.unlock().await, Ok(Unlocked::PassedOn));
+        assert_eq!(guard.unlock().await, Ok(Unlocked::HandedOff));
         guard = soon("the next", next).await.unwrap();
         let remaining = guard.remaining();
         assert!(remaining >= trusted, "{index}: {remaining:?} of {trusted:?}");
@@ -178,7 +178,7 @@ async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
 }
 
 async fn a_hold_lost_by_deadline_is_not_handed_over(layout: Layout) {
-    let builder = || Keeper::builder().turn_budget(Duration::from_secs(7200), 100);
+    let builder = || Keeper::builder().handoff_budget(Duration::from_secs(7200), 100);
     for dropped in [false, true] {
         let turns = Turns::new(layout, builder(), Lease::renewed(ms(1500))).await;
         let (first, mut line) = turns.begin(1).await;
@@ -198,7 +198,7 @@ async fn a_hold_lost_by_deadline_is_not_handed_over(layout: Layout) {
 }
 
 async fn a_hold_gone_on_the_server_is_not_handed_over(layout: Layout) {
-    let builder = Keeper::builder().turn_budget(Duration::from_secs(7200), 100);
+    let builder = Keeper::builder().handoff_budget(Duration::from_secs(7200), 100);
     let turns = Turns::new(layout, builder, Lease::renewed(ms(900))).await;
     let (first, mut line) = turns.begin(1).await;
     let owner = first.owner().to_owned();
@@ -213,7 +213,7 @@ async fn a_hold_gone_on_the_server_is_not_handed_over(layout: Layout) {
 }
 
 async fn a_doubtful_hold_is_not_handed_over(layout: Layout) {
-    let builder = Keeper::builder().turn_budget(Duration::from_secs(7200), 100);
+    let builder = Keeper::builder().handoff_budget(Duration::from_secs(7200), 100);
     let turns = Turns::new(layout, builder, long_lease()).await;
     let (first, mut line) = turns.begin(1).await;
     let owner = first.owner().to_owned();
@@ -227,7 +227,7 @@ async fn a_doubtful_hold_is_not_handed_over(layout: Layout) {
         turns.stage.server.thaw();
     };
     let (unlocked, ()) = tokio::join!(unlocking, thawing);
-    assert_ne!(unlocked, Ok(Unlocked::PassedOn));
+    assert_ne!(unlocked, Ok(Unlocked::HandedOff));
     let second = soon("the second", line.remove(0)).await.unwrap();
     assert_ne!(second.owner(), owner);
 }
@@ -235,7 +235,7 @@ async fn a_doubtful_hold_is_not_handed_over(layout: Layout) {
 async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
     for budget in [(ms(20), 1_000_000), (Duration::from_secs(10), 200)] {
         let stage = Stage::new(layout);
-        let builder = Keeper::builder().turn_budget(budget.0, budget.1);
+        let builder = Keeper::builder().handoff_budget(budget.0, budget.1);
         let hot = builder.connect(&stage.server.url()).await.unwrap();
         let other = stage.mutex(&stage.keeper().await, "hot");
         let over = Arc::new(AtomicBool::new(false));
@@ -248,7 +248,7 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
                 while !over.load(Ordering::Relaxed) {
                     let guard = mutex.lock().await.unwrap();
                     tokio::task::yield_now().await;
-                    if guard.unlock().await == Ok(Unlocked::PassedOn) {
+                    if guard.unlock().await == Ok(Unlocked::HandedOff) {
                         passed_on.fetch_add(1, Ordering::Relaxed);
                     }
                 }
@@ -328,7 +328,7 @@ async fn a_line_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
         } else {
             let ended = soon("the only attempt", first).await;
             assert!(
-                matches!(ended, Err(Error::AttemptsUsedUp { attempts: 1, .. })),
+                matches!(ended, Err(Error::AttemptsExhausted { attempts: 1, .. })),
                 "{ended:?}"
             );
         }

@@ -10,8 +10,8 @@ use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Action, BarrierAction, Busy, Cause, Copies, Lane, Operation, Outcome, Place, Standing, StepError, Subscription,
-    Target, Topic,
+    Action, BarrierAction, BarrierSeat, Busy, Cause, InFlightRequests, Lane, Operation, Outcome, ParticipantState,
+    StepError, Subscription, Target, Topic,
 };
 use crate::error::{Error, PartiesError};
 
@@ -21,7 +21,7 @@ const LAST_WORD: Duration = Duration::from_millis(250);
 /// One party of a barrier. A task on the keeper's executor attends for it, so that a caller whom nobody polls stays alive for
 /// the others; dropping the party lets it leave.
 #[derive(Debug)]
-pub(crate) struct Party {
+pub(crate) struct Participant {
     core: Arc<Core>,
     target: Arc<Target>,
     told: watch::Receiver<Told>,
@@ -35,8 +35,8 @@ enum Told {
     Nothing,
     Waiting,
     /// All have come, this party last: its action is awaited.
-    Acting(Place),
-    Over(Result<Place, Error>),
+    Acting(BarrierSeat),
+    Over(Result<BarrierSeat, Error>),
     /// It left, and broke the round by that.
     Left,
 }
@@ -50,13 +50,13 @@ enum Order {
 }
 
 /// How a party goes on.
-pub(crate) enum Turn {
+pub(crate) enum BarrierEvent {
     /// It came last, and is to act.
-    Acting(Place),
-    Over(Place),
+    Acting(BarrierSeat),
+    Over(BarrierSeat),
 }
 
-impl Party {
+impl Participant {
     /// Arrives, in the background. `patient` is one that puts up with a server out of reach for as long as its caller waits.
     pub(crate) fn arrive(
         core: &Arc<Core>,
@@ -72,7 +72,7 @@ impl Party {
             core: Arc::clone(core),
             target: Arc::clone(target),
             mark: core.owners.next(),
-            copies: Arc::new(Copies::new()),
+            requests: Arc::new(InFlightRequests::new()),
             parties,
             lease,
             acts,
@@ -81,7 +81,7 @@ impl Party {
             ordered,
             subscription: None,
         };
-        let meeting = core.meetings.begin();
+        let meeting = core.barrier_waits.begin();
         core.executor.spawn(async move {
             attendance.run().await;
             drop(meeting);
@@ -97,7 +97,7 @@ impl Party {
 
     /// Waits until the party is to act or its round has ended, for no longer than `limit`, which begins with its arrival; none at
     /// all is that for the answer to its arrival.
-    pub(crate) async fn turn(&mut self, limit: Option<Duration>) -> Result<Turn, Error> {
+    pub(crate) async fn turn(&mut self, limit: Option<Duration>) -> Result<BarrierEvent, Error> {
         let mut told = self.told.clone();
         let core = Arc::clone(&self.core);
         if limit == Some(Duration::ZERO) {
@@ -114,14 +114,14 @@ impl Party {
             () = sleep_until(&core, over) => None,
         };
         match word {
-            Some(Told::Acting(place)) => Ok(Turn::Acting(place)),
-            Some(Told::Over(end)) => end.map(Turn::Over),
-            _ => self.last_word().await.map(Turn::Over),
+            Some(Told::Acting(place)) => Ok(BarrierEvent::Acting(place)),
+            Some(Told::Over(end)) => end.map(BarrierEvent::Over),
+            _ => self.last_word().await.map(BarrierEvent::Over),
         }
     }
 
     /// The time is over: leaves, and hears how the round ended if that can be known at once.
-    async fn last_word(&self) -> Result<Place, Error> {
+    async fn last_word(&self) -> Result<BarrierSeat, Error> {
         self.order(Order::Leave);
         let mut told = self.told.clone();
         let patience = self.core.clock_now().plus(LAST_WORD);
@@ -142,7 +142,7 @@ impl Party {
     }
 
     /// Ends when the round ends, with what became of it.
-    pub(crate) async fn end(&mut self) -> Result<Place, Error> {
+    pub(crate) async fn end(&mut self) -> Result<BarrierSeat, Error> {
         let word = self.told.wait_for(|told| matches!(told, Told::Over(_))).await;
         match word.as_deref() {
             Ok(Told::Over(end)) => end.clone(),
@@ -160,7 +160,7 @@ impl Party {
     }
 }
 
-impl Drop for Party {
+impl Drop for Participant {
     fn drop(&mut self) {
         self.order(Order::Leave);
     }
@@ -171,7 +171,7 @@ struct Attendance {
     core: Arc<Core>,
     target: Arc<Target>,
     mark: Owner,
-    copies: Arc<Copies>,
+    requests: Arc<InFlightRequests>,
     parties: u32,
     lease: Terms,
     acts: bool,
@@ -207,7 +207,7 @@ impl Attendance {
     }
 
     /// Ends with the round.
-    async fn stay(&mut self) -> Result<Place, Error> {
+    async fn stay(&mut self) -> Result<BarrierSeat, Error> {
         let core = Arc::clone(&self.core);
         let lease = self.lease.milliseconds;
         let mut action = BarrierAction::Arrive {
@@ -225,20 +225,20 @@ impl Attendance {
                 Err(error) if error.is_transient() && self.patient => continue,
                 Err(error) => return Err(error.into_error("waiting", &self.target)),
             };
-            if !matches!(standing, Standing::Full { .. }) {
+            if !matches!(standing, ParticipantState::Full { .. }) {
                 action = BarrierAction::Attend { lease };
             }
             let mut pause = self.lease.renewal_period();
             match standing {
-                Standing::Opened(place) => return Ok(place),
-                Standing::Broken | Standing::Left => return Err(self.broken()),
-                Standing::OtherParties(stored) => {
+                ParticipantState::Opened(place) => return Ok(place),
+                ParticipantState::Broken | ParticipantState::Left => return Err(self.broken()),
+                ParticipantState::OtherParties(stored) => {
                     return Err(Error::Parties(PartiesError::Differ {
                         wanted: self.parties,
                         stored: u32::try_from(stored).unwrap_or(u32::MAX),
                     }));
                 }
-                Standing::Waiting { time_left, .. } | Standing::Full { time_left } => {
+                ParticipantState::Waiting { time_left, .. } | ParticipantState::Full { time_left } => {
                     self.say(Told::Waiting);
                     let live = self.subscription.as_ref().is_some_and(|one| one.channel().is_live());
                     pause = pause.min(recheck_after(
@@ -248,7 +248,7 @@ impl Attendance {
                         live,
                     ));
                 }
-                Standing::Acting(place) => {
+                ParticipantState::Acting(place) => {
                     self.say(Told::Acting(place));
                     if *self.ordered.borrow() == Order::Open {
                         action = BarrierAction::Open;
@@ -257,7 +257,7 @@ impl Attendance {
                 }
             }
             self.pause(seen, asked.plus(pause)).await;
-            if matches!(standing, Standing::Acting(_)) && *self.ordered.borrow() == Order::Open {
+            if matches!(standing, ParticipantState::Acting(_)) && *self.ordered.borrow() == Order::Open {
                 action = BarrierAction::Open;
             }
         }
@@ -297,16 +297,16 @@ impl Attendance {
             .plus(core.settings.response_limit)
             .plus(Duration::from_millis(self.lease.milliseconds));
         let leaving = Operation {
-            copies: Arc::new(Copies::new()),
+            requests: Arc::new(InFlightRequests::new()),
             ..self.operation(BarrierAction::Leave)
         };
         match repeat(core, Lane::Background, &leaving, over)
             .await
             .map(|answer| answer.reply)
         {
-            Ok(Outcome::Standing(Standing::Opened(place))) => self.say(Told::Over(Ok(place))),
+            Ok(Outcome::ParticipantState(ParticipantState::Opened(place))) => self.say(Told::Over(Ok(place))),
             // It may be this party's own doing, by a request that was not answered.
-            Ok(Outcome::Standing(Standing::Broken)) if !leaving.copies.is_open() => {
+            Ok(Outcome::ParticipantState(ParticipantState::Broken)) if !leaving.requests.is_open() => {
                 self.say(Told::Over(Err(self.broken())));
             }
             Ok(_) => self.say(Told::Left),
@@ -341,7 +341,7 @@ impl Attendance {
             target: Arc::clone(&self.target),
             action: Action::Barrier(action),
             mark: self.mark.clone(),
-            copies: Arc::clone(&self.copies),
+            requests: Arc::clone(&self.requests),
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::error::Effect;
 /// after the latest use-by of the unanswered ones nothing of this owner can come to life any more, and its text may be
 /// closed.
 #[derive(Debug)]
-pub(crate) struct Copies {
+pub(crate) struct InFlightRequests {
     first_sent: AtomicU64,
     latest_use_by: AtomicU64,
     in_flight: AtomicU32,
@@ -23,7 +23,7 @@ pub(crate) struct Copies {
     touched: AtomicBool,
 }
 
-impl Copies {
+impl InFlightRequests {
     pub(crate) const fn new() -> Self {
         Self {
             first_sent: AtomicU64::new(u64::MAX),
@@ -35,14 +35,14 @@ impl Copies {
         }
     }
 
-    /// Notes that a copy is about to be sent; call [`Ticket::answered`] once its reply is there. A copy whose ticket is
+    /// Notes that a copy is about to be sent; call [`InFlightRequest::answered`] once its reply is there. A copy whose ticket is
     /// dropped instead stays open until its use-by.
-    pub(crate) fn sending(&self, now: Moment, use_by: u64) -> Ticket<'_> {
+    pub(crate) fn sending(&self, now: Moment, use_by: u64) -> InFlightRequest<'_> {
         self.in_flight.fetch_add(1, Ordering::AcqRel);
         self.first_sent.fetch_min(now.as_nanos(), Ordering::AcqRel);
         self.latest_use_by.fetch_max(use_by, Ordering::AcqRel);
-        Ticket {
-            copies: self,
+        InFlightRequest {
+            requests: self,
             answered: false,
         }
     }
@@ -96,16 +96,16 @@ impl Copies {
 /// One copy on its way.
 #[derive(Debug)]
 #[must_use = "a ticket that is dropped counts as a copy that was never answered"]
-pub(crate) struct Ticket<'a> {
-    copies: &'a Copies,
+pub(crate) struct InFlightRequest<'a> {
+    requests: &'a InFlightRequests,
     answered: bool,
 }
 
-impl Ticket<'_> {
+impl InFlightRequest<'_> {
     /// The reply came, so this copy can do nothing more.
     pub(crate) fn answered(mut self) {
         self.answered = true;
-        self.copies.touched.store(true, Ordering::Release);
+        self.requests.touched.store(true, Ordering::Release);
     }
 
     /// The server refused it, with this effect.
@@ -117,13 +117,13 @@ impl Ticket<'_> {
     }
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for InFlightRequest<'_> {
     fn drop(&mut self) {
         if !self.answered {
-            self.copies.abandoned.store(true, Ordering::Release);
-            self.copies.touched.store(true, Ordering::Release);
+            self.requests.abandoned.store(true, Ordering::Release);
+            self.requests.touched.store(true, Ordering::Release);
         }
-        self.copies.in_flight.fetch_sub(1, Ordering::AcqRel);
+        self.requests.in_flight.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
@@ -133,47 +133,47 @@ mod tests {
 
     #[test]
     fn an_answered_copy_closes_and_a_dropped_one_stays_open() {
-        let copies = Copies::new();
-        copies.sending(Moment::from_nanos(5), 100).answered();
+        let requests = InFlightRequests::new();
+        requests.sending(Moment::from_nanos(5), 100).answered();
         assert_eq!(
-            (copies.first_sent(), copies.open_until()),
+            (requests.first_sent(), requests.open_until()),
             (Some(Moment::from_nanos(5)), 0)
         );
-        drop(copies.sending(Moment::from_nanos(7), 200));
-        copies.sending(Moment::from_nanos(9), 300).answered();
+        drop(requests.sending(Moment::from_nanos(7), 200));
+        requests.sending(Moment::from_nanos(9), 300).answered();
         assert_eq!(
-            (copies.first_sent(), copies.open_until()),
+            (requests.first_sent(), requests.open_until()),
             (Some(Moment::from_nanos(5)), 300)
         );
     }
 
     #[test]
     fn what_never_left_or_was_refused_did_nothing() {
-        let copies = Copies::new();
-        assert!(copies.are_void());
-        let first = copies.sending(Moment::from_nanos(5), 100);
-        assert!(!copies.are_void());
+        let requests = InFlightRequests::new();
+        assert!(requests.are_void());
+        let first = requests.sending(Moment::from_nanos(5), 100);
+        assert!(!requests.are_void());
         first.refused(Effect::None);
-        assert!(copies.are_void() && !copies.is_open());
-        copies.sending(Moment::from_nanos(6), 100).answered();
-        copies.sending(Moment::from_nanos(7), 100).refused(Effect::None);
-        assert!(!copies.are_void());
-        let half_done = Copies::new();
+        assert!(requests.are_void() && !requests.is_open());
+        requests.sending(Moment::from_nanos(6), 100).answered();
+        requests.sending(Moment::from_nanos(7), 100).refused(Effect::None);
+        assert!(!requests.are_void());
+        let half_done = InFlightRequests::new();
         half_done.sending(Moment::from_nanos(5), 100).refused(Effect::Possible);
         assert!(!half_done.are_void());
-        let lost = Copies::new();
+        let lost = InFlightRequests::new();
         drop(lost.sending(Moment::from_nanos(5), 100));
         assert!(!lost.are_void());
     }
 
     #[test]
     fn copies_may_be_on_their_way_together() {
-        let copies = Copies::new();
-        let renewal = copies.sending(Moment::from_nanos(5), 100);
-        let extension = copies.sending(Moment::from_nanos(6), 150);
+        let requests = InFlightRequests::new();
+        let renewal = requests.sending(Moment::from_nanos(5), 100);
+        let extension = requests.sending(Moment::from_nanos(6), 150);
         renewal.answered();
-        assert_eq!(copies.open_until(), 150);
+        assert_eq!(requests.open_until(), 150);
         extension.answered();
-        assert_eq!(copies.open_until(), 0);
+        assert_eq!(requests.open_until(), 0);
     }
 }

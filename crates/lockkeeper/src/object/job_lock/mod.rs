@@ -3,9 +3,9 @@ mod guard;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use guard::PeriodicGuard;
+pub use guard::JobLockGuard;
 
-use super::mutex::{Ran, run_under};
+use super::mutex::{RunOutcome, run_under};
 use super::options::{Options, lease_options};
 use crate::base::lease::Lease;
 use crate::base::name::Name;
@@ -30,8 +30,8 @@ const LONGEST_REST: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 ///   renewed one of 30 seconds, as of any lock: then a run may take as long as it needs, and one that dies costs 30 seconds.
 ///
 /// It is an ordinary mutex on the server, and a [`Mutex`](crate::Mutex) of the same name excludes it and is excluded. When the
-/// work ends early, whether by [`unlock`](PeriodicGuard::unlock), by a dropped guard, or since the hold was lost by its deadline,
-/// the key stays for the rest of the least time, held by nobody: [`Inspection::resting`](crate::Inspection::resting) tells.
+/// work ends early, whether by [`unlock`](JobLockGuard::unlock), by a dropped guard, or since the hold was lost by its deadline,
+/// the key stays for the rest of the least time, held by nobody: [`Inspection::cooldown`](crate::Inspection::cooldown) tells.
 /// [`Mutex::force_unlock`](crate::Mutex::force_unlock) ends that early.
 ///
 /// # What it promises
@@ -46,7 +46,7 @@ const LONGEST_REST: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 ///
 /// let keeper = lockkeeper::Keeper::embedded();
 /// let hourly = keeper
-///     .periodic("send-reminders")
+///     .job_lock("send-reminders")
 ///     .at_least(Duration::from_secs(55 * 60))
 ///     .at_most(Duration::from_secs(10 * 60));
 /// match hourly.run(|_| async { /* send them */ }).await? {
@@ -58,7 +58,7 @@ const LONGEST_REST: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until a run is started"]
-pub struct Periodic {
+pub struct JobLock {
     core: Arc<Core>,
     options: Options,
     least: Duration,
@@ -74,17 +74,17 @@ impl Keeper {
     /// use std::time::Duration;
     ///
     /// let keeper = lockkeeper::Keeper::embedded();
-    /// let nightly = keeper.periodic("nightly-report").at_least(Duration::from_secs(20 * 3600));
+    /// let nightly = keeper.job_lock("nightly-report").at_least(Duration::from_secs(20 * 3600));
     /// assert!(nightly.run(|_| async { "written" }).await?.is_some());
     /// assert!(nightly.run(|_| async { "twice" }).await?.is_none());
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
-    pub fn periodic(&self, name: impl AsRef<str>) -> Periodic {
-        Periodic::new(&self.core, name.as_ref())
+    pub fn job_lock(&self, name: impl AsRef<str>) -> JobLock {
+        JobLock::new(&self.core, name.as_ref())
     }
 }
 
-impl Periodic {
+impl JobLock {
     pub(crate) fn new(core: &Arc<Core>, name: &str) -> Self {
         Self {
             core: Arc::clone(core),
@@ -133,7 +133,7 @@ impl Periodic {
     ///
     /// # Cancelling
     /// A grant that comes all the same is given back in the background, and counts as no run.
-    pub async fn try_start(&self) -> Result<Option<PeriodicGuard>, Error> {
+    pub async fn try_start(&self) -> Result<Option<JobLockGuard>, Error> {
         if self.least > LONGEST_REST {
             return Err(Error::Lease(LeaseError::TooLong {
                 lease: self.least,
@@ -147,8 +147,8 @@ impl Periodic {
         let queue = self.queue.as_ref().map_err(Clone::clone)?;
         match queue.acquire(&request).await {
             Ok(turn) => {
-                turn.hold.rest_for(self.least);
-                Ok(Some(PeriodicGuard { turn }))
+                turn.hold.set_cooldown(self.least);
+                Ok(Some(JobLockGuard { turn }))
             }
             Err(error) if error.is_contention() => Ok(None),
             Err(error) => Err(error),
@@ -164,7 +164,7 @@ impl Periodic {
     ///
     /// # Cancelling
     /// Dropping the future drops the work. The rest of the least time is kept all the same.
-    pub async fn run<W, F>(&self, work: W) -> Result<Option<Ran<F::Output>>, Error>
+    pub async fn run<W, F>(&self, work: W) -> Result<Option<RunOutcome<F::Output>>, Error>
     where
         W: FnOnce(HoldHandle) -> F,
         F: Future,

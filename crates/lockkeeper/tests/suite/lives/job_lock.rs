@@ -53,7 +53,7 @@ async fn a_killed_run_costs_its_most_time(layout: Layout) {
         "none"
     );
     worker.0.kill().unwrap();
-    let job = other.periodic("job").layout(layout).at_least(Duration::from_secs(600));
+    let job = other.job_lock("job").layout(layout).at_least(Duration::from_secs(600));
     assert!(job.try_start().await.unwrap().is_none());
     wait_until("the end of the dead run's lease", SOON, async || {
         job.try_start().await.unwrap().is_some()

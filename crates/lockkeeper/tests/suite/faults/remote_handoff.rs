@@ -19,7 +19,7 @@ const SILENCE: Duration = Duration::from_millis(2_762);
 
 async fn in_line(bed: &Bed, count: usize) {
     wait_until("so many processes in line", SOON, async || {
-        let places: usize = bed.ask(cmd("ZCARD").arg(format!("lockkeeper_line:{{{NAME}}}"))).await;
+        let places: usize = bed.ask(cmd("ZCARD").arg(format!("lockkeeper_queue:{{{NAME}}}"))).await;
         if places == count { Ok(()) } else { Err(places) }
     })
     .await;
@@ -108,7 +108,7 @@ async fn a_dead_waiter_costs_nothing() {
     wait_until("its subscriptions to end", SOON, async || {
         let ears = bed.server.pubsub_channels().await;
         ears.iter()
-            .filter(|channel| channel.contains("lockkeeper_line:{baton}:"))
+            .filter(|channel| channel.contains("lockkeeper_queue:{baton}:"))
             .count()
             == 1
     })
@@ -347,7 +347,7 @@ async fn who_listens_at_a_former_master_is_passed_over_without_a_letter() {
     let endpoint = Proxy::start(old.address());
     let first = Keeper::connect(&endpoint.url()).await.unwrap();
     let left_behind = Keeper::connect(&old.url()).await.unwrap();
-    let line = format!("lockkeeper_line:{{{NAME}}}");
+    let line = format!("lockkeeper_queue:{{{NAME}}}");
     let in_line = async |count: usize| {
         wait_until("so many processes in the copied line", SOON, async || {
             let places: usize = new.query(cmd("ZCARD").arg(&line)).await;

@@ -11,7 +11,7 @@ use crate::error::Error;
 
 /// One local holder's turn under a hold. Dropping it hands the hold off, or frees it in the background.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct GuardInner {
     pub(crate) queue: Arc<WaitQueue>,
     pub(crate) hold: Arc<Hold>,
     pub(crate) token: Token,
@@ -19,7 +19,7 @@ pub(crate) struct Turn {
     ended: AtomicBool,
 }
 
-impl Turn {
+impl GuardInner {
     pub(super) fn new(queue: &Arc<WaitQueue>, hold: &Arc<Hold>, token: Token, started: Moment) -> Arc<Self> {
         Arc::new(Self {
             queue: Arc::clone(queue),
@@ -59,7 +59,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for GuardInner {
     fn drop(&mut self) {
         if self.end() {
             self.queue.end_in_background(self);

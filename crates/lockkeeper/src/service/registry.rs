@@ -8,7 +8,7 @@ type Object = (&'static ObjectSpec, Arc<str>);
 
 /// What a keeper has for each object, for as long as somebody uses it.
 #[derive(Debug)]
-pub(crate) struct Register<T> {
+pub(crate) struct Registry<T> {
     /// The one that all share.
     shared: Mutex<HashMap<Object, Weak<T>>>,
     /// Those of one user each, by their serial numbers.
@@ -16,7 +16,7 @@ pub(crate) struct Register<T> {
     last_serial: AtomicU64,
 }
 
-impl<T> Default for Register<T> {
+impl<T> Default for Registry<T> {
     fn default() -> Self {
         Self {
             shared: Mutex::default(),
@@ -26,7 +26,7 @@ impl<T> Default for Register<T> {
     }
 }
 
-impl<T> Register<T> {
+impl<T> Registry<T> {
     pub(super) fn get_or_make(
         &self,
         kind: &'static ObjectSpec,

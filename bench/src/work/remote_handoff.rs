@@ -39,7 +39,7 @@ enum Kind {
 
 pub(crate) fn measure(stage: &Stage) -> Table {
     let race = two_workers().block_on(Race::run(&LINES, stage.rounds(5), async |line, round| {
-        hand_overs(stage, line, round).await
+        handoffs(stage, line, round).await
     }));
     let medians = |line| race.samples(line, Samples::median);
     let floor = medians(Line::BareSet);
@@ -67,7 +67,7 @@ pub(crate) fn measure(stage: &Stage) -> Table {
 }
 
 /// The hand-overs of one round, in microseconds.
-async fn hand_overs(stage: &Stage, line: Line, round: u16) -> Samples {
+async fn handoffs(stage: &Stage, line: Line, round: u16) -> Samples {
     let url = stage.server.url();
     let name = format!("bench:pass:{}:{round}", line.argument());
     // A peer that polls every 100 ms or so makes few hand-overs in a reasonable time.
