@@ -82,7 +82,7 @@ fn a_recorded_history_is_read_back_as_it_was() {
 }
 
 #[test]
-fn events_that_cannot_be_are_refused_and_a_line_cut_short_is_left_out() {
+fn impossible_events_are_refused_and_a_truncated_line_is_skipped() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("a");
     let recorder = Recorder::open(&file, "a").unwrap();
@@ -153,7 +153,7 @@ async fn a_history_survives_the_kill_of_its_process() {
 }
 
 #[test]
-fn a_hold_is_believed_until_the_earliest_of_its_ends() {
+fn a_hold_counts_until_the_earliest_of_its_ends() {
     let with = |change: fn(&mut Grant)| {
         let mut entry = hold("a", 100, 200, 1);
         let Some(Ending::Granted(grant)) = &mut entry.ending else {
@@ -244,7 +244,7 @@ fn tokens_of_readers_need_not_rise_while_their_calls_overlap() {
 
 #[test]
 #[should_panic(expected = "1 faults among 2 grants:\n  two holds at once: a#100 on job as a:100 with token 1")]
-fn a_fault_is_told_in_words() {
+fn a_fault_has_a_readable_description() {
     of([hold("a", 100, 200, 1), hold("b", 150, 300, 2)]).assert_sound();
 }
 

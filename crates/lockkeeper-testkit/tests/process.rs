@@ -26,7 +26,7 @@ async fn lines_go_in_and_come_out_and_the_end_is_seen() {
 }
 
 #[tokio::test]
-async fn a_frozen_process_does_nothing_and_goes_on_when_thawed() {
+async fn a_frozen_process_does_nothing_and_continues_when_thawed() {
     let mut echo = Process::start("cat", [""; 0]).unwrap();
     echo.freeze();
     echo.write_line("hello").unwrap();

@@ -26,7 +26,7 @@ async fn a_server_answers_over_its_port_and_its_socket_and_allows_debug() {
 }
 
 #[tokio::test]
-async fn databases_are_told_apart_by_the_address() {
+async fn the_address_selects_the_database() {
     let server = RedisServer::start();
     let mut other = server.connection_for_db(3).await;
     let () = cmd("SET")
@@ -40,7 +40,7 @@ async fn databases_are_told_apart_by_the_address() {
 }
 
 #[tokio::test]
-async fn the_counters_say_what_ran_and_who_is_there() {
+async fn the_counters_report_commands_and_clients() {
     let server = RedisServer::start();
     let before = server.total_commands().await;
     for _ in 0..3 {
@@ -67,7 +67,7 @@ async fn the_counters_say_what_ran_and_who_is_there() {
 }
 
 #[tokio::test]
-async fn channels_are_listed_while_somebody_listens() {
+async fn channels_are_listed_while_they_have_subscribers() {
     let server = RedisServer::start();
     let client = Client::open(server.url()).unwrap();
     let mut listener = client.get_async_pubsub().await.unwrap();
@@ -101,7 +101,7 @@ async fn a_killed_server_is_gone_and_comes_back_on_its_port_empty() {
 }
 
 #[tokio::test]
-async fn an_append_only_server_keeps_its_data_over_a_crash_and_tells_what_it_wrote() {
+async fn an_append_only_server_keeps_its_data_over_a_crash_and_reports_what_it_wrote() {
     let server = RedisServer::builder().append_only().start();
     set(&server, "a", "1").await;
     server.restart();
@@ -249,7 +249,7 @@ async fn a_killed_test_leaves_no_server_and_no_folder() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn looks_work_while_the_clock_is_paused() {
+async fn inspection_works_while_the_clock_is_paused() {
     let server = RedisServer::start();
     set(&server, "a", "1").await;
     assert_eq!(server.keys().await, ["a"]);
@@ -258,7 +258,7 @@ async fn looks_work_while_the_clock_is_paused() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn a_clock_of_its_own_ends_and_lengthens_lives() {
+async fn a_shifted_clock_shortens_and_lengthens_ttls() {
     let server = RedisServer::builder().own_clock().start();
     let time = async || server.query::<(u64, u64)>(&cmd("TIME")).await.0;
     let left = async || server.query::<i64>(cmd("PTTL").arg("a")).await;

@@ -18,7 +18,7 @@ fn failure(wait: impl Future<Output = ()>) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_state_is_waited_for_in_real_time_while_the_clock_stands() {
+async fn a_wait_uses_real_time_while_the_clock_is_paused() {
     let start = Instant::now();
     let virtual_start = tokio::time::Instant::now();
     let seen = wait_until("some time", Duration::from_secs(10), async || {
@@ -35,7 +35,7 @@ async fn a_state_is_waited_for_in_real_time_while_the_clock_stands() {
 }
 
 #[test]
-fn a_state_that_never_comes_is_described_with_what_was_seen() {
+fn a_timed_out_wait_reports_the_last_state() {
     let text = failure(async {
         wait_until("five apples", Duration::from_millis(20), async || {
             Err::<(), _>("3 apples")
@@ -49,7 +49,7 @@ fn a_state_that_never_comes_is_described_with_what_was_seen() {
 }
 
 #[test]
-fn a_look_that_hangs_counts_against_the_limit() {
+fn a_check_that_hangs_counts_against_the_limit() {
     let text = failure(async {
         wait_until("an answer", Duration::from_millis(20), async || {
             std::future::pending::<bool>().await

@@ -38,7 +38,7 @@ impl<'a> MakeWriter<'a> for Lines {
 }
 
 /// A bit of everything: a lock, a busy try, a wait that times out, a hand-over, a loss, a cancelled call.
-async fn a_day_in_the_life(keeper: &Keeper, owners: &mut Vec<String>) {
+async fn exercise_the_library(keeper: &Keeper, owners: &mut Vec<String>) {
     let mutex = keeper.mutex("seen\nFORGED");
     let guard = mutex.lock().await.unwrap();
     owners.push(guard.owner().to_owned());
@@ -91,7 +91,7 @@ fn in_a_runtime<T>(work: impl AsyncFnOnce() -> T) -> T {
 }
 
 #[test]
-fn owner_texts_and_control_characters_never_reach_a_log() {
+fn owner_ids_and_control_characters_never_reach_a_log() {
     let lines = Lines::default();
     let subscriber = tracing_subscriber::fmt()
         .with_max_level(tracing_subscriber::filter::LevelFilter::TRACE)
@@ -101,7 +101,7 @@ fn owner_texts_and_control_characters_never_reach_a_log() {
     let mut owners = Vec::new();
     tracing::subscriber::set_global_default(subscriber).unwrap();
     in_a_runtime(async || {
-        a_day_in_the_life(&Keeper::embedded(), &mut owners).await;
+        exercise_the_library(&Keeper::embedded(), &mut owners).await;
         a_refused_subscription(&lines, &mut owners).await;
     });
     let text = lines.text();

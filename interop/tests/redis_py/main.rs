@@ -170,7 +170,7 @@ async fn a_killed_python_holder_is_survived() {
 }
 
 #[tokio::test]
-async fn we_tell_pythons_holder() {
+async fn we_report_pythons_holder() {
     let python = STAGE.python.thread("shown");
     let keeper = Keeper::connect(&STAGE.server.url()).await.unwrap();
     assert!(python.ask::<bool>("lock acquire shown 60000").await);

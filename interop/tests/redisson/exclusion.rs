@@ -46,8 +46,8 @@ macro_rules! pairs {
             }
 
             #[tokio::test]
-            async fn each_tells_the_holder() {
-                super::each_tells_the_holder($stage, PAIR).await;
+            async fn each_reports_the_holder() {
+                super::each_reports_the_holder($stage, PAIR).await;
             }
         }
     )*};
@@ -128,7 +128,7 @@ async fn each_wakes_the_other(stage: &Stage, pair: Pair) {
     }
 }
 
-async fn each_tells_the_holder(stage: &Stage, pair: Pair) {
+async fn each_reports_the_holder(stage: &Stage, pair: Pair) {
     let name = &pair.name("told");
     let (java, keeper) = (stage.thread(name), stage.keeper().await);
     let theirs = pair.theirs;

@@ -57,7 +57,7 @@ async fn first_come_first_served_across_both() {
 }
 
 #[tokio::test]
-async fn who_gives_up_leaves_no_ghost() {
+async fn a_waiter_that_gives_up_leaves_no_entry() {
     let (java, other) = (stage().thread("fair-2"), stage().thread("fair-2-other"));
     let keeper = stage().keeper().await;
     java.tell("fair lock fair-2 60000").await;
@@ -160,7 +160,7 @@ async fn a_dead_waiter_of_ours_costs_java_one_grace() {
 }
 
 #[tokio::test]
-async fn who_only_tries_overtakes_nobody() {
+async fn a_try_overtakes_no_waiter() {
     let (java, keeper) = (stage().thread("fair-6"), stage().keeper().await);
     let waiter = stage().another_java();
     java.tell("fair lock fair-6 60000").await;

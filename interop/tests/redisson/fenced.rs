@@ -40,7 +40,7 @@ async fn one_row_of_tokens() {
 }
 
 #[tokio::test]
-async fn java_goes_on_from_a_key_that_we_made() {
+async fn java_continues_from_a_key_that_we_made() {
     let (java, keeper) = (stage().thread("fenced-2"), stage().keeper().await);
     let guard = keeper.fenced_mutex("fenced-2").lock().await.unwrap();
     let token = guard.token().get();

@@ -47,7 +47,7 @@ async fn counts_agree() {
 }
 
 #[tokio::test]
-async fn java_opens_and_we_go_on() {
+async fn java_opens_and_we_continue() {
     let (java, keeper) = (stage().thread("latch-2"), stage().keeper().await);
     for name in ["latch-2", "{latch}-2"] {
         java.tell(format!("latch trySetCount {name} 2")).await;
@@ -63,7 +63,7 @@ async fn java_opens_and_we_go_on() {
 }
 
 #[tokio::test]
-async fn we_open_and_java_goes_on() {
+async fn we_open_and_java_continues() {
     let keeper = stage().keeper().await;
     for name in ["latch-3", "{latch}-3"] {
         let latch = keeper.latch(name);
@@ -84,7 +84,7 @@ async fn we_open_and_java_goes_on() {
 
 /// An early `0` makes Java's waiters burn a processor: it is sent by the step that reaches zero, and by no other.
 #[tokio::test]
-async fn zero_is_said_once_and_only_at_zero() {
+async fn zero_is_published_once_and_only_at_zero() {
     let (java, keeper) = (stage().thread("latch-4"), stage().keeper().await);
     let latch = keeper.latch("latch-4");
     // What the channel carried is what a script of ours or Java's published: each of the two sides sets and counts once.
@@ -111,7 +111,7 @@ async fn zero_is_said_once_and_only_at_zero() {
 }
 
 #[tokio::test]
-async fn a_latch_that_java_deletes_is_told_as_removed() {
+async fn a_latch_that_java_deletes_is_reported_as_removed() {
     let (java, keeper) = (stage().thread("latch-5"), stage().keeper().await);
     keeper.latch("latch-5").try_set_count(1).await.unwrap();
     let waiting = waiting(&keeper, "latch-5").await;

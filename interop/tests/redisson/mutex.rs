@@ -205,7 +205,7 @@ async fn many_wait_on_both_sides_and_each_gets_its_turn() {
 }
 
 #[tokio::test]
-async fn a_key_of_another_kind_is_told_as_such() {
+async fn a_key_of_another_kind_is_reported_as_such() {
     let (java, keeper) = (stage().thread("mutex-11"), stage().keeper().await);
     let () = stage().server.query(cmd("SET").arg("mutex-11").arg("a value")).await;
     assert!(matches!(

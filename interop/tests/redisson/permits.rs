@@ -97,7 +97,7 @@ async fn each_wakes_the_other() {
 }
 
 #[tokio::test]
-async fn a_release_of_many_wakes_all_who_can_go() {
+async fn a_release_of_many_wakes_every_eligible_waiter() {
     let keeper = stage().keeper().await;
     let semaphore = semaphore(&keeper, "permits-3", 4).await;
     let all = semaphore.acquire_many(4).await.unwrap();

@@ -264,7 +264,7 @@ async fn a_dead_reader_is_forgotten_beside_a_live_one() {
 }
 
 #[tokio::test]
-async fn locks_of_the_other_kind_are_told_as_such() {
+async fn locks_of_the_other_kind_are_reported_as_such() {
     let (java, keeper) = (stage().thread("rwlock-10"), stage().keeper().await);
     java.tell("mutex lock rwlock-10 60000").await;
     let lock = handle(&keeper, "rwlock-10");

@@ -71,7 +71,7 @@ async fn each_wakes_the_other() {
 }
 
 #[tokio::test]
-async fn a_release_of_many_wakes_all_who_can_go() {
+async fn a_release_of_many_wakes_every_eligible_waiter() {
     let (java, keeper) = (stage().thread("semaphore-3"), stage().keeper().await);
     let semaphore = keeper.counting_semaphore("semaphore-3");
     let names = ["semaphore-3-a", "semaphore-3-b", "semaphore-3-c"];

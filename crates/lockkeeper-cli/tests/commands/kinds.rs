@@ -206,7 +206,7 @@ fn only_what_excludes_others_has_a_token() {
 }
 
 #[test]
-fn a_name_of_another_kind_is_told() {
+fn a_name_of_another_kind_is_reported() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &[], "mine").started();
     for kind in ["read", "write", "permit"] {

@@ -295,7 +295,7 @@ fn the_command_does_not_inherit_the_servers_password() {
 
 /// What a server says is no part of the program's own words: a terminal would obey it, or show it in another order.
 #[test]
-fn nothing_that_a_server_says_is_obeyed_by_a_terminal() {
+fn server_data_cannot_control_the_terminal() {
     const STRANGE: &str = "\u{1b}[2J\u{9b}2J\u{202e}gnp.exe\u{7f}";
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("redis://{}/", listener.local_addr().unwrap());

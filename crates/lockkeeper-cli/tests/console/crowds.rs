@@ -85,7 +85,7 @@ async fn wrong_tokens_do_not_fill_the_log() {
 
 /// Anybody who can write a key could make every page load megabytes each second.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn texts_without_end_are_cut_before_they_are_sent() {
+async fn huge_strings_are_truncated_before_they_are_sent() {
     let server = RedisServer::start();
     let long = "x".repeat(300_000);
     for (name, owner) in [("one", &format!("{JAVA}{long}")), ("two", &format!("{JAVA}:{long}"))] {

@@ -42,7 +42,7 @@ pub(super) async fn exists(node: &RedisServer, key: &str) -> bool {
 
 /// By the address of a single server most names are refused; the way out is told.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_by_the_address_of_a_server_says_that_it_is_one() {
+async fn a_cluster_node_behind_a_single_server_url_is_reported() {
     let cluster = RedisCluster::start(2, false).await;
     let keeper = Keeper::connect(&cluster.master(0).url()).await.unwrap();
     let name = name_on(&cluster, 1).await;
@@ -264,7 +264,7 @@ async fn a_slot_that_moves_takes_its_locks_along() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_orderly_failover_keeps_what_is_held() {
+async fn an_orderly_failover_keeps_held_locks() {
     let cluster = RedisCluster::start(3, true).await;
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     let name = name_on(&cluster, 0).await;
@@ -285,7 +285,7 @@ async fn an_orderly_failover_keeps_what_is_held() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_master_that_dies_is_replaced_and_the_others_go_on() {
+async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     let cluster = RedisCluster::start(3, true).await;
     let keeper = keeper(&cluster).await;
     let (name, other) = (name_on(&cluster, 0).await, name_on(&cluster, 1).await);
@@ -422,7 +422,7 @@ async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
 
 /// The shard of the line changes its master: what was copied of the line still serves, and nobody has the lock beside another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_waits_in_line_over_an_orderly_failover_has_its_turn() {
+async fn a_queued_waiter_is_served_after_an_orderly_failover() {
     let cluster = RedisCluster::start(3, true).await;
     let name = name_on(&cluster, 0).await;
     let guard = keeper(&cluster).await.mutex(&name).lock().await.unwrap();
@@ -472,7 +472,7 @@ async fn names_in_slots_of_their_own(cluster: &RedisCluster, count: usize) -> Ve
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_node_tells_of_the_others_and_no_node_is_told() {
+async fn one_seed_node_is_enough_and_none_is_an_error() {
     let cluster = RedisCluster::start(3, false).await;
     let url = format!("redis+cluster://127.0.0.1:1,{}", cluster.master(2).address());
     let keeper = Keeper::connect(&url).await.unwrap();

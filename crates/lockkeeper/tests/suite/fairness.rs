@@ -93,7 +93,7 @@ impl Stage {
     }
 
     /// Nothing of a line is left.
-    async fn no_line_is_left(&self) {
+    async fn no_queue_is_left(&self) {
         wait_until("no line", SOON, async || {
             let keys = self.server.keys().await;
             let left: Vec<_> = keys.into_iter().filter(|key| key == QUEUE || key == ENDS).collect();
@@ -129,12 +129,12 @@ async fn a_dead_head_costs_one_grace() {
     let (guard, since) = soon("the one behind", behind).await.unwrap().unwrap();
     assert!(since - freed < GRACE + SLACK, "{:?}", since - freed);
     guard.unlock().await.unwrap();
-    stage.no_line_is_left().await;
+    stage.no_queue_is_left().await;
 }
 
 /// A head whose process stands still: its connection is there and hears, and nothing comes of it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deaf_head_costs_one_grace() {
+async fn an_unresponsive_head_costs_one_grace() {
     let stage = Stage::new();
     let keeper = stage.keeper().await;
     let _deaf = stage.deaf_listener(DEAD).await;
@@ -147,7 +147,7 @@ async fn a_deaf_head_costs_one_grace() {
     let (guard, since) = soon("the one behind", behind).await.unwrap().unwrap();
     assert!(since - freed < GRACE + SLACK, "{:?}", since - freed);
     guard.unlock().await.unwrap();
-    stage.no_line_is_left().await;
+    stage.no_queue_is_left().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -167,7 +167,7 @@ async fn each_dead_waiter_costs_one_grace() {
 
 /// B16: holder and waiters are all gone; somebody new gets the lock a lease and a grace later at the latest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_line_of_the_dead_alone_is_no_obstacle() {
+async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
     let stage = Stage::new();
     let keeper = stage.keeper().await;
     let lease = Duration::from_millis(800);
@@ -199,7 +199,7 @@ async fn a_peer_that_gives_up_in_silence_strands_nobody() {
 
 /// Java takes its five minutes off everybody's end when it is served: a place of ours behind it must survive that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_place_behind_a_peer_outlasts_its_being_served() {
+async fn an_entry_behind_a_peer_survives_the_peers_grant() {
     let stage = Stage::new();
     let keeper = stage.keeper().await;
     let _guard = keeper.fair_mutex("f").lock().await.unwrap();
@@ -234,12 +234,12 @@ async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
     guard.unlock().await.unwrap();
     let (guard, _) = soon("the next", locking(&near)).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
-    stage.no_line_is_left().await;
+    stage.no_queue_is_left().await;
 }
 
 /// The request to join the line is answered too late, and its caller has gone: the place goes too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_place_that_nobody_learned_of_is_given_up() {
+async fn an_entry_whose_reply_was_lost_is_removed() {
     let stage = Stage::new();
     let (near, far) = (stage.keeper().await, stage.keeper_at(&stage.proxy.url()).await);
     far.fair_mutex("g").lock().await.unwrap().unlock().await.unwrap();
@@ -252,7 +252,7 @@ async fn a_place_that_nobody_learned_of_is_given_up() {
     caller.abort();
     stage.in_line(&near, 0).await;
     held_back.release();
-    stage.no_line_is_left().await;
+    stage.no_queue_is_left().await;
 }
 
 /// No state of the line makes anybody ask again and again.

@@ -29,7 +29,7 @@ async fn ask(server: &RedisServer, words: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_java_alone_wrote_is_recognised_and_other_software_is_not() {
+async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
     let server = RedisServer::start();
     let reader = format!("{{rw}}:{JAVA}:rwlock_timeout:1");
     for words in [
@@ -94,7 +94,7 @@ async fn what_java_alone_wrote_is_recognised_and_other_software_is_not() {
 
 /// Whoever lists a server with millions of other keys must not keep it from its work.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_no_lock_is_not_inspected() {
+async fn unrelated_keys_are_not_inspected() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.expect("a server");
     for number in 0..200 {
@@ -115,7 +115,7 @@ async fn what_is_no_lock_is_not_inspected() {
 
 /// Cached data in hashes, however much it is, hides no lock and is not sent to whoever lists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_larger_than_a_lock_is_not_read() {
+async fn values_larger_than_a_lock_are_not_read() {
     let server = RedisServer::start();
     for (key, fields, size) in [
         ("pages", 200, 1 << 20),
@@ -154,7 +154,7 @@ async fn what_is_larger_than_a_lock_is_not_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_goes_in_small_steps_and_never_by_keys() {
+async fn listing_scans_in_small_steps_and_never_uses_keys() {
     let server = RedisServer::start();
     let mut all = redis::pipe();
     for number in 0..2_000 {
@@ -188,7 +188,7 @@ async fn every_master_of_a_cluster_is_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_master_is_listed_that_sentinels_name_and_no_walk_goes_on_on_another() {
+async fn listing_uses_the_sentinels_master_and_fails_after_a_failover() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(3).start().await;
     let keeper = Keeper::connect(&group.url()).await.unwrap();
     let mut guards = Vec::new();

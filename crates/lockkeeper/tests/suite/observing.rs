@@ -6,7 +6,7 @@ use lockkeeper::{Keeper, Lease};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshot};
 
 /// A bit of everything: a lock, a busy try, a wait that times out, a hand-over, a loss, a cancelled call.
-async fn a_day_in_the_life(keeper: &Keeper, owners: &mut Vec<String>) {
+async fn exercise_the_library(keeper: &Keeper, owners: &mut Vec<String>) {
     let mutex = keeper.mutex("seen\nFORGED");
     let guard = mutex.lock().await.unwrap();
     owners.push(guard.owner().to_owned());
@@ -39,7 +39,7 @@ fn in_a_runtime<T>(work: impl AsyncFnOnce() -> T) -> T {
 }
 
 #[test]
-fn debug_output_hides_owner_texts() {
+fn debug_output_hides_owner_ids() {
     in_a_runtime(async || {
         let guard = Keeper::embedded().mutex("shown").lock().await.unwrap();
         let number = guard.owner().split_once(':').unwrap().1.to_owned();
@@ -71,7 +71,7 @@ fn metrics_count_what_happened() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     metrics::with_local_recorder(&recorder, || {
-        in_a_runtime(async || a_day_in_the_life(&Keeper::embedded(), &mut Vec::new()).await);
+        in_a_runtime(async || exercise_the_library(&Keeper::embedded(), &mut Vec::new()).await);
     });
     let snapshot = flat(snapshotter.snapshot());
     let count = |name: &str| {

@@ -87,7 +87,7 @@ async fn the_longest_hold_is_kept_to() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn polling_pauses_as_it_was_told() {
+async fn polling_pauses_as_configured() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
     let _guard = keeper.mutex("polled").lock().await.unwrap();
@@ -207,7 +207,7 @@ async fn a_run_that_dies_costs_its_most_time_and_no_more() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rest_ends_to_the_millisecond() {
+async fn a_cooldown_ends_to_the_millisecond() {
     let keeper = Keeper::embedded();
     let job = keeper.job_lock("exact").at_least(20 * 3600 * SECOND);
     let ran = job.run(|_| tokio::time::sleep(1800 * SECOND)).await.unwrap().unwrap();
@@ -301,7 +301,7 @@ async fn renewed_permits_live_through_hours_and_fixed_ones_come_back_on_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_for_permits_looks_no_sooner_than_it_must() {
+async fn a_waiter_for_permits_retries_no_sooner_than_it_must() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
     keeper.counting_semaphore("plain").try_set_permits(0).await.unwrap();

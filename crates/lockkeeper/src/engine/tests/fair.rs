@@ -126,7 +126,7 @@ async fn redis(server: &RedisServer) -> Arc<dyn Engine> {
 }
 
 /// The vectors of Redisson's fair lock, as far as a waiter of ours does the same.
-async fn the_line_is_redissons(engine: Arc<dyn Engine>) {
+async fn the_queue_has_redissons_layout(engine: Arc<dyn Engine>) {
     let line = Line::on(engine);
     assert!(line.is_granted(1).await);
     line.assert_line(&[]).await;
@@ -165,7 +165,7 @@ async fn the_line_is_redissons(engine: Arc<dyn Engine>) {
 }
 
 /// Rule 9 of the layout: whoever leaves the head of the line while the lock is free tells the next in the same step.
-async fn a_head_that_gives_up_a_free_lock_tells_the_next(engine: Arc<dyn Engine>) {
+async fn a_head_that_gives_up_a_free_lock_wakes_the_next(engine: Arc<dyn Engine>) {
     let line = Line::on(engine);
     assert!(line.is_granted(1).await);
     assert!(!line.is_granted(2).await);
@@ -214,7 +214,7 @@ async fn a_head_without_ears_is_passed_over(engine: Arc<dyn Engine>) {
 
 /// Of a line that is longer than one step looks at the first thousand move up, and a place behind those counts for no more than it would
 /// in a short line.
-async fn of_a_long_line_the_first_move_up(engine: Arc<dyn Engine>) {
+async fn only_the_front_of_a_long_queue_moves_up(engine: Arc<dyn Engine>) {
     let line = Line::on(engine);
     assert!(line.is_granted(1).await);
     for caller in 2..=1_005 {
@@ -260,11 +260,11 @@ macro_rules! on_both_engines {
 }
 
 on_both_engines!(
-    the_line_is_redissons,
-    a_head_that_gives_up_a_free_lock_tells_the_next,
+    the_queue_has_redissons_layout,
+    a_head_that_gives_up_a_free_lock_wakes_the_next,
     a_head_that_does_not_come_is_hurried_once,
     a_head_without_ears_is_passed_over,
-    of_a_long_line_the_first_move_up,
+    only_the_front_of_a_long_queue_moves_up,
 );
 
 /// What a turn takes the server grows with the line in no number of commands.

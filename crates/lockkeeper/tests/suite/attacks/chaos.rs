@@ -222,7 +222,7 @@ async fn data_is_lost_again_and_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_server_stands_still_again_and_again() {
+async fn the_server_freezes_repeatedly() {
     chaos(&RedisServer::start(), true, async |server| {
         server.freeze();
         pause(700).await;
@@ -272,7 +272,7 @@ async fn the_server_becomes_a_replica_again_and_again() {
 /// Parties that come and go at any point, in rounds with and without an action, while connections are cut: nobody waits for
 /// ever, and whoever is told of a round is one of as many as meet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn parties_die_at_every_point() {
+async fn participants_die_at_every_point() {
     const PARTIES: u32 = 3;
     let server = RedisServer::start();
     let stop = Arc::new(AtomicBool::new(false));

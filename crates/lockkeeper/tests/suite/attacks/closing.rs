@@ -10,7 +10,7 @@ use super::soon;
 
 /// An attempt that is answered "busy" after the keeper was closed must not queue up and wait.
 #[tokio::test]
-async fn a_lone_caller_is_told_that_the_keeper_closed() {
+async fn a_direct_attempt_reports_that_the_keeper_closed() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
     let keeper = Keeper::connect(&proxy.url()).await.unwrap();
@@ -50,7 +50,7 @@ async fn closing_waits_for_attempts_on_their_way() {
 
 /// Who only waited had nothing that could be freed.
 #[tokio::test]
-async fn a_waiter_that_is_closed_is_not_told_as_freed() {
+async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
     let server = RedisServer::start();
     let other = Keeper::connect(&server.url()).await.unwrap();
     let held = other.mutex("seat").lock().await.unwrap();
@@ -71,7 +71,7 @@ async fn a_waiter_that_is_closed_is_not_told_as_freed() {
 }
 
 #[tokio::test]
-async fn a_release_that_the_server_refused_is_not_told_as_freed() {
+async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
     let server = RedisServer::builder().user("app", "on nopass ~* &* +@all").start();
     let url = format!("redis://app:x@{}", server.address());
     let keeper = Keeper::connect(&url).await.unwrap();
@@ -116,7 +116,7 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked() {
 
 /// Nothing was acquired, so the caller decides how long a place in a queue is worth waiting for; what stays is reported.
 #[tokio::test]
-async fn closing_within_a_limit_does_not_wait_longer_for_a_place_in_a_queue() {
+async fn close_within_keeps_its_limit_despite_a_queue_entry() {
     let server = RedisServer::start();
     let other = Keeper::connect(&server.url()).await.unwrap();
     let held = other.fair_mutex("seat").lock().await.unwrap();

@@ -29,7 +29,7 @@ async fn a_scope_knows_two_servers_apart() {
 
 /// Passing on locally must look as if each caller had gone to the server.
 #[tokio::test(start_paused = true)]
-async fn a_view_of_a_turn_that_was_passed_on_is_not_held() {
+async fn a_view_of_a_handed_off_guard_is_not_held() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("passed");
     let other = keeper.embedded_peer().unwrap();
@@ -55,7 +55,7 @@ fn lock(mutex: &lockkeeper::Mutex) -> impl Future<Output = Result<lockkeeper::Mu
 
 /// A turn that lay in the slot until its lease was over is no lock.
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_was_not_polled_gets_no_hold_that_is_over() {
+async fn an_unpolled_caller_gets_no_expired_hold() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("late").lease(Lease::fixed(Duration::from_millis(300)));
     let guard = mutex.lock().await.unwrap();

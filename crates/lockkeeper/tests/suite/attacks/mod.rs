@@ -2,10 +2,10 @@
 
 mod chaos;
 mod closing;
+mod corrupt_data;
 mod crowds;
 mod dropped;
 mod handles;
-mod nonsense;
 mod numbers;
 mod outages;
 mod polling;

@@ -47,7 +47,7 @@ async fn at_a_lock_that_nobody_asked_for_before() {
 
 /// What an earlier caller went through is not held against a later one.
 #[tokio::test]
-async fn after_an_outage_that_is_long_over() {
+async fn long_after_an_outage() {
     let (_server, proxy, keeper) = stage().await;
     let mutex = keeper.mutex("seat").lease(Lease::renewed(Duration::from_secs(3)));
     let hole = proxy.on(Matcher::any()).black_hole();

@@ -11,7 +11,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_millis(50);
 
 #[tokio::test]
-async fn the_pause_of_a_cancelled_caller_goes_with_it() {
+async fn the_pause_of_a_cancelled_caller_is_not_inherited() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
     let held = other.mutex("seat").lock().await.unwrap();
@@ -37,7 +37,7 @@ async fn the_pause_of_a_cancelled_caller_goes_with_it() {
 }
 
 #[tokio::test]
-async fn the_pause_of_a_caller_whose_attempts_are_used_up_goes_with_it() {
+async fn the_pause_of_an_exhausted_caller_is_not_inherited() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
     let held = other.mutex("seat").lock().await.unwrap();
@@ -58,7 +58,7 @@ async fn the_pause_of_a_caller_whose_attempts_are_used_up_goes_with_it() {
 
 /// As above, where the attempt was that of a lone caller and others had come meanwhile.
 #[tokio::test]
-async fn a_lone_caller_whose_attempts_are_used_up_wakes_the_line() {
+async fn an_exhausted_direct_attempt_wakes_the_queue() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
     let keeper = Keeper::connect(&proxy.url()).await.unwrap();

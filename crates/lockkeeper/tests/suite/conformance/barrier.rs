@@ -12,30 +12,33 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
-    parties_of_all_processes_meet,
-    a_look_tells_who_waits_and_what_is_broken,
-    nobody_goes_on_before_all_have_come,
+    participants_of_all_processes_meet,
+    inspection_reports_waiters_and_broken_rounds,
+    no_participant_continues_before_all_have_arrived,
     rounds_follow_each_other_and_rise,
     a_barrier_of_one_never_waits,
-    the_last_to_come_acts_before_anybody_is_let_go,
+    the_last_arrival_runs_the_action_before_the_barrier_opens,
     an_action_that_fails_breaks_the_barrier,
     an_action_that_panics_breaks_the_barrier,
     an_action_is_cancelled_when_its_round_is_broken,
-    who_comes_while_the_last_acts_is_of_the_next_round,
+    an_arrival_during_the_action_joins_the_next_round,
     a_wait_that_times_out_breaks_the_barrier_for_all,
     a_dropped_wait_breaks_the_barrier_for_all,
     a_broken_barrier_stays_so_until_it_is_reset,
-    a_reset_breaks_those_who_wait_and_begins_anew,
+    a_reset_breaks_the_round_and_starts_a_new_one,
     a_reset_of_an_idle_barrier_breaks_nothing,
-    a_waiting_party_outlives_its_lease,
+    a_waiting_participant_outlives_its_lease,
     a_zero_limit_is_one_attempt,
-    another_number_of_parties_is_told,
-    a_name_of_another_kind_is_told,
-    other_kinds_are_told_of_the_barrier,
+    another_number_of_participants_is_reported,
+    a_name_of_another_kind_is_reported,
+    other_kinds_refuse_the_name_of_a_barrier,
     closing_the_keeper_breaks_the_round_at_once,
     bad_arguments_are_refused_before_anything_is_sent,
 );
-on_every_topology!(parties_of_all_processes_meet, a_dropped_wait_breaks_the_barrier_for_all);
+on_every_topology!(
+    participants_of_all_processes_meet,
+    a_dropped_wait_breaks_the_barrier_for_all
+);
 
 type Waiting = JoinHandle<Result<BarrierRound, Error>>;
 
@@ -68,7 +71,7 @@ async fn seen_by(stage: &Stage, processes: usize, name: &str, parties: u32) -> V
     barriers
 }
 
-async fn parties_of_all_processes_meet(stage: Stage) {
+async fn participants_of_all_processes_meet(stage: Stage) {
     let barriers = seen_by(&stage, 3, "meet", 6).await;
     let mut parties = JoinSet::new();
     for number in 0..6 {
@@ -90,7 +93,7 @@ async fn parties_of_all_processes_meet(stage: Stage) {
     assert!(found.holders.is_empty());
 }
 
-async fn a_look_tells_who_waits_and_what_is_broken(stage: Stage) {
+async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     let barriers = seen_by(&stage, 2, "looked at", 3).await;
     let keeper = stage.keeper().await;
     let lease = Duration::from_secs(20);
@@ -112,7 +115,7 @@ async fn a_look_tells_who_waits_and_what_is_broken(stage: Stage) {
     assert_eq!((found.counts, found.waiting), (counts(0, 1), Vec::new()));
 }
 
-async fn nobody_goes_on_before_all_have_come(stage: Stage) {
+async fn no_participant_continues_before_all_have_arrived(stage: Stage) {
     let barriers = seen_by(&stage, 2, "all", 3).await;
     let first = coming(&barriers[0]);
     becomes(&barriers[1], 1).await;
@@ -166,7 +169,7 @@ async fn a_barrier_of_one_never_waits(stage: Stage) {
     assert!(first.is_leader() && second.is_leader() && second.round > first.round);
 }
 
-async fn the_last_to_come_acts_before_anybody_is_let_go(stage: Stage) {
+async fn the_last_arrival_runs_the_action_before_the_barrier_opens(stage: Stage) {
     let barriers = seen_by(&stage, 2, "act", 3).await;
     for _ in 0..3 {
         let acted = Arc::new(AtomicU32::new(0));
@@ -233,7 +236,7 @@ async fn an_action_is_cancelled_when_its_round_is_broken(stage: Stage) {
     is_broken(&soon("the cancelled action", acting).await.unwrap(), "cancelled");
 }
 
-async fn who_comes_while_the_last_acts_is_of_the_next_round(stage: Stage) {
+async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
     let barriers = seen_by(&stage, 3, "full", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
@@ -291,7 +294,7 @@ async fn a_dropped_wait_breaks_the_barrier_for_all(stage: Stage) {
 
 /// With one thread nothing but the party itself can keep it from leaving: it must not look again and again instead.
 #[tokio::test]
-async fn a_dropped_party_leaves_at_once() {
+async fn a_dropped_participant_leaves_at_once() {
     let keeper = Keeper::embedded();
     for round in 0..200 {
         let barrier = keeper.barrier(format!("gone:{round}"), 2);
@@ -309,9 +312,9 @@ async fn a_dropped_party_leaves_at_once() {
     }
 }
 
-/// On a server the keeper's own thread goes on speaking for a party; there its process has to die, see `lives::barrier`.
+/// On a server the keeper's own thread goes on speaking for a party; there its process has to die, see `lifecycle::barrier`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_party_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
+async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
     let keeper = Keeper::embedded();
     let barrier = keeper.barrier("deaf", 3);
     let waiting = coming(&barrier);
@@ -345,7 +348,7 @@ async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
     assert_eq!(soon("the first", waiting).await.unwrap().unwrap().round, met.round);
 }
 
-async fn a_reset_breaks_those_who_wait_and_begins_anew(stage: Stage) {
+async fn a_reset_breaks_the_round_and_starts_a_new_one(stage: Stage) {
     let barriers = seen_by(&stage, 2, "reset", 3).await;
     let waiting = [coming(&barriers[0]), coming(&barriers[1])];
     becomes(&barriers[0], 2).await;
@@ -375,7 +378,7 @@ async fn a_reset_of_an_idle_barrier_breaks_nothing(stage: Stage) {
     assert!(second.round > first.round);
 }
 
-async fn a_waiting_party_outlives_its_lease(stage: Stage) {
+async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
     let barriers = seen_by(&stage, 2, "patient", 2).await;
     let lease = Duration::from_millis(200);
     let waiting = coming(&barriers[0].clone().lease(lease));
@@ -400,7 +403,7 @@ async fn a_zero_limit_is_one_attempt(stage: Stage) {
     assert_eq!(barriers[0].is_broken().await, Ok(true));
 }
 
-async fn another_number_of_parties_is_told(stage: Stage) {
+async fn another_number_of_participants_is_reported(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     let (two, three) = (keepers[0].barrier("parties", 2), keepers[1].barrier("parties", 3));
     let waiting = coming(&two);
@@ -417,7 +420,7 @@ async fn another_number_of_parties_is_told(stage: Stage) {
     assert_eq!(soon("a refusal", two.wait()).await, Err(differ));
 }
 
-async fn a_name_of_another_kind_is_told(stage: Stage) {
+async fn a_name_of_another_kind_is_reported(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("lock").lock().await.unwrap();
     let barrier = keeper.barrier("lock", 2);
@@ -439,7 +442,7 @@ async fn a_name_of_another_kind_is_told(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
-async fn other_kinds_are_told_of_the_barrier(stage: Stage) {
+async fn other_kinds_refuse_the_name_of_a_barrier(stage: Stage) {
     let keeper = stage.keeper().await;
     let barrier = keeper.barrier("taken", 1);
     barrier.wait().await.unwrap();

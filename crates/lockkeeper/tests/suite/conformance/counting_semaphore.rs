@@ -11,12 +11,12 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
-    none_at_all_is_done_at_once,
+    zero_permits_succeed_at_once,
     releases_make_permits,
-    permits_are_set_once_and_end_with_their_life,
+    permits_are_set_once_and_expire_with_their_ttl,
     adding_may_go_below_zero,
-    several_releases_let_one_pass_who_wants_several,
-    an_addition_lets_one_pass_who_wants_several,
+    several_releases_satisfy_a_waiter_for_several_permits,
+    adding_permits_satisfies_a_waiter_for_several,
     a_timed_wait_ends_with_the_permits_or_on_time,
     draining_takes_what_is_available,
     a_release_may_ask_that_the_semaphore_is_there,
@@ -25,15 +25,15 @@ on_both_engines!(
     taken_permits_stay_taken,
     dropped_waits_take_nothing,
     a_name_of_another_kind_is_refused,
-    inspection_tells_what_is_available,
+    inspection_reports_what_is_available,
 );
-on_every_topology!(releases_make_permits, an_addition_lets_one_pass_who_wants_several);
+on_every_topology!(releases_make_permits, adding_permits_satisfies_a_waiter_for_several);
 
 async fn available(semaphore: &CountingSemaphore) -> i64 {
     semaphore.available_permits().await.unwrap()
 }
 
-async fn none_at_all_is_done_at_once(stage: Stage) {
+async fn zero_permits_succeed_at_once(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.counting_semaphore("none");
     // By then everything is over that connecting brings along.
@@ -69,7 +69,7 @@ async fn releases_make_permits(stage: Stage) {
     assert_eq!(available(&semaphore).await, 1);
 }
 
-async fn permits_are_set_once_and_end_with_their_life(stage: Stage) {
+async fn permits_are_set_once_and_expire_with_their_ttl(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.counting_semaphore("set");
     assert_eq!(semaphore.try_set_permits(10).await, Ok(true));
@@ -104,7 +104,7 @@ async fn adding_may_go_below_zero(stage: Stage) {
     assert_eq!(available(&semaphore).await, 9);
 }
 
-async fn several_releases_let_one_pass_who_wants_several(stage: Stage) {
+async fn several_releases_satisfy_a_waiter_for_several_permits(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     for other in [first.counting_semaphore("many"), second.counting_semaphore("many")] {
         let here = first.counting_semaphore("many");
@@ -119,7 +119,7 @@ async fn several_releases_let_one_pass_who_wants_several(stage: Stage) {
     }
 }
 
-async fn an_addition_lets_one_pass_who_wants_several(stage: Stage) {
+async fn adding_permits_satisfies_a_waiter_for_several(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = first.counting_semaphore("addition");
     here.try_set_permits(2).await.unwrap();
@@ -304,7 +304,7 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
     guard.unlock().await.expect("the lock is as it was");
 }
 
-async fn inspection_tells_what_is_available(stage: Stage) {
+async fn inspection_reports_what_is_available(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.counting_semaphore("told");
     semaphore.try_set_permits(5).await.unwrap();

@@ -12,18 +12,18 @@ use super::{Stage, on_both_engines, on_every_topology};
 on_both_engines!(
     one_candidate_leads_and_the_next_follows,
     candidates_take_turns_and_terms_rise,
-    everybody_may_know_who_leads,
-    an_observation_tells_each_change,
+    any_client_can_read_the_leader,
+    an_observation_reports_each_change,
     an_observation_sees_a_leader_that_died,
     a_cancelled_campaign_leaves_nothing,
     a_leader_learns_that_it_was_deposed,
     an_election_and_a_lock_refuse_each_other,
-    candidates_say_what_they_like_within_limits,
+    candidate_values_are_arbitrary_within_limits,
     a_closing_keeper_ends_its_terms_and_observations,
 );
 on_every_topology!(
     one_candidate_leads_and_the_next_follows,
-    an_observation_tells_each_change
+    an_observation_reports_each_change
 );
 
 async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
@@ -73,7 +73,7 @@ async fn candidates_take_turns_and_terms_rise(stage: Stage) {
     assert!(terms.is_sorted_by(|one, next| one < next), "{terms:?}");
 }
 
-async fn everybody_may_know_who_leads(stage: Stage) {
+async fn any_client_can_read_the_leader(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     assert_eq!(second.election("known").leader().await, Ok(None));
     let lease = Lease::fixed(Duration::from_secs(20));
@@ -98,7 +98,7 @@ async fn everybody_may_know_who_leads(stage: Stage) {
     assert_eq!(second.election("known").leader().await, Ok(None));
 }
 
-async fn an_observation_tells_each_change(stage: Stage) {
+async fn an_observation_reports_each_change(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mut observation = second.election("observed").observe();
     assert_eq!(soon("the present", observation.changed()).await, Ok(None));
@@ -228,7 +228,7 @@ async fn an_election_and_a_lock_refuse_each_other(stage: Stage) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-async fn candidates_say_what_they_like_within_limits(stage: Stage) {
+async fn candidate_values_are_arbitrary_within_limits(stage: Stage) {
     let keeper = stage.keeper().await;
     let longest = "x".repeat(1024);
     for text in ["", "mode", "term", "zwölf\r\n\u{1b}[2J", "\0", &longest] {

@@ -10,23 +10,23 @@ use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
     a_fair_lock_excludes_and_frees,
-    callers_of_all_processes_are_served_in_the_order_of_their_coming,
+    callers_of_all_processes_are_served_in_arrival_order,
     a_try_overtakes_nobody,
-    a_wait_that_ends_leaves_the_line,
-    a_dropped_wait_leaves_the_line,
+    a_wait_that_ends_leaves_the_queue,
+    a_dropped_wait_leaves_the_queue,
     a_holder_whose_lease_ends_needs_no_message,
-    a_zero_wait_is_one_attempt_and_takes_no_place,
-    places_last_as_long_as_the_wait,
-    short_waits_do_not_push_the_ends_of_others_away,
-    everybody_gets_a_turn_in_order_though_nobody_unlocks,
+    a_zero_wait_is_one_attempt_and_does_not_enqueue,
+    queue_entries_last_as_long_as_the_wait,
+    short_waits_do_not_postpone_other_entries,
+    waiters_are_served_in_order_when_leases_expire,
     a_counter_under_a_fair_lock_loses_no_update,
     a_forced_unlock_wakes_the_next,
-    closing_the_keeper_frees_the_lock_and_leaves_the_line,
+    closing_the_keeper_frees_the_lock_and_leaves_the_queue,
     a_fair_lock_has_no_plain_layout,
 );
 on_every_topology!(
     a_fair_lock_excludes_and_frees,
-    callers_of_all_processes_are_served_in_the_order_of_their_coming
+    callers_of_all_processes_are_served_in_arrival_order
 );
 
 async fn in_line(keeper: &Keeper, name: &str, count: usize) -> Inspection {
@@ -65,7 +65,7 @@ async fn a_fair_lock_excludes_and_frees(stage: Stage) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-async fn callers_of_all_processes_are_served_in_the_order_of_their_coming(stage: Stage) {
+async fn callers_of_all_processes_are_served_in_arrival_order(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await, stage.keeper().await];
     let guard = keepers[0].fair_mutex("served").lock().await.unwrap();
     let served = Arc::new(Mutex::new(Vec::new()));
@@ -115,7 +115,7 @@ async fn a_try_overtakes_nobody(stage: Stage) {
     .await;
 }
 
-async fn a_wait_that_ends_leaves_the_line(stage: Stage) {
+async fn a_wait_that_ends_leaves_the_queue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.fair_mutex("timed").lock().await.unwrap();
     let wait = Duration::from_millis(200);
@@ -131,7 +131,7 @@ async fn a_wait_that_ends_leaves_the_line(stage: Stage) {
     drop(soon("the one behind", behind).await.unwrap().unwrap());
 }
 
-async fn a_dropped_wait_leaves_the_line(stage: Stage) {
+async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.fair_mutex("dropped").lock().await.unwrap();
     let head = locking(&second, "dropped");
@@ -173,7 +173,7 @@ async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
     );
 }
 
-async fn a_zero_wait_is_one_attempt_and_takes_no_place(stage: Stage) {
+async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mutex = second.fair_mutex("zero").wait(Duration::ZERO);
     let guard = mutex.lock().await.unwrap();
@@ -186,7 +186,7 @@ async fn a_zero_wait_is_one_attempt_and_takes_no_place(stage: Stage) {
 }
 
 /// The shortest grace, and a holder that stays for longer: the end of a waiter's place moves on while it waits.
-async fn places_last_as_long_as_the_wait(stage: Stage) {
+async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
     let grace = Duration::from_secs(2);
     let (first, second) = (
         stage.keeper_with_grace(grace).await,
@@ -213,7 +213,7 @@ async fn places_last_as_long_as_the_wait(stage: Stage) {
 }
 
 /// B14: however often others come and go, a place ends at most one grace for each place after the lock's own end.
-async fn short_waits_do_not_push_the_ends_of_others_away(stage: Stage) {
+async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let _guard = first.fair_mutex("drift").lock().await.unwrap();
     let _waiting = locking(&second, "drift");
@@ -242,7 +242,7 @@ async fn short_waits_do_not_push_the_ends_of_others_away(stage: Stage) {
 }
 
 /// As many callers as there are, each with a short lease that nobody gives up.
-async fn everybody_gets_a_turn_in_order_though_nobody_unlocks(stage: Stage) {
+async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     let served = Arc::new(Mutex::new(Vec::new()));
     let mut guards = Vec::new();
@@ -309,7 +309,7 @@ async fn a_forced_unlock_wakes_the_next(stage: Stage) {
     assert_eq!(first.fair_mutex("forced").force_unlock().await, Ok(false));
 }
 
-async fn closing_the_keeper_frees_the_lock_and_leaves_the_line(stage: Stage) {
+async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let _held = first.fair_mutex("held").lock().await.unwrap();
     let held = second.fair_mutex("waited").lock().await.unwrap();

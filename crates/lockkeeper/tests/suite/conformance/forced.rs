@@ -9,15 +9,15 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines};
 
 on_both_engines!(
-    one_permit_is_given_back_by_its_id,
-    all_permits_are_given_back_and_counted,
-    what_is_no_permit_is_left_alone,
+    one_permit_is_released_by_its_id,
+    all_permits_are_released_and_counted,
+    other_kinds_are_left_alone,
 );
 
 /// Renewed three times a second: by then at the latest a holder knows.
 const LEASE: Lease = Lease::renewed(Duration::from_secs(1));
 
-async fn one_permit_is_given_back_by_its_id(stage: Stage) {
+async fn one_permit_is_released_by_its_id(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let semaphore = keeper.semaphore("one").lease(LEASE);
     semaphore.set_permits(2).await.unwrap();
@@ -38,7 +38,7 @@ async fn one_permit_is_given_back_by_its_id(stage: Stage) {
     assert_eq!(semaphore.available_permits().await, Ok(2));
 }
 
-async fn all_permits_are_given_back_and_counted(stage: Stage) {
+async fn all_permits_are_released_and_counted(stage: Stage) {
     let (keeper, operator) = (stage.keeper().await, stage.keeper().await);
     let semaphore = keeper.semaphore("all").lease(LEASE);
     semaphore.set_permits(130).await.unwrap();
@@ -60,7 +60,7 @@ async fn all_permits_are_given_back_and_counted(stage: Stage) {
     again.unlock().await.unwrap();
 }
 
-async fn what_is_no_permit_is_left_alone(stage: Stage) {
+async fn other_kinds_are_left_alone(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("none");
     semaphore.set_permits(1).await.unwrap();

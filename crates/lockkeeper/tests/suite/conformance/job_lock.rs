@@ -11,15 +11,15 @@ on_every_stage!(
     a_run_keeps_others_out_for_its_least_time,
     a_run_longer_than_its_least_time_frees_at_once,
     one_of_many_begins,
-    a_dropped_run_rests_and_so_does_cancelled_work,
-    a_run_beyond_its_most_time_is_cancelled_and_rests_all_the_same,
-    a_renewed_run_rests_too,
-    nothing_of_the_old_run_touches_the_rest,
-    a_rest_is_ended_by_force_alone,
-    a_run_that_is_taken_back_counts_as_none,
-    who_waits_begins_when_the_rest_is_over,
-    a_closing_keeper_lays_to_rest,
-    bad_times_and_other_kinds_are_told,
+    a_dropped_or_cancelled_run_starts_the_cooldown,
+    an_overlong_run_is_cancelled_and_starts_the_cooldown,
+    a_renewed_run_starts_the_cooldown_too,
+    the_old_run_cannot_change_the_cooldown,
+    only_force_ends_a_cooldown_early,
+    a_withdrawn_run_does_not_count,
+    a_waiter_starts_when_the_cooldown_expires,
+    closing_the_keeper_starts_the_cooldown,
+    bad_times_and_other_kinds_are_reported,
 );
 on_every_topology!(
     a_run_keeps_others_out_for_its_least_time,
@@ -108,7 +108,7 @@ async fn one_of_many_begins(stage: Stage) {
     }
 }
 
-async fn a_dropped_run_rests_and_so_does_cancelled_work(stage: Stage) {
+async fn a_dropped_or_cancelled_run_starts_the_cooldown(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let other = job_lock(&stage, &second, "dropped");
     let before = Instant::now();
@@ -134,7 +134,7 @@ async fn a_dropped_run_rests_and_so_does_cancelled_work(stage: Stage) {
     assert!(begin(&other).await - before >= LEAST);
 }
 
-async fn a_run_beyond_its_most_time_is_cancelled_and_rests_all_the_same(stage: Stage) {
+async fn an_overlong_run_is_cancelled_and_starts_the_cooldown(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
     let job = job_lock(&stage, &first, "hung").at_least(2 * LEAST).at_most(LEAST);
@@ -146,7 +146,7 @@ async fn a_run_beyond_its_most_time_is_cancelled_and_rests_all_the_same(stage: S
     assert!(next - before >= 2 * LEAST, "{:?}", next - before);
 }
 
-async fn a_renewed_run_rests_too(stage: Stage) {
+async fn a_renewed_run_starts_the_cooldown_too(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
     let lease = Lease::renewed(Duration::from_secs(2));
@@ -160,7 +160,7 @@ async fn a_renewed_run_rests_too(stage: Stage) {
     assert!(next - before >= 5 * LEAST, "{:?}", next - before);
 }
 
-async fn nothing_of_the_old_run_touches_the_rest(stage: Stage) {
+async fn the_old_run_cannot_change_the_cooldown(stage: Stage) {
     let keeper = stage.keeper().await;
     let job = job_lock(&stage, &keeper, "late").at_least(SOON);
     let run = job.try_start().await.unwrap().expect("nobody else is here");
@@ -176,7 +176,7 @@ async fn nothing_of_the_old_run_touches_the_rest(stage: Stage) {
     assert!(!format!("{found:?}").contains(&owner));
 }
 
-async fn a_rest_is_ended_by_force_alone(stage: Stage) {
+async fn only_force_ends_a_cooldown_early(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = job_lock(&stage, &first, "forced").at_least(SOON);
     job.run(|_| async {}).await.unwrap().expect("nobody else is here");
@@ -184,7 +184,7 @@ async fn a_rest_is_ended_by_force_alone(stage: Stage) {
     assert!(job.try_start().await.unwrap().is_some());
 }
 
-async fn a_run_that_is_taken_back_counts_as_none(stage: Stage) {
+async fn a_withdrawn_run_does_not_count(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = job_lock(&stage, &first, "taken back").at_least(SOON);
     let run = job.try_start().await.unwrap().expect("nobody else is here");
@@ -193,7 +193,7 @@ async fn a_run_that_is_taken_back_counts_as_none(stage: Stage) {
     assert!(next.is_some());
 }
 
-async fn who_waits_begins_when_the_rest_is_over(stage: Stage) {
+async fn a_waiter_starts_when_the_cooldown_expires(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
     let job = job_lock(&stage, &first, "waited").at_least(LEAST);
@@ -208,7 +208,7 @@ async fn who_waits_begins_when_the_rest_is_over(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
-async fn a_closing_keeper_lays_to_rest(stage: Stage) {
+async fn closing_the_keeper_starts_the_cooldown(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let before = Instant::now();
     let run = job_lock(&stage, &first, "closed")
@@ -222,7 +222,7 @@ async fn a_closing_keeper_lays_to_rest(stage: Stage) {
     assert!(begin(&job_lock(&stage, &second, "closed")).await - before >= LEAST);
 }
 
-async fn bad_times_and_other_kinds_are_told(stage: Stage) {
+async fn bad_times_and_other_kinds_are_reported(stage: Stage) {
     let keeper = stage.keeper().await;
     let day = Duration::from_secs(24 * 3600);
     let refused = keeper.job_lock("a").at_least(401 * day).try_start().await;

@@ -10,21 +10,21 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
-    it_counts_down_to_zero_and_below_nothing,
+    it_counts_down_to_zero_and_no_further,
     the_count_is_set_once_and_a_removed_latch_is_none,
-    every_local_waiter_goes_on_with_the_last_count_down,
+    every_local_waiter_continues_with_the_last_count_down,
     as_many_count_downs_as_waiters_open_it_for_all,
     a_timed_wait_ends_with_the_latch_or_on_time,
-    a_zero_wait_is_one_look,
+    a_zero_wait_is_one_check,
     a_removed_latch_ends_waits_with_a_result_of_its_own,
     a_wait_outlives_a_latch_that_is_set_again,
     a_name_of_another_kind_is_refused,
-    a_name_that_cannot_be_used_is_told_by_the_first_call,
+    a_name_that_cannot_be_used_is_reported_by_the_first_call,
     closing_ends_waits,
-    inspection_tells_the_count,
+    inspection_reports_the_count,
 );
 on_every_topology!(
-    it_counts_down_to_zero_and_below_nothing,
+    it_counts_down_to_zero_and_no_further,
     as_many_count_downs_as_waiters_open_it_for_all
 );
 
@@ -49,7 +49,7 @@ async fn all_sleep(keeper: &Keeper, before: u64, waits: u64) {
     .await;
 }
 
-async fn it_counts_down_to_zero_and_below_nothing(stage: Stage) {
+async fn it_counts_down_to_zero_and_no_further(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("steps");
     // A latch that was never set is open, and counting it down changes nothing.
@@ -80,7 +80,7 @@ async fn the_count_is_set_once_and_a_removed_latch_is_none(stage: Stage) {
 }
 
 /// Five in async code and two threads, in one process.
-async fn every_local_waiter_goes_on_with_the_last_count_down(stage: Stage) {
+async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("all"), second.latch("all"));
     set(&latch, 5).await;
@@ -148,7 +148,7 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
     assert_eq!(soon("a long wait", long).await.unwrap(), Ok(LatchEnd::Open));
 }
 
-async fn a_zero_wait_is_one_look(stage: Stage) {
+async fn a_zero_wait_is_one_check(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("zero");
     assert_eq!(latch.wait_timeout(Duration::ZERO).await, Ok(LatchEnd::Open));
@@ -218,7 +218,7 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
     assert_eq!(latch.count().await, Ok(1));
 }
 
-async fn a_name_that_cannot_be_used_is_told_by_the_first_call(stage: Stage) {
+async fn a_name_that_cannot_be_used_is_reported_by_the_first_call(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("a{b");
     assert!(matches!(latch.count().await, Err(Error::Name(_))));
@@ -237,7 +237,7 @@ async fn closing_ends_waits(stage: Stage) {
     assert_eq!(latch.count_down().await, Err(Error::Closed));
 }
 
-async fn inspection_tells_the_count(stage: Stage) {
+async fn inspection_reports_the_count(stage: Stage) {
     let keeper = stage.keeper().await;
     keeper.latch("told").try_set_count(4).await.unwrap();
     keeper.latch("told").count_down().await.unwrap();

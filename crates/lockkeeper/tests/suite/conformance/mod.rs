@@ -16,11 +16,11 @@ mod numbers;
 mod order;
 mod ownership;
 mod rwlock;
+mod rwlock_fairness;
 mod rwlock_reentry;
 mod scan;
 mod semaphore;
 mod stage;
-mod turns;
 mod waiting;
 
 use stage::Stage;

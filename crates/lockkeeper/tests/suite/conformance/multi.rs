@@ -12,20 +12,20 @@ use super::{Stage, on_both_engines, on_every_topology};
 on_both_engines!(
     all_names_are_locked_and_freed,
     of_many_callers_one_gets_all_and_the_others_nothing,
-    a_busy_name_keeps_the_others_free_and_is_told,
+    a_busy_name_keeps_the_others_free_and_is_reported,
     a_waiter_is_woken_by_whichever_name_frees_last,
     a_single_lock_waits_for_the_set_that_has_it,
     callers_of_one_set_take_turns,
     overlapping_sets_all_finish_and_lose_no_update,
-    tokens_of_each_name_rise_whoever_takes_it,
+    tokens_of_each_name_rise_across_holders,
     a_zero_wait_is_one_full_attempt,
     a_wait_that_ends_or_is_dropped_holds_nothing,
     a_dropped_guard_frees_all,
     a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all,
     extending_lengthens_all,
     one_name_lost_is_the_loss_of_all,
-    a_release_tells_what_was_missing_and_frees_the_rest,
-    a_name_of_another_kind_is_told_by_its_name,
+    a_release_reports_missing_names_and_frees_the_others,
+    a_name_of_another_kind_is_reported_by_its_name,
     run_gives_the_tokens_and_frees,
     closing_frees_all,
     names_are_checked_before_anything_is_sent,
@@ -111,7 +111,7 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(stage: Stage) {
     );
 }
 
-async fn a_busy_name_keeps_the_others_free_and_is_told(stage: Stage) {
+async fn a_busy_name_keeps_the_others_free_and_is_reported(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     for busy in NAMES {
         let guard = first.mutex(busy).lock().await.unwrap();
@@ -243,7 +243,7 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
     }
 }
 
-async fn tokens_of_each_name_rise_whoever_takes_it(stage: Stage) {
+async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mut last: [Option<Token>; 3] = [None; 3];
     for round in 0..9 {
@@ -365,7 +365,7 @@ async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
     }
 }
 
-async fn a_release_tells_what_was_missing_and_frees_the_rest(stage: Stage) {
+async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     for missing in NAMES {
         let guard = first.multi_mutex(NAMES).lock().await.unwrap();
@@ -383,7 +383,7 @@ async fn a_release_tells_what_was_missing_and_frees_the_rest(stage: Stage) {
     }
 }
 
-async fn a_name_of_another_kind_is_told_by_its_name(stage: Stage) {
+async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let plain = first.mutex("b").layout(lockkeeper::Layout::Plain).lock().await.unwrap();
     for refused in [

@@ -16,11 +16,11 @@ on_every_stage!(
     a_fixed_lease_ends_and_the_holder_knows,
     a_renewed_lease_outlives_its_length,
     extending_keeps_a_fixed_lease,
-    a_forced_unlock_frees_and_is_told,
+    a_forced_unlock_frees_and_is_reported,
     the_longest_hold_ends_a_renewed_lease,
-    inspection_tells_the_holder,
+    inspection_reports_the_holder,
     closing_frees_what_is_held,
-    run_gives_back_the_value_and_frees,
+    run_returns_the_value_and_releases,
     run_cancels_the_work_when_the_hold_is_lost,
     bad_arguments_are_refused_before_anything_is_sent,
 );
@@ -30,8 +30,8 @@ on_every_topology!(quorum:
     a_counter_under_the_lock_loses_no_update,
     a_fixed_lease_ends_and_the_holder_knows,
     a_renewed_lease_outlives_its_length,
-    a_forced_unlock_frees_and_is_told,
-    inspection_tells_the_holder,
+    a_forced_unlock_frees_and_is_reported,
+    inspection_reports_the_holder,
     closing_frees_what_is_held,
 );
 
@@ -170,7 +170,7 @@ async fn extending_keeps_a_fixed_lease(stage: Stage) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-async fn a_forced_unlock_frees_and_is_told(stage: Stage) {
+async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
     let (first, second) = stage.two("forced").await;
     assert_eq!(second.force_unlock().await, Ok(false));
     let guard = first.lock().await.unwrap();
@@ -208,7 +208,7 @@ async fn the_longest_hold_ends_a_renewed_lease(stage: Stage) {
     drop(soon("the lock after the hung work", second.lock()).await.unwrap());
 }
 
-async fn inspection_tells_the_holder(stage: Stage) {
+async fn inspection_reports_the_holder(stage: Stage) {
     let keeper = stage.keeper().await;
     let other = stage.keeper().await;
     let free = other.inspect("seen").await.unwrap();
@@ -250,7 +250,7 @@ async fn closing_frees_what_is_held(stage: Stage) {
     ));
 }
 
-async fn run_gives_back_the_value_and_frees(stage: Stage) {
+async fn run_returns_the_value_and_releases(stage: Stage) {
     let (first, second) = stage.two("run").await;
     let ran = first.run(|hold| async move { hold.token() }).await.unwrap();
     assert!(ran.value.is_some() && ran.lost.is_none());

@@ -7,8 +7,8 @@ use lockkeeper::{Error, Keeper};
 use super::{Stage, on_both_engines};
 
 on_both_engines!(
-    an_attempt_after_a_drop_succeeds_whatever_the_kinds_are,
-    readers_writers_permits_and_leaders_come_after_a_drop,
+    an_attempt_after_a_drop_succeeds_across_kinds,
+    readers_writers_permits_and_leaders_are_ordered_behind_a_drop,
 );
 
 type Taken<'a> = Pin<Box<dyn Future<Output = Result<Box<dyn Send>, Error>> + Send + 'a>>;
@@ -46,7 +46,7 @@ async fn take_turns(keeper: &Keeper, ways: &[Way]) {
     }
 }
 
-async fn an_attempt_after_a_drop_succeeds_whatever_the_kinds_are(stage: Stage) {
+async fn an_attempt_after_a_drop_succeeds_across_kinds(stage: Stage) {
     let ways = ways! {
         "mutex": |keeper| keeper.mutex("a").try_lock().await?;
         "fair mutex": |keeper| keeper.fair_mutex("a").try_lock().await?;
@@ -60,7 +60,7 @@ async fn an_attempt_after_a_drop_succeeds_whatever_the_kinds_are(stage: Stage) {
     take_turns(&stage.keeper().await, &ways).await;
 }
 
-async fn readers_writers_permits_and_leaders_come_after_a_drop(stage: Stage) {
+async fn readers_writers_permits_and_leaders_are_ordered_behind_a_drop(stage: Stage) {
     let keeper = stage.keeper().await;
     let sides = ways! {
         "reader": |keeper| keeper.rwlock("table").try_read().await?;

@@ -8,7 +8,7 @@ use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
     readers_are_together_and_writers_alone,
-    all_readers_who_wait_come_in_together,
+    all_waiting_readers_enter_together,
     a_writer_waits_for_the_last_reader,
     each_reader_has_a_lease_of_its_own,
     a_dead_reader_costs_its_own_lease,
@@ -24,7 +24,7 @@ on_both_engines!(
     other_kinds_are_refused_and_kept,
     each_side_is_freed_by_force_alone,
     an_extended_read_hold_keeps_writers_out_for_longer,
-    inspection_tells_readers_writers_and_who_waits,
+    inspection_reports_readers_writers_and_waiters,
     dropping_guards_frees,
     many_processes_read_and_write_at_random,
 );
@@ -70,7 +70,7 @@ async fn readers_are_together_and_writers_alone(stage: Stage) {
     first.try_read().await.unwrap().unlock().await.unwrap();
 }
 
-async fn all_readers_who_wait_come_in_together(stage: Stage) {
+async fn all_waiting_readers_enter_together(stage: Stage) {
     let (first, second) = two(&stage, "gate").await;
     let writer = first.write().await.unwrap();
     let everybody = std::sync::Arc::new(tokio::sync::Barrier::new(20));
@@ -379,7 +379,7 @@ async fn an_extended_read_hold_keeps_writers_out_for_longer(stage: Stage) {
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
 
-async fn inspection_tells_readers_writers_and_who_waits(stage: Stage) {
+async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
     let (first, second) = two(&stage, "shown").await;
     let keeper = stage.keeper().await;
     let long = first.clone().lease(Lease::fixed(Duration::from_secs(60)));

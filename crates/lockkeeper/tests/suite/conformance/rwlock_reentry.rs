@@ -11,7 +11,7 @@ use super::{Stage, on_both_engines};
 
 on_both_engines!(
     a_scope_that_writes_may_read_and_write,
-    a_scope_that_reads_is_told_that_it_would_wait_for_itself,
+    writing_in_a_scope_that_reads_reports_a_deadlock,
     a_scope_that_reads_is_not_stopped_by_a_writer_that_waits,
     shared_holds_are_not_converted,
     a_guard_taken_out_of_its_scope_is_a_strangers,
@@ -45,7 +45,7 @@ async fn a_scope_that_writes_may_read_and_write(stage: Stage) {
         .await;
 }
 
-async fn a_scope_that_reads_is_told_that_it_would_wait_for_itself(stage: Stage) {
+async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
     let keeper = stage.keeper().await;
     let lock = keeper.rwlock("itself");
     keeper

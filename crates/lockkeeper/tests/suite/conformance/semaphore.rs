@@ -15,31 +15,31 @@ use super::{Stage, on_both_engines, on_every_topology};
 on_both_engines!(
     without_permits_there_are_none,
     permits_are_set_once_and_changed_any_time,
-    lowering_below_what_is_held_leaves_less_than_none,
+    lowering_below_the_held_count_makes_availability_negative,
     ids_are_redissons_and_counts_agree,
     several_are_taken_together_or_not_at_all,
-    numbers_that_cannot_be_are_refused_before_anything_is_sent,
-    a_release_wakes_who_waits,
+    invalid_numbers_are_refused_before_anything_is_sent,
+    a_release_wakes_a_waiter,
     one_release_wakes_every_waiter_that_can_go,
-    who_wants_many_is_not_passed_over,
-    several_wants_of_several_are_all_met,
+    a_waiter_for_many_permits_is_not_overtaken,
+    concurrent_requests_for_several_permits_are_all_granted,
     permits_that_end_are_available_again,
     a_waiter_needs_no_message_when_a_permit_ends,
-    an_ended_permit_is_told_and_given_back_once,
+    an_expired_permit_is_reported_and_released_once,
     renewed_permits_outlive_their_lease_and_extended_ones_too,
     no_more_are_held_than_there_are,
     one_permit_loses_no_update,
     draining_takes_what_is_available,
     a_removed_semaphore_costs_its_holders_their_permits,
-    a_semaphore_with_a_life_leaves_nothing,
+    a_semaphore_with_a_ttl_leaves_nothing,
     a_dropped_wait_leaves_nothing,
     a_name_of_another_kind_is_refused,
-    closing_gives_permits_back,
-    inspection_tells_permits_and_holders,
+    closing_releases_permits,
+    inspection_reports_permits_and_holders,
 );
 on_every_topology!(
     several_are_taken_together_or_not_at_all,
-    a_release_wakes_who_waits,
+    a_release_wakes_a_waiter,
     renewed_permits_outlive_their_lease_and_extended_ones_too
 );
 
@@ -111,7 +111,7 @@ async fn permits_are_set_once_and_changed_any_time(stage: Stage) {
     assert_eq!(counts(&third).await, (2, 0, 2));
 }
 
-async fn lowering_below_what_is_held_leaves_less_than_none(stage: Stage) {
+async fn lowering_below_the_held_count_makes_availability_negative(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "lowered", 5).await;
     let permit = semaphore.acquire_many(3).await.unwrap();
@@ -160,7 +160,7 @@ async fn several_are_taken_together_or_not_at_all(stage: Stage) {
     counts_become(&semaphore, (10, 0, 10)).await;
 }
 
-async fn numbers_that_cannot_be_are_refused_before_anything_is_sent(stage: Stage) {
+async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("numbers");
     let before = keeper.round_trips();
@@ -197,7 +197,7 @@ async fn numbers_that_cannot_be_are_refused_before_anything_is_sent(stage: Stage
     assert_eq!(most.unlock().await, Ok(Unlocked::Freed));
 }
 
-async fn a_release_wakes_who_waits(stage: Stage) {
+async fn a_release_wakes_a_waiter(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = with_permits(&first, "woken", 1).await;
     for other in [first.semaphore("woken"), second.semaphore("woken")] {
@@ -251,7 +251,7 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
 }
 
 /// Two permits are hardly ever free at once, unless those who want one stand behind who wants two.
-async fn who_wants_many_is_not_passed_over(stage: Stage) {
+async fn a_waiter_for_many_permits_is_not_overtaken(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "many", 2).await;
     let enough = Arc::new(AtomicBool::new(false));
@@ -278,7 +278,7 @@ async fn who_wants_many_is_not_passed_over(stage: Stage) {
     }
 }
 
-async fn several_wants_of_several_are_all_met(stage: Stage) {
+async fn concurrent_requests_for_several_permits_are_all_granted(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     drop(with_permits(&first, "wants", 2).await);
     let wants = [(&first, 2), (&second, 2), (&first, 1), (&second, 2), (&first, 1)];
@@ -339,7 +339,7 @@ async fn a_waiter_needs_no_message_when_a_permit_ends(stage: Stage) {
     assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
 }
 
-async fn an_ended_permit_is_told_and_given_back_once(stage: Stage) {
+async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "once", 3).await;
     let ending = semaphore.clone().lease(SHORT).acquire_many(2).await.unwrap();
@@ -470,7 +470,7 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (2, 0, 2));
 }
 
-async fn a_semaphore_with_a_life_leaves_nothing(stage: Stage) {
+async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("brief");
     let life = Duration::from_millis(400);
@@ -534,7 +534,7 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
     assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
 }
 
-async fn closing_gives_permits_back(stage: Stage) {
+async fn closing_releases_permits(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let semaphore = with_permits(&second, "closing", 3).await;
     let permit = first.semaphore("closing").acquire_many(2).await.unwrap();
@@ -544,7 +544,7 @@ async fn closing_gives_permits_back(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (3, 0, 3));
 }
 
-async fn inspection_tells_permits_and_holders(stage: Stage) {
+async fn inspection_reports_permits_and_holders(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "told", 5).await;
     let found = keeper.inspect("told").await.unwrap();

@@ -11,11 +11,11 @@ on_every_stage!(
     a_zero_wait_is_one_full_attempt,
     wait_and_lease_do_not_limit_each_other,
     local_waiters_are_served_in_order,
-    a_dropped_wait_leaves_the_line,
+    a_dropped_wait_leaves_the_queue,
     dropping_futures_at_any_point_leaves_nothing,
     polling_gives_up_after_its_attempts,
     polling_waits_no_longer_than_asked,
-    a_granted_turn_that_nobody_polls_is_passed_on,
+    an_unpolled_grant_goes_to_the_next_waiter,
 );
 on_every_topology!(quorum:
     a_waiter_is_woken_by_the_release,
@@ -120,7 +120,7 @@ async fn local_waiters_are_served_in_order(stage: Stage) {
     assert_eq!(*order.lock().unwrap(), (0..20).collect::<Vec<_>>());
 }
 
-async fn a_dropped_wait_leaves_the_line(stage: Stage) {
+async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
     let (first, second) = stage.two("left").await;
     let guard = first.lock().await.unwrap();
     for mutex in [&first, &second] {
@@ -209,7 +209,7 @@ async fn polling_waits_no_longer_than_asked(stage: Stage) {
     drop(soon("the polled lock", second.polling(polling).lock()).await.unwrap());
 }
 
-async fn a_granted_turn_that_nobody_polls_is_passed_on(stage: Stage) {
+async fn an_unpolled_grant_goes_to_the_next_waiter(stage: Stage) {
     let (first, second) = stage.two("unpolled").await;
     let guard = first.lock().await.unwrap();
     let mut sleeper = Box::pin(first.lock());

@@ -17,7 +17,7 @@ fn leaves(name: &str) -> Matcher {
 /// A party whose time is over leaves, which breaks the round. If the answer is lost, its repeat finds a broken round: its own
 /// doing, and no news.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_reply_to_a_party_that_leaves_is_not_taken_for_anothers_doing() {
+async fn a_lost_reply_to_a_leave_still_reports_the_timeout() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
     // From here on the server knows the script.

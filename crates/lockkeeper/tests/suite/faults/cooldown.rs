@@ -10,12 +10,12 @@ use super::in_both_layouts;
 use crate::scripts::acquires;
 
 in_both_layouts!(
-    a_lost_reply_of_a_rest_does_not_free,
-    a_lost_rest_is_repeated,
-    a_dropped_run_rests_by_clean_up,
-    a_repeated_rest_has_one_effect,
+    a_lost_cooldown_reply_does_not_free_the_name,
+    a_lost_cooldown_request_is_repeated,
+    clean_up_starts_the_cooldown_of_a_dropped_run,
+    a_repeated_cooldown_request_has_one_effect,
     a_start_that_nobody_took_counts_as_no_run,
-    a_server_without_memory_keeps_the_hold_until_it_can_rest,
+    a_server_without_memory_keeps_the_hold_until_the_cooldown_starts,
 );
 
 const LEAST: Duration = Duration::from_secs(50);
@@ -47,7 +47,7 @@ async fn start(bed: &Bed, name: &str) -> (lockkeeper::JobLockGuard, Keeper) {
     (run, keeper)
 }
 
-async fn a_lost_reply_of_a_rest_does_not_free(layout: Layout) {
+async fn a_lost_cooldown_reply_does_not_free_the_name(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "unheard").await;
     let lost = bed.proxy.on(rests()).nth(1).swallow_reply_then_reset();
@@ -57,7 +57,7 @@ async fn a_lost_reply_of_a_rest_does_not_free(layout: Layout) {
     assert_rests(&bed, &bed.direct().await, "unheard").await;
 }
 
-async fn a_lost_rest_is_repeated(layout: Layout) {
+async fn a_lost_cooldown_request_is_repeated(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "swallowed").await;
     let hole = bed.proxy.on(rests()).nth(1).black_hole();
@@ -66,7 +66,7 @@ async fn a_lost_rest_is_repeated(layout: Layout) {
     assert_rests(&bed, &bed.direct().await, "swallowed").await;
 }
 
-async fn a_dropped_run_rests_by_clean_up(layout: Layout) {
+async fn clean_up_starts_the_cooldown_of_a_dropped_run(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "dropped").await;
     let lost = bed.proxy.on(rests()).nth(1).swallow_reply_then_reset();
@@ -87,7 +87,7 @@ async fn a_dropped_run_rests_by_clean_up(layout: Layout) {
     assert_rests(&bed, &other, "dropped").await;
 }
 
-async fn a_repeated_rest_has_one_effect(layout: Layout) {
+async fn a_repeated_cooldown_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let (run, _keeper) = start(&bed, "twice").await;
     let twice = bed.proxy.on(rests()).times(10).repeat_request();
@@ -117,7 +117,7 @@ async fn a_start_that_nobody_took_counts_as_no_run(layout: Layout) {
 }
 
 /// The mark needs memory, which a full server refuses: the hold stays until it is there.
-async fn a_server_without_memory_keeps_the_hold_until_it_can_rest(layout: Layout) {
+async fn a_server_without_memory_keeps_the_hold_until_the_cooldown_starts(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "full").await;
     let other = bed.direct().await;

@@ -10,14 +10,14 @@ use super::bed::{Bed, SOON, locking, soon, traffic};
 use super::in_both_layouts;
 
 in_both_layouts!(
-    a_flush_while_held_is_told_and_tokens_rise,
+    a_flush_while_held_is_reported_and_tokens_rise,
     a_name_of_another_kind_is_refused_and_untouched,
     releasing_an_expired_lock_returns_at_once,
     a_record_that_is_no_token_is_refused,
 );
 
 /// H36.
-async fn a_flush_while_held_is_told_and_tokens_rise(layout: Layout) {
+async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
     let lease = Lease::renewed(Duration::from_millis(1500));

@@ -96,7 +96,7 @@ async fn a_lost_message_costs_one_recheck() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_observation_outlives_an_outage_and_says_so() {
+async fn an_observation_outlives_an_outage_and_reports_it() {
     let bed = Bed::new(Layout::Redisson);
     let builder = Keeper::builder()
         .response_limit(LIMIT)

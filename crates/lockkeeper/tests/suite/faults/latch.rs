@@ -18,15 +18,15 @@ async fn deaf(bed: &Bed) -> Keeper {
     Keeper::builder().connect_with(config).await.unwrap()
 }
 
-fn bed_for_the_deaf() -> Bed {
+fn bed_without_signals() -> Bed {
     let user = "on nopass ~* resetchannels +@all";
     Bed::on(RedisServer::builder().user("deaf", user).start(), Layout::Redisson)
 }
 
 /// Whoever heard no message still learns how a latch of ours ended, one re-check later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_message_costs_one_look_and_no_truth() {
-    let bed = bed_for_the_deaf();
+async fn a_lost_message_only_delays_the_result() {
+    let bed = bed_without_signals();
     let (waiter, other) = (deaf(&bed).await, bed.direct().await);
     for (ended, name) in [
         (LatchEnd::Open, "opened"),
@@ -52,7 +52,7 @@ async fn a_lost_message_costs_one_look_and_no_truth() {
 
 /// A peer's latch ends with a message and leaves no record of ours.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peers_messages_tell_how_its_latch_ended() {
+async fn a_peers_messages_show_how_its_latch_ended() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;
     for (ended, message) in [(LatchEnd::Open, "0"), (LatchEnd::Removed, "1")] {
@@ -91,7 +91,7 @@ async fn a_latch_that_expires_is_noticed_at_once() {
 
 /// H47: a latch that opens while nobody can be told is found open with the next subscription.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_latch_that_opened_in_the_dark_is_seen_after_reconnecting() {
+async fn a_latch_that_opened_while_disconnected_is_seen_after_reconnecting() {
     let bed = Bed::new(Layout::Redisson);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
     other.latch("dark").try_set_count(1).await.unwrap();
@@ -183,7 +183,7 @@ async fn an_opening_is_not_covered_by_the_next_message() {
 
 /// A wait whose time ends while its last look is on its way has timed out: the server was there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_last_look_without_time_left_is_no_outage() {
+async fn a_last_check_without_time_left_is_no_outage() {
     const LIMIT: Duration = Duration::from_secs(2);
     let bed = Bed::new(Layout::Redisson);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);

@@ -6,20 +6,20 @@ mod bed;
 mod cooldown;
 mod data;
 mod election;
-mod hands;
 mod kinds;
 mod latch;
-mod reach;
+mod multi;
+mod outages;
 mod refusals;
 mod remote_handoff;
 mod rwlock;
 mod scripts;
 mod semaphores;
-mod several;
 mod short_waits;
 mod signals;
 mod silent_connections;
-mod unclear;
+mod unknown_outcomes;
+mod wake_ups;
 
 /// Runs each named case in both layouts.
 macro_rules! in_both_layouts {

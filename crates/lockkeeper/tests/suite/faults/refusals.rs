@@ -18,7 +18,7 @@ in_both_layouts!(
     too_few_replicas_are_waited_for,
     a_server_that_cannot_persist_is_waited_for,
     a_release_that_was_refused_is_repeated,
-    a_user_without_the_rights_is_told_at_once,
+    a_missing_permission_is_reported_at_once,
 );
 
 /// A password that no text may show.
@@ -251,7 +251,7 @@ async fn a_release_that_was_refused_is_repeated(layout: Layout) {
 }
 
 /// H35: NOPERM, for the whole call and inside of a script. It is never repeated.
-async fn a_user_without_the_rights_is_told_at_once(layout: Layout) {
+async fn a_missing_permission_is_reported_at_once(layout: Layout) {
     let write = if layout == Layout::Plain { "-set" } else { "-hset" };
     let server = RedisServer::builder()
         .user("mute", &format!("on >{CANARY} ~* &* +@all -evalsha -eval"))
@@ -290,7 +290,7 @@ async fn a_user_without_the_rights_is_told_at_once(layout: Layout) {
 
 /// H35: NOAUTH and WRONGPASS, told when connecting, and no password in any text.
 #[tokio::test]
-async fn wrong_credentials_are_told_at_once_and_not_shown() {
+async fn wrong_credentials_are_reported_at_once_and_not_shown() {
     let server = RedisServer::builder().password("the-right-one").start();
     let address = server.address();
     for url in [
@@ -315,7 +315,7 @@ async fn wrong_credentials_are_told_at_once_and_not_shown() {
 
 /// H35, H65: a user that is disabled while the keeper works. Its next connection is refused, and the refusal is told.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_that_was_disabled_is_told_at_once() {
+async fn a_user_that_was_disabled_is_reported_at_once() {
     let server = RedisServer::builder()
         .user("gone", &format!("on >{CANARY} ~* &* +@all"))
         .start();
@@ -336,7 +336,7 @@ async fn a_user_that_was_disabled_is_told_at_once() {
 
 /// H35: max clients. It may pass by itself, so it is waited for where there is a wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_server_is_told_and_waited_for() {
+async fn a_full_server_is_reported_and_waited_for() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
     let mut door = bed.server.connection().await;

@@ -64,7 +64,7 @@ async fn a_release_is_the_only_script_of_a_turn() {
 
 /// What was passed on for a short time has its whole lease a moment later, and keeps it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_that_was_passed_on_is_soon_held_for_its_whole_lease() {
+async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
     let bed = Bed::new(Layout::Redisson);
     let (first, second) = (bed.direct().await, bed.direct().await);
     for (lease, at_once) in [
@@ -163,7 +163,7 @@ async fn frozen_waiters_cost_a_third_of_their_lease_each() {
 
 /// A lease is chosen by the longest pause that its holder may make. One right after a hand-off is no exception.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pause_right_after_a_hand_off_costs_no_lock() {
+async fn a_pause_right_after_a_handoff_costs_no_lock() {
     let bed = Bed::new(Layout::Redisson);
     let (first, second) = (bed.direct().await, bed.direct().await);
     let guard = holder(&bed, &first).await;
@@ -207,7 +207,7 @@ async fn holds_of_more_than_a_second_are_handed_off_in_order() {
 
 /// The letter is lost with its connection: the same owner asks again, and has the lock that was kept for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_letter_costs_a_look() {
+async fn a_lost_handoff_message_costs_one_retry() {
     let bed = Bed::new(Layout::Redisson);
     let (first, second) = (
         bed.direct().await,
@@ -233,7 +233,7 @@ async fn a_lost_letter_costs_a_look() {
 
 /// A letter that comes when the lock has long gone to somebody else says nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_letter_that_was_overtaken_is_not_believed() {
+async fn a_stale_handoff_message_is_ignored() {
     let bed = Bed::new(Layout::Redisson);
     let looking = Keeper::builder().recheck(Duration::from_millis(50));
     let (first, second) = (bed.direct().await, bed.behind_proxy_with(looking).await);
@@ -261,7 +261,7 @@ async fn a_letter_that_was_overtaken_is_not_believed() {
 
 /// A copy of a request that arrives after its owner's release leaves no entry in the queue: the lock would be handed to nobody.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_copy_leaves_no_entry_in_the_queue() {
+async fn a_late_request_leaves_no_entry_in_the_queue() {
     let bed = Bed::new(Layout::Redisson);
     // Two parts of the way: the near one breaks, the far one is slow.
     let near = Proxy::start(bed.proxy.address());
@@ -286,7 +286,7 @@ async fn a_late_copy_leaves_no_entry_in_the_queue() {
 
 /// A caller that goes away in the very moment in which it is passed the lock keeps nobody out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_passed_on_to_a_caller_that_has_gone_goes_on() {
+async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter() {
     let bed = Bed::new(Layout::Redisson);
     let (first, second, third) = (bed.direct().await, bed.behind_proxy().await, bed.direct().await);
     for round in 0..20 {
@@ -313,7 +313,7 @@ async fn what_is_passed_on_to_a_caller_that_has_gone_goes_on() {
 
 /// Whoever waits for several names stands in no line, and is not kept out by one that never ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_line_that_never_ends_starves_nobody_beside_it() {
+async fn an_endless_queue_starves_no_outside_waiter() {
     let bed = Bed::new(Layout::Redisson);
     let mut turns = tokio::task::JoinSet::new();
     for _ in 0..3 {
@@ -339,7 +339,7 @@ async fn a_line_that_never_ends_starves_nobody_beside_it() {
 /// A planned switch of masters cuts nobody's connection: whoever listens at the old one hears all that the new one says, and stands in the
 /// line that was copied. It is passed over, and must not hear that the lock is its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_listens_at_a_former_master_is_passed_over_without_a_letter() {
+async fn a_subscriber_of_a_former_master_is_skipped_without_a_message() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
     let [old, new] = group.nodes() else {
         unreachable!("a master and a replica")

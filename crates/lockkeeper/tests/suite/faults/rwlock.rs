@@ -226,7 +226,7 @@ async fn nothing_is_renewed_after_the_last_release() {
 
 /// A server that lost its data: both kinds of holds learn of it, and the next ones are kept alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flush_while_held_is_told() {
+async fn a_flush_while_held_is_reported() {
     let bed = bed();
     let keeper = warm(&bed, Keeper::builder()).await;
     let lock = keeper.rwlock("flushed").lease(Lease::renewed(ms(600)));

@@ -81,7 +81,7 @@ async fn no_acquire_waits_out_its_limit_while_permits_are_free() {
 
 /// B02: the message of a release comes when the waiter has long gone to sleep again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_that_comes_late_wakes_all_the_same() {
+async fn a_late_message_still_wakes_the_waiter() {
     let bed = bed();
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
     let semaphore = holder.semaphore("late");
@@ -108,7 +108,7 @@ async fn a_message_that_comes_late_wakes_all_the_same() {
 
 /// B26: zero wait is one full attempt, however slow the line is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zero_wait_succeeds_on_a_slow_line() {
+async fn a_zero_wait_succeeds_on_a_slow_network() {
     let bed = bed();
     let keeper = bed.behind_proxy().await;
     keeper.semaphore("leased").try_set_permits(1).await.unwrap();
@@ -156,7 +156,7 @@ async fn a_lost_reply_costs_no_permit() {
 
 /// B68: the caller goes away while the server has granted already.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancelled_acquire_gives_its_permits_back() {
+async fn a_cancelled_acquire_releases_its_permits() {
     let bed = bed();
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
     let (leased, plain) = (other.semaphore("gone"), other.counting_semaphore("gone too"));
@@ -236,7 +236,7 @@ async fn a_lost_reply_counts_down_once() {
 
 /// B70: holders that died give nothing back, and their permits are available when their lease is over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn permits_of_the_dead_come_back_within_a_lease() {
+async fn permits_of_dead_holders_return_within_a_lease() {
     let bed = bed();
     let other = bed.direct().await;
     let semaphore = other.semaphore("dead");
@@ -283,7 +283,7 @@ async fn permits_of_the_dead_come_back_within_a_lease() {
 
 /// A release whose answer is lost is repeated, and gives back once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_release_gives_back_once() {
+async fn a_lost_release_takes_effect_once() {
     let bed = bed();
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
     let semaphore = other.semaphore("release");

@@ -331,7 +331,7 @@ async fn a_silent_signal_connection_is_found_out(layout: Layout) {
 
 /// B65a at its worst: the release itself falls into the hole.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_release_in_the_dark_is_found_within_two_probes() {
+async fn a_release_during_a_black_hole_is_found_within_two_probes() {
     let bed = Bed::new(Layout::Redisson);
     let listening = Listening::on(&bed, "dark").await;
     let hole = bed

@@ -11,7 +11,7 @@ use super::in_both_layouts;
 
 in_both_layouts!(
     holds_outlive_silent_connections,
-    the_next_hold_after_an_outage_lives,
+    the_next_hold_after_an_outage_survives,
     calls_find_their_way_around_a_silent_connection,
     a_silent_connection_is_replaced_though_nobody_waits_long,
 );
@@ -85,7 +85,7 @@ async fn holds_outlive_silent_connections(layout: Layout) {
 }
 
 /// Nothing was held during the outage, so nobody has seen that the connection for renewals did not outlive it.
-async fn the_next_hold_after_an_outage_lives(layout: Layout) {
+async fn the_next_hold_after_an_outage_survives(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
     let lease = Lease::renewed(ms(1_500));

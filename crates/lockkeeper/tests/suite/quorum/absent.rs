@@ -8,7 +8,7 @@ use lockkeeper_testkit::{Matcher, wait_until};
 use super::bed::{Bed, SOON, ms, on_quorums, soon};
 
 on_quorums! {
-    what_was_not_sent_when_the_others_decided_is_taken_back_too,
+    a_request_still_unsent_at_the_decision_is_revoked_too,
     a_release_that_depends_on_a_silent_node_holds_up_nobody,
     a_release_that_depends_on_a_dead_node_holds_up_nobody,
     a_short_wait_on_slow_nodes_is_no_outage,
@@ -17,7 +17,7 @@ on_quorums! {
 const LONG: Lease = Lease::fixed(Duration::from_secs(60));
 
 /// A request that waits for its node's connection has sent nothing, and goes on when the attempt is over.
-async fn what_was_not_sent_when_the_others_decided_is_taken_back_too(bed: Bed) {
+async fn a_request_still_unsent_at_the_decision_is_revoked_too(bed: Bed) {
     let (first, second) = (bed.keeper().await, bed.keeper().await);
     let guard = bed.mutex(&first, "a").lease(LONG).lock().await.unwrap();
     bed.everywhere("a", bed.servers.len()).await;

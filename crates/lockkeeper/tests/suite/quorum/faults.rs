@@ -11,13 +11,13 @@ on_quorums! {
     a_silent_minority_costs_nothing,
     a_dead_minority_costs_nothing,
     a_late_grant_belongs_to_the_hold,
-    a_grant_that_comes_after_the_release_is_taken_back,
+    a_grant_that_comes_after_the_release_is_revoked,
     lost_answers_are_no_second_hold,
-    a_cancelled_attempt_is_taken_back_everywhere,
+    a_cancelled_attempt_is_revoked_everywhere,
     tokens_that_cannot_be_written_back_are_not_given_out,
     a_hold_is_renewed_while_a_majority_answers_and_no_longer,
     a_node_that_lost_the_record_is_given_it_again,
-    a_hold_is_gone_when_a_majority_says_so_and_not_before,
+    a_hold_is_gone_only_when_a_majority_reports_it,
     no_record_is_given_again_after_the_release,
     an_answer_that_took_longer_than_the_lease_is_worth_nothing,
     a_failed_attempt_is_undone_on_a_node_that_was_away,
@@ -92,7 +92,7 @@ async fn a_late_grant_belongs_to_the_hold(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
-async fn a_grant_that_comes_after_the_release_is_taken_back(bed: Bed) {
+async fn a_grant_that_comes_after_the_release_is_revoked(bed: Bed) {
     let keeper = bed.keeper().await;
     let command = if bed.layout == lockkeeper::Layout::Plain {
         "set"
@@ -135,7 +135,7 @@ async fn lost_answers_are_no_second_hold(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
-async fn a_cancelled_attempt_is_taken_back_everywhere(bed: Bed) {
+async fn a_cancelled_attempt_is_revoked_everywhere(bed: Bed) {
     let keeper = bed.keeper().await;
     for rounds in [acquires("a"), write_backs("a")] {
         let held: Vec<Rule> = bed
@@ -216,7 +216,7 @@ async fn a_node_that_lost_the_record_is_given_it_again(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
-async fn a_hold_is_gone_when_a_majority_says_so_and_not_before(bed: Bed) {
+async fn a_hold_is_gone_only_when_a_majority_reports_it(bed: Bed) {
     let keeper = bed.keeper().await;
     let guard = bed
         .mutex(&keeper, "a")
@@ -303,7 +303,7 @@ async fn a_failed_attempt_is_undone_on_a_node_that_was_away(bed: Bed) {
 
 /// Nodes that are reached but refuse, beside nodes that are not reached.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_node_is_told_of_by_itself() {
+async fn each_node_reports_its_own_outcome() {
     let bed = Bed::new(5, lockkeeper::Layout::Redisson);
     // One node never answers, and the others may take long on a busy machine.
     let keeper = bed.keeper_with(Keeper::builder().response_limit(ms(2_000))).await;
@@ -343,7 +343,7 @@ async fn each_node_is_told_of_by_itself() {
 
 /// Waiting goes on while any majority of the subscriptions works.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiter_hears_of_a_release_by_the_nodes_that_are_left() {
+async fn the_remaining_nodes_wake_a_waiter() {
     let bed = Bed::new(3, lockkeeper::Layout::Redisson);
     let (first, second) = (bed.keeper().await, bed.keeper().await);
     for deaf in 0..3 {

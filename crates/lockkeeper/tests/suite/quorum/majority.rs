@@ -14,15 +14,15 @@ on_quorums! {
     a_waiter_is_woken_by_a_release,
     a_refused_attempt_leaves_nothing_behind,
     busy_members_do_not_matter_while_a_majority_is_free,
-    a_majority_that_is_busy_refuses_and_tells_when_it_may_be_free,
+    a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free,
     too_few_nodes_are_an_outage_and_not_a_holder,
-    a_release_of_an_expired_hold_says_so_at_once,
+    a_release_of_an_expired_hold_reports_it_at_once,
     a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it,
-    inspection_tells_what_a_majority_has_and_what_each_node_has,
-    what_a_majority_cannot_carry_is_refused_before_anything_is_sent,
+    inspection_reports_what_a_majority_has_and_what_each_node_has,
+    unsupported_objects_are_refused_before_anything_is_sent,
     closing_the_keeper_frees_all_nodes,
     a_wait_of_zero_is_one_full_attempt,
-    another_kind_of_key_on_a_majority_is_told,
+    another_kind_of_key_on_a_majority_is_reported,
 }
 
 async fn one_holder_on_all_nodes_and_nothing_left_afterwards(bed: Bed) {
@@ -136,7 +136,7 @@ async fn busy_members_do_not_matter_while_a_majority_is_free(bed: Bed) {
     }
 }
 
-async fn a_majority_that_is_busy_refuses_and_tells_when_it_may_be_free(bed: Bed) {
+async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(bed: Bed) {
     let keeper = bed.keeper().await;
     let lives = [60_000, 20_000, 40_000, 5_000, 5_000];
     let occupied = bed.servers.len() / 2 + 2;
@@ -212,7 +212,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(bed: Bed) {
 }
 
 /// B32, B30: a handle knows its own end, and a release of what is over is not repeated.
-async fn a_release_of_an_expired_hold_says_so_at_once(bed: Bed) {
+async fn a_release_of_an_expired_hold_reports_it_at_once(bed: Bed) {
     let (first, second) = (bed.keeper().await, bed.keeper().await);
     let mutex = bed.mutex(&first, "a").lease(Lease::fixed(ms(300)));
     for taken in [false, true] {
@@ -259,7 +259,7 @@ async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(bed: Bed) {
     assert_eq!(bed.mutex(&second, "a").force_unlock().await, Ok(false));
 }
 
-async fn inspection_tells_what_a_majority_has_and_what_each_node_has(bed: Bed) {
+async fn inspection_reports_what_a_majority_has_and_what_each_node_has(bed: Bed) {
     let keeper = bed.keeper().await;
     bed.occupy(0, "a", Some(60_000)).await;
     let guard = soon("a majority", bed.mutex(&keeper, "a").lock()).await.unwrap();
@@ -298,7 +298,7 @@ async fn inspection_tells_what_a_majority_has_and_what_each_node_has(bed: Bed) {
     assert_eq!(found.nodes[1].holders, None);
 }
 
-async fn what_a_majority_cannot_carry_is_refused_before_anything_is_sent(bed: Bed) {
+async fn unsupported_objects_are_refused_before_anything_is_sent(bed: Bed) {
     let keeper = bed.keeper().await;
     let sent = keeper.round_trips();
     for mutex in [keeper.fair_mutex("a"), keeper.fenced_mutex("a")] {
@@ -358,7 +358,7 @@ async fn a_wait_of_zero_is_one_full_attempt(bed: Bed) {
     soon("one attempt", mutex.lock()).await.unwrap().unlock().await.unwrap();
 }
 
-async fn another_kind_of_key_on_a_majority_is_told(bed: Bed) {
+async fn another_kind_of_key_on_a_majority_is_reported(bed: Bed) {
     let keeper = bed.keeper().await;
     let majority = bed.servers.len() / 2 + 1;
     for server in &bed.servers[..majority] {
@@ -431,7 +431,7 @@ async fn a_server_by_two_addresses_has_one_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn credentials_and_the_database_go_for_all_nodes() {
+async fn credentials_and_the_database_apply_to_all_nodes() {
     let servers: Vec<_> = (0..3)
         .map(|_| {
             lockkeeper_testkit::RedisServer::builder()
@@ -477,7 +477,7 @@ async fn connecting_needs_a_majority_and_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_write_is_told_by_each_node() {
+async fn a_failed_write_is_reported_by_each_node() {
     let bed = Bed::new(3, lockkeeper::Layout::Redisson);
     let keeper = bed.keeper().await;
     let held = keeper.mutex("held").lock().await.unwrap();
@@ -501,7 +501,7 @@ async fn a_failed_write_is_told_by_each_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unlock_counts_what_earlier_copies_freed() {
+async fn an_unlock_counts_what_earlier_requests_freed() {
     let bed = Bed::new(3, lockkeeper::Layout::Redisson);
     let keeper = bed.keeper_with(Keeper::builder().response_limit(ms(400))).await;
     // Only two nodes have it; one of them frees it and its answer is lost.

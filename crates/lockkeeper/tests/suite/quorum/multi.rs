@@ -128,7 +128,7 @@ async fn tokens_of_which_one_cannot_be_written_back_are_not_given_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renewal_gives_back_the_names_that_a_node_lost() {
+async fn a_renewal_restores_the_names_that_a_node_lost() {
     let (bed, keeper) = bed_with_keeper().await;
     let several = keeper.multi_mutex(["a", "b"]).lease(Lease::renewed(ms(900)));
     let guard = several.lock().await.unwrap();
@@ -149,7 +149,7 @@ async fn a_renewal_gives_back_the_names_that_a_node_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_failed_attempt_took_is_given_back_when_the_node_is_there_again() {
+async fn a_failed_attempt_is_undone_when_the_node_returns() {
     let (bed, keeper) = bed_with_keeper().await;
     for node in 0..2 {
         bed.occupy(node, "b", None).await;
@@ -172,7 +172,7 @@ async fn what_a_failed_attempt_took_is_given_back_when_the_node_is_there_again()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_of_another_kind_is_told_by_its_name() {
+async fn a_name_of_another_kind_is_reported_by_its_name() {
     let (bed, keeper) = bed_with_keeper().await;
     for server in &bed.servers[..2] {
         let _: i64 = server.query(cmd("RPUSH").arg("b").arg(1)).await;

@@ -174,7 +174,7 @@ async fn servers_that_have_only_just_started_count_after_the_quarantine() {
 
 /// A user who may not see whether a node restarted gets no vote of it; one of a durable node need not see that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_does_not_tell_its_uptime_does_not_count() {
+async fn a_node_that_does_not_report_its_uptime_does_not_count() {
     let server = || {
         lockkeeper_testkit::RedisServer::builder()
             .user("app", "on >hunter2 ~* &* +@all -info")

@@ -76,7 +76,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
 }
 
 #[tokio::test]
-async fn without_them_the_error_says_who_has_to_do_what() {
+async fn a_missing_script_error_names_the_remedy() {
     let server = server();
     for parameters in ["?scripts=preloaded", ""] {
         let keeper = Keeper::connect(&url(&server, parameters)).await.unwrap();
@@ -100,7 +100,7 @@ async fn without_them_the_error_says_who_has_to_do_what() {
 }
 
 #[tokio::test]
-async fn who_may_not_load_is_told_so() {
+async fn loading_without_permission_is_reported() {
     let server = server();
     let error = load_scripts(RedisConfig::from_url(&url(&server, "")).unwrap())
         .await
@@ -119,7 +119,7 @@ async fn who_may_not_load_is_told_so() {
 
 /// Whoever takes over must have them too: they are loaded into every server, by the address that services use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn they_are_loaded_into_whatever_may_take_over() {
+async fn scripts_are_loaded_into_replicas_too() {
     let group = ReplicatedGroup::builder().start().await;
     let cluster = RedisCluster::start(2, true).await;
     let any = format!("redis+cluster://{}", cluster.replica(1).address());

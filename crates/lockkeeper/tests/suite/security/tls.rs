@@ -102,7 +102,7 @@ async fn a_lock_is_held_and_waited_for_over_tls() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_nobody_vouches_for_is_refused_and_the_way_out_is_told() {
+async fn an_untrusted_certificate_is_refused_with_advice() {
     let Some(bed) = Bed::showing(|_| Identity::self_signed(&["localhost"])) else {
         return;
     };
@@ -143,7 +143,7 @@ async fn the_name_must_be_the_certificates() {
 }
 
 #[tokio::test]
-async fn an_expired_certificate_is_told_as_such() {
+async fn an_expired_certificate_is_reported_as_such() {
     let Some(bed) = Bed::showing(|authority| authority.issue_expired(&["localhost"])) else {
         return;
     };
@@ -152,7 +152,7 @@ async fn an_expired_certificate_is_told_as_such() {
 }
 
 #[tokio::test]
-async fn a_client_without_a_certificate_that_the_server_trusts_is_told_to_show_one() {
+async fn a_missing_or_untrusted_client_certificate_is_reported() {
     let Some(bed) = Bed::new() else { return };
     let stranger = Authority::new().issue(&["a stranger"]);
     let strange = format!(
@@ -225,7 +225,7 @@ async fn a_dead_tls_server_is_unreachable_and_no_fault_of_tls() {
 }
 
 #[tokio::test]
-async fn bad_files_and_bad_settings_are_told_before_connecting() {
+async fn bad_files_and_bad_settings_are_reported_before_connecting() {
     let Some(bed) = Bed::new() else { return };
     for parameter in [
         "tls-ca=/no/such/file".to_owned(),

@@ -134,7 +134,7 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_are_known_by_the_names_that_they_announce_or_by_the_one_that_is_told() {
+async fn nodes_are_verified_by_announced_or_configured_names() {
     let announced = |node: ServerBuilder| {
         node.config("cluster-announce-hostname", "localhost")
             .config("cluster-preferred-endpoint-type", "hostname")
@@ -160,7 +160,7 @@ async fn nodes_are_known_by_the_names_that_they_announce_or_by_the_one_that_is_t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whom_a_cluster_does_not_trust_is_told_and_nothing_is_said_in_plain_text() {
+async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
     let Some(bed) = Bed::new("127.0.0.1", false, |node| node).await else {
         return;
     };

@@ -24,7 +24,7 @@ fn masters(authority: &Authority) -> Option<Vec<RedisServer>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_majority_is_asked_listened_to_and_renews_over_tls() {
+async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
     let authority = Authority::new();
     let Some(masters) = masters(&authority) else { return };
     let url = url(&masters, &tls_parameters(&authority, &authority.issue(&["a client"])));
@@ -59,7 +59,7 @@ async fn a_majority_is_asked_listened_to_and_renews_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn masters_that_nobody_vouches_for_are_told_one_by_one() {
+async fn untrusted_masters_are_reported_one_by_one() {
     let authority = Authority::new();
     let Some(masters) = masters(&authority) else { return };
     let stranger = Authority::new();

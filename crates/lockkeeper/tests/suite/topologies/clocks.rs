@@ -12,7 +12,7 @@ const MINUTE: i64 = 60_000;
 
 /// H04. Every lease on the server is over at once, and somebody else gets the lock. The holder learns of it with its next renewal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clock_that_is_put_forward_costs_the_hold_and_says_so() {
+async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
     let server = RedisServer::builder().own_clock().start();
     let (first, second) = (
         Keeper::connect(&server.url()).await.unwrap(),
@@ -58,7 +58,7 @@ async fn a_clock_that_is_put_back_lengthens_nothing_that_is_held() {
 }
 
 /// Waits until the replica has noticed that its clock was set, and heard of its master since: else sentinels take it for one that was cut off.
-async fn goes_by_its_clock(group: &ReplicatedGroup) {
+async fn follows_its_clock(group: &ReplicatedGroup) {
     let [master, replica] = group.nodes() else {
         panic!("one replica")
     };
@@ -87,7 +87,7 @@ async fn a_new_master_with_another_clock_is_no_silent_loss() {
         let (holder, other) = (keeper(&group).await, keeper(&group).await);
         group.nodes()[1].set_clock(ahead);
         let guard = holder.mutex("a").lock().await.unwrap();
-        goes_by_its_clock(&group).await;
+        follows_its_clock(&group).await;
         group.nodes()[0].kill();
         group.master_other_than(0).await;
         let token = guard.token();
@@ -109,7 +109,7 @@ async fn a_new_master_with_another_clock_is_no_silent_loss() {
 
 /// H23. Started again before anybody noticed, an empty master empties its replicas as well.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_master_that_is_back_at_once_without_its_data_is_told_as_a_loss() {
+async fn a_master_that_is_back_at_once_without_its_data_is_reported_as_a_loss() {
     let group = ReplicatedGroup::builder().down_after(SOON).start().await;
     let (holder, other) = (keeper(&group).await, keeper(&group).await);
     let guard = holder.mutex("a").lease(Lease::renewed(ms(6_000))).lock().await.unwrap();

@@ -24,7 +24,7 @@ fn is_unconfirmed(error: &Error, expected: (u32, u32)) -> bool {
 
 /// A grant is on the replicas before its caller has it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_grant_is_on_the_replicas_before_it_is_told() {
+async fn a_grant_reaches_the_replicas_before_the_caller() {
     let group = cuttable().await;
     let keeper = confirmed_by(&group, 2).await;
     for round in 0..20 {
@@ -39,7 +39,7 @@ async fn a_grant_is_on_the_replicas_before_it_is_told() {
 
 /// The first call on a server loads its script, and the time that it waited for replicas until then is gone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_call_of_all_tells_what_is_missing_too() {
+async fn the_first_call_reports_missing_replicas_too() {
     let server = lockkeeper_testkit::RedisServer::start();
     let keeper = Keeper::connect(&format!("{}?replicas=2", server.url())).await.unwrap();
     let error = soon("a refusal", keeper.mutex("name").try_lock()).await.unwrap_err();
@@ -146,7 +146,7 @@ async fn several_names_are_confirmed_or_undone_together() {
 
 /// B63. The number is the configuration's: replicas that are gone do not lower it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_that_are_not_connected_are_missing_all_the_same() {
+async fn disconnected_replicas_count_as_missing() {
     let group = cuttable().await;
     let (all, one) = (confirmed_by(&group, 2).await, confirmed_by(&group, 1).await);
     group.nodes()[1].kill();
@@ -304,7 +304,7 @@ async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
 
 /// H24. What is known of a lock is asked of the master alone, whatever a replica believes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn looking_asks_the_master() {
+async fn inspection_reads_from_the_master() {
     let group = ReplicatedGroup::builder().replicas(1).proxied_links().start().await;
     let keeper = keeper_with(&group, Keeper::builder()).await;
     group.cut_link(1);

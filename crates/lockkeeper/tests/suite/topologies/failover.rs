@@ -11,7 +11,7 @@ use super::stage::{SOON, has, is_copied, keeper, ms, soon};
 
 /// The master dies. What was copied is held on, doubtful until the new master has confirmed it; what was not is told lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_kill_holds_are_held_on_or_told_lost() {
+async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
     let group = ReplicatedGroup::builder().start().await;
     let holder = keeper(&group).await;
     let renewed = holder.mutex("renewed").lock().await.unwrap();
@@ -73,7 +73,7 @@ async fn after_a_kill_holds_are_held_on_or_told_lost() {
 
 /// Waiters hear of the switch, and look again on the new master.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiters_look_again_on_the_new_master() {
+async fn waiters_retry_on_the_new_master() {
     let group = ReplicatedGroup::builder().start().await;
     let (holder, waiting) = (keeper(&group).await, keeper(&group).await);
     let guard = holder
@@ -217,7 +217,7 @@ async fn an_address_that_moves_to_the_new_master_is_followed() {
 /// Who waits moves along too: an old master that is a replica now goes on answering, but the new one takes whom it does not reach for
 /// gone, and passes them over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_waits_listens_at_the_new_master_behind_the_same_address() {
+async fn a_waiter_resubscribes_at_the_new_master_behind_the_same_address() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
     let proxy = Proxy::start(group.nodes()[0].address());
     let holder = Keeper::connect(&proxy.url()).await.unwrap();

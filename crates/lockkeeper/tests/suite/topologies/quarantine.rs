@@ -91,7 +91,7 @@ async fn a_lease_that_is_too_long_is_refused() {
 
 /// H21. Flushed under open connections, or started again without its data: nobody gets in while the old holder believes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_without_its_data_grants_nothing_until_old_holds_are_over() {
+async fn a_server_without_its_data_grants_nothing_until_old_holds_expire() {
     let server = RedisServer::start();
     let keeper = trusted(&server).await;
     for restart in [false, true] {
@@ -127,7 +127,7 @@ async fn a_server_without_its_data_grants_nothing_until_old_holds_are_over() {
 /// H13, H17, H23. The grant was not copied, its master died, and its holder hears of nothing: the new master grants nothing until
 /// that hold is over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_failover_nothing_is_granted_until_old_holds_are_over() {
+async fn after_a_failover_nothing_is_granted_until_old_holds_expire() {
     let group = ReplicatedGroup::builder().proxied_links().start().await;
     let keeper = keeper_with(&group, guarded()).await;
     let first = keeper.mutex("first").lease(Lease::fixed(LONGEST)).wait(SOON);

@@ -60,7 +60,7 @@ async fn the_master_is_found_by_url_and_by_builder() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sentinels_that_cannot_lead_to_a_master_are_told_as_unreachable() {
+async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
     let group = ReplicatedGroup::builder().replicas(0).start().await;
     let unknown = group.url().replace(MASTER_NAME, "nobody");
     let error = soon("an answer", Keeper::connect(&unknown)).await.unwrap_err();
@@ -116,7 +116,7 @@ async fn a_minority_leads_nobody_to_a_master() {
 
 /// One sentinel that leads elsewhere is not followed, whatever it publishes and however often it is asked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_switch_that_only_one_sentinel_knows_is_not_believed() {
+async fn a_failover_that_only_one_sentinel_knows_is_ignored() {
     let group = ReplicatedGroup::builder().replicas(1).start().await;
     let holder = keeper(&group).await;
     let guard = holder.mutex("kept").lock().await.unwrap();

@@ -343,7 +343,7 @@ fn turn_of_others(scene: &Scene) -> (Process, Process) {
 }
 
 #[test]
-fn who_will_be_in_the_queue_takes_no_turn_of_others() {
+fn a_queueing_client_cannot_take_the_turn_of_outside_waiters() {
     let scene = Scene::new();
     let (released, _first) = turn_of_others(&scene);
     // The first attempt of a caller has no entry yet.
@@ -359,7 +359,7 @@ fn who_will_be_in_the_queue_takes_no_turn_of_others() {
 }
 
 #[test]
-fn who_leaves_the_queue_of_a_free_lock_tells_the_next() {
+fn leaving_the_queue_of_a_free_lock_wakes_the_next_waiter() {
     let scene = Scene::new();
     let (released, first) = turn_of_others(&scene);
     let left = scene.enqueue(&released).time_left.expect("the rest of the turn");

@@ -121,7 +121,7 @@ fn asking_again_changes_nothing_and_shortens_nothing() {
 }
 
 #[test]
-fn a_dead_reader_keeps_no_writer_out_whatever_the_hash_has_left() {
+fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash() {
     let stage = Stage::new();
     let (read, write) = sides("a");
     let dead = stage.owner();
@@ -147,7 +147,7 @@ fn a_dead_reader_keeps_no_writer_out_whatever_the_hash_has_left() {
 }
 
 #[test]
-fn what_dead_readers_left_goes_with_the_last_live_one() {
+fn the_last_live_reader_removes_the_fields_of_dead_readers() {
     let stage = Stage::new();
     let (read, _) = sides("a");
     let (dead, one, two) = (stage.owner(), stage.owner(), stage.owner());
@@ -235,7 +235,7 @@ fn readers_come_after_a_writer_that_waits() {
 }
 
 #[test]
-fn the_notice_of_a_dead_writer_falls() {
+fn the_notice_of_a_dead_writer_expires() {
     let stage = Stage::new();
     let (read, write) = sides("a");
     let reader = stage.owner();

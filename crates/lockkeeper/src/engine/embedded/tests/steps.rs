@@ -142,7 +142,7 @@ fn names_do_not_disturb_each_other() {
 }
 
 #[test]
-fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_life() {
+fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_ttl() {
     for layout in BOTH {
         let stage = Stage::new();
         let (target, owner) = (target(layout, "a"), stage.owner());
@@ -314,7 +314,7 @@ fn tokens_end_below_two_to_the_53rd_with_nothing_changed() {
 }
 
 #[test]
-fn another_kind_is_told_and_left_alone() {
+fn another_kind_is_reported_and_left_alone() {
     let mode = Foreign::Hash(vec![("mode".to_owned(), "read".to_owned())]);
     let peer = Foreign::Hash(vec![("uuid:5".to_owned(), "1".to_owned())]);
     let text = Foreign::Text("a peer".to_owned());
@@ -360,7 +360,7 @@ fn a_renewal_lengthens_only_its_owners_hold_and_never_shortens() {
 }
 
 #[test]
-fn a_life_beyond_the_longest_lease_is_cut_to_it() {
+fn a_ttl_beyond_the_longest_lease_is_capped() {
     let stage = Stage::new();
     let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
     stage.granted(&target, &owner, 60_000, 1);
@@ -442,7 +442,7 @@ fn a_forced_release_frees_anybody_and_tokens_go_on_rising() {
 }
 
 #[test]
-fn inspection_tells_what_is_there() {
+fn inspection_reports_the_stored_state() {
     for layout in BOTH {
         let stage = Stage::new();
         let (target, owner) = (target(layout, "a"), stage.owner());

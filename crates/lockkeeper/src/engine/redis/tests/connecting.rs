@@ -57,7 +57,7 @@ async fn a_server_that_is_silent_is_unreachable_within_the_limit() {
 }
 
 #[tokio::test]
-async fn a_wrong_password_is_told_without_showing_it() {
+async fn a_wrong_password_is_reported_without_showing_it() {
     let server = RedisServer::builder()
         .password("right-hunter2")
         .user("bob", "on >bobs-hunter2 +@all ~* &*")
@@ -96,7 +96,7 @@ async fn a_database_that_is_not_there_is_refused() {
 }
 
 #[tokio::test]
-async fn a_server_with_too_many_clients_says_so() {
+async fn a_server_with_too_many_clients_reports_it() {
     let server = RedisServer::start();
     let keeper = Keeper::start();
     // Set on the one connection that there may be: others, which have just ended, may still count.

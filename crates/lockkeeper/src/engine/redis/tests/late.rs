@@ -27,7 +27,7 @@ async fn server_time(stage: &Stage) -> u64 {
 }
 
 #[tokio::test]
-async fn a_copy_outside_of_its_window_does_nothing() {
+async fn a_request_outside_of_its_window_does_nothing() {
     let stage = Stage::new().await;
     let session = stage
         .engine

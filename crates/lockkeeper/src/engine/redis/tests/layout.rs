@@ -57,7 +57,7 @@ async fn the_plain_lock_is_a_string_that_peers_understand() {
 }
 
 #[tokio::test]
-async fn freeing_says_zero_on_the_locks_channel_and_nothing_else_does() {
+async fn only_a_release_publishes_zero_on_the_lock_channel() {
     let stage = Stage::new().await;
     let client = redis::Client::open(stage.server.url()).unwrap();
     let mut subscriber = client.get_async_pubsub().await.unwrap();
@@ -125,7 +125,7 @@ async fn a_hold_of_redissons_keeps_us_out_and_stays_as_it_is() {
 }
 
 #[tokio::test]
-async fn every_key_has_a_life() {
+async fn every_key_has_a_ttl() {
     let stage = Stage::new().await;
     for layout in BOTH {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
@@ -138,7 +138,7 @@ async fn every_key_has_a_life() {
 }
 
 #[tokio::test]
-async fn inspection_tells_what_is_there() {
+async fn inspection_reports_the_stored_state() {
     let stage = Stage::new().await;
     for layout in BOTH {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());

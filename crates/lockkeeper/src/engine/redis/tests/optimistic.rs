@@ -95,7 +95,7 @@ async fn a_change_in_between_is_seen_and_decided_anew() {
 }
 
 #[tokio::test]
-async fn a_conflict_every_time_is_told_and_nothing_is_written() {
+async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
     let stage = Stage::new().await;
     let mut meddler = meddler(&stage);
     let outcome = stage
@@ -144,7 +144,7 @@ async fn no_update_is_lost_among_many() {
 }
 
 #[tokio::test]
-async fn another_kind_of_key_is_told() {
+async fn another_kind_of_key_is_reported() {
     let stage = Stage::new().await;
     stage.ask::<u64>(&["RPUSH", "list\n", "x"]).await;
     let decide = |_: &[Option<Vec<u8>>]| -> Decision<()> { panic!("there is nothing to show") };

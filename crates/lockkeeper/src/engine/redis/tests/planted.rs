@@ -175,7 +175,7 @@ async fn slow_script(connection: &mut MultiplexedConnection) -> Option<&'static 
 }
 
 #[tokio::test]
-async fn whatever_one_key_holds_no_script_runs_for_long() {
+async fn no_planted_key_makes_a_script_run_long() {
     let stage = Stage::new().await;
     let mut connection = stage.server.connection().await;
     let limit = MOST_WORK.as_micros().to_string();
@@ -224,7 +224,7 @@ async fn whatever_one_key_holds_no_script_runs_for_long() {
 
 /// Where two keys make up a line, whoever comes drops a part of the dead, and the next goes on.
 #[tokio::test]
-async fn a_line_of_the_dead_is_dropped_part_by_part() {
+async fn a_queue_of_dead_waiters_is_dropped_in_batches() {
     let stage = Stage::new().await;
     let mut connection = stage.server.connection().await;
     let target = Arc::new(Target::new(&FAIR_MUTEX, Name::new("line").unwrap()));
@@ -242,7 +242,7 @@ async fn a_line_of_the_dead_is_dropped_part_by_part() {
 
 /// Whoever comes to the longest line waits without a place, and looks again.
 #[tokio::test]
-async fn a_line_has_an_end() {
+async fn the_queue_length_is_limited() {
     let stage = Stage::new().await;
     let embedded = EmbeddedEngine::new();
     let mut connection = stage.server.connection().await;

@@ -65,7 +65,7 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
 }
 
 #[tokio::test]
-async fn another_kind_is_told_and_left_alone() {
+async fn another_kind_is_reported_and_left_alone() {
     let stage = Stage::new().await;
     for (layout, words, found) in [
         (Layout::Redisson, vec!["SET", "a", "a peer"], "string"),
@@ -105,7 +105,7 @@ async fn another_kind_is_told_and_left_alone() {
 }
 
 #[tokio::test]
-async fn states_of_the_server_are_told_apart() {
+async fn server_states_have_distinct_errors() {
     let stage = Stage::new().await;
     stage.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]).await;
     let (class, effect, _) = refusal(&stage, "a").await;
@@ -175,7 +175,7 @@ fn user(without: &str, rest: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_user_without_a_permission_is_told_so_and_nothing_is_written() {
+async fn a_missing_permission_is_reported_and_nothing_is_written() {
     let server = RedisServer::builder()
         .user("whole", &user("", "&*"))
         .user("noload", &user("script|load", "&*"))

@@ -40,7 +40,7 @@ async fn a_renewal_lengthens_only_its_owners_hold_and_never_shortens() {
 }
 
 #[tokio::test]
-async fn a_life_beyond_the_longest_lease_is_cut_to_it() {
+async fn a_ttl_beyond_the_longest_lease_is_capped() {
     let stage = Stage::new().await;
     for layout in BOTH {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());

@@ -219,7 +219,7 @@ impl Stage {
 }
 
 #[tokio::test]
-async fn every_key_has_a_life_and_one_slot() {
+async fn every_key_has_a_ttl_and_one_slot() {
     let stage = Stage::new().await;
     for name in ["plain", "{tag}:plain"] {
         let (read, write) = sides(name);

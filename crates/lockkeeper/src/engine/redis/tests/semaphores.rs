@@ -86,7 +86,7 @@ fn add(permits: i64) -> Action {
 }
 
 #[tokio::test]
-async fn a_latch_says_zero_only_when_it_reaches_zero() {
+async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
     let stage = Stage::new().await;
     let mut ear = Ear::new(&stage).await;
     for (name, channel) in [
@@ -125,7 +125,7 @@ async fn a_latch_says_zero_only_when_it_reaches_zero() {
 
 /// The layout's example.
 #[tokio::test]
-async fn the_plain_semaphore_is_a_number_and_tells_the_new_one() {
+async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     let stage = Stage::new().await;
     let mut ear = Ear::new(&stage).await;
     let target = of(&COUNTING_SEMAPHORE, "x");
@@ -282,7 +282,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
 }
 
 #[tokio::test]
-async fn permits_that_ended_come_back_with_whatever_happens_next() {
+async fn any_next_step_reclaims_expired_permits() {
     let stage = Stage::new().await;
     let target = of(&SEMAPHORE, "s");
     operate(&stage, &target, set(10)).await;
@@ -363,7 +363,7 @@ async fn renewal_moves_ends_on_and_takes_nothing_again() {
 }
 
 #[tokio::test]
-async fn without_memory_nothing_new_is_taken_and_holders_go_on() {
+async fn without_memory_nothing_new_is_taken_and_holders_continue() {
     let stage = Stage::new().await;
     let (target, counter) = (of(&SEMAPHORE, "s"), of(&COUNTING_SEMAPHORE, "c"));
     operate(&stage, &target, set(5)).await;
@@ -403,7 +403,7 @@ async fn without_memory_nothing_new_is_taken_and_holders_go_on() {
 }
 
 #[tokio::test]
-async fn a_number_is_called_what_it_is_known_to_be() {
+async fn a_number_is_reported_by_its_known_kind() {
     let stage = Stage::new().await;
     let kind = async |name: &str| stage.inspect(&of(&COUNTING_SEMAPHORE, name)).await.kind;
     let _: () = stage.ask(&["SET", "java", "3"]).await;

@@ -77,7 +77,7 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
 }
 
 #[tokio::test]
-async fn probes_are_sent_only_while_somebody_waits() {
+async fn probes_are_sent_only_while_a_caller_waits() {
     let stage = Stage::on(RedisServer::start(), |config| {
         config.heartbeat(Duration::from_millis(20)).unwrap()
     })
@@ -119,7 +119,7 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
 }
 
 #[tokio::test]
-async fn a_cut_link_is_told_and_every_channel_comes_back() {
+async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
     let stage = Stage::through(server, &proxy.url(), |config| config).await;

@@ -21,7 +21,7 @@ fn is_exhausted(outcome: &Result<Acquired, StepError>) -> bool {
 }
 
 #[tokio::test]
-async fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_life() {
+async fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_ttl() {
     let stage = Stage::new().await;
     for layout in BOTH {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
@@ -95,7 +95,7 @@ async fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
 }
 
 #[tokio::test]
-async fn tokens_go_on_rising_after_a_flush_and_a_forced_release() {
+async fn tokens_continue_rising_after_a_flush_and_a_forced_release() {
     let stage = Stage::new().await;
     for layout in BOTH {
         let target = target(layout, &format!("{layout:?}"));
@@ -182,7 +182,7 @@ async fn tokens_end_below_two_to_the_53rd_with_nothing_changed() {
 }
 
 #[tokio::test]
-async fn a_tokens_key_that_holds_no_token_is_told_and_left_alone() {
+async fn a_tokens_key_that_holds_no_token_is_reported_and_left_alone() {
     let stage = Stage::new().await;
     for layout in BOTH {
         let (target, owner) = (target(layout, "a"), owner());

@@ -17,7 +17,7 @@ async fn acquire_within(stage: &Stage, acquire: &Acquire, limit: Duration) -> Re
 
 /// The server stands still, the caller gives up, the server goes on: what it finds in its queue must do nothing.
 #[tokio::test]
-async fn a_copy_that_a_frozen_server_finds_later_does_nothing() {
+async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
     let stage = Stage::new().await;
     for layout in BOTH {
         stage
@@ -110,7 +110,7 @@ async fn a_repeated_request_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_down_is_told_at_once_and_used_again() {
+async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "a"), owner());
     stage.granted(&asking(&target, &owner)).await;

@@ -12,7 +12,7 @@ async fn all(url: &str) -> Vec<Diagnosis> {
 }
 
 #[tokio::test]
-async fn a_cluster_is_looked_over_as_a_whole_and_master_by_master() {
+async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     let cluster = RedisCluster::start(3, true).await;
     // One node is enough to find the others, and it may be a replica.
     let replica = cluster.replica(0).address();
@@ -80,7 +80,7 @@ async fn a_cluster_is_looked_over_as_a_whole_and_master_by_master() {
 }
 
 #[tokio::test]
-async fn slots_without_a_master_are_told() {
+async fn slots_without_a_master_are_reported() {
     let cluster = RedisCluster::start(1, false).await;
     let seen = all(&cluster.url()).await;
     assert_eq!(severity(&seen[0], "slots-without-master"), None, "{seen:?}");
@@ -97,7 +97,7 @@ async fn slots_without_a_master_are_told() {
 }
 
 #[tokio::test]
-async fn what_a_cluster_needs_beside_the_objects_is_tried() {
+async fn cluster_permissions_are_checked() {
     let cluster = RedisCluster::start(1, false).await;
     let rules = |rules: &str| {
         let mut command = redis::cmd("ACL");

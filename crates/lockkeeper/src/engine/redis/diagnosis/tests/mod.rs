@@ -124,7 +124,7 @@ async fn users_with_all_channels_are_told_where_there_are_several() {
 }
 
 #[tokio::test]
-async fn a_master_with_replicas_and_the_replica_are_told() {
+async fn a_master_with_replicas_and_the_replica_are_reported() {
     let master = RedisServer::builder().config("repl-diskless-sync-delay", "0").start();
     let replica = RedisServer::start();
     let follow = redis::cmd("REPLICAOF")
@@ -161,7 +161,7 @@ async fn a_master_with_replicas_and_the_replica_are_told() {
 }
 
 #[tokio::test]
-async fn what_a_user_lacks_is_told_object_by_object() {
+async fn missing_permissions_are_reported_per_object() {
     let server = RedisServer::builder()
         .user("all", "on >hunter2 ~* &* +@all")
         .user(
@@ -217,7 +217,7 @@ async fn what_a_user_lacks_is_told_object_by_object() {
 
 /// A user of the guide's text has what mutexes need, and nothing else. Nothing is wrong with that.
 #[tokio::test]
-async fn a_user_who_has_what_it_needs_is_not_warned_of() {
+async fn sufficient_permissions_cause_no_warning() {
     let guide = include_str!("../../../../guide/security.md");
     let (_, rules) = guide.split_once("ACL SETUSER shop on >PASSWORD ").unwrap();
     let (rules, _) = rules.split_once("```").unwrap();
@@ -250,7 +250,7 @@ fn the_guide_has_every_row() {
 
 /// What the deployment needs beside the objects is tried too.
 #[tokio::test]
-async fn what_confirming_and_quarantine_need_is_tried() {
+async fn permissions_for_confirmation_and_quarantine_are_checked() {
     let server = RedisServer::builder()
         .user("app", "on >hunter2 ~* &* +@all -wait -getex")
         .start();
@@ -272,7 +272,7 @@ async fn what_confirming_and_quarantine_need_is_tried() {
 
 /// A keeper with a quarantine begins one where there is none. Looking does not.
 #[tokio::test]
-async fn a_quarantine_is_told_and_not_begun() {
+async fn a_quarantine_is_reported_and_not_begun() {
     let server = RedisServer::start();
     let url = format!("{}?quarantine=1m", server.url());
     let seen = diagnosis(&url).await;

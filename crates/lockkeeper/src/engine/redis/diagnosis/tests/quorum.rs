@@ -13,7 +13,7 @@ async fn quorum(servers: &[&RedisServer], parameters: &str) -> Vec<Diagnosis> {
 }
 
 #[tokio::test]
-async fn a_quorum_is_looked_over_as_a_whole_and_node_by_node() {
+async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
     let durable = || {
         RedisServer::builder()
             .append_only()

@@ -10,7 +10,7 @@ use super::{Severity, diagnosis, set, severity};
 const MASTER_NAME: &str = "the-master";
 
 #[tokio::test]
-async fn the_sentinels_of_a_master_are_looked_over() {
+async fn the_sentinels_of_a_master_are_checked() {
     let group = ReplicatedGroup::start().await;
     let seen = diagnosis(&group.url()).await;
     assert_eq!(seen.row.unwrap().id, "P3", "{seen:?}");

@@ -129,7 +129,7 @@ async fn the_guides_whole_user_works() {
 }
 
 #[tokio::test]
-async fn whoever_has_one_prefix_reaches_no_other() {
+async fn a_user_limited_to_one_prefix_reaches_no_other() {
     for needs in OBJECT_NEEDS.iter().filter(|needs| !specs(&needs.object).is_empty()) {
         let trial = Trial::of(needs).await;
         for name in ["store:x", "shop", "x{shop:}", "SHOP:x"] {
@@ -147,7 +147,7 @@ async fn whoever_has_one_prefix_reaches_no_other() {
 }
 
 #[tokio::test]
-async fn what_every_client_needs_is_needed() {
+async fn each_base_permission_is_needed() {
     let needs = &OBJECT_NEEDS[0];
     let trial = Trial::of(needs).await;
     let url = format!("redis://u:hunter2@{}", trial.stage.server.address());

@@ -115,7 +115,7 @@ async fn one_busy_name_on_any_shard_leaves_the_others_free() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_kind_on_any_shard_is_told_by_its_name() {
+async fn another_kind_on_any_shard_is_reported_by_its_name() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
     let names = names(&cluster).await;

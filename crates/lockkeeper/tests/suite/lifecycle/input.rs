@@ -16,7 +16,7 @@ in_both_layouts!(
     accepted_leases_reach_the_server_whole,
     numbers_travel_as_decimal_text,
     the_last_tokens_are_exact_and_then_exhausted,
-    a_record_that_holds_no_token_is_told_and_left_alone,
+    a_record_that_holds_no_token_is_reported_and_left_alone,
     strange_names_work_or_are_refused,
 );
 
@@ -156,7 +156,7 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
     }
 }
 
-async fn a_record_that_holds_no_token_is_told_and_left_alone(layout: Layout) {
+async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout) {
     let stage = Stage::new(layout);
     let keeper = stage.keeper().await;
     let mutex = stage.mutex(&keeper, "odd");

@@ -21,7 +21,7 @@ const ARGUMENTS: &str = "LOCKKEEPER_TEST_ARGUMENTS";
 pub(super) fn start(role: &str, arguments: &[String]) -> Process {
     let mut command = Command::new(std::env::current_exe().expect("the path of this program"));
     command
-        .args(["--exact", "lives::worker::role", "--ignored"])
+        .args(["--exact", "lifecycle::worker::role", "--ignored"])
         .args(["--nocapture", "--test-threads=1"])
         .env(ROLE, role)
         .env(ARGUMENTS, arguments.join("\n"));

@@ -4,7 +4,7 @@
 //! `tests/README.md` tells which case is which test. The long run of [`mixed`] can be made longer:
 //!
 //! ```sh
-//! LOCKKEEPER_SOAK_SECONDS=600 cargo test -p lockkeeper --test suite lives::mixed -- --nocapture
+//! LOCKKEEPER_SOAK_SECONDS=600 cargo test -p lockkeeper --test suite lifecycle::mixed -- --nocapture
 //! ```
 
 mod abandoned;
@@ -12,7 +12,6 @@ mod barrier;
 mod cancelled;
 mod clocks;
 mod election;
-mod ends_of_process;
 mod input;
 mod job_lock;
 mod kinds;
@@ -21,6 +20,7 @@ mod local_handoff;
 mod mixed;
 mod ownership;
 mod pauses;
+mod process_exit;
 mod renewal;
 mod stage;
 mod worker;

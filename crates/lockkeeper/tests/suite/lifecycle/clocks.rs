@@ -12,7 +12,7 @@ use super::stage::{SOON, Stage, SteeredClock, ms, soon};
 
 in_both_layouts!(
     a_machine_that_slept_has_lost_its_holds,
-    a_restored_machine_learns_that_its_hold_is_over,
+    a_restored_machine_learns_that_its_hold_expired,
     a_slow_clock_stays_inside_the_servers_interval,
     clocks_of_clients_may_differ_by_hours,
 );
@@ -68,7 +68,7 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
     stage.nothing_left().await;
 }
 
-async fn a_restored_machine_learns_that_its_hold_is_over(layout: Layout) {
+async fn a_restored_machine_learns_that_its_hold_expired(layout: Layout) {
     let stage = Stage::new(layout);
     let clock = SteeredClock::running();
     let keeper = steered(&stage, &clock).await;

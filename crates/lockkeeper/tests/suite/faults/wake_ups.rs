@@ -13,14 +13,14 @@ use super::bed::{Bed, SOON, locking, soon};
 use super::in_both_layouts;
 
 in_both_layouts!(
-    short_turns_pass_on_in_milliseconds,
+    short_holds_are_handed_off_in_milliseconds,
     a_dead_holder_costs_its_lease_and_no_more,
     a_foreign_holder_that_died_costs_its_lease_and_no_more,
     a_release_before_hundreds_of_waiters_is_no_herd,
 );
 
 /// B13: a lost race re-arms the wait, and is no reason for a sleep.
-async fn short_turns_pass_on_in_milliseconds(layout: Layout) {
+async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
     const KEEPERS: usize = 8;
     const ROUNDS: usize = 6;
     let bed = Bed::new(layout);

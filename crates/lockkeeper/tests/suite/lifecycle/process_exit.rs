@@ -10,7 +10,7 @@ use super::worker::Worker;
 
 in_both_layouts!(
     an_exit_with_a_guard_costs_the_lease,
-    an_exit_after_letting_go_costs_nothing,
+    an_exit_after_releasing_costs_nothing,
     killed_holders_cost_at_most_a_lease,
     a_forked_child_holds_nothing,
 );
@@ -48,7 +48,7 @@ async fn an_exit_with_a_guard_costs_the_lease(layout: Layout) {
     }
 }
 
-async fn an_exit_after_letting_go_costs_nothing(layout: Layout) {
+async fn an_exit_after_releasing_costs_nothing(layout: Layout) {
     let stage = Stage::new(layout);
     let mutex = stage.mutex(&stage.keeper().await, "flushed");
     // Closed in good order, or flushed as the last handle goes. The lease is much longer than the test.

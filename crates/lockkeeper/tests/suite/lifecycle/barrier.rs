@@ -28,7 +28,7 @@ async fn came(stage: &Stage, barrier: &Barrier, parties: u32, lease: Duration) -
 
 /// A party that is killed breaks the round for all others within its lease, and the next one for nobody.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_party_breaks_the_round_within_its_lease() {
+async fn a_killed_participant_breaks_the_round_within_its_lease() {
     let stage = Stage::new(Layout::Redisson);
     let barrier = stage.keeper().await.barrier("night", 4).lease(LONG);
     let mut first = came(&stage, &barrier, 4, LONG).await;
@@ -54,7 +54,7 @@ async fn a_killed_party_breaks_the_round_within_its_lease() {
 
 /// A party that stands still past its lease is one that died; when it goes on, it is told so.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_party_finds_the_round_broken() {
+async fn a_frozen_participant_finds_the_round_broken() {
     let stage = Stage::new(Layout::Redisson);
     let barrier = stage.keeper().await.barrier("night", 3).lease(LONG);
     let mut frozen = came(&stage, &barrier, 3, SHORT).await;
@@ -67,7 +67,7 @@ async fn a_frozen_party_finds_the_round_broken() {
 
 /// As long as all live, each may wait for longer than its lease, whatever else the processes do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn living_parties_outlast_their_leases() {
+async fn living_participants_outlast_their_leases() {
     let stage = Stage::new(Layout::Redisson);
     let keeper = stage.keeper().await;
     let barrier = keeper.barrier("night", 3).lease(LONG);

@@ -37,7 +37,7 @@ async fn nothing_is_left(bed: &Bed) {
 
 /// B26: any elapsed millisecond must not count as "time is up".
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zero_wait_takes_free_names_on_a_slow_line() {
+async fn a_zero_wait_takes_free_names_on_a_slow_network() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = ready(&bed).await;
     let _slow = bed.proxy.on(Matcher::any()).delay_requests(Duration::from_millis(2));
@@ -70,7 +70,7 @@ async fn a_lost_reply_costs_no_token_of_any_name() {
 
 /// B40: the grant comes to a caller that has gone, and every name is given back long before the lease ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancelled_acquire_gives_every_name_back() {
+async fn a_cancelled_acquire_releases_every_name() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = ready(&bed).await;
     let held_back = bed.proxy.on(acquires()).hold_replies();

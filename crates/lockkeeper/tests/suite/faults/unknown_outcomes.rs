@@ -12,9 +12,9 @@ use super::in_both_layouts;
 use crate::scripts::{acquires, releases, renewals};
 
 in_both_layouts!(
-    a_cancelled_acquire_is_given_back_and_not_renewed,
+    a_cancelled_acquire_is_released_and_not_renewed,
     a_slow_reply_leaves_one_hold,
-    an_acquire_answered_too_late_is_given_back,
+    an_acquire_answered_too_late_is_released,
     a_frozen_server_grants_nothing_afterwards,
     a_frozen_server_grants_nothing_to_the_dead,
     a_lost_reply_costs_no_token,
@@ -30,7 +30,7 @@ in_both_layouts!(
 );
 
 /// B40: the grant comes to a caller that has gone.
-async fn a_cancelled_acquire_is_given_back_and_not_renewed(layout: Layout) {
+async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
     let held_back = bed.proxy.on(acquires("cancelled")).hold_replies();
@@ -84,7 +84,7 @@ async fn a_slow_reply_leaves_one_hold(layout: Layout) {
 }
 
 /// B44: the reply comes after the response limit, to a caller that was told so.
-async fn an_acquire_answered_too_late_is_given_back(layout: Layout) {
+async fn an_acquire_answered_too_late_is_released(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(100);
     let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;

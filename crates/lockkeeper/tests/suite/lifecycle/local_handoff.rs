@@ -20,12 +20,12 @@ in_both_layouts!(
     the_budget_ends_by_count,
     a_block_of_tokens_stays_within_the_floor,
     each_local_guard_has_its_whole_fixed_lease,
-    a_hold_lost_by_deadline_is_not_handed_over,
-    a_hold_gone_on_the_server_is_not_handed_over,
-    a_doubtful_hold_is_not_handed_over,
+    a_hold_lost_by_deadline_is_not_handed_off,
+    a_hold_gone_on_the_server_is_not_handed_off,
+    a_doubtful_hold_is_not_handed_off,
     another_process_gets_in_under_a_hot_queue,
     a_try_after_a_drop_waits_for_the_slow_release,
-    a_line_behind_a_busy_first_attempt_is_not_forgotten,
+    a_queue_behind_a_busy_first_attempt_is_not_forgotten,
 );
 
 type Locking<'a> = Pin<Box<dyn Future<Output = Result<MutexGuard, Error>> + 'a>>;
@@ -177,7 +177,7 @@ async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
     assert!(turns.stage.left("turns").await <= 5051);
 }
 
-async fn a_hold_lost_by_deadline_is_not_handed_over(layout: Layout) {
+async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
     let builder = || Keeper::builder().handoff_budget(Duration::from_secs(7200), 100);
     for dropped in [false, true] {
         let turns = Turns::new(layout, builder(), Lease::renewed(ms(1500))).await;
@@ -197,7 +197,7 @@ async fn a_hold_lost_by_deadline_is_not_handed_over(layout: Layout) {
     }
 }
 
-async fn a_hold_gone_on_the_server_is_not_handed_over(layout: Layout) {
+async fn a_hold_gone_on_the_server_is_not_handed_off(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(Duration::from_secs(7200), 100);
     let turns = Turns::new(layout, builder, Lease::renewed(ms(900))).await;
     let (first, mut line) = turns.begin(1).await;
@@ -212,7 +212,7 @@ async fn a_hold_gone_on_the_server_is_not_handed_over(layout: Layout) {
     assert_eq!(turns.stage.holder("turns").await.as_deref(), Some(second.owner()));
 }
 
-async fn a_doubtful_hold_is_not_handed_over(layout: Layout) {
+async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(Duration::from_secs(7200), 100);
     let turns = Turns::new(layout, builder, long_lease()).await;
     let (first, mut line) = turns.begin(1).await;
@@ -299,7 +299,7 @@ async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
 
 /// The first caller's own attempt is under way when others line up behind it; then it is told "busy", and waits with them
 /// or gives up.
-async fn a_line_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
+async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
     let stage = Stage::new(layout);
     let holder = stage.mutex(&stage.keeper().await, "line");
     for patient in [true, false] {

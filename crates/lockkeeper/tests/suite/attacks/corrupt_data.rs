@@ -81,7 +81,7 @@ fn keys() -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nonsense_is_told_and_stops_nobody() {
+async fn corrupt_data_is_reported_and_blocks_no_caller() {
     let server = RedisServer::start();
     let mut connection = server.connection().await;
     let keeper = Keeper::connect(&server.url()).await.unwrap();

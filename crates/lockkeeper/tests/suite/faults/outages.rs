@@ -17,11 +17,11 @@ in_both_layouts!(
     waits_end_on_time_when_refused,
     waits_end_on_time_while_writes_are_paused,
     a_black_hole_without_a_reset_is_found_out,
-    polling_ends_on_time_on_a_slow_line,
+    polling_ends_on_time_on_a_slow_network,
     a_cancelled_wait_leaves_the_holder_alone,
     each_outcome_has_an_error_of_its_own,
-    a_paused_server_costs_the_hold_and_says_so,
-    a_sleeping_server_costs_the_hold_and_says_so,
+    a_paused_server_costs_the_hold_and_reports_it,
+    a_sleeping_server_costs_the_hold_and_reports_it,
 );
 
 /// What is wrong with the server or the way to it.
@@ -195,7 +195,7 @@ async fn a_black_hole_without_a_reset_is_found_out(layout: Layout) {
 }
 
 /// B10: pauses and slow answers are both charged to the budget.
-async fn polling_ends_on_time_on_a_slow_line(layout: Layout) {
+async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
     let _guard = bed.mutex(&holder, "polled").lock().await.unwrap();
@@ -315,7 +315,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
 }
 
 /// H09: no renewal comes through, and the holder's own clock decides; what the server says later changes nothing.
-async fn a_paused_server_costs_the_hold_and_says_so(layout: Layout) {
+async fn a_paused_server_costs_the_hold_and_reports_it(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
     let lease = Lease::renewed(Duration::from_secs(1));
@@ -347,7 +347,7 @@ async fn a_paused_server_costs_the_hold_and_says_so(layout: Layout) {
 }
 
 /// H09, with a server that does nothing at all for a while.
-async fn a_sleeping_server_costs_the_hold_and_says_so(layout: Layout) {
+async fn a_sleeping_server_costs_the_hold_and_reports_it(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
     let lease = Lease::renewed(Duration::from_millis(800));

@@ -20,9 +20,9 @@ in_both_layouts!(
     nothing_is_renewed_after_many_fast_cycles,
     a_bad_entry_does_not_hurt_the_batch,
     a_lost_reply_of_a_batch_hurts_nobody,
-    a_deleted_key_is_told_and_never_made_again,
-    a_far_too_long_life_is_cut_by_the_next_renewal,
-    a_cut_holder_is_told_by_its_own_clock_before_the_next,
+    a_deleted_key_is_reported_and_never_made_again,
+    a_far_too_long_ttl_is_cut_by_the_next_renewal,
+    a_disconnected_holder_notices_the_loss_before_the_next_grant,
     one_guard_is_extended_any_number_of_times,
 );
 
@@ -161,11 +161,11 @@ async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
         !log.iter().any(|request| is_renewal(request)),
         "a renewal without a hold goes on"
     );
-    lives_follow_their_holds(&stage);
+    key_ttls_follow_their_holds(&stage);
 }
 
 /// By the server's own record: nobody's expiry is touched between an end and the next grant.
-fn lives_follow_their_holds(stage: &Stage) {
+fn key_ttls_follow_their_holds(stage: &Stage) {
     let mut held: HashMap<String, bool> = HashMap::new();
     let mut grants = 0;
     for command in stage.server.append_only_commands().unwrap() {
@@ -264,7 +264,7 @@ async fn a_lost_reply_of_a_batch_hurts_nobody(layout: Layout) {
     }
 }
 
-async fn a_deleted_key_is_told_and_never_made_again(layout: Layout) {
+async fn a_deleted_key_is_reported_and_never_made_again(layout: Layout) {
     let stage = Stage::new(layout);
     let keeper = stage.far_keeper(ms(2000)).await;
     let mutex = stage.mutex(&keeper, "deleted").lease(Lease::renewed(ms(600)));
@@ -290,7 +290,7 @@ async fn a_deleted_key_is_told_and_never_made_again(layout: Layout) {
     drop(soon("the lock anew", mutex.lock()).await.unwrap());
 }
 
-async fn a_far_too_long_life_is_cut_by_the_next_renewal(layout: Layout) {
+async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
     let stage = Stage::new(layout);
     let keeper = stage.keeper().await;
     let guard = stage
@@ -342,7 +342,7 @@ async fn a_far_too_long_life_is_cut_by_the_next_renewal(layout: Layout) {
     assert!(freed.elapsed() < Duration::from_secs(3), "{:?}", freed.elapsed());
 }
 
-async fn a_cut_holder_is_told_by_its_own_clock_before_the_next(layout: Layout) {
+async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: Layout) {
     let stage = Stage::new(layout);
     let other = stage.mutex(&stage.keeper().await, "cut");
     let keeper = stage.far_keeper(ms(300)).await;

@@ -17,7 +17,7 @@ on_both_engines!(
     nobody_tries_past_a_writer_that_waits,
     a_writer_that_gives_up_lets_readers_in,
     a_dropped_wait_of_a_writer_lets_readers_in,
-    a_reader_who_waits_goes_in_when_the_writer_has_been,
+    a_waiting_reader_enters_after_the_writer,
 );
 
 const fn ms(count: u64) -> Duration {
@@ -192,7 +192,7 @@ async fn a_dropped_wait_of_a_writer_lets_readers_in(stage: Stage) {
 }
 
 /// Between one writer and the next it is the turn of a reader who has waited for long, and looked since.
-async fn a_reader_who_waits_goes_in_when_the_writer_has_been(stage: Stage) {
+async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
     let (first, second, third) = (stage.keeper().await, stage.keeper().await, stage.keeper().await);
     let writer = first.rwlock("between").write().await.unwrap();
     let order = Arc::new(std::sync::Mutex::new(Vec::new()));
