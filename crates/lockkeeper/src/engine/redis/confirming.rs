@@ -14,12 +14,12 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
+use super::connection::Connection;
 use super::keeper_ended;
-use super::node::Node;
 use super::pool::Pool;
 use super::refusal::server_refused;
 use super::reply::number;
-use super::session::Session;
+use super::server::Server;
 use crate::engine::{Cause, StepError};
 
 /// How many acquires may wait for replicas at the same time; further ones wait for their turn.
@@ -47,20 +47,20 @@ pub(super) enum Purpose {
 
 impl Confirming {
     /// `None` if no replica is to confirm anything.
-    pub(super) fn new(node: &Arc<Node>, keeper: &Handle) -> Option<Arc<Self>> {
-        (node.config.replicas > 0).then(|| {
+    pub(super) fn new(server: &Arc<Server>, keeper: &Handle) -> Option<Arc<Self>> {
+        (server.config.replicas > 0).then(|| {
             Arc::new(Self {
-                pool: Arc::new(Pool::new(node, keeper, ACQUIRES)),
+                pool: Arc::new(Pool::new(server, keeper, ACQUIRES)),
                 acquires: Arc::new(Semaphore::new(ACQUIRES)),
                 renewals: Arc::new(Semaphore::new(RENEWALS)),
-                wanted: node.config.replicas,
-                limit: node.config.replica_limit,
+                wanted: server.config.replicas,
+                limit: server.config.replica_limit,
             })
         })
     }
 
     /// A connection on which nothing is under way, if it can be had in time.
-    pub(super) async fn lend(&self, purpose: Purpose, until: Instant) -> Result<Lent, StepError> {
+    pub(super) async fn lend(&self, purpose: Purpose, until: Instant) -> Result<ConfirmingCheckout, StepError> {
         let began = Instant::now();
         let room = match purpose {
             Purpose::Acquire => &self.acquires,
@@ -69,11 +69,11 @@ impl Confirming {
         let lending = async {
             let permit = Arc::clone(room).acquire_owned().await;
             let permit = permit.map_err(|_| keeper_ended())?;
-            let session = match self.pool.take() {
-                Some(session) => session,
+            let connection = match self.pool.take() {
+                Some(connection) => connection,
                 None => self.pool.open().await?,
             };
-            Ok(self.lent(session, Some(permit)))
+            Ok(self.checkout(connection, Some(permit)))
         };
         timeout_at(until, lending).await.unwrap_or_else(|_| {
             let missing = "free connection on which replicas could confirm";
@@ -82,18 +82,18 @@ impl Confirming {
     }
 
     /// Opens a connection beside a silent one. Idle connections are closed, since they may be just as dead.
-    pub(super) async fn lend_another(&self, until: Instant) -> Result<Lent, StepError> {
+    pub(super) async fn lend_another(&self, until: Instant) -> Result<ConfirmingCheckout, StepError> {
         self.pool.clear();
         let began = Instant::now();
         match timeout_at(until, self.pool.open()).await {
-            Ok(session) => Ok(self.lent(session?, None)),
+            Ok(connection) => Ok(self.checkout(connection?, None)),
             Err(_) => Err(StepError::none(Cause::NoReply("connection", began.elapsed()))),
         }
     }
 
-    fn lent(&self, session: Session, permit: Option<OwnedSemaphorePermit>) -> Lent {
-        Lent {
-            session,
+    fn checkout(&self, connection: Connection, permit: Option<OwnedSemaphorePermit>) -> ConfirmingCheckout {
+        ConfirmingCheckout {
+            connection,
             pool: Arc::clone(&self.pool),
             wanted: self.wanted,
             limit: self.limit,
@@ -104,19 +104,19 @@ impl Confirming {
 
 /// A connection that was lent to one caller. Dropped, it is closed: something may still be under way on it.
 #[derive(Debug)]
-pub(super) struct Lent {
-    session: Session,
+pub(super) struct ConfirmingCheckout {
+    connection: Connection,
     pool: Arc<Pool>,
     wanted: u32,
     limit: Duration,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Lent {
+impl ConfirmingCheckout {
     /// Its caller is done. What had no answer may still hold it up: then it is closed.
     pub(super) fn give_back(self, unanswered: bool) {
         if !unanswered {
-            self.pool.put_back(self.session);
+            self.pool.put_back(self.connection);
         }
     }
 
@@ -136,7 +136,7 @@ impl Lent {
     pub(super) fn missing(&self, answer: &Value) -> Option<StepError> {
         if let Value::ServerError(error) = answer {
             return Some(StepError::possible(
-                server_refused(&self.pool.node().config, error).cause,
+                server_refused(&self.pool.server().config, error).cause,
             ));
         }
         let confirmed = number(answer).and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
@@ -149,10 +149,10 @@ impl Lent {
     }
 }
 
-impl Deref for Lent {
-    type Target = Session;
+impl Deref for ConfirmingCheckout {
+    type Target = Connection;
 
-    fn deref(&self) -> &Session {
-        &self.session
+    fn deref(&self) -> &Connection {
+        &self.connection
     }
 }

@@ -13,9 +13,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, Either, select};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::confirming::{Confirming, Lent, Purpose};
-use super::link::{Checkout, Link};
-use super::session::Session;
+use super::confirming::{Confirming, ConfirmingCheckout, Purpose};
+use super::connection::Connection;
+use super::reconnecting::{Checkout, ReconnectingConnection};
 use super::{hold, inspect, operation, renewal};
 use crate::engine::{
     Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, NO_REPLY_AFTER, Released, Reply, Step, StepError,
@@ -28,13 +28,13 @@ type Outcome = Result<Answer, StepError>;
 
 /// Performs one step within `limit`.
 pub(super) async fn perform(
-    link: &Arc<Link>,
+    reconnecting: &Arc<ReconnectingConnection>,
     confirming: Option<&Arc<Confirming>>,
     step: Step,
     limit: Duration,
 ) -> Outcome {
     let until = Instant::now() + limit;
-    let route = Route::of(link, confirming, &step);
+    let route = Route::of(reconnecting, confirming, &step);
     let connection = route.connection(until).await?;
     request(route, connection, &step, route.patience(&step, limit), until).await
 }
@@ -42,7 +42,7 @@ pub(super) async fn perform(
 /// Sends a step and waits for the reply. If the connection is silent for as long as `patience`, the step is also sent on others.
 async fn request(
     route: Route<'_>,
-    connection: Connection<'_>,
+    connection: StepConnection<'_>,
     step: &Step,
     patience: Duration,
     until: Instant,
@@ -70,7 +70,7 @@ async fn request(
     };
     let (outcome, is_own_reply) = replied.unwrap_or_else(|| {
         // A busy client notices the end of the limit late.
-        let silence = route.link.node().silence(until - sent);
+        let silence = route.reconnecting.server().silence(until - sent);
         (Err(StepError::possible(Cause::NoReply("answer", silence))), false)
     });
     connection.give_back(!is_own_reply || is_unanswered(&outcome));
@@ -136,15 +136,15 @@ async fn resolve_release(outcome: Outcome, other: impl Future<Output = Outcome>)
     }
 }
 
-async fn send(connection: &Connection<'_>, step: &Step, until: Instant) -> Outcome {
-    let (session, lent) = (&**connection, connection.lent());
+async fn send(connection: &StepConnection<'_>, step: &Step, until: Instant) -> Outcome {
+    let (connection, checkout) = (&**connection, connection.checkout());
     match step {
-        Step::Acquire(acquire) => hold::acquire(session, lent, acquire, until).await,
-        Step::Renew(entries) => renewal::renew(session, lent, entries, until).await,
-        Step::Release(release) => hold::release(session, release).await,
-        Step::ForceRelease(ForceRelease(target)) => hold::force_release(session, target).await,
-        Step::Operate(operation) => operation::operate(session, operation, until).await,
-        Step::Inspect(Inspect(name)) => inspect::inspect(session, name).await,
+        Step::Acquire(acquire) => hold::acquire(connection, checkout, acquire, until).await,
+        Step::Renew(entries) => renewal::renew(connection, checkout, entries, until).await,
+        Step::Release(release) => hold::release(connection, release).await,
+        Step::ForceRelease(ForceRelease(target)) => hold::force_release(connection, target).await,
+        Step::Operate(operation) => operation::operate(connection, operation, until).await,
+        Step::Inspect(Inspect(name)) => inspect::inspect(connection, name).await,
     }
 }
 
@@ -163,20 +163,20 @@ fn is_unanswered(outcome: &Outcome) -> bool {
 /// Where one step gets its connections from.
 #[derive(Clone, Copy)]
 struct Route<'a> {
-    link: &'a Arc<Link>,
+    reconnecting: &'a Arc<ReconnectingConnection>,
     /// Set if replicas must confirm the step.
     confirming: Option<(&'a Arc<Confirming>, Purpose)>,
 }
 
 impl<'a> Route<'a> {
-    fn of(link: &'a Arc<Link>, confirming: Option<&'a Arc<Confirming>>, step: &Step) -> Self {
+    fn of(reconnecting: &'a Arc<ReconnectingConnection>, confirming: Option<&'a Arc<Confirming>>, step: &Step) -> Self {
         let purpose = match step {
             Step::Acquire(_) => Some(Purpose::Acquire),
             Step::Renew(_) => Some(Purpose::Renewal),
             _ => None,
         };
         Self {
-            link,
+            reconnecting,
             confirming: confirming.zip(purpose),
         }
     }
@@ -198,18 +198,22 @@ impl<'a> Route<'a> {
         }
     }
 
-    async fn connection(self, until: Instant) -> Result<Connection<'a>, StepError> {
+    async fn connection(self, until: Instant) -> Result<StepConnection<'a>, StepError> {
         match self.confirming {
-            Some((confirming, purpose)) => confirming.lend(purpose, until).await.map(Connection::Lent),
-            None => self.link.checkout(until).await.map(Connection::Shared),
+            Some((confirming, purpose)) => confirming.lend(purpose, until).await.map(StepConnection::Confirming),
+            None => self.reconnecting.checkout(until).await.map(StepConnection::Shared),
         }
     }
 
     /// Another connection than the silent one; `None` if there is none yet, or the silent one replied after all.
-    async fn another(self, silent: u64, until: Instant) -> Option<Connection<'a>> {
+    async fn another(self, silent: u64, until: Instant) -> Option<StepConnection<'a>> {
         let connection = match self.confirming {
-            Some((confirming, _)) => confirming.lend_another(until).await.map(Connection::Lent),
-            None => self.link.checkout_beside(silent, until).await.map(Connection::Shared),
+            Some((confirming, _)) => confirming.lend_another(until).await.map(StepConnection::Confirming),
+            None => self
+                .reconnecting
+                .checkout_beside(silent, until)
+                .await
+                .map(StepConnection::Shared),
         };
         let connection = connection.ok()?;
         if connection.id() == silent {
@@ -221,34 +225,34 @@ impl<'a> Route<'a> {
 }
 
 /// A connection that carries one request of a step.
-enum Connection<'a> {
+enum StepConnection<'a> {
     Shared(Checkout<'a>),
-    Lent(Lent),
+    Confirming(ConfirmingCheckout),
 }
 
-impl Connection<'_> {
-    const fn lent(&self) -> Option<&Lent> {
+impl StepConnection<'_> {
+    const fn checkout(&self) -> Option<&ConfirmingCheckout> {
         match self {
             Self::Shared(_) => None,
-            Self::Lent(lent) => Some(lent),
+            Self::Confirming(checkout) => Some(checkout),
         }
     }
 
     fn give_back(self, unanswered: bool) {
         match self {
             Self::Shared(checkout) => checkout.give_back(unanswered),
-            Self::Lent(lent) => lent.give_back(unanswered),
+            Self::Confirming(checkout) => checkout.give_back(unanswered),
         }
     }
 }
 
-impl Deref for Connection<'_> {
-    type Target = Session;
+impl Deref for StepConnection<'_> {
+    type Target = Connection;
 
-    fn deref(&self) -> &Session {
+    fn deref(&self) -> &Connection {
         match self {
             Self::Shared(checkout) => checkout,
-            Self::Lent(lent) => lent,
+            Self::Confirming(checkout) => checkout,
         }
     }
 }

@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 
 use redis::{Cmd, Value};
 
+use super::connection::Connection;
 use super::hold::run;
 use super::reply::{Status, any_text, text, time_left};
 use super::script::{OPENING, Script};
-use super::session::Session;
 use crate::base::name::Name;
 use crate::engine::inspection::{Content, Facts, Permits};
 use crate::engine::object::{self, MUTEX};
@@ -22,10 +22,10 @@ pub(super) static INSPECT: LazyLock<Script> = LazyLock::new(|| {
 /// How many fields of a hash are listed at most: a lock has few, and a peer's big hash must not hold up the server.
 const MOST_FIELDS: u32 = 10_000;
 
-pub(super) async fn inspect(session: &Session, name: &Name) -> Result<Answer, StepError> {
+pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answer, StepError> {
     let command = inspect_call(name.clone());
-    let sent = session.node().now();
-    run(session, &INSPECT, &command, sent, |told| {
+    let sent = connection.server().now();
+    run(connection, &INSPECT, &command, sent, |told| {
         (told.status == Status::Done).then_some(())?;
         let facts = read(told.rest, told.server_time / 1000)?;
         Some(Reply::Inspected(object::inspect(name, facts)))

@@ -5,16 +5,21 @@ use std::sync::Arc;
 use redis::{Pipeline, Value, cmd, pipe};
 use tokio::time::Instant;
 
-use super::link::Link;
+use super::connection::Connection;
+use super::reconnecting::ReconnectingConnection;
 use super::reply::{any_text, not_understood, text, time_left};
-use super::session::Session;
 use crate::base::owner::{LONGEST_PLAIN, may_be_plain};
 use crate::engine::{Cause, Cursor, KEYS_PER_STEP, Page, StepError};
 use crate::error::Refusal;
 
-pub(super) async fn list(link: &Arc<Link>, cursor: Cursor, pattern: &str, until: Instant) -> Result<Page, StepError> {
-    let session = link.checkout(until).await?;
-    let moves = session.node().failovers().map(|failovers| *failovers.borrow());
+pub(super) async fn list(
+    reconnecting: &Arc<ReconnectingConnection>,
+    cursor: Cursor,
+    pattern: &str,
+    until: Instant,
+) -> Result<Page, StepError> {
+    let connection = reconnecting.checkout(until).await?;
+    let moves = connection.server().failovers().map(|failovers| *failovers.borrow());
     if cursor.moves.is_some() && cursor.moves != moves {
         return Err(moved("the master has moved"));
     }
@@ -25,13 +30,13 @@ pub(super) async fn list(link: &Arc<Link>, cursor: Cursor, pattern: &str, until:
         .arg(pattern)
         .arg("COUNT")
         .arg(KEYS_PER_STEP);
-    let reply = session
+    let reply = connection
         .request(&command, until)
         .await
         .map_err(|failure| failure.error)?;
     let (position, keys) = read(&reply).ok_or_else(|| not_understood().error)?;
-    let keys = without_others(&session, keys, until).await?;
-    session.give_back(false);
+    let keys = without_others(&connection, keys, until).await?;
+    connection.give_back(false);
     let next = Cursor {
         position,
         moves,
@@ -42,10 +47,10 @@ pub(super) async fn list(link: &Arc<Link>, cursor: Cursor, pattern: &str, until:
 
 /// Without what can be no lock and tell of none, which is most of what a server has: to inspect a name costs it some twenty times as much as
 /// these questions. A key of which it does not answer them stays.
-async fn without_others(session: &Session, keys: Vec<String>, until: Instant) -> Result<Vec<String>, StepError> {
+async fn without_others(connection: &Connection, keys: Vec<String>, until: Instant) -> Result<Vec<String>, StepError> {
     let ask = async |questions: Pipeline| match questions.is_empty() {
         true => Ok(Vec::new()),
-        false => session
+        false => connection
             .request_all(&questions, until)
             .await
             .map_err(|failure| failure.error),

@@ -11,12 +11,12 @@ use super::calls::RENEW;
 use super::cluster::Survey;
 use super::config::RedisConfig;
 use super::connecting_error;
+use super::connection::Connection;
 use super::inspect::INSPECT;
-use super::node::Node;
 use super::quarantine::LOOK;
 use super::replicas::replicas;
 use super::script::Script;
-use super::session::Session;
+use super::server::Server;
 use crate::base::clock::SystemClock;
 use crate::engine::object::OBJECTS;
 use crate::engine::{Cause, StepError};
@@ -138,8 +138,8 @@ pub async fn load_scripts_everywhere(nodes: Vec<RedisConfig>) -> Result<Vec<Load
     for master in masters {
         let is_named_by_sentinels = master.has_sentinels();
         let server = master.server();
-        let session = match open(master).await {
-            Ok(session) => session,
+        let connection = match open(master).await {
+            Ok(connection) => connection,
             Err(error) if is_named_by_sentinels => return Err(error),
             Err(error) => {
                 all.push(Loaded {
@@ -150,10 +150,10 @@ pub async fn load_scripts_everywhere(nodes: Vec<RedisConfig>) -> Result<Vec<Load
             }
         };
         all.push(Loaded {
-            server: session.server().server(),
-            error: load_into(&session).await.err(),
+            server: connection.endpoint_config().server(),
+            error: load_into(&connection).await.err(),
         });
-        for replica in replicas(&session).await {
+        for replica in replicas(&connection).await {
             all.push(Loaded {
                 server: replica.server(),
                 error: load_scripts(replica).await.err(),
@@ -163,19 +163,19 @@ pub async fn load_scripts_everywhere(nodes: Vec<RedisConfig>) -> Result<Vec<Load
     Ok(all)
 }
 
-async fn open(mut config: RedisConfig) -> Result<Session, Error> {
+async fn open(mut config: RedisConfig) -> Result<Connection, Error> {
     // Loading must not begin one.
     config.quarantine = None;
-    let node = Arc::new(Node::new(config, Arc::new(SystemClock))?);
-    Session::open(&node, |_| {}).await.map_err(connecting_error)
+    let node = Arc::new(Server::new(config, Arc::new(SystemClock))?);
+    Connection::open(&node).await.map_err(connecting_error)
 }
 
-async fn load_into(session: &Session) -> Result<Vec<LuaScript>, Error> {
+async fn load_into(connection: &Connection) -> Result<Vec<LuaScript>, Error> {
     let until = Instant::now() + LOADING;
     let scripts = scripts();
     for script in &scripts {
         let command = redis::cmd("SCRIPT").arg("LOAD").arg(&script.text).to_owned();
-        let reply = session
+        let reply = connection
             .request(&command, until)
             .await
             .map_err(|failure| connecting_error(failure.error))?;

@@ -1,7 +1,7 @@
 //! The Redis engine: one server, or the master among several, reached by three connections.
 //!
-//! [`node`] is one keeper of the state, [`place`] where it is at present, by a fixed address or by [`sentinel`]; [`session`] one
-//! connection to it and [`link`] one that is made again when it is over; [`lanes`] says which link a call takes, and
+//! [`server`] is one keeper of the state, [`endpoint`] where it is at present, by a fixed address or by [`sentinel`]; [`connection`] one
+//! connection to it and [`reconnecting`] one that is made again when it is over; [`connections`] says which link a call takes, and
 //! [`confirming`] has connections on which replicas confirm. [`hedging`] performs a step, on a second connection if need be.
 //! [`hold`], [`renewal`] and [`inspect`] turn steps into calls of the [objects](super::object)' scripts. [`signals`] listens.
 
@@ -10,30 +10,30 @@ pub(crate) mod calls;
 pub(crate) mod cluster;
 mod config;
 mod confirming;
+mod connection;
+mod connections;
 mod diagnosis;
+mod endpoint;
 mod hedging;
 mod hold;
 mod inspect;
-mod lanes;
-mod link;
 mod listing;
 mod loading;
-mod node;
 mod offset;
 mod operation;
 pub(crate) mod optimistic;
 mod parameters;
 mod permissions;
-mod place;
 mod pool;
 mod quarantine;
+mod reconnecting;
 mod refusal;
 mod renewal;
 mod replicas;
 pub(crate) mod reply;
 pub(crate) mod script;
 mod sentinel;
-mod session;
+mod server;
 mod signals;
 #[cfg(feature = "tls")]
 mod tls;
@@ -54,11 +54,11 @@ use tokio::time::Instant;
 pub(crate) use self::config::Deployment;
 pub use self::config::RedisConfig;
 use self::confirming::Confirming;
+use self::connections::Connections;
 pub use self::diagnosis::{Diagnosis, Finding, Row, Severity, diagnose, diagnose_all};
 use self::hedging::perform;
-use self::lanes::Lanes;
 pub use self::loading::{Loaded, LuaScript, load_scripts, load_scripts_everywhere, scripts};
-use self::node::Node;
+use self::server::Server;
 use self::uptime::Run;
 use super::{
     Cause, Cursor, Engine, Lane, Listing, SignalTable, Step, StepError, StepFuture, Subscription, Target, Topic,
@@ -68,8 +68,8 @@ use crate::error::Error;
 
 /// Keeps the state on one Redis or Valkey server.
 pub(crate) struct RedisEngine {
-    node: Arc<Node>,
-    lanes: Arc<Lanes>,
+    server: Arc<Server>,
+    connections: Arc<Connections>,
     confirming: Option<Arc<Confirming>>,
     signals: Arc<SignalTable>,
     updates: optimistic::Updates,
@@ -88,21 +88,21 @@ impl RedisEngine {
     ) -> Result<Arc<Self>, Error> {
         let engine = Self::new(config, clock, keeper)?;
         engine.reach().await.map_err(connecting_error)?;
-        if engine.confirming.is_none() && engine.node.failovers().is_some() {
-            engine.warn_of_second_masters(engine.lanes.keeper());
+        if engine.confirming.is_none() && engine.server.failovers().is_some() {
+            engine.warn_of_second_masters(engine.connections.keeper());
         }
         Ok(engine)
     }
 
     /// Makes the background connection, if there is none. The caller may be on no runtime of tokio's.
     pub(in crate::engine) async fn reach(&self) -> Result<(), StepError> {
-        let limit = self.node.config.connect_limit;
-        let link = Arc::clone(self.lanes.background());
+        let limit = self.server.config.connect_limit;
+        let reconnecting = Arc::clone(self.connections.background());
         // The keeper's runtime always has a timer.
         let connecting = self
-            .lanes
+            .connections
             .keeper()
-            .spawn(async move { link.session(Instant::now() + limit * 2).await });
+            .spawn(async move { reconnecting.connection(Instant::now() + limit * 2).await });
         match connecting.await {
             Ok(outcome) => outcome.map(drop),
             Err(_) => Err(keeper_ended()),
@@ -111,12 +111,12 @@ impl RedisEngine {
 
     /// The present run of the server, asked for on a connection that is made if need be; `None` where that is not learned.
     pub(in crate::engine) async fn run(&self, lane: Lane, until: Instant) -> Result<Option<Run>, StepError> {
-        let link = match Handle::try_current() {
-            Ok(current) => self.lanes.choose(lane, &current),
-            Err(_) => Arc::clone(self.lanes.background()),
+        let reconnecting = match Handle::try_current() {
+            Ok(current) => self.connections.choose(lane, &current),
+            Err(_) => Arc::clone(self.connections.background()),
         };
-        link.session(until).await?;
-        if !self.node.config.learns_uptime() {
+        reconnecting.connection(until).await?;
+        if !self.server.config.learns_uptime() {
             return Ok(None);
         }
         self.known_run().transpose()
@@ -124,12 +124,12 @@ impl RedisEngine {
 
     /// The run of the server that was met last.
     pub(in crate::engine) fn known_run(&self) -> Option<Result<Run, StepError>> {
-        self.node.uptime.run()
+        self.server.uptime.run()
     }
 
     /// Host and port, or the path of the socket.
     pub(in crate::engine) fn server(&self) -> String {
-        self.node.config.server()
+        self.server.config.server()
     }
 
     /// Tells the operator if a master that was replaced would go on granting for those who have not heard of it.
@@ -138,13 +138,13 @@ impl RedisEngine {
         drop(keeper.spawn(async move {
             let mut command = ::redis::cmd("CONFIG");
             command.arg("GET").arg("min-replicas-*");
-            let until = Instant::now() + engine.node.config.response_limit;
+            let until = Instant::now() + engine.server.config.response_limit;
             // Who may not ask is not told.
             let Ok(reply) = engine.ask(&command, until).await else { return };
             let settings = ::redis::from_redis_value(reply).unwrap_or_default();
             if !diagnosis::stops_alone(&settings) {
                 tracing::warn!(
-                    server = %engine.node.config.server(),
+                    server = %engine.server.config.server(),
                     "a master that was cut off goes on granting until its clients hear of the new one: set min-replicas-to-write 1 and min-replicas-max-lag 1"
                 );
             }
@@ -157,25 +157,28 @@ impl RedisEngine {
         clock: Arc<dyn Clock>,
         keeper: Handle,
     ) -> Result<Arc<Self>, Error> {
-        let node = Arc::new(Node::new(config, clock)?);
-        let lanes = Arc::new(Lanes::new(&node, keeper.clone()));
-        node.watch(&keeper);
-        if let Some(failovers) = node.failovers() {
-            drop(keeper.spawn(follow(failovers, Arc::downgrade(&lanes))));
+        let server = Arc::new(Server::new(config, clock)?);
+        let connections = Arc::new(Connections::new(&server, keeper.clone()));
+        server.watch(&keeper);
+        if let Some(failovers) = server.failovers() {
+            drop(keeper.spawn(follow(failovers, Arc::downgrade(&connections))));
         }
         Ok(Arc::new(Self {
-            signals: signals::start(&node, &keeper),
-            updates: optimistic::Updates::new(&node, &keeper),
-            confirming: Confirming::new(&node, &keeper),
-            node,
-            lanes,
+            signals: signals::start(&server, &keeper),
+            updates: optimistic::Updates::new(&server, &keeper),
+            confirming: Confirming::new(&server, &keeper),
+            server,
+            connections,
         }))
     }
 
     /// Asks something about the deployment, on the background connection.
     async fn ask(&self, command: &::redis::Cmd, until: Instant) -> Result<::redis::Value, StepError> {
-        let session = self.lanes.background().session(until).await?;
-        session.request(command, until).await.map_err(|failure| failure.error)
+        let connection = self.connections.background().connection(until).await?;
+        connection
+            .request(command, until)
+            .await
+            .map_err(|failure| failure.error)
     }
 
     /// Subscribes to a channel by its name.
@@ -190,10 +193,12 @@ impl RedisEngine {
 }
 
 /// Cuts the links over whenever the state has moved.
-async fn follow(mut failovers: watch::Receiver<u64>, lanes: Weak<Lanes>) {
+async fn follow(mut failovers: watch::Receiver<u64>, connections: Weak<Connections>) {
     while failovers.changed().await.is_ok() {
-        let Some(lanes) = lanes.upgrade() else { return };
-        lanes.moved();
+        let Some(connections) = connections.upgrade() else {
+            return;
+        };
+        connections.moved();
     }
 }
 
@@ -207,22 +212,22 @@ pub(in crate::engine) fn keeper_ended() -> StepError {
 
 impl Engine for RedisEngine {
     fn clock(&self) -> &Arc<dyn Clock> {
-        &self.node.clock
+        &self.server.clock
     }
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
         Box::pin(async move {
             if let Ok(current) = Handle::try_current() {
-                let link = self.lanes.choose(lane, &current);
-                return perform(&link, self.confirming.as_ref(), step, limit).await;
+                let reconnecting = self.connections.choose(lane, &current);
+                return perform(&reconnecting, self.confirming.as_ref(), step, limit).await;
             }
             // No runtime drives this future, so the keeper's does the work.
-            let link = Arc::clone(self.lanes.background());
+            let reconnecting = Arc::clone(self.connections.background());
             let confirming = self.confirming.clone();
             let work = self
-                .lanes
+                .connections
                 .keeper()
-                .spawn(async move { perform(&link, confirming.as_ref(), step, limit).await });
+                .spawn(async move { perform(&reconnecting, confirming.as_ref(), step, limit).await });
             work.await.unwrap_or_else(|_| Err(keeper_ended()))
         })
     }
@@ -230,16 +235,16 @@ impl Engine for RedisEngine {
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
         Box::pin(async move {
             if let Ok(current) = Handle::try_current() {
-                let link = self.lanes.choose(Lane::Foreground, &current);
-                return listing::list(&link, cursor, pattern, Instant::now() + limit).await;
+                let reconnecting = self.connections.choose(Lane::Foreground, &current);
+                return listing::list(&reconnecting, cursor, pattern, Instant::now() + limit).await;
             }
             // No runtime drives this future, so the keeper's does the work.
-            let link = Arc::clone(self.lanes.background());
+            let reconnecting = Arc::clone(self.connections.background());
             let pattern = pattern.to_owned();
             let work = self
-                .lanes
+                .connections
                 .keeper()
-                .spawn(async move { listing::list(&link, cursor, &pattern, Instant::now() + limit).await });
+                .spawn(async move { listing::list(&reconnecting, cursor, &pattern, Instant::now() + limit).await });
             work.await.unwrap_or_else(|_| Err(keeper_ended()))
         })
     }
@@ -249,22 +254,22 @@ impl Engine for RedisEngine {
     }
 
     fn hands_off(&self) -> bool {
-        self.node.config.hands_off()
+        self.server.config.hands_off()
     }
 
     fn failovers(&self) -> Option<watch::Receiver<u64>> {
-        self.node.failovers()
+        self.server.failovers()
     }
 
     fn round_trips(&self) -> u64 {
-        self.node.round_trips()
+        self.server.round_trips()
     }
 }
 
 impl fmt::Debug for RedisEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RedisEngine")
-            .field("node", &self.node)
+            .field("node", &self.server)
             .finish_non_exhaustive()
     }
 }

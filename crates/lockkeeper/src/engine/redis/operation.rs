@@ -3,18 +3,22 @@
 use tokio::time::Instant;
 
 use super::calls::Window;
+use super::connection::Connection;
 use super::hold::run;
 use super::reply::Status;
-use super::session::Session;
 use crate::engine::{Answer, Operation, Reply, StepError};
 
-pub(super) async fn operate(session: &Session, operation: &Operation, until: Instant) -> Result<Answer, StepError> {
-    let sent = session.node().now();
-    let window = Window::of(session, sent, until);
+pub(super) async fn operate(
+    connection: &Connection,
+    operation: &Operation,
+    until: Instant,
+) -> Result<Answer, StepError> {
+    let sent = connection.server().now();
+    let window = Window::of(connection, sent, until);
     let calls = operation.target.spec.calls;
     let (script, command) = calls.operate(operation, window)?;
     let ticket = operation.requests.sending(sent, window.use_by);
-    let settled = run(session, script, &command, sent, |told| {
+    let settled = run(connection, script, &command, sent, |told| {
         (told.status == Status::Done).then_some(())?;
         Some(Reply::Operated(calls.outcome(operation.action, told.rest)?))
     })

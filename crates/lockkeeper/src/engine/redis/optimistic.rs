@@ -31,8 +31,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 use self::transaction::{Outcome, Transaction};
-use super::node::Node;
 use super::pool::Pool;
+use super::server::Server;
 use crate::base::backoff::Backoff;
 use crate::engine::StepError;
 use crate::error::Error;
@@ -119,9 +119,9 @@ pub struct Updates {
 }
 
 impl Updates {
-    pub(super) fn new(node: &Arc<Node>, keeper: &Handle) -> Self {
+    pub(super) fn new(server: &Arc<Server>, keeper: &Handle) -> Self {
         Self {
-            pool: Arc::new(Pool::new(node, keeper, MOST_IDLE)),
+            pool: Arc::new(Pool::new(server, keeper, MOST_IDLE)),
             attempts: 16,
         }
     }
@@ -172,14 +172,14 @@ impl Updates {
 
 /// Watches and reads the keys. A kept connection may have been cut in the meantime: then it is replaced, once.
 async fn begin(pool: &Arc<Pool>, keys: &[&[u8]]) -> Result<(Transaction, Vec<Option<Vec<u8>>>), Error> {
-    if let Some(session) = pool.take() {
-        match Transaction::begin(pool, session, keys).await {
+    if let Some(connection) = pool.take() {
+        match Transaction::begin(pool, connection, keys).await {
             Err(Error::Unreachable { .. }) => {}
             settled => return settled,
         }
     }
-    let session = pool.open().await.map_err(|error| failed(&error))?;
-    Transaction::begin(pool, session, keys).await
+    let connection = pool.open().await.map_err(|error| failed(&error))?;
+    Transaction::begin(pool, connection, keys).await
 }
 
 /// The public form of a failure.

@@ -3,37 +3,37 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::runtime::Handle;
 
-use super::node::Node;
-use super::session::Session;
+use super::connection::Connection;
+use super::server::Server;
 use crate::engine::{Cause, StepError};
 
 /// Connections that one caller at a time has for itself.
 pub(super) struct Pool {
-    node: Arc<Node>,
+    server: Arc<Server>,
     keeper: Handle,
-    idle: Mutex<Vec<Session>>,
+    idle: Mutex<Vec<Connection>>,
     /// How many are kept for the next caller.
     most_idle: usize,
 }
 
 impl Pool {
-    pub(super) fn new(node: &Arc<Node>, keeper: &Handle, most_idle: usize) -> Self {
+    pub(super) fn new(server: &Arc<Server>, keeper: &Handle, most_idle: usize) -> Self {
         Self {
-            node: Arc::clone(node),
+            server: Arc::clone(server),
             keeper: keeper.clone(),
             idle: Mutex::default(),
             most_idle,
         }
     }
 
-    pub(super) fn node(&self) -> &Arc<Node> {
-        &self.node
+    pub(super) fn server(&self) -> &Arc<Server> {
+        &self.server
     }
 
     /// One that was kept. It may have been cut in the meantime.
-    pub(super) fn take(&self) -> Option<Session> {
+    pub(super) fn take(&self) -> Option<Connection> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        idle.retain(|session| !session.is_over());
+        idle.retain(|connection| !connection.is_over());
         idle.pop()
     }
 
@@ -43,17 +43,17 @@ impl Pool {
     }
 
     /// Takes one back on which nothing is under way.
-    pub(super) fn put_back(&self, session: Session) {
+    pub(super) fn put_back(&self, connection: Connection) {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        if idle.len() < self.most_idle && !session.is_over() {
-            idle.push(session);
+        if idle.len() < self.most_idle && !connection.is_over() {
+            idle.push(connection);
         }
     }
 
-    pub(super) async fn open(&self) -> Result<Session, StepError> {
-        let node = Arc::clone(&self.node);
+    pub(super) async fn open(&self) -> Result<Connection, StepError> {
+        let server = Arc::clone(&self.server);
         // The connection may serve callers on any runtime: its driver must outlive theirs.
-        let opening = self.keeper.spawn(async move { Session::open(&node, |_| {}).await });
+        let opening = self.keeper.spawn(async move { Connection::open(&server).await });
         opening.await.unwrap_or_else(|_| {
             Err(StepError::none(Cause::Unreachable(
                 "the keeper's runtime has ended".to_owned(),
@@ -64,6 +64,8 @@ impl Pool {
 
 impl fmt::Debug for Pool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pool").field("node", &self.node).finish_non_exhaustive()
+        f.debug_struct("Pool")
+            .field("node", &self.server)
+            .finish_non_exhaustive()
     }
 }

@@ -12,9 +12,9 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 use tokio::time::Instant;
 
+use super::connection::Connection;
 use super::reply::{Status, not_understood, number, refused, text, time_reply, told};
 use super::script::{OPENING, Script};
-use super::session::Session;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::{Cause, StepError};
 
@@ -40,10 +40,13 @@ pub(super) struct Quarantine {
 
 impl Quarantine {
     /// Asks the server who it is, and whether it is the one that granted last.
-    pub(super) async fn look(session: &Session, longest: Duration, until: Instant) -> Result<Self, StepError> {
+    pub(super) async fn look(connection: &Connection, longest: Duration, until: Instant) -> Result<Self, StepError> {
         let mut info = redis::cmd("INFO");
         info.arg("server");
-        let told_of_server = session.request(&info, until).await.map_err(|failure| failure.error)?;
+        let told_of_server = connection
+            .request(&info, until)
+            .await
+            .map_err(|failure| failure.error)?;
         let run = text_of(&told_of_server)
             .lines()
             .find_map(|line| line.strip_prefix("run_id:"))
@@ -51,7 +54,7 @@ impl Quarantine {
             .trim()
             .to_owned();
         let (script, command) = look_call(&run, span(longest));
-        let (reply, _) = session
+        let (reply, _) = connection
             .evaluate(script, &command, &Vec::new)
             .await
             .map_err(|failure| failure.error)?;
@@ -66,7 +69,7 @@ impl Quarantine {
         let from = from.ok_or_else(|| not_understood().error)?;
         if from > told.server_time {
             tracing::warn!(
-                server = %session.node().config.server(), left = ?Duration::from_micros(from - told.server_time),
+                server = %connection.server().config.server(), left = ?Duration::from_micros(from - told.server_time),
                 "the server lost its data or was replaced; nothing is granted for the longest lease"
             );
         }
@@ -79,10 +82,15 @@ impl Quarantine {
 
     /// For how long this run of a server would grant nothing from now on. Unlike a [look](Self::look) it begins no quarantine. `None` if
     /// the server does not tell.
-    pub(super) async fn left(session: &Session, run: &str, longest: Duration, until: Instant) -> Option<Duration> {
+    pub(super) async fn left(
+        connection: &Connection,
+        run: &str,
+        longest: Duration,
+        until: Instant,
+    ) -> Option<Duration> {
         let mut both = redis::pipe();
         both.cmd("GET").arg(RECORD).cmd("TIME");
-        let replies = session.request_all(&both, until).await.ok()?;
+        let replies = connection.request_all(&both, until).await.ok()?;
         let [record, time] = replies.as_slice() else {
             return None;
         };

@@ -5,9 +5,9 @@ use redis::Value;
 use tokio::time::Instant;
 
 use super::calls::{Call, Part, Window};
-use super::confirming::Lent;
+use super::confirming::ConfirmingCheckout;
+use super::connection::{Connection, Failure};
 use super::reply::{Status, not_understood, place, refused, told};
-use super::session::{Failure, Session};
 use crate::base::clock::Moment;
 use crate::engine::{Answer, Cause, Renew, Renewed, Reply, StepError};
 
@@ -32,18 +32,23 @@ struct Told {
     server_time: u64,
 }
 
-/// Renews all entries; where replicas must confirm that, on a connection that was `lent` for it. The batches travel together, and none
+/// Renews all entries; where replicas must confirm that, on a connection that was `checkout` for it. The batches travel together, and none
 /// waits for another or suffers from its failure.
 pub(super) async fn renew(
-    session: &Session,
-    lent: Option<&Lent>,
+    connection: &Connection,
+    checkout: Option<&ConfirmingCheckout>,
     entries: &[Renew],
     until: Instant,
 ) -> Result<Answer, StepError> {
     let batches = batches(entries);
-    let told = join_all(batches.iter().map(|batch| renew_batch(session, lent, batch, until))).await;
+    let told = join_all(
+        batches
+            .iter()
+            .map(|batch| renew_batch(connection, checkout, batch, until)),
+    )
+    .await;
 
-    let now = session.node().now();
+    let now = connection.server().now();
     let mut results: Vec<Result<Renewed, StepError>> = vec![Ok(Renewed::Held); entries.len()];
     // A hold is confirmed from the sending of its copy: with several batches, from the first.
     let (mut sent, mut server_time) = (now, u64::MAX);
@@ -72,7 +77,7 @@ pub(super) async fn renew(
         reply: Reply::Renewed(results),
         sent,
         server_time: if server_time == u64::MAX {
-            session.offset().server_time(now)
+            connection.offset().server_time(now)
         } else {
             server_time
         },
@@ -102,42 +107,45 @@ fn batches(entries: &[Renew]) -> Vec<Vec<Part<'_>>> {
 }
 
 async fn renew_batch(
-    session: &Session,
-    lent: Option<&Lent>,
+    connection: &Connection,
+    checkout: Option<&ConfirmingCheckout>,
     batch: &[Part<'_>],
     until: Instant,
 ) -> Result<Told, StepError> {
-    let first = renew_once(session, lent, batch, until).await;
+    let first = renew_once(connection, checkout, batch, until).await;
     match first {
         // The refusal told the server's time: the next copy has a use-by that fits.
-        Err(StepError { cause: Cause::Late, .. }) => renew_once(session, lent, batch, until).await,
+        Err(StepError { cause: Cause::Late, .. }) => renew_once(connection, checkout, batch, until).await,
         outcome => outcome,
     }
 }
 
 async fn renew_once(
-    session: &Session,
-    lent: Option<&Lent>,
+    connection: &Connection,
+    checkout: Option<&ConfirmingCheckout>,
     batch: &[Part<'_>],
     until: Instant,
 ) -> Result<Told, StepError> {
     let lease = batch[0].entry.lease;
-    if let Some(cause) = session.quarantine().and_then(|quarantine| quarantine.too_long(lease)) {
+    if let Some(cause) = connection
+        .quarantine()
+        .and_then(|quarantine| quarantine.too_long(lease))
+    {
         return Err(StepError::none(cause));
     }
-    let sent = session.node().now();
-    let window = Window::of(session, sent, until);
+    let sent = connection.server().now();
+    let window = Window::of(connection, sent, until);
     let (script, command) = renew_call(batch, window);
     let tickets: Vec<_> = batch
         .iter()
         .map(|part| part.entry.requests.sending(sent, window.use_by))
         .collect();
-    let wait = || lent.map(|lent| lent.wait(until)).into_iter().collect();
-    let outcome = match session.evaluate(script, &command, &wait).await {
-        Ok((value, confirmed)) => read(session, &value, batch.len(), sent).map(|told| Told {
-            unconfirmed: lent
+    let wait = || checkout.map(|checkout| checkout.wait(until)).into_iter().collect();
+    let outcome = match connection.evaluate(script, &command, &wait).await {
+        Ok((value, confirmed)) => read(connection, &value, batch.len(), sent).map(|told| Told {
+            unconfirmed: checkout
                 .zip(confirmed.first())
-                .and_then(|(lent, confirmed)| lent.missing(confirmed)),
+                .and_then(|(checkout, confirmed)| checkout.missing(confirmed)),
             ..told
         }),
         Err(failure) => Err(failure),
@@ -149,9 +157,11 @@ async fn renew_once(
     outcome.map_err(|failure| failure.error)
 }
 
-fn read(session: &Session, value: &Value, parts: usize, sent: Moment) -> Result<Told, Failure> {
+fn read(connection: &Connection, value: &Value, parts: usize, sent: Moment) -> Result<Told, Failure> {
     let told = told(value).ok_or_else(not_understood)?;
-    session.offset().learn(told.server_time, sent, session.node().now());
+    connection
+        .offset()
+        .learn(told.server_time, sent, connection.server().now());
     if let Some(error) = refused(&told) {
         return Err(Failure { error, settled: true });
     }

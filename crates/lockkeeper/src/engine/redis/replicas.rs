@@ -3,13 +3,13 @@
 use tokio::time::Instant;
 
 use super::config::RedisConfig;
+use super::connection::Connection;
 use super::reply::text;
-use super::session::Session;
 
 /// Those that follow this master, if it tells.
-pub(super) async fn replicas(session: &Session) -> Vec<RedisConfig> {
-    let until = Instant::now() + session.node().config.response_limit;
-    let Ok(role) = session.request(&redis::cmd("ROLE"), until).await else {
+pub(super) async fn replicas(connection: &Connection) -> Vec<RedisConfig> {
+    let until = Instant::now() + connection.server().config.response_limit;
+    let Ok(role) = connection.request(&redis::cmd("ROLE"), until).await else {
         return Vec::new();
     };
     let [role, _, replicas] = role.as_sequence().unwrap_or_default() else {
@@ -25,5 +25,7 @@ pub(super) async fn replicas(session: &Session) -> Vec<RedisConfig> {
         };
         Some((text(host)?, text(port)?.parse().ok()?))
     });
-    addresses.map(|(host, port)| session.server().at(host, port)).collect()
+    addresses
+        .map(|(host, port)| connection.endpoint_config().at(host, port))
+        .collect()
 }

@@ -2,7 +2,7 @@
 
 use redis::Value;
 
-use super::session::Failure;
+use super::connection::Failure;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 

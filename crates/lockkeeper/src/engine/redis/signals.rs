@@ -16,8 +16,8 @@ use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until};
 
-use super::node::Node;
-use super::session::Session;
+use super::connection::Connection;
+use super::server::Server;
 use crate::base::backoff::Backoff;
 use crate::engine::{Channel, HandoffMessage, OUTSIDE_TURN, SignalChange, SignalTable};
 
@@ -25,14 +25,14 @@ use crate::engine::{Channel, HandoffMessage, OUTSIDE_TURN, SignalChange, SignalT
 const BATCH: usize = 500;
 
 /// Starts the listening task. It ends with the table, and connects when a channel first comes into use.
-pub(super) fn start(node: &Arc<Node>, keeper: &Handle) -> Arc<SignalTable> {
+pub(super) fn start(server: &Arc<Server>, keeper: &Handle) -> Arc<SignalTable> {
     let (sender, changes) = mpsc::unbounded_channel();
     let table = Arc::new(SignalTable::new(move |change| {
         // Nobody listens any more only when the keeper's runtime has ended: then no channel is ever live.
         drop(sender.send(change));
     }));
     let listener = Listener {
-        node: Arc::clone(node),
+        server: Arc::clone(server),
         table: Arc::downgrade(&table),
         changes,
         wanted: HashMap::new(),
@@ -44,7 +44,7 @@ pub(super) fn start(node: &Arc<Node>, keeper: &Handle) -> Arc<SignalTable> {
 }
 
 struct Listener {
-    node: Arc<Node>,
+    server: Arc<Server>,
     table: Weak<SignalTable>,
     changes: UnboundedReceiver<SignalChange>,
     /// The channels in use.
@@ -67,7 +67,7 @@ impl Listener {
     async fn run(mut self) {
         let mut backoff = Backoff::reconnecting();
         while let Ok(()) = self.until_wanted().await {
-            match Line::open(&self.node, self.table.clone()).await {
+            match Line::open(&self.server, self.table.clone()).await {
                 Some(line) => {
                     let listened = self.listen(line, &mut backoff).await;
                     for channel in self.wanted.values() {
@@ -76,9 +76,9 @@ impl Listener {
                     if listened.is_err() {
                         return;
                     }
-                    tracing::debug!(server = %self.node.config.server(), "the signal connection is over");
+                    tracing::debug!(server = %self.server.config.server(), "the signal connection is over");
                 }
-                None => tracing::debug!(server = %self.node.config.server(), "no signal connection"),
+                None => tracing::debug!(server = %self.server.config.server(), "no signal connection"),
             }
             if self.pause(backoff.next()).await.is_err() {
                 return;
@@ -127,7 +127,7 @@ impl Listener {
 
     /// Keeps one connection's subscriptions in line until it is over.
     async fn listen(&mut self, mut line: Line, backoff: &mut Backoff) -> Result<(), Closed> {
-        let period = self.node.config.heartbeat;
+        let period = self.server.config.heartbeat;
         let mut beat = interval_at(Instant::now() + period, period);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.touched = self.wanted.keys().cloned().collect();
@@ -146,10 +146,10 @@ impl Listener {
             tokio::select! {
                 change = self.changes.recv() => self.take(change.ok_or(Closed)?),
                 () = line.over.notified() => return Ok(()),
-                () = line.session.moved() => return Ok(()),
+                () = line.connection.moved() => return Ok(()),
                 _ = beat.tick(), if !self.wanted.is_empty() => {
                     // A replica answers, and tells of most that happens; but the master takes its listeners for gone.
-                    if line.demotions != self.node.demotions() || !line.is_alive(Instant::now() + period).await {
+                    if line.demotions != self.server.demotions() || !line.is_alive(Instant::now() + period).await {
                         return Ok(());
                     }
                 }
@@ -165,7 +165,7 @@ impl Listener {
             && !std::mem::replace(&mut self.refusal_told, true)
         {
             tracing::warn!(
-                server = %self.node.config.server(), error = %error,
+                server = %self.server.config.server(), error = %error,
                 "the server refuses a subscription; waiting goes on by looking again and again"
             );
         }
@@ -174,7 +174,7 @@ impl Listener {
 
 /// One connection for signals, with what the server has confirmed on it.
 struct Line {
-    session: Session,
+    connection: Connection,
     /// How often a server had said that it is a replica when the connection was made.
     demotions: u64,
     subscribed: HashSet<Arc<str>>,
@@ -189,7 +189,7 @@ struct Line {
 }
 
 impl Line {
-    async fn open(node: &Arc<Node>, table: Weak<SignalTable>) -> Option<Self> {
+    async fn open(server: &Arc<Server>, table: Weak<SignalTable>) -> Option<Self> {
         let over = Arc::new(Notify::new());
         let heard = Arc::new(AtomicBool::new(false));
         let leaving = Arc::new(AtomicI64::new(0));
@@ -199,10 +199,12 @@ impl Line {
             leaving: Arc::clone(&leaving),
             over: Arc::clone(&over),
         };
-        let demotions = node.demotions();
-        let session = Session::open(node, move |push| ear.hear(&push)).await.ok()?;
+        let demotions = server.demotions();
+        let connection = Connection::open_with_pushes(server, move |push| ear.hear(&push))
+            .await
+            .ok()?;
         Some(Self {
-            session,
+            connection,
             demotions,
             subscribed: HashSet::new(),
             refused: HashMap::new(),
@@ -239,7 +241,7 @@ impl Line {
     /// Sends the wishes, one channel a command, and takes in what the server confirms. Tells the refusals, or `None` if
     /// the connection cannot be relied on any more.
     async fn grant(&mut self, wishes: &[Wish], until: Instant) -> Option<Vec<String>> {
-        let sharded = self.session.node().config.sharded;
+        let sharded = self.connection.server().config.sharded;
         let (subscribe, unsubscribe) = if sharded {
             ("SSUBSCRIBE", "SUNSUBSCRIBE")
         } else {
@@ -263,7 +265,7 @@ impl Line {
         }
         self.leaving.fetch_add(leaving, Ordering::AcqRel);
         let replies = tokio::select! {
-            replies = self.session.request_all(&commands, until) => replies.ok()?,
+            replies = self.connection.request_all(&commands, until) => replies.ok()?,
             () = self.over.notified() => return None,
         };
         self.heard.store(true, Ordering::Release);
@@ -304,7 +306,7 @@ impl Line {
         }
         let ping = redis::cmd("PING");
         tokio::select! {
-            reply = self.session.request(&ping, until) => reply.is_ok(),
+            reply = self.connection.request(&ping, until) => reply.is_ok(),
             () = self.over.notified() => false,
         }
     }

@@ -197,9 +197,12 @@ impl Shards {
         let engine = self.make(address, false)?;
         state.engines.insert(address.clone(), Arc::clone(&engine));
         // The first renewal and the first release must not have to wait for their connection.
-        let link = Arc::clone(engine.lanes.background());
-        let until = Instant::now() + engine.node.config.connect_limit;
-        drop(self.keeper.spawn(async move { link.session(until).await.is_ok() }));
+        let reconnecting = Arc::clone(engine.connections.background());
+        let until = Instant::now() + engine.server.config.connect_limit;
+        drop(
+            self.keeper
+                .spawn(async move { reconnecting.connection(until).await.is_ok() }),
+        );
         Ok(engine)
     }
 
@@ -333,7 +336,7 @@ impl Shards {
 
 /// The host of a node, for redirects that name none.
 pub(super) fn host_of(engine: &RedisEngine) -> String {
-    let config = &engine.node.config;
+    let config = &engine.server.config;
     config
         .host_and_port()
         .map_or_else(String::new, |(host, _)| host.to_owned())

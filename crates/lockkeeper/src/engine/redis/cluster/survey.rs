@@ -6,8 +6,8 @@ use futures_util::future::join_all;
 use redis::cmd;
 use tokio::time::Instant;
 
-use super::super::node::Node;
-use super::super::session::Session;
+use super::super::connection::Connection;
+use super::super::server::Server;
 use super::RedisConfig;
 use super::map::SlotMap;
 use crate::base::clock::SystemClock;
@@ -50,12 +50,12 @@ impl Survey {
 }
 
 async fn map_of(seed: &RedisConfig) -> Result<SlotMap, Error> {
-    let node = Arc::new(Node::new(seed.clone(), Arc::new(SystemClock))?);
+    let node = Arc::new(Server::new(seed.clone(), Arc::new(SystemClock))?);
     let host = seed.host_and_port().map_or("", |(host, _)| host);
     let asking = async {
-        let session = Session::open(&node, |_| {}).await?;
+        let connection = Connection::open(&node).await?;
         let until = Instant::now() + seed.response_limit;
-        let reply = session.request(cmd("CLUSTER").arg("SLOTS"), until).await;
+        let reply = connection.request(cmd("CLUSTER").arg("SLOTS"), until).await;
         let reply = reply.map_err(|failure| failure.error)?;
         SlotMap::read(&reply, host).ok_or_else(SlotMap::not_understood)
     };

@@ -8,12 +8,12 @@ use redis::{Cmd, Value, cmd, pipe};
 use tokio::time::Instant;
 
 use super::super::config::RedisConfig;
-use super::super::node::Node;
+use super::super::connection::Connection;
 use super::super::quarantine::Quarantine;
 use super::super::replicas::replicas;
 use super::super::reply::time_reply;
-use super::super::sentinel::Survey;
-use super::super::session::Session;
+use super::super::sentinel::SentinelSurvey;
+use super::super::server::Server;
 use super::probe::{self, Allowed};
 use crate::base::name::Name;
 use crate::engine::StepError;
@@ -97,7 +97,7 @@ pub(super) struct Facts {
     /// And for how long nothing is granted now for that reason.
     pub(super) held_off: Option<Duration>,
     /// The answers of its sentinels, if it was found by them.
-    pub(super) sentinels: Option<Survey>,
+    pub(super) sentinels: Option<SentinelSurvey>,
     pub(super) member: Option<Member>,
 }
 
@@ -120,44 +120,48 @@ pub(super) struct Member {
 
 impl Facts {
     /// The quarantine is not part of the node's configuration: connections that know of one may begin it.
-    pub(super) async fn gather(node: &Arc<Node>, name: &Name, quarantine: Option<Duration>) -> Result<Self, StepError> {
-        let session = Session::open(node, |_| {}).await?;
+    pub(super) async fn gather(
+        server: &Arc<Server>,
+        name: &Name,
+        quarantine: Option<Duration>,
+    ) -> Result<Self, StepError> {
+        let connection = Connection::open(server).await?;
         let mut facts = Self {
-            is_encrypted: node.config.is_encrypted(),
-            is_local: node.config.is_local(),
-            is_preloaded: node.config.preloaded_scripts,
-            confirming: node.config.replicas.into(),
+            is_encrypted: server.config.is_encrypted(),
+            is_local: server.config.is_local(),
+            is_preloaded: server.config.preloaded_scripts,
+            confirming: server.config.replicas.into(),
             quarantine,
-            is_shard: node.config.of_cluster,
-            member: node.config.member.map(|quarantine| Member {
+            is_shard: server.config.of_cluster,
+            member: server.config.member.map(|quarantine| Member {
                 quarantine: quarantine.as_secs(),
-                is_durable: node.config.durable,
+                is_durable: server.config.durable,
             }),
             ..Self::default()
         };
-        facts.read_hello(&session).await?;
-        let info = info(&session).await;
+        facts.read_hello(&connection).await?;
+        let info = info(&connection).await;
         facts.has_info = info.is_some();
         facts.read_info(&info.unwrap_or_default());
-        facts.settings = settings(&session).await;
-        facts.unrestricted_publishers = unrestricted_publishers(&session).await;
+        facts.settings = settings(&connection).await;
+        facts.unrestricted_publishers = unrestricted_publishers(&connection).await;
         if facts.is_cluster {
-            facts.cluster = cluster_state(&session).await;
+            facts.cluster = cluster_state(&connection).await;
         }
         if let (Some(longest), Some(run)) = (quarantine, facts.run_ids.first()) {
-            facts.held_off = Quarantine::left(&session, run, longest, until()).await;
+            facts.held_off = Quarantine::left(&connection, run, longest, until()).await;
         }
-        facts.compare_connections(node).await;
-        facts.allowed = probe::try_commands(node, name, &facts).await;
-        facts.readings = readings(node, &session).await?;
-        for replica in replicas(&session).await {
-            let server = replica.server();
-            if let Some(ahead) = clock_of(node, &session, replica).await {
-                facts.replica_clocks.push((server, ahead));
+        facts.compare_connections(server).await;
+        facts.allowed = probe::try_commands(server, name, &facts).await;
+        facts.readings = readings(server, &connection).await?;
+        for replica in replicas(&connection).await {
+            let address = replica.server();
+            if let Some(ahead) = clock_of(server, &connection, replica).await {
+                facts.replica_clocks.push((address, ahead));
             }
         }
-        if let Some(sentinels) = node.config.sentinels() {
-            facts.sentinels = Survey::of(&node.config, sentinels).await.ok();
+        if let Some(sentinels) = server.config.sentinels() {
+            facts.sentinels = SentinelSurvey::of(&server.config, sentinels).await.ok();
         }
         Ok(facts)
     }
@@ -169,8 +173,8 @@ impl Facts {
         self.replicas.unwrap_or(0).max(known)
     }
 
-    async fn read_hello(&mut self, session: &Session) -> Result<(), StepError> {
-        let hello = session.request(&cmd("HELLO"), until()).await;
+    async fn read_hello(&mut self, connection: &Connection) -> Result<(), StepError> {
+        let hello = connection.request(&cmd("HELLO"), until()).await;
         let hello = hello.map_err(|failure| failure.error)?;
         let hello: BTreeMap<String, Value> = redis::from_redis_value(hello).unwrap_or_default();
         let text = |name: &str| {
@@ -211,19 +215,19 @@ impl Facts {
     }
 
     /// Something between here and the server may send each connection, or each command, somewhere else.
-    async fn compare_connections(&mut self, node: &Arc<Node>) {
+    async fn compare_connections(&mut self, server: &Arc<Server>) {
         for _ in 1..CONNECTIONS {
-            let Ok(session) = Session::open(node, |_| {}).await else {
+            let Ok(connection) = Connection::open(server).await else {
                 continue;
             };
             let mut both = pipe();
             both.cmd("CLIENT").arg("ID").cmd("CLIENT").arg("ID");
-            if let Ok(ids) = session.request_all(&both, until()).await
+            if let Ok(ids) = connection.request_all(&both, until()).await
                 && let [Value::Int(first), Value::Int(second)] = *ids
             {
                 self.is_relayed |= first != second;
             }
-            if let Some(run_id) = info(&session).await.and_then(|mut info| info.remove("run_id"))
+            if let Some(run_id) = info(&connection).await.and_then(|mut info| info.remove("run_id"))
                 && !self.run_ids.contains(&run_id)
             {
                 self.run_ids.push(run_id);
@@ -236,13 +240,13 @@ fn until() -> Instant {
     Instant::now() + ANSWER
 }
 
-async fn info(session: &Session) -> Option<BTreeMap<String, String>> {
-    fields(session, &cmd("INFO")).await
+async fn info(connection: &Connection) -> Option<BTreeMap<String, String>> {
+    fields(connection, &cmd("INFO")).await
 }
 
 /// The lines of a reply of the form `name:value`.
-async fn fields(session: &Session, command: &Cmd) -> Option<BTreeMap<String, String>> {
-    let reply = session.request(command, until()).await.ok()?;
+async fn fields(connection: &Connection, command: &Cmd) -> Option<BTreeMap<String, String>> {
+    let reply = connection.request(command, until()).await.ok()?;
     let text: String = redis::from_redis_value(reply).ok()?;
     let fields = text.lines().filter_map(|line| line.split_once(':'));
     Some(
@@ -252,18 +256,18 @@ async fn fields(session: &Session, command: &Cmd) -> Option<BTreeMap<String, Str
     )
 }
 
-async fn cluster_state(session: &Session) -> Option<ClusterState> {
-    let told = fields(session, cmd("CLUSTER").arg("INFO")).await?;
+async fn cluster_state(connection: &Connection) -> Option<ClusterState> {
+    let told = fields(connection, cmd("CLUSTER").arg("INFO")).await?;
     Some(ClusterState {
         is_up: told.get("cluster_state")? == "ok",
         masters: told.get("cluster_size")?.parse().ok()?,
     })
 }
 
-async fn settings(session: &Session) -> Option<BTreeMap<String, String>> {
+async fn settings(connection: &Connection) -> Option<BTreeMap<String, String>> {
     let mut settings = BTreeMap::new();
     for name in SETTINGS {
-        let reply = session
+        let reply = connection
             .request(cmd("CONFIG").arg("GET").arg(name), until())
             .await
             .ok()?;
@@ -273,8 +277,8 @@ async fn settings(session: &Session) -> Option<BTreeMap<String, String>> {
 }
 
 /// The number of users, if all of them have all channels; `None` if one has not, or if this user may not ask.
-async fn unrestricted_publishers(session: &Session) -> Option<usize> {
-    let reply = session.request(cmd("ACL").arg("LIST"), until()).await.ok()?;
+async fn unrestricted_publishers(connection: &Connection) -> Option<usize> {
+    let reply = connection.request(cmd("ACL").arg("LIST"), until()).await.ok()?;
     let rules: Vec<String> = redis::from_redis_value(reply).ok()?;
     let is_on = |rules: &&String| rules.split(' ').any(|rule| rule == "on");
     let users: Vec<_> = rules.iter().filter(is_on).collect();
@@ -283,24 +287,24 @@ async fn unrestricted_publishers(session: &Session) -> Option<usize> {
 }
 
 /// By how many microseconds the clock of another server is ahead of this one's; what the line leaves unsure is not counted.
-async fn clock_of(node: &Node, session: &Session, other: RedisConfig) -> Option<i64> {
-    let other = Arc::new(Node::new(other, Arc::clone(&node.clock)).ok()?);
-    let other = Session::open(&other, |_| {}).await.ok()?;
-    let time = async |of: &Session| -> Option<i64> {
+async fn clock_of(server: &Server, connection: &Connection, other: RedisConfig) -> Option<i64> {
+    let other = Arc::new(Server::new(other, Arc::clone(&server.clock)).ok()?);
+    let other = Connection::open(&other).await.ok()?;
+    let time = async |of: &Connection| -> Option<i64> {
         let reply = of.request(&cmd("TIME"), until()).await.ok()?;
         i64::try_from(time_reply(&reply)?).ok()
     };
-    let (before, there, after) = (time(session).await?, time(&other).await?, time(session).await?);
+    let (before, there, after) = (time(connection).await?, time(&other).await?, time(connection).await?);
     Some((there - after).max(0) + (there - before).min(0))
 }
 
-async fn readings(node: &Node, session: &Session) -> Result<Vec<Reading>, StepError> {
+async fn readings(server: &Server, connection: &Connection) -> Result<Vec<Reading>, StepError> {
     let micros = |span: Duration| u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
     let mut readings = Vec::new();
     for _ in 0..READINGS {
-        let sent = node.now().as_nanos() / 1000;
-        let reply = session.request(&cmd("TIME"), until()).await;
-        let received = node.now().as_nanos() / 1000;
+        let sent = server.now().as_nanos() / 1000;
+        let reply = connection.request(&cmd("TIME"), until()).await;
+        let received = server.now().as_nanos() / 1000;
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, micros);
         let reply = reply.map_err(|failure| failure.error)?;
         if let Some(server) = time_reply(&reply) {

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use facts::Facts;
 
 use super::config::RedisConfig;
-use super::node::Node;
+use super::server::Server;
 use crate::base::clock::SystemClock;
 use crate::base::name::Name;
 use crate::error::{Error, Refusal};
@@ -173,7 +173,7 @@ async fn look(mut config: RedisConfig, name: &Name) -> Result<(Diagnosis, Facts)
     let server = config.server();
     // A connection that knows of a quarantine may begin one, and looking must change nothing.
     let quarantine = config.quarantine.take();
-    let node = Arc::new(Node::new(config, Arc::new(SystemClock))?);
+    let node = Arc::new(Server::new(config, Arc::new(SystemClock))?);
     let facts = match Facts::gather(&node, name, quarantine).await {
         Ok(facts) => facts,
         Err(error) => {

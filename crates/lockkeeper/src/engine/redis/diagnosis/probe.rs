@@ -6,9 +6,9 @@ use std::sync::Arc;
 use redis::{Cmd, Pipeline, ServerError, Value, cmd, pipe};
 use tokio::time::Instant;
 
-use super::super::node::Node;
+use super::super::connection::Connection;
 use super::super::permissions::{OBJECT_NEEDS, sharded};
-use super::super::session::Session;
+use super::super::server::Server;
 use super::facts::Facts;
 use super::permissions::base_of;
 use crate::base::name::Name;
@@ -60,21 +60,21 @@ fn is_refusal(error: &ServerError) -> bool {
 /// Tries every command that objects need. Inside a transaction that is given up, a server checks whether each is allowed and runs none.
 /// A user who may have no transactions, or whose connection is shared by others, tries those alone that do nothing where there
 /// is no key, or are refused for what they ask.
-pub(super) async fn try_commands(node: &Arc<Node>, name: &Name, facts: &Facts) -> Allowed {
+pub(super) async fn try_commands(server: &Arc<Server>, name: &Name, facts: &Facts) -> Allowed {
     let mut allowed = Allowed::default();
     // A connection of its own: one of the commands subscribes.
-    let Ok(session) = Session::open(node, |_| {}).await else {
+    let Ok(connection) = Connection::open(server).await else {
         return allowed;
     };
     let key = name.prefixed("lockkeeper_doctor");
-    let until = || Instant::now() + node.config.response_limit;
+    let until = || Instant::now() + server.config.response_limit;
     if facts.is_cluster {
         // As a keeper finds it out.
-        let shards = session.request(cmd("PUBSUB").arg("SHARDNUMSUB"), until()).await;
+        let shards = connection.request(cmd("PUBSUB").arg("SHARDNUMSUB"), until()).await;
         allowed.is_sharded = shards.is_ok();
     }
     let needed = needed(&allowed, facts);
-    let in_transaction = !facts.is_relayed && session.request(&cmd("MULTI"), until()).await.is_ok();
+    let in_transaction = !facts.is_relayed && connection.request(&cmd("MULTI"), until()).await.is_ok();
     let (mut tried, mut commands): (Vec<_>, Pipeline) = (Vec::new(), pipe());
     for command in needed.iter().copied() {
         match harmless(command, &key).or_else(|| in_transaction.then(|| writing(command, &key))) {
@@ -88,7 +88,7 @@ pub(super) async fn try_commands(node: &Arc<Node>, name: &Name, facts: &Facts) -
     if in_transaction {
         commands.cmd("DISCARD");
     }
-    match session.request_all(&commands, until()).await {
+    match connection.request_all(&commands, until()).await {
         Ok(replies) => {
             for (command, reply) in tried.into_iter().zip(&replies) {
                 allowed.note(command, reply);

@@ -7,9 +7,9 @@ use tokio::time::Instant;
 use super::{Change, ChangeKind, failed};
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
+use crate::engine::redis::connection::Connection;
 use crate::engine::redis::pool::Pool;
 use crate::engine::redis::refusal::server_refused;
-use crate::engine::redis::session::Session;
 use crate::engine::{Cause, StepError, kind_of_found};
 use crate::error::{Effect, Error};
 
@@ -27,19 +27,19 @@ pub(super) enum Outcome {
 #[derive(Debug)]
 pub(super) struct Transaction {
     pool: Arc<Pool>,
-    session: Session,
+    connection: Connection,
 }
 
 impl Transaction {
     /// Watches the keys and reads them.
     pub(super) async fn begin(
         pool: &Arc<Pool>,
-        session: Session,
+        connection: Connection,
         keys: &[&[u8]],
     ) -> Result<(Self, Vec<Option<Vec<u8>>>), Error> {
         let transaction = Self {
             pool: Arc::clone(pool),
-            session,
+            connection,
         };
         if keys.is_empty() {
             return Ok((transaction, Vec::new()));
@@ -125,30 +125,30 @@ impl Transaction {
     }
 
     fn give_back(self) {
-        self.pool.put_back(self.session);
+        self.pool.put_back(self.connection);
     }
 
     async fn ask(&self, commands: &Pipeline) -> Result<Vec<Value>, StepError> {
         let until = Instant::now() + self.limit();
-        self.session
+        self.connection
             .request_all(commands, until)
             .await
             .map_err(|failure| failure.error)
     }
 
     fn limit(&self) -> Duration {
-        self.pool.node().config.response_limit
+        self.pool.server().config.response_limit
     }
 
     fn refused(&self, error: &redis::ServerError) -> StepError {
-        server_refused(&self.pool.node().config, error)
+        server_refused(&self.pool.server().config, error)
     }
 
     /// Asks what the key holds, for the error's text.
     async fn wrong_kind(&self, key: &[u8]) -> Error {
         let mut command = redis::cmd("TYPE");
         command.arg(key);
-        let found = match self.session.request(&command, Instant::now() + self.limit()).await {
+        let found = match self.connection.request(&command, Instant::now() + self.limit()).await {
             Ok(Value::SimpleString(kind)) => kind,
             _ => "key of another kind".to_owned(),
         };

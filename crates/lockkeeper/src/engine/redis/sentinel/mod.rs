@@ -21,10 +21,10 @@ use tokio::sync::{Notify, watch as channel};
 use tokio::time::timeout;
 
 pub(super) use self::address::SentinelConfig;
-pub(super) use self::survey::Survey;
+pub(super) use self::survey::SentinelSurvey;
 pub(super) use self::watch::start;
 use super::config::RedisConfig;
-use super::place::Place;
+use super::endpoint::Endpoint;
 use super::refusal::{not_connected, server_refused};
 use super::reply::text;
 use crate::engine::{Cause, StepError};
@@ -49,7 +49,7 @@ pub(super) struct Sentinels {
 
 #[derive(Default)]
 struct Known {
-    master: Option<(Address, Arc<Place>)>,
+    master: Option<(Address, Arc<Endpoint>)>,
     /// Rounds up to this one began before the master was found where it is: they must not lead back.
     outdated: u64,
     /// The address of which a sentinel told that the master moves there.
@@ -87,7 +87,7 @@ impl Sentinels {
     }
 
     /// Asks where the master is now.
-    pub(super) async fn place(&self) -> Result<Arc<Place>, StepError> {
+    pub(super) async fn endpoint(&self) -> Result<Arc<Endpoint>, StepError> {
         let round = self.rounds.fetch_add(1, Ordering::AcqRel) + 1;
         let address = self.ask().await?;
         self.adopt(address, round)
@@ -204,26 +204,26 @@ impl Sentinels {
     }
 
     /// Takes note of where the master was found in a round. If it has moved, its old place is over.
-    fn adopt(&self, address: Address, round: u64) -> Result<Arc<Place>, StepError> {
+    fn adopt(&self, address: Address, round: u64) -> Result<Arc<Endpoint>, StepError> {
         let mut known = self.known();
-        if let Some((present, place)) = &known.master
+        if let Some((present, endpoint)) = &known.master
             && (*present == address || round <= known.outdated)
         {
-            return Ok(Arc::clone(place));
+            return Ok(Arc::clone(endpoint));
         }
-        let place = Place::new(self.config.at(&address.0, address.1), true)
+        let endpoint = Endpoint::new(self.config.at(&address.0, address.1), true)
             .map_err(|error| StepError::none(Cause::Refused(Refusal::Permission, error.to_string())))?;
-        let place = Arc::new(place);
+        let endpoint = Arc::new(endpoint);
         known.outdated = self.rounds.load(Ordering::Acquire);
         let shown = format!("{}:{}", address.0, address.1);
-        let before = known.master.replace((address, Arc::clone(&place)));
+        let before = known.master.replace((address, Arc::clone(&endpoint)));
         drop(known);
         if let Some((_, before)) = before {
             before.end();
             tracing::info!(master = %self.sentinels.master, address = %shown, "the master has moved");
             self.failovers.send_modify(|count| *count += 1);
         }
-        Ok(place)
+        Ok(endpoint)
     }
 
     /// A sentinel tells of a switch to `address`.

@@ -14,18 +14,18 @@ use crate::engine::{Cause, StepError};
 
 /// The answers of all sentinels that are named.
 #[derive(Clone, Debug, Default)]
-pub(in crate::engine::redis) struct Survey {
+pub(in crate::engine::redis) struct SentinelSurvey {
     pub(in crate::engine::redis) named: usize,
     /// Host and port of those that did not answer.
     pub(in crate::engine::redis) silent: Vec<String>,
     /// How many refused to tell, most of them for want of a permission.
     pub(in crate::engine::redis) refused: usize,
-    pub(in crate::engine::redis) told: Vec<Told>,
+    pub(in crate::engine::redis) told: Vec<SentinelView>,
 }
 
 /// What one sentinel says of the master.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::engine::redis) struct Told {
+pub(in crate::engine::redis) struct SentinelView {
     /// Host and port of the master.
     pub(in crate::engine::redis) master: String,
     /// How many sentinels must agree that the master is down.
@@ -38,7 +38,7 @@ pub(in crate::engine::redis) struct Told {
     pub(in crate::engine::redis) is_down: bool,
 }
 
-impl Survey {
+impl SentinelSurvey {
     /// Asks each of them, side by side. Nothing is written.
     pub(in crate::engine::redis) async fn of(
         config: &RedisConfig,
@@ -65,7 +65,7 @@ impl Survey {
 }
 
 impl Sentinels {
-    async fn look(&self, sentinel: &RedisConfig) -> Result<Told, StepError> {
+    async fn look(&self, sentinel: &RedisConfig) -> Result<SentinelView, StepError> {
         let asking = async {
             let mut connection = self.connect(sentinel, sentinel.connection_config()).await?;
             let mut command = redis::cmd("SENTINEL");
@@ -85,10 +85,10 @@ impl Sentinels {
     }
 }
 
-fn told(reply: Value) -> Option<Told> {
+fn told(reply: Value) -> Option<SentinelView> {
     let fields: BTreeMap<String, String> = redis::from_redis_value(reply).ok()?;
     let number = |name: &str| fields.get(name)?.parse().ok();
-    Some(Told {
+    Some(SentinelView {
         master: format!("{}:{}", fields.get("ip")?, fields.get("port")?),
         quorum: usize::try_from(number("quorum")?).ok()?,
         others: usize::try_from(number("num-other-sentinels")?).ok()?,

@@ -33,7 +33,7 @@ async fn find_out(sentinels: Arc<Sentinels>) {
         sentinels.suspicion.notified().await;
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
         for _ in 0..ROUNDS {
-            if let Err(error) = sentinels.place().await {
+            if let Err(error) = sentinels.endpoint().await {
                 tracing::debug!(?error, "no majority of the sentinels");
             }
             if !sentinels.is_announced() {

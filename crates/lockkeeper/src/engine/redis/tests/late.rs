@@ -31,9 +31,9 @@ async fn a_request_outside_of_its_window_does_nothing() {
     let stage = Stage::new().await;
     let session = stage
         .engine
-        .lanes
+        .connections
         .background()
-        .session(Instant::now() + LIMIT)
+        .connection(Instant::now() + LIMIT)
         .await
         .unwrap();
     let limit = 1_000_000;

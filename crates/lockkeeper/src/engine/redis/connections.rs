@@ -2,8 +2,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::runtime::{Handle, Id};
 
-use super::link::Link;
-use super::node::Node;
+use super::reconnecting::ReconnectingConnection;
+use super::server::Server;
 use crate::engine::Lane;
 
 /// The links to one node: one on the keeper's own runtime, and one on each runtime from which the keeper is used.
@@ -11,18 +11,18 @@ use crate::engine::Lane;
 /// A connection is driven by the runtime it was made on, and may hang or end with it. So a foreground call takes the
 /// link of its own runtime and changes no thread, and everything that must go on regardless takes the keeper's.
 #[derive(Debug)]
-pub(super) struct Lanes {
-    node: Arc<Node>,
+pub(super) struct Connections {
+    server: Arc<Server>,
     keeper: Handle,
-    background: Arc<Link>,
-    foreground: RwLock<Vec<(Id, Arc<Link>)>>,
+    background: Arc<ReconnectingConnection>,
+    foreground: RwLock<Vec<(Id, Arc<ReconnectingConnection>)>>,
 }
 
-impl Lanes {
-    pub(super) fn new(node: &Arc<Node>, keeper: Handle) -> Self {
+impl Connections {
+    pub(super) fn new(server: &Arc<Server>, keeper: Handle) -> Self {
         Self {
-            node: Arc::clone(node),
-            background: Link::new(node, keeper.clone()),
+            server: Arc::clone(server),
+            background: ReconnectingConnection::new(server, keeper.clone()),
             keeper,
             foreground: RwLock::default(),
         }
@@ -32,39 +32,42 @@ impl Lanes {
         &self.keeper
     }
 
-    pub(super) fn background(&self) -> &Arc<Link> {
+    pub(super) fn background(&self) -> &Arc<ReconnectingConnection> {
         &self.background
     }
 
     /// The link for a call that is made on the runtime `current`.
-    pub(super) fn choose(&self, lane: Lane, current: &Handle) -> Arc<Link> {
+    pub(super) fn choose(&self, lane: Lane, current: &Handle) -> Arc<ReconnectingConnection> {
         let id = current.id();
         if lane == Lane::Background || id == self.keeper.id() {
             return Arc::clone(&self.background);
         }
         let links = self.foreground.read().unwrap_or_else(PoisonError::into_inner);
-        let found = links.iter().find(|(of, _)| *of == id).map(|(_, link)| Arc::clone(link));
+        let found = links
+            .iter()
+            .find(|(of, _)| *of == id)
+            .map(|(_, reconnecting)| Arc::clone(reconnecting));
         drop(links);
         found.unwrap_or_else(|| self.add(id, current))
     }
 
-    /// The state has moved: see [`Link::moved`].
+    /// The state has moved: see [`ReconnectingConnection::moved`].
     pub(super) fn moved(&self) {
         self.background.moved();
         let links = self.foreground.read().unwrap_or_else(PoisonError::into_inner);
-        links.iter().for_each(|(_, link)| link.moved());
+        links.iter().for_each(|(_, reconnecting)| reconnecting.moved());
     }
 
-    fn add(&self, id: Id, current: &Handle) -> Arc<Link> {
+    fn add(&self, id: Id, current: &Handle) -> Arc<ReconnectingConnection> {
         let mut links = self.foreground.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, link)) = links.iter().find(|(of, _)| *of == id) {
-            return Arc::clone(link);
+        if let Some((_, reconnecting)) = links.iter().find(|(of, _)| *of == id) {
+            return Arc::clone(reconnecting);
         }
         // Links of runtimes that ended are found out here: their connections ended with them.
-        links.retain(|(_, link)| !link.is_down());
-        let link = Link::new(&self.node, current.clone());
-        links.push((id, Arc::clone(&link)));
-        link
+        links.retain(|(_, reconnecting)| !reconnecting.is_down());
+        let reconnecting = ReconnectingConnection::new(&self.server, current.clone());
+        links.push((id, Arc::clone(&reconnecting)));
+        reconnecting
     }
 
     #[cfg(test)]

@@ -7,7 +7,7 @@ use super::config::RedisConfig;
 use crate::error::UrlError;
 
 /// An address at which the state is kept, until it is known to have moved away.
-pub(super) struct Place {
+pub(super) struct Endpoint {
     pub(super) config: RedisConfig,
     /// Whether the server must say that it is a master before it is used.
     pub(super) must_be_master: bool,
@@ -15,7 +15,7 @@ pub(super) struct Place {
     ended: Notify,
 }
 
-impl Place {
+impl Endpoint {
     /// What cannot be used is told at once, and not by each connection.
     pub(super) fn new(config: RedisConfig, must_be_master: bool) -> Result<Self, UrlError> {
         config.check_credentials()?;
@@ -55,7 +55,7 @@ impl Place {
     }
 }
 
-impl fmt::Debug for Place {
+impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Place")
             .field("config", &self.config)

@@ -4,7 +4,7 @@ use redis::{Cmd, Value};
 
 use super::super::reply::not_understood;
 use super::super::script::Script;
-use super::{Failure, Session};
+use super::{Connection, Failure};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
@@ -14,7 +14,7 @@ const LOADS: u32 = 3;
 /// What is to follow a script.
 pub(in crate::engine::redis) type Then<'a> = dyn Fn() -> Vec<Cmd> + Send + Sync + 'a;
 
-impl Session {
+impl Connection {
     /// Runs a script by its hash. Where the server does not know it yet, it is loaded unseen; where it is flushed again
     /// and again in between, its text goes along. The commands `then` follow the script without any gap, and their answers come
     /// along, errors included. They are made anew for each try, since they may tell how much time is left. The caller sets the limit.
@@ -24,7 +24,7 @@ impl Session {
         command: &Cmd,
         then: &Then<'_>,
     ) -> Result<(Value, Vec<Value>), Failure> {
-        let sharded = self.node.config.sharded;
+        let sharded = self.server.config.sharded;
         let translated;
         let command = if sharded {
             translated = script.sharded_call(command);
@@ -37,7 +37,7 @@ impl Session {
                 Err(failure) if is_missing(&failure) => failure,
                 settled => return settled,
             };
-            if self.node.config.preloaded_scripts {
+            if self.server.config.preloaded_scripts {
                 return Err(not_loaded(script, missing, "scripts are to be preloaded here"));
             }
             tracing::debug!(script = script.name(), "loading a script");
@@ -66,7 +66,7 @@ impl Session {
             return Ok((self.send(command).await?, Vec::new()));
         }
         let mut all = redis::pipe();
-        if self.node.config.asking {
+        if self.server.config.asking {
             all.cmd("ASKING");
         }
         all.add_command(command.clone());

@@ -10,13 +10,13 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
+use super::connection::Connection;
 use super::hedging::MIN_PATIENCE;
-use super::node::Node;
-use super::session::Session;
+use super::server::Server;
 use crate::base::backoff::Backoff;
 use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
 
-type Outcome = Result<Arc<Session>, StepError>;
+type Outcome = Result<Arc<Connection>, StepError>;
 
 /// A connection that is made when it is first needed, and replaced when it is over or dead.
 ///
@@ -25,14 +25,14 @@ type Outcome = Result<Arc<Session>, StepError>;
 ///
 /// A silent connection may be dead, or its server slow. To find out, the link sends a ping on it and opens another connection at the same
 /// time, and keeps the one that replies first.
-pub(super) struct Link {
-    node: Arc<Node>,
+pub(super) struct ReconnectingConnection {
+    server: Arc<Server>,
     runtime: Handle,
     state: RwLock<State>,
 }
 
 struct State {
-    session: Option<Arc<Session>>,
+    connection: Option<Arc<Connection>>,
     dialling: Option<Dialling>,
     backoff: Backoff,
     /// Before this no new attempt begins; with the reason why the last one failed.
@@ -50,13 +50,13 @@ struct Dialling {
     patience: Duration,
 }
 
-impl Link {
-    pub(super) fn new(node: &Arc<Node>, runtime: Handle) -> Arc<Self> {
+impl ReconnectingConnection {
+    pub(super) fn new(server: &Arc<Server>, runtime: Handle) -> Arc<Self> {
         Arc::new(Self {
-            node: Arc::clone(node),
+            server: Arc::clone(server),
             runtime,
             state: RwLock::new(State {
-                session: None,
+                connection: None,
                 dialling: None,
                 backoff: Backoff::reconnecting(),
                 failed: None,
@@ -66,16 +66,16 @@ impl Link {
 
     /// The present connection, or a new one if it can be had before `until`. A refused attempt is told at once. Nothing
     /// has been sent when this fails.
-    pub(super) async fn session(self: &Arc<Self>, until: Instant) -> Outcome {
+    pub(super) async fn connection(self: &Arc<Self>, until: Instant) -> Outcome {
         match self.present() {
-            Some(session) => Ok(session),
+            Some(connection) => Ok(connection),
             None => self.dialled(None, until).await,
         }
     }
 
-    /// As [`session`](Self::session), for a request whose reply shows that the connection is alive.
+    /// As [`connection`](Self::connection), for a request whose reply shows that the connection is alive.
     pub(super) async fn checkout(self: &Arc<Self>, until: Instant) -> Result<Checkout<'_>, StepError> {
-        Ok(Checkout::new(self, self.session(until).await?))
+        Ok(Checkout::new(self, self.connection(until).await?))
     }
 
     /// Replaces a silent connection. Returns the same one if it replies first.
@@ -100,12 +100,12 @@ impl Link {
             }
         }
         // Why the last attempt failed tells more than that there is no time for the next.
-        let slow = || Cause::NoReply("connection", self.node.silence(began.elapsed()));
+        let slow = || Cause::NoReply("connection", self.server.silence(began.elapsed()));
         Err(self.last_failure().unwrap_or_else(|| StepError::none(slow())))
     }
 
-    pub(super) const fn node(&self) -> &Arc<Node> {
-        &self.node
+    pub(super) const fn server(&self) -> &Arc<Server> {
+        &self.server
     }
 
     fn last_failure(&self) -> Option<StepError> {
@@ -113,15 +113,19 @@ impl Link {
         state.failed.as_ref().map(|(_, error)| error.clone())
     }
 
-    fn present(&self) -> Option<Arc<Session>> {
+    fn present(&self) -> Option<Arc<Connection>> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        state.session.as_ref().filter(|session| !session.is_over()).cloned()
+        state
+            .connection
+            .as_ref()
+            .filter(|connection| !connection.is_over())
+            .cloned()
     }
 
     /// Whether there is neither a connection nor an attempt to make one.
     pub(super) fn is_down(&self) -> bool {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        state.session.as_ref().is_none_or(|session| session.is_over())
+        state.connection.as_ref().is_none_or(|connection| connection.is_over())
             && state
                 .dialling
                 .as_ref()
@@ -131,8 +135,8 @@ impl Link {
     /// The state has moved: the connection to where it was is let go, and nothing that went wrong there counts any more.
     pub(super) fn moved(&self) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        if state.session.as_ref().is_some_and(|session| session.is_over()) {
-            state.session = None;
+        if state.connection.as_ref().is_some_and(|connection| connection.is_over()) {
+            state.connection = None;
         }
         state.failed = None;
         state.backoff.reset();
@@ -141,13 +145,13 @@ impl Link {
     /// Returns the present connection unless it is the silent one, else the attempt that is under way, or a new one.
     fn dial(self: &Arc<Self>, silent: Option<u64>, until: Instant) -> Result<Dialling, StepError> {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        state.session.take_if(|session| session.is_over());
+        state.connection.take_if(|connection| connection.is_over());
         let now = Instant::now();
-        if let Some(session) = &state.session
-            && silent != Some(session.id())
+        if let Some(connection) = &state.connection
+            && silent != Some(connection.id())
         {
-            let session = Arc::clone(session);
-            let there = futures_util::future::ready(Ok(session)).boxed();
+            let connection = Arc::clone(connection);
+            let there = futures_util::future::ready(Ok(connection)).boxed();
             return Ok(Dialling::new(there, Arc::default(), now, NO_REPLY_AFTER));
         }
         let under_way = state.dialling.as_ref().filter(|one| one.outcome.peek().is_none());
@@ -164,10 +168,10 @@ impl Link {
         };
         let urgent = Arc::new(Notify::new());
         let attempt = Attempt {
-            link: Arc::downgrade(self),
-            node: Arc::clone(&self.node),
+            reconnecting: Arc::downgrade(self),
+            server: Arc::clone(&self.server),
             begin,
-            silent: state.session.clone(),
+            silent: state.connection.clone(),
             urgent: Arc::clone(&urgent),
         };
         let attempt = self.runtime.spawn(attempt.run());
@@ -188,8 +192,8 @@ impl Link {
         // Another one may have begun beside it.
         state.dialling.take_if(|one| Arc::ptr_eq(&one.urgent, &attempt.urgent));
         match outcome {
-            Ok(session) => {
-                state.session = Some(Arc::clone(session));
+            Ok(connection) => {
+                state.connection = Some(Arc::clone(connection));
                 state.backoff.reset();
                 state.failed = None;
             }
@@ -215,19 +219,19 @@ impl Dialling {
 /// A connection with a request in flight. If it is dropped without a reply, the link checks the connection in the background: the next
 /// caller may not have the time for that either.
 pub(super) struct Checkout<'a> {
-    link: &'a Arc<Link>,
-    session: Arc<Session>,
+    reconnecting: &'a Arc<ReconnectingConnection>,
+    connection: Arc<Connection>,
     /// The count of replies before the request.
     replies: u64,
     unanswered: bool,
 }
 
 impl<'a> Checkout<'a> {
-    fn new(link: &'a Arc<Link>, session: Arc<Session>) -> Self {
+    fn new(reconnecting: &'a Arc<ReconnectingConnection>, connection: Arc<Connection>) -> Self {
         Self {
-            link,
-            replies: session.replies(),
-            session,
+            reconnecting,
+            replies: connection.replies(),
+            connection,
             unanswered: true,
         }
     }
@@ -238,20 +242,20 @@ impl<'a> Checkout<'a> {
 }
 
 impl Deref for Checkout<'_> {
-    type Target = Session;
+    type Target = Connection;
 
-    fn deref(&self) -> &Session {
-        &self.session
+    fn deref(&self) -> &Connection {
+        &self.connection
     }
 }
 
 impl Drop for Checkout<'_> {
     fn drop(&mut self) {
-        if self.unanswered && !self.session.is_over() && self.session.replies() == self.replies {
+        if self.unanswered && !self.connection.is_over() && self.connection.replies() == self.replies {
             // If no attempt may begin soon, the next request without a reply causes one.
             drop(
-                self.link
-                    .dial(Some(self.session.id()), Instant::now() + NO_REPLY_AFTER * 4),
+                self.reconnecting
+                    .dial(Some(self.connection.id()), Instant::now() + NO_REPLY_AFTER * 4),
             );
         }
     }
@@ -259,11 +263,11 @@ impl Drop for Checkout<'_> {
 
 /// One attempt to connect; it runs in a task of its own, so that nobody's impatience ends it for the others.
 struct Attempt {
-    link: Weak<Link>,
-    node: Arc<Node>,
+    reconnecting: Weak<ReconnectingConnection>,
+    server: Arc<Server>,
     begin: Instant,
     /// The present connection, if it may be dead.
-    silent: Option<Arc<Session>>,
+    silent: Option<Arc<Connection>>,
     urgent: Arc<Notify>,
 }
 
@@ -274,16 +278,16 @@ impl Attempt {
             None => self.open().await,
         };
         if let Err(error) = &outcome {
-            tracing::debug!(server = %self.node.config.server(), ?error, "no connection");
+            tracing::debug!(server = %self.server.config.server(), ?error, "no connection");
         }
-        if let Some(link) = self.link.upgrade() {
-            link.finished(&self, &outcome);
+        if let Some(reconnecting) = self.reconnecting.upgrade() {
+            reconnecting.finished(&self, &outcome);
         }
         outcome
     }
 
     /// Returns the silent connection or a new one, whichever replies first.
-    async fn beside(&self, silent: &Arc<Session>) -> Outcome {
+    async fn beside(&self, silent: &Arc<Connection>) -> Outcome {
         let replies = silent.replies();
         let opened = tokio::select! {
             biased;
@@ -299,7 +303,7 @@ impl Attempt {
             return Ok(Arc::clone(silent));
         }
         if opened.is_ok() {
-            tracing::debug!(server = %self.node.config.server(), "a silent connection is replaced");
+            tracing::debug!(server = %self.server.config.server(), "a silent connection is replaced");
         }
         opened
     }
@@ -307,14 +311,16 @@ impl Attempt {
     async fn open(&self) -> Outcome {
         tokio::select! {
             () = sleep_until(self.begin) => {}
-            () = self.node.moves() => {}
+            () = self.server.moves() => {}
         }
-        Session::open(&self.node, |_| {}).await.map(Arc::new)
+        Connection::open(&self.server).await.map(Arc::new)
     }
 }
 
-impl fmt::Debug for Link {
+impl fmt::Debug for ReconnectingConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Link").field("node", &self.node).finish_non_exhaustive()
+        f.debug_struct("Link")
+            .field("node", &self.server)
+            .finish_non_exhaustive()
     }
 }

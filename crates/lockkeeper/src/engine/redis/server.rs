@@ -7,7 +7,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::config::RedisConfig;
-use super::place::Place;
+use super::endpoint::Endpoint;
 use super::sentinel::{self, Sentinels};
 use super::uptime::Uptime;
 use crate::base::clock::{Clock, Moment};
@@ -15,7 +15,7 @@ use crate::engine::StepError;
 use crate::error::Error;
 
 /// One keeper of the state, as all connections to it share it: a server, or whichever of several is the master.
-pub(super) struct Node {
+pub(super) struct Server {
     pub(super) config: RedisConfig,
     pub(super) clock: Arc<dyn Clock>,
     /// Since when it has been up, if its configuration asks to learn that.
@@ -30,15 +30,15 @@ pub(super) struct Node {
 
 /// How to find out where the state is.
 enum Locator {
-    Fixed(Arc<Place>),
+    Fixed(Arc<Endpoint>),
     Sentinels(Arc<Sentinels>),
 }
 
-impl Node {
+impl Server {
     pub(super) fn new(config: RedisConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
         let locator = match config.sentinels() {
             Some(sentinels) => Locator::Sentinels(Arc::new(Sentinels::new(&config, sentinels)?)),
-            None => Locator::Fixed(Arc::new(Place::new(config.clone(), false)?)),
+            None => Locator::Fixed(Arc::new(Endpoint::new(config.clone(), false)?)),
         };
         Ok(Self {
             config,
@@ -59,10 +59,10 @@ impl Node {
     }
 
     /// Where the state is now.
-    pub(super) async fn place(&self) -> Result<Arc<Place>, StepError> {
+    pub(super) async fn endpoint(&self) -> Result<Arc<Endpoint>, StepError> {
         match &self.locator {
-            Locator::Fixed(place) => Ok(Arc::clone(place)),
-            Locator::Sentinels(sentinels) => sentinels.place().await,
+            Locator::Fixed(endpoint) => Ok(Arc::clone(endpoint)),
+            Locator::Sentinels(sentinels) => sentinels.endpoint().await,
         }
     }
 
@@ -122,7 +122,7 @@ impl Node {
     }
 }
 
-impl fmt::Debug for Node {
+impl fmt::Debug for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node")
             .field("config", &self.config)

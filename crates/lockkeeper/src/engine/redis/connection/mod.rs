@@ -14,14 +14,14 @@ use redis::{Cmd, PushInfo, PushKind, Value};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::config::RedisConfig;
-use super::node::Node;
+use super::endpoint::Endpoint;
 use super::offset::ServerOffset;
-use super::place::Place;
 use super::quarantine::Quarantine;
 #[cfg(feature = "tls")]
 use super::refusal::not_tls;
 use super::refusal::{broken, is_replica, no_master, no_server, not_connected, server_refused, too_old};
 use super::reply::{is_master, not_understood, time_reply};
+use super::server::Server;
 use super::version::{check, is_sentinel};
 use crate::engine::{Cause, StepError};
 use crate::error::Effect;
@@ -31,12 +31,12 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 
 /// One connection that was made, with what is known of the server behind it. It is used until it is over, and then
 /// replaced by its link.
-pub(super) struct Session {
+pub(super) struct Connection {
     id: u64,
-    node: Arc<Node>,
-    place: Arc<Place>,
+    server: Arc<Server>,
+    endpoint: Arc<Endpoint>,
     quarantine: Option<Quarantine>,
-    connection: MultiplexedConnection,
+    driver: MultiplexedConnection,
     offset: ServerOffset,
     closed: Arc<AtomicBool>,
     replies: AtomicU64,
@@ -50,27 +50,31 @@ pub(super) struct Failure {
     pub(super) settled: bool,
 }
 
-impl Session {
+impl Connection {
     /// Connects within the connect limit, on the runtime that it is called in. `on_push` must not block.
-    pub(super) async fn open(
-        node: &Arc<Node>,
+    pub(super) async fn open(server: &Arc<Server>) -> Result<Self, StepError> {
+        Self::open_with_pushes(server, |_| {}).await
+    }
+
+    pub(super) async fn open_with_pushes(
+        server: &Arc<Server>,
         on_push: impl Fn(PushInfo) + Send + Sync + 'static,
     ) -> Result<Self, StepError> {
-        let limit = node.config.connect_limit;
+        let limit = server.config.connect_limit;
         let too_slow = || StepError::none(Cause::Unreachable(format!("no connection within {limit:?}")));
         let opening = async {
-            let place = node.place().await?;
+            let endpoint = server.endpoint().await?;
             tokio::select! {
                 biased;
-                () = place.ended() => Err(StepError::none(moved())),
-                error = spoken_to_in_plain_text(&place, limit / 2) => Err(error),
-                outcome = Self::open_at(node, &place, on_push) => {
-                    let mut session = outcome?;
-                    if let Some(longest) = node.config.quarantine {
-                        let looking = Quarantine::look(&session, longest, Instant::now() + limit);
-                        session.quarantine = Some(looking.await?);
+                () = endpoint.ended() => Err(StepError::none(moved())),
+                error = spoken_to_in_plain_text(&endpoint, limit / 2) => Err(error),
+                outcome = Self::open_at(server, &endpoint, on_push) => {
+                    let mut connection = outcome?;
+                    if let Some(longest) = server.config.quarantine {
+                        let looking = Quarantine::look(&connection, longest, Instant::now() + limit);
+                        connection.quarantine = Some(looking.await?);
                     }
-                    Ok(session)
+                    Ok(connection)
                 }
             }
         };
@@ -78,44 +82,50 @@ impl Session {
     }
 
     async fn open_at(
-        node: &Arc<Node>,
-        place: &Arc<Place>,
+        server: &Arc<Server>,
+        endpoint: &Arc<Endpoint>,
         on_push: impl Fn(PushInfo) + Send + Sync + 'static,
     ) -> Result<Self, StepError> {
         let closed = Arc::new(AtomicBool::new(false));
         let closing = SetOnDrop(Arc::clone(&closed));
-        let client = place
+        let client = endpoint
             .config
             .client()
             .map_err(|error| StepError::none(Cause::Unreachable(error.to_string())))?;
-        let config = place.config.connection_config().set_push_sender(move |push: PushInfo| {
-            if push.kind == PushKind::Disconnection {
-                closing.0.store(true, Ordering::Release);
-            }
-            on_push(push);
-            Ok::<(), ()>(())
-        });
-        let mut connection = client
+        let config = endpoint
+            .config
+            .connection_config()
+            .set_push_sender(move |push: PushInfo| {
+                if push.kind == PushKind::Disconnection {
+                    closing.0.store(true, Ordering::Release);
+                }
+                on_push(push);
+                Ok::<(), ()>(())
+            });
+        let mut driver = client
             .get_multiplexed_async_connection_with_config(&config)
             .await
-            .map_err(|error| not_connected(&node.config, &error))?;
+            .map_err(|error| not_connected(&server.config, &error))?;
         // From here on the closure belongs to the driver's task alone, and ends with it.
         drop(config);
 
         let mut handshake = redis::pipe();
         handshake.cmd("HELLO").arg(3);
-        handshake.cmd("CLIENT").arg("SETNAME").arg(node.config.name_on_server());
+        handshake
+            .cmd("CLIENT")
+            .arg("SETNAME")
+            .arg(server.config.name_on_server());
         handshake.cmd("TIME");
-        if place.must_be_master {
+        if endpoint.must_be_master {
             handshake.cmd("ROLE");
         }
-        node.count_request();
-        let sent = node.now();
-        let replies = connection
+        server.count_request();
+        let sent = server.now();
+        let replies = driver
             .send_packed_commands(&handshake, 0, handshake.len())
             .await
-            .map_err(|error| not_connected(&node.config, &error))?;
-        let received = node.now();
+            .map_err(|error| not_connected(&server.config, &error))?;
+        let received = server.now();
         let [hello, _name, time, role @ ..] = replies.as_slice() else {
             return Err(StepError::none(Cause::Unreachable(
                 "the handshake was not understood".to_owned(),
@@ -128,7 +138,7 @@ impl Session {
             if let Value::ServerError(error) = value {
                 return Err(StepError {
                     effect: Effect::None,
-                    ..server_refused(&node.config, error)
+                    ..server_refused(&server.config, error)
                 });
             }
         }
@@ -139,32 +149,32 @@ impl Session {
         if role.first().is_some_and(|role| !is_master(role)) {
             return Err(StepError::none(no_master()));
         }
-        node.note_reply();
-        let session = Self {
+        server.note_reply();
+        let connection = Self {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
-            node: Arc::clone(node),
-            place: Arc::clone(place),
+            server: Arc::clone(server),
+            endpoint: Arc::clone(endpoint),
             quarantine: None,
-            connection,
+            driver,
             offset: ServerOffset::new(server_time, sent, received),
             closed,
             replies: AtomicU64::new(0),
         };
-        session.learn_uptime().await?;
-        Ok(session)
+        connection.learn_uptime().await?;
+        Ok(connection)
     }
 
     /// Asks which run of the server this is, where that matters. A refusal is kept; without an answer there is no connection.
     async fn learn_uptime(&self) -> Result<(), StepError> {
-        if !self.node.config.learns_uptime() {
+        if !self.server.config.learns_uptime() {
             return Ok(());
         }
-        let until = Instant::now() + self.node.config.connect_limit;
+        let until = Instant::now() + self.server.config.connect_limit;
         let info = match self.request(redis::cmd("INFO").arg("server"), until).await {
             Err(failure) if !failure.settled => return Err(failure.error),
             settled => settled.map_err(|failure| failure.error),
         };
-        self.node.uptime.learn(&info, self.node.now());
+        self.server.uptime.learn(&info, self.server.now());
         Ok(())
     }
 
@@ -177,13 +187,13 @@ impl Session {
         self.replies.load(Ordering::Relaxed)
     }
 
-    pub(super) fn node(&self) -> &Arc<Node> {
-        &self.node
+    pub(super) fn server(&self) -> &Arc<Server> {
+        &self.server
     }
 
     /// The server that it leads to, which sentinels may have named.
-    pub(super) fn server(&self) -> &RedisConfig {
-        &self.place.config
+    pub(super) fn endpoint_config(&self) -> &RedisConfig {
+        &self.endpoint.config
     }
 
     pub(super) fn offset(&self) -> &ServerOffset {
@@ -192,7 +202,7 @@ impl Session {
 
     /// Whether it is broken, its runtime ended, or the state is kept elsewhere by now.
     pub(super) fn is_over(&self) -> bool {
-        self.closed.load(Ordering::Acquire) || self.place.is_over()
+        self.closed.load(Ordering::Acquire) || self.endpoint.is_over()
     }
 
     pub(super) fn quarantine(&self) -> Option<&Quarantine> {
@@ -206,17 +216,17 @@ impl Session {
 
     /// Ends when the state is kept elsewhere.
     pub(super) async fn moved(&self) {
-        self.place.ended().await;
+        self.endpoint.ended().await;
     }
 
     /// What comes of a request; nothing if the state moves away before.
     async fn unless_moved<T>(&self, reply: impl Future<Output = T>) -> Result<T, Failure> {
-        if !self.place.can_end() {
+        if !self.endpoint.can_end() {
             return Ok(reply.await);
         }
         tokio::select! {
             biased;
-            () = self.place.ended() => Err(Failure {
+            () = self.endpoint.ended() => Err(Failure {
                 error: StepError::possible(moved()),
                 settled: false,
             }),
@@ -226,9 +236,9 @@ impl Session {
 
     /// The server's own error. One that says that it is a replica ends the connection: the next one may find the master.
     fn refused(&self, error: &redis::ServerError) -> StepError {
-        let error = server_refused(&self.node.config, error);
+        let error = server_refused(&self.server.config, error);
         if is_replica(&error.cause) {
-            self.node.note_demotion();
+            self.server.note_demotion();
             self.give_up();
         }
         error
@@ -246,12 +256,12 @@ impl Session {
 
     /// As [`request`](Self::request), without a limit.
     async fn send(&self, command: &Cmd) -> Result<Value, Failure> {
-        if self.node.config.asking {
+        if self.server.config.asking {
             return self.send_on_the_way(command).await;
         }
-        let mut connection = self.connection.clone();
-        self.node.count_request();
-        let reply = self.unless_moved(connection.send_packed_command(command)).await?;
+        let mut driver = self.driver.clone();
+        self.server.count_request();
+        let reply = self.unless_moved(driver.send_packed_command(command)).await?;
         match self.received(reply)? {
             Value::ServerError(error) => Err(Failure {
                 error: self.refused(&error),
@@ -278,9 +288,9 @@ impl Session {
 
     /// As [`request_all`](Self::request_all), without a limit.
     async fn send_all(&self, commands: &redis::Pipeline) -> Result<Vec<Value>, Failure> {
-        let mut connection = self.connection.clone();
-        self.node.count_request();
-        let replies = connection.send_packed_commands(commands, 0, commands.len());
+        let mut driver = self.driver.clone();
+        self.server.count_request();
+        let replies = driver.send_packed_commands(commands, 0, commands.len());
         let replies = self.unless_moved(replies).await?;
         self.received(replies)
     }
@@ -291,13 +301,13 @@ impl Session {
             Ok(reply) => {
                 // Two replies at once may count as one, which is enough.
                 self.replies.store(self.replies() + 1, Ordering::Relaxed);
-                self.node.note_reply();
+                self.server.note_reply();
                 Ok(reply)
             }
             Err(error) => {
                 self.give_up();
                 Err(Failure {
-                    error: broken(&self.node.config, &error),
+                    error: broken(&self.server.config, &error),
                     settled: false,
                 })
             }
@@ -306,9 +316,9 @@ impl Session {
 
     /// Returns once the server replies to a ping on this connection, and never if it does not.
     pub(super) async fn ping(&self) {
-        let mut connection = self.connection.clone();
+        let mut driver = self.driver.clone();
         // A refusal is a reply too.
-        let reply = connection.send_packed_command(&redis::cmd("PING")).await;
+        let reply = driver.send_packed_command(&redis::cmd("PING")).await;
         if self.received(reply).is_err() {
             std::future::pending::<()>().await;
         }
@@ -326,10 +336,10 @@ async fn within<T>(until: Instant, reply: impl Future<Output = Result<T, Failure
     })
 }
 
-impl fmt::Debug for Session {
+impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session")
-            .field("node", &self.node)
+            .field("node", &self.server)
             .field("over", &self.is_over())
             .finish_non_exhaustive()
     }
@@ -346,16 +356,16 @@ impl Drop for SetOnDrop {
 
 /// Ends when a port that was to speak TLS has answered in plain text, with that error.
 #[cfg(feature = "tls")]
-async fn spoken_to_in_plain_text(place: &Place, delay: Duration) -> StepError {
-    if place.config.is_encrypted() {
-        super::tls::answers_in_plain_text(place.config.connection_info(), delay).await;
-        return not_tls(&place.config);
+async fn spoken_to_in_plain_text(endpoint: &Endpoint, delay: Duration) -> StepError {
+    if endpoint.config.is_encrypted() {
+        super::tls::answers_in_plain_text(endpoint.config.connection_info(), delay).await;
+        return not_tls(&endpoint.config);
     }
     std::future::pending().await
 }
 
 #[cfg(not(feature = "tls"))]
-async fn spoken_to_in_plain_text(_place: &Place, _delay: Duration) -> StepError {
+async fn spoken_to_in_plain_text(_place: &Endpoint, _delay: Duration) -> StepError {
     std::future::pending().await
 }
 
