@@ -17,6 +17,7 @@ pub(crate) mod embedded;
 pub(crate) mod object;
 pub(crate) mod quorum;
 pub(crate) mod redis;
+pub(crate) mod task;
 
 #[cfg(test)]
 mod tests;
