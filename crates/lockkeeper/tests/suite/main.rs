@@ -15,5 +15,6 @@ mod observing;
 mod quorum;
 mod scripts;
 mod security;
+mod structure;
 mod topologies;
 mod virtual_time;
