@@ -1,4 +1,4 @@
-//! Certificates for tests, made on the spot.
+//! Generates TLS certificates for tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use tempfile::TempDir;
 
-/// An authority of our own. Its files are removed with the last value that needs them.
+/// A private certificate authority. Its files are removed when their last user is dropped.
 #[derive(Debug)]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -24,7 +24,7 @@ pub struct Identity {
 }
 
 impl Authority {
-    /// A new authority, whom nobody trusts yet.
+    /// Creates a certificate authority.
     ///
     /// # Panics
     ///
@@ -46,7 +46,7 @@ impl Authority {
         }
     }
 
-    /// The file by which this authority is trusted.
+    /// The CA certificate file that clients and servers should trust.
     #[must_use]
     pub fn file(&self) -> &Path {
         &self.file
@@ -58,7 +58,7 @@ impl Authority {
         self.sign(names, |_| {})
     }
 
-    /// A certificate that was valid once.
+    /// Issues an expired certificate.
     #[must_use]
     pub fn issue_expired(&self, names: &[&str]) -> Identity {
         self.sign(names, |params| {
@@ -83,7 +83,7 @@ impl Default for Authority {
 }
 
 impl Identity {
-    /// A certificate that nobody signed but itself.
+    /// Creates a self-signed certificate.
     #[must_use]
     pub fn self_signed(names: &[&str]) -> Self {
         let key = KeyPair::generate().expect("a key");
@@ -115,7 +115,7 @@ impl Identity {
         &self.key
     }
 
-    /// Puts another certificate and key into the files, as a renewal does.
+    /// Overwrites the files with another certificate and key, as a rotation does.
     ///
     /// # Panics
     ///

@@ -1,9 +1,9 @@
-//! The clock that histories are stamped with: one for all processes of the machine, and never set back.
+//! The monotonic, machine-wide clock that timestamps histories.
 
 /// Nanoseconds since the machine was started, sleep included (`CLOCK_BOOTTIME`).
 ///
-/// Every process of one machine reads the same clock, so stamps of several workers can be compared. On systems
-/// other than Linux the monotonic clock stands in.
+/// All processes of a machine read the same clock, so their timestamps are comparable. Systems other than Linux use the
+/// monotonic clock instead.
 ///
 /// # Panics
 ///

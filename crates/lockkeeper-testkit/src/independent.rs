@@ -1,11 +1,11 @@
-//! Several masters that know nothing of each other.
+//! Independent masters for a quorum.
 
 use crate::RedisServer;
 
-/// Starts so many masters, and tells the address of all of them: `quorum://127.0.0.1:port,..?durable=true`.
+/// Starts `count` masters and returns them with their URL: `quorum://127.0.0.1:port,..?durable=true`.
 ///
-/// They have only just been started, and count at once all the same: they have not been there before. A test that restarts one
-/// names them without `durable`.
+/// `durable` lets the masters vote despite their short uptime. That is safe because they never held a lock. A test that
+/// restarts one must use a URL without `durable`.
 ///
 /// # Panics
 ///

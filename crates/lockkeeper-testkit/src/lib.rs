@@ -1,27 +1,27 @@
-//! What Lockkeeper's own tests stand on: real servers, real processes and real faults.
+//! Lockkeeper's test kit: real servers, real processes and injected faults.
 //!
-//! Nothing here imitates Redis. A test starts a server of its own on a free loopback port, puts a [`Proxy`] in
-//! front of it where the network has to misbehave, runs workers as separate processes where a crash or a pause is
-//! the point, and judges what happened from a recorded history.
+//! The kit does not mock Redis. A test starts its own server on a free loopback port. A [`Proxy`] in front of it
+//! injects network faults. Workers run as separate processes when they must crash or pause. A recorded history shows
+//! whether the locks kept their guarantees.
 //!
 //! | module | for |
 //! |---|---|
-//! | [`server`] | start, kill, freeze, restart and look into a Redis or Valkey server |
-//! | [`replicated`] | a master with replicas and sentinels: fail over, cut links, ask who is master |
-//! | [`cluster`] | start, kill, freeze and look into a cluster of masters and replicas |
-//! | [`independent`] | several masters that know nothing of each other |
-//! | [`certificates`] | make an authority and certificates, good ones and bad ones |
+//! | [`server`] | start, kill, freeze, restart and inspect a Redis or Valkey server |
+//! | [`replicated`] | a master with replicas and sentinels: fail over, cut replication, find the master |
+//! | [`cluster`] | start, kill, freeze and inspect a cluster of masters and replicas |
+//! | [`independent`] | independent masters for a quorum |
+//! | [`certificates`] | create a certificate authority and valid or invalid certificates |
 //! | [`proxy`] | delay, hold, lose, repeat and cut traffic at an exact request or reply |
 //! | [`process`] | run worker programs and kill or freeze them |
 //! | [`browser`] | open pages in a real headless browser |
-//! | [`history`] | record who believed to hold what and when, and check it afterwards |
-//! | [`register`] | the shared resource behind a lock: one that checks tokens and one that does not |
+//! | [`history`] | record which process held which lock when, and check the record |
+//! | [`register`] | the resource that a lock protects, with or without fencing |
 //! | [`wait`] | wait for an observable state instead of sleeping |
 //! | [`real_time`] | time limits that hold while tokio's clock is paused |
-//! | [`clock`] | the clock that histories are stamped with |
+//! | [`clock`] | the clock that timestamps histories |
 //!
-//! Failures of the test bed itself (no server installed, a state that never comes) panic with a message that
-//! says what to do: a test can only fail then, and its line is the useful one.
+//! The kit panics with advice when it fails itself, for example if no server is installed or a wait times out. A test
+//! could not recover from such an error anyway.
 
 pub mod browser;
 pub mod certificates;

@@ -1,7 +1,7 @@
 //! Worker programs that a test can kill and freeze.
 //!
-//! A crash or a long pause cannot be acted inside the test's own process: only another process can be killed
-//! without its destructors, or frozen while the rest of the world goes on.
+//! A test cannot simulate a crash or a long pause in its own process. Only another process can be killed without
+//! running destructors, or frozen while the test continues.
 
 use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader, Write};
@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use crate::watchdog::Watchdog;
 use crate::{real_time, signal};
 
-/// A worker program that we started. Dropping it kills it.
+/// A worker process. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
@@ -84,13 +84,13 @@ impl Process {
         self.child.id()
     }
 
-    /// Whether it lives (a frozen one does).
+    /// Whether the process is alive. A frozen process is.
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.status.is_none() && !signal::has_ended(&self.child)
     }
 
-    /// Kills it at once (`SIGKILL`) and waits for its end. Returns the status; also if it had ended before.
+    /// Sends `SIGKILL` and returns the exit status, even if the process had already exited.
     ///
     /// # Errors
     ///
@@ -102,7 +102,7 @@ impl Process {
         self.reap()
     }
 
-    /// Asks it to end (`SIGTERM`) and does not wait; a frozen one is thawed.
+    /// Sends `SIGTERM` without waiting for the exit. A frozen process is thawed.
     ///
     /// # Panics
     ///
@@ -112,7 +112,7 @@ impl Process {
         signal::terminate(&self.child);
     }
 
-    /// Stops it in its tracks (`SIGSTOP`); returns when all its threads stand still.
+    /// Sends `SIGSTOP` and returns when all threads have stopped.
     ///
     /// # Panics
     ///
@@ -122,7 +122,7 @@ impl Process {
         signal::freeze(&self.child);
     }
 
-    /// Lets it go on after [`freeze`](Self::freeze).
+    /// Resumes the process after [`freeze`](Self::freeze).
     ///
     /// # Panics
     ///
@@ -149,13 +149,13 @@ impl Process {
         self.reap()
     }
 
-    /// The next line of its standard output, waited for at most `limit` of real time.
+    /// Reads the next line of standard output, waiting at most `limit` of real time.
     ///
     /// Dropping the future loses no line.
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::TimedOut`] if no line came, [`io::ErrorKind::UnexpectedEof`] if none will come.
+    /// [`io::ErrorKind::TimedOut`] at the limit, [`io::ErrorKind::UnexpectedEof`] if the output is closed.
     pub async fn next_line(&mut self, limit: Duration) -> io::Result<String> {
         match real_time::timeout(limit, self.lines.recv()).await {
             Ok(Some(line)) => Ok(line),
@@ -185,8 +185,10 @@ impl Process {
         }
     }
 
-    /// Takes the lines of its standard output from here on, for a reader apart: a program that answers many requests at
-    /// once. [`next_line`](Self::next_line) finds nothing afterwards.
+    /// Moves the remaining standard output to a separate reader.
+    ///
+    /// This suits a program that answers concurrent requests. [`next_line`](Self::next_line) returns no lines
+    /// afterwards.
     pub fn take_lines(&mut self) -> mpsc::UnboundedReceiver<String> {
         let (_, nothing) = mpsc::unbounded_channel();
         std::mem::replace(&mut self.lines, nothing)
@@ -212,7 +214,7 @@ impl Process {
         self.stdin = None;
     }
 
-    /// Sends the watchdog home while the pid is still ours, then takes the exit status.
+    /// Stops the watchdog before the pid can be reused, then collects the exit status.
     fn reap(&mut self) -> io::Result<ExitStatus> {
         if let Some(status) = self.status {
             return Ok(status);

@@ -1,7 +1,7 @@
 //! Time limits that hold while tokio's clock is paused.
 //!
-//! A paused tokio clock jumps forward whenever the runtime is idle, so a limit made with `tokio::time` ends at
-//! once while a real server is still working. The waits here run on one plain thread and know nothing of tokio.
+//! A paused tokio clock jumps forward whenever the runtime is idle. A `tokio::time` timeout would therefore expire
+//! while a real server is still working. These timers run on a plain thread instead.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-/// A real time limit that passed before the future ended.
+/// The error of a [`timeout`] that expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Elapsed {
     limit: Duration,
@@ -69,7 +69,7 @@ fn ring_when_due(receiver: &mpsc::Receiver<Alarm>) {
         let now = Instant::now();
         while alarms.peek().is_some_and(|Reverse(first)| first.due <= now) {
             if let Some(Reverse(alarm)) = alarms.pop() {
-                // The sleeper may have been dropped: nobody to wake then.
+                // The sleeping future may have been dropped.
                 let _ = alarm.ring.send(());
             }
         }
@@ -91,7 +91,7 @@ fn ring_when_due(receiver: &mpsc::Receiver<Alarm>) {
 ///
 /// # Panics
 ///
-/// If the thread behind it is gone, which only the end of the process does.
+/// If the timer thread has ended, which happens only at process exit.
 pub async fn sleep(duration: Duration) {
     let (ring, bell) = oneshot::channel();
     let alarm = Alarm {

@@ -1,9 +1,9 @@
-//! Cuts a byte stream into whole RESP values, without interpreting more than it must.
+//! Splits a byte stream into whole RESP values.
 //!
 //! Both directions of the proxy and the append-only file use it. It knows RESP2 and RESP3: nested arrays, maps,
 //! sets, pushes, attributes (which belong to the value that follows) and inline requests.
 
-/// Nesting beyond this is taken for garbage.
+/// Deeper nesting is treated as malformed.
 const DEEPEST: usize = 64;
 
 /// The stream is not RESP.

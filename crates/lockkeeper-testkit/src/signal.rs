@@ -1,4 +1,4 @@
-//! Signals to processes that we started ourselves, and never to others.
+//! Sends signals, only ever to children of this process.
 
 use std::process::Child;
 use std::time::{Duration, Instant};
@@ -9,28 +9,28 @@ use nix::unistd::Pid;
 /// How long a process may take to stop or to run again after the signal.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// The pid of a child that has not been reaped; its number cannot belong to anybody else until then.
+/// The pid of an unreaped child, which the system cannot have reused.
 fn own_pid(child: &Child) -> Option<Pid> {
     (!has_ended(child)).then(|| Pid::from_raw(i32::try_from(child.id()).expect("a pid fits 31 bits")))
 }
 
-/// Asks the child to end (`SIGTERM`); a frozen one is thawed, else it could not. Nothing if it has ended already.
+/// Sends `SIGTERM` and thaws the child so that it can exit. Does nothing if it has exited.
 pub(crate) fn terminate(child: &Child) {
     if let Some(pid) = own_pid(child) {
-        // It may end between the two, and is a zombie of ours then: both signals are harmless.
+        // If the child exits between the two signals, it is our zombie and the second is harmless.
         kill(pid, Signal::SIGTERM).expect("a signal to our own child");
         kill(pid, Signal::SIGCONT).expect("a signal to our own child");
     }
 }
 
-/// Stops the child (`SIGSTOP`) and waits until the kernel says so.
+/// Sends `SIGSTOP` and waits until the child has stopped.
 pub(crate) fn freeze(child: &Child) {
     let pid = own_pid(child).expect("only a running process can be frozen");
     kill(pid, Signal::SIGSTOP).expect("a signal to our own child");
     wait_for_state(pid, "stopped", |state| state == 'T');
 }
 
-/// Lets the child run again (`SIGCONT`) and waits until the kernel says so.
+/// Sends `SIGCONT` and waits until the child has resumed.
 pub(crate) fn thaw(child: &Child) {
     let pid = own_pid(child).expect("only a living process can be thawed");
     kill(pid, Signal::SIGCONT).expect("a signal to our own child");
@@ -40,7 +40,7 @@ pub(crate) fn thaw(child: &Child) {
 fn wait_for_state(pid: Pid, wanted: &str, reached: impl Fn(char) -> bool) {
     let start = Instant::now();
     loop {
-        // Systems without /proc take the signal's word for it.
+        // Without /proc, assume that the signal took effect.
         let Some(states) = thread_states(pid) else {
             return;
         };
@@ -67,7 +67,7 @@ fn thread_states(pid: Pid) -> Option<Vec<char>> {
     Some(states)
 }
 
-/// Whether the child has ended, without reaping it: until then its pid is nobody else's.
+/// Whether the child has exited. Does not reap it, so its pid stays reserved.
 pub(crate) fn has_ended(child: &Child) -> bool {
     use rustix::process::{WaitId, WaitIdOptions, waitid};
     let Some(pid) = rustix::process::Pid::from_raw(i32::try_from(child.id()).expect("a pid fits 31 bits")) else {

@@ -1,22 +1,22 @@
-//! Wait for an observable state instead of sleeping for luck.
+//! Polls for an observable state, instead of sleeping for a guessed time.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 use crate::real_time;
 
-/// How long to rest between two looks.
+/// The pause between two checks.
 const REST: Duration = Duration::from_millis(3);
 
-/// What one look at the system told.
+/// The result of one check.
 ///
-/// `bool` is the plain form. A `Result` carries more: `Ok` is the awaited state and becomes the result of the wait,
-/// `Err` is what was seen instead and is shown if the wait fails.
+/// The simple form is `bool`. With a `Result`, the `Ok` value becomes the result of the wait. The `Err` value describes
+/// the current state and is printed if the wait times out.
 pub trait Observation: Debug + Sized {
-    /// What the awaited state brings.
+    /// The value that a successful wait returns.
     type Reached;
 
-    /// The awaited state, or the observation back if this is not it.
+    /// Returns the value if the awaited state is reached.
     ///
     /// # Errors
     ///
@@ -40,10 +40,10 @@ impl<T: Debug, E: Debug> Observation for Result<T, E> {
     }
 }
 
-/// Looks every few milliseconds until the state is reached, and returns what it brings.
+/// Polls every few milliseconds until the state is reached, and returns its value.
 ///
-/// Uses real time throughout, so it also works while tokio's clock is paused. A look that hangs counts against
-/// the same limit. Dropping the future just stops looking.
+/// Uses real time, so it works while tokio's clock is paused. A check that hangs counts against the limit. Dropping the
+/// future stops the polling.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -70,7 +70,7 @@ pub async fn wait_until<O: Observation>(
     let mut last: Option<O> = None;
     loop {
         let left = limit.saturating_sub(start.elapsed());
-        // The last look always gets a moment of its own, else a short limit might never look.
+        // Give each check a minimum time, or a short limit might allow no check at all.
         let Ok(seen) = real_time::timeout(left.max(REST), look()).await else {
             panic!("waited {limit:?} for {description}: the last look did not end; seen before it: {last:?}");
         };

@@ -1,8 +1,8 @@
 //! Ends a child when the test process dies, however it dies.
 //!
-//! A test that is killed cannot clean up. So a small shell waits on a pipe from us: a line means that all is well
-//! and it just leaves; the end of the pipe without a line means that we are gone, and it kills the child and
-//! removes its folder. The pipe is closed in all other children, so nobody else keeps it open.
+//! A killed test cannot clean up, so a small shell waits on a pipe from the test process. If it reads a line, it just
+//! exits. If the pipe closes first, the test has died, and the shell kills the child and removes its folder. Other
+//! children do not inherit the pipe.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -23,7 +23,7 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Watches over `child`; `folder` is removed too if we die.
+    /// Starts a watchdog for `child`. It also removes `folder` if this process dies.
     pub(crate) fn over(child: &Child, folder: Option<&Path>) -> io::Result<Self> {
         let shell = Command::new("sh")
             .args(["-c", SCRIPT, "lockkeeper-testkit-watchdog"])
@@ -38,12 +38,12 @@ impl Watchdog {
 }
 
 impl Drop for Watchdog {
-    /// Sends the shell home. Must come before the child is reaped, while its pid is still its own.
+    /// Stops the shell. This must happen before the child is reaped and its pid can be reused.
     fn drop(&mut self) {
         if let Some(mut pipe) = self.shell.stdin.take()
             && pipe.write_all(b"done\n").is_err()
         {
-            // The shell is gone: nothing to send home.
+            // The shell has already exited.
             return;
         }
         let _ = self.shell.wait();

@@ -1,4 +1,4 @@
-//! Histories: written by processes that die, read back, and judged.
+//! Histories are recorded, survive a kill, and are checked.
 
 use std::io::Write;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use lockkeeper_testkit::{Process, boot_time_ns};
 const SOON: Duration = Duration::from_secs(10);
 const HOUR_NS: u64 = 3_600_000_000_000;
 
-/// A hold of `job` by process `process`, believed from `from` to `until`.
+/// A hold of `job` by `process`, active from `from` to `until`.
 fn hold(process: &str, from: u64, until: u64, token: u64) -> Entry {
     let grant = Grant {
         owner: format!("{process}:{from}"),

@@ -6,7 +6,7 @@ use lockkeeper_testkit::history::checker::Fault;
 use lockkeeper_testkit::history::{Ending, Entry, Grant, History, Sharing};
 use proptest::prelude::*;
 
-/// Times are small, so that ends and beginnings often meet.
+/// Uses small times, so that starts and ends often coincide.
 fn entry() -> impl Strategy<Value = Entry> {
     let ends = (
         prop::option::of(0..20_u64),
@@ -45,7 +45,7 @@ fn histories() -> impl Strategy<Value = History> {
     })
 }
 
-/// All ordered pairs of believed holds of one object.
+/// All ordered pairs of holds of one object that were ever active.
 fn pairs(history: &History) -> Vec<(&Entry, &Entry)> {
     let believed = || history.entries().iter().filter(|entry| entry.believed().is_some());
     believed()
@@ -58,7 +58,7 @@ fn times(entry: &Entry) -> (u64, u64) {
     entry.believed().unwrap()
 }
 
-/// Position in time: by beginning, then by place in the history.
+/// Sort key: start time, then index in the history.
 fn position(history: &History, entry: &Entry) -> (u64, usize) {
     let place = history
         .entries()
@@ -106,7 +106,7 @@ fn later(faults: &[Fault]) -> BTreeSet<u64> {
         .collect()
 }
 
-/// Each named pair must itself be a proof.
+/// Checks that the reported pair alone shows the fault.
 fn proves(history: &History, fault: &Fault, all: fn(&History) -> BTreeSet<u64>) -> bool {
     let (Fault::Overlap(pair) | Fault::TokenNotRisen(pair)) = fault else {
         return false;
@@ -185,7 +185,7 @@ fn a_million_holds_are_judged_in_seconds() {
             owner: String::new(),
             token: Some(number),
             returned: number * 10 + 1,
-            // The last one of all lasts too long for nobody; number 500,000 runs into its successor.
+            // Only hold 500,000 overlaps its successor.
             deadline: Some(number * 10 + if number == 500_000 { 150 } else { 90 }),
             release_called: None,
             lost: None,

@@ -1,4 +1,4 @@
-//! Worker programs: spoken to, killed, frozen.
+//! Worker processes: input and output, kills and freezes.
 
 use std::io::ErrorKind;
 use std::os::unix::process::ExitStatusExt;

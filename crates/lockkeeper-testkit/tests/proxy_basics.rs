@@ -1,4 +1,4 @@
-//! The proxy without faults, and its door.
+//! The proxy without faults, and its listener.
 
 use std::io::ErrorKind;
 use std::time::Duration;

@@ -105,7 +105,7 @@ async fn held_requests_do_not_run_until_released_and_then_run_in_order() {
     let second = send(&connection, "b");
     wait_until("the second request", SOON, async || bed.proxy.requests_of("INCR") == 2).await;
     assert!(bed.server.keys().await.is_empty());
-    // Another connection is not held up by what does not match.
+    // Traffic that does not match is not delayed on another connection.
     let mut other = bed.connect().await;
     assert_eq!(increment(&mut other, "c").await.unwrap(), 1);
     hold.release();
@@ -179,7 +179,7 @@ async fn a_black_hole_swallows_without_a_reset_and_new_connections_work_after_it
     assert_eq!(bed.value("a").await, None);
     let mut fresh = bed.connect().await;
     assert_eq!(increment(&mut fresh, "a").await.unwrap(), 1);
-    // The client's end is not told to the server either.
+    // The server does not see the client disconnect either.
     lost.abort();
     drop((connection, fresh));
     wait_until("the other connection's end", SOON, async || {
@@ -198,7 +198,7 @@ async fn a_black_hole_swallows_messages_of_a_subscription() {
     let hole = bed.proxy.on(Matcher::subscribers()).black_hole();
     let () = bed.server.query(cmd("PUBLISH").arg("news").arg("m")).await;
     hole.fired().await;
-    // The server is killed: not even that is seen.
+    // The client does not even notice that the server is killed.
     bed.server.kill();
     listener.set_read_timeout(Some(MOMENT)).unwrap();
     assert_eq!(listener.read(&mut [0; 1]).unwrap_err().kind(), ErrorKind::WouldBlock);

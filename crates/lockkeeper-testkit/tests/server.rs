@@ -1,4 +1,4 @@
-//! Real servers: started, looked into, killed, frozen, restarted.
+//! Real servers: started, inspected, killed, frozen, restarted.
 
 use std::time::Duration;
 
@@ -237,7 +237,7 @@ async fn a_killed_test_leaves_no_server_and_no_folder() {
     worker.kill().unwrap();
     wait_until("the orphan's end", SOON, async || {
         let state = std::fs::read_to_string(format!("{pid}/stat")).ok();
-        // Whoever adopts it may take a moment to reap it.
+        // The new parent process may need a moment to reap it.
         let ended = state.as_ref().is_none_or(|stat| stat.contains(") Z "));
         if ended && !folder.exists() {
             Ok(())

@@ -1,4 +1,4 @@
-//! Pictures come as base 64.
+//! Decodes the base64 in which the driver returns screenshots.
 
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 

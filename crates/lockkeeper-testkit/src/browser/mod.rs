@@ -1,7 +1,6 @@
-//! A headless Chromium, driven by the WebDriver protocol: as much of it as tests of pages need.
+//! A minimal WebDriver client that drives a headless Chromium.
 //!
-//! Both programs are looked for on the path under the names that distributions give them, or are named by `LOCKKEEPER_BROWSER`
-//! and `LOCKKEEPER_BROWSER_DRIVER`.
+//! The browser and its driver are found on `PATH`. `LOCKKEEPER_BROWSER` and `LOCKKEEPER_BROWSER_DRIVER` override that.
 
 mod base64;
 mod wire;
@@ -16,14 +15,14 @@ use tempfile::TempDir;
 
 use crate::Process;
 
-/// The programs, by their names in the distributions.
+/// Names under which distributions install the programs.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chrome"];
 const DRIVER: &str = "chromedriver";
-/// What begins the line in which the driver tells its port.
+/// Prefix of the line in which the driver prints its port.
 const STARTED: &str = "ChromeDriver was started successfully on port ";
 /// How many ports the driver may try.
 const PORTS: usize = 10;
-/// For the driver to start, and for one answer of it.
+/// Time limit for the driver's start and for each of its responses.
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// A browser with one window. Dropping it ends its processes.
@@ -35,23 +34,23 @@ pub struct Browser {
     _profile: TempDir,
 }
 
-/// How the window looks.
+/// Size and colour scheme of the window.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {
-    /// Its width in pixels; below 600 it is that of a phone.
+    /// Width in pixels. Below 600 the browser emulates a phone.
     pub width: u32,
     /// Its height in pixels.
     pub height: u32,
-    /// Whether pages are told that dark colours are preferred.
+    /// Whether the browser prefers the dark colour scheme.
     pub dark: bool,
 }
 
 impl Browser {
-    /// Opens a window; `None`, and a word about it, if there is no browser here.
+    /// Opens a window. Prints a notice and returns `None` if no browser is installed.
     ///
     /// # Panics
     ///
-    /// If a browser that is there does not start.
+    /// If the installed browser does not start.
     pub async fn open(window: Window) -> Option<Self> {
         let Some((browser, driver)) = programs() else {
             println!(
@@ -89,7 +88,7 @@ impl Browser {
         }}});
         let session = opened.call("POST", "/session", Some(wanted)).await;
         opened.session = session["sessionId"].as_str().expect("a session").to_owned();
-        // The window's own measures are set apart: a headless window has a least width of its own.
+        // Override the viewport, because a headless window has a minimum width.
         let size = json!({"cmd": "Emulation.setDeviceMetricsOverride", "params": {
             "width": window.width, "height": window.height, "deviceScaleFactor": 1, "mobile": window.width < 600,
         }});
@@ -102,16 +101,16 @@ impl Browser {
         Some(opened)
     }
 
-    /// Goes to an address.
+    /// Navigates to `url`.
     ///
     /// # Panics
     ///
-    /// As all of these: if the driver does not do it.
+    /// If the driver reports an error. This applies to all methods.
     pub async fn visit(&self, url: &str) {
         self.ask("POST", "/url", Some(json!({ "url": url }))).await;
     }
 
-    /// What a script returns in the page.
+    /// Runs `script` in the page and returns its result.
     ///
     /// # Panics
     ///
@@ -121,17 +120,17 @@ impl Browser {
             .await
     }
 
-    /// Clicks on the first element that matches, as a person would: it must be there to be clicked on.
+    /// Clicks the first matching element, as a user would.
     ///
     /// # Panics
     ///
-    /// If it is not.
+    /// If the element is missing or not clickable.
     pub async fn click(&self, selector: &str) {
         let id = self.element(selector).await;
         self.ask("POST", &format!("/element/{id}/click"), Some(json!({}))).await;
     }
 
-    /// Puts another text into a field, by its keys.
+    /// Replaces the content of a field by typing `text`.
     ///
     /// # Panics
     ///
@@ -143,17 +142,19 @@ impl Browser {
             .await;
     }
 
-    /// The text of the first element that matches, as it is seen; empty if there is none.
+    /// Returns the visible text of the first matching element, or an empty string.
     pub async fn text(&self, selector: &str) -> String {
         let script = format!("return document.querySelector({})?.innerText ?? ''", json!(selector));
         self.run(&script).await.as_str().unwrap_or_default().to_owned()
     }
 
-    /// Errors and warnings that pages wrote into their console since this was last asked, refusals of their own policy among them.
+    /// Returns the console errors and warnings since the last call.
+    ///
+    /// Violations of the page's content security policy are included.
     ///
     /// # Panics
     ///
-    /// If the driver does not tell.
+    /// If the driver does not return its log.
     pub async fn complaints(&self) -> Vec<String> {
         let log = self.ask("POST", "/se/log", Some(json!({"type": "browser"}))).await;
         let entries = log.as_array().cloned().unwrap_or_default();
@@ -163,10 +164,10 @@ impl Browser {
         severe.map(|entry| entry["message"].to_string()).collect()
     }
 
-    /// Fails if anything is wider than the window.
+    /// Asserts that no element is wider than the window.
     ///
     /// # Panics
-    /// Then, and when the driver does not answer.
+    /// If an element is too wide, or the driver does not respond.
     pub async fn assert_fits(&self) {
         let wide = self
             .run("return document.documentElement.scrollWidth - window.innerWidth")
@@ -177,13 +178,13 @@ impl Browser {
         );
     }
 
-    /// The whole page as a PNG file.
+    /// Saves a screenshot of the whole page as a PNG file.
     ///
     /// # Panics
     ///
     /// If it cannot be written.
     pub async fn picture(&self, file: &Path) {
-        // What is on its way to another place or colour is shown where it will be.
+        // Show running animations and transitions in their final state.
         self.run(
             "for (const one of document.getAnimations()) if (one.effect.getComputedTiming().endTime !== Infinity) one.finish()",
         )
@@ -230,13 +231,15 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // The driver ends the browser, which would outlive it; the driver itself ends with its process.
+        // End the session first, or the browser would outlive the driver's process.
         wire::end_session(self.address, &self.session);
     }
 }
 
-/// Starts the driver, and tells its port. It takes a free port of one family of addresses and wants the same of the other, where somebody
-/// else may have it: then it ends, and another try takes another port.
+/// Starts the driver and returns its port.
+///
+/// The driver needs the same port on IPv4 and IPv6, and exits if one is in use. It is then started again on another
+/// port.
 async fn start_driver(program: &Path) -> (Process, u16) {
     let mut problem = None;
     for _ in 0..PORTS {

@@ -1,4 +1,4 @@
-//! HTTP as the driver speaks it: one request, one answer, one connection.
+//! A minimal HTTP client for the driver: one request per connection.
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::real_time;
 
-/// Sends a request and reads the answer, whose connection ends with it or is as long as it says.
+/// Sends a request and reads the response up to `Content-Length` or the end of the connection.
 pub(super) async fn send(
     address: SocketAddr,
     method: &str,
@@ -45,7 +45,7 @@ pub(super) fn end_session(address: SocketAddr, session: &str) {
         return;
     }
     if let Ok(mut stream) = std::net::TcpStream::connect(address) {
-        // If it does not answer, there is nothing more to be done about it.
+        // Best effort: the driver may not respond.
         let _ = stream.set_read_timeout(Some(Duration::from_secs(10)));
         let _ = stream.write_all(&request(address, "DELETE", &format!("/session/{session}"), None));
         let _ = stream.read(&mut [0; 1_024]);
@@ -62,7 +62,7 @@ fn request(address: SocketAddr, method: &str, path: &str, body: Option<&Value>) 
     .into_bytes()
 }
 
-/// Status and JSON of a whole answer; `None` as long as some of it is to come.
+/// Parses the status and JSON body. Returns `None` while the response is incomplete.
 fn parse(answer: &[u8], is_all: bool) -> Option<(u16, Value)> {
     let end = answer.windows(4).position(|window| window == b"\r\n\r\n")?;
     let head = String::from_utf8_lossy(&answer[..end]).to_lowercase();

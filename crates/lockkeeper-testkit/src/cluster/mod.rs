@@ -1,6 +1,6 @@
 //! A real Redis cluster for one test: masters with one replica each, on free loopback ports.
 //!
-//! Needs Redis or Valkey 7.0, where the port of the cluster's own traffic can be set.
+//! Needs version 7.0 or later, where the cluster bus port is configurable.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use redis::{FromRedisValue, Value, cmd};
 use crate::server::{RedisServer, ServerBuilder};
 use crate::wait::wait_until;
 
-/// How long forming a cluster, a failover or a move of a slot may take.
+/// Time limit for forming the cluster, a failover or a slot migration.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 const SLOTS: u16 = 16_384;
@@ -31,7 +31,9 @@ pub struct RedisCluster {
 }
 
 impl RedisCluster {
-    /// Starts so many masters, each with a replica if asked for, and returns once every node knows the whole cluster.
+    /// Starts `masters` masters, optionally with one replica each.
+    ///
+    /// Returns once every node knows the whole cluster.
     ///
     /// # Panics
     ///
@@ -63,13 +65,13 @@ impl RedisCluster {
         cluster
     }
 
-    /// The servers that were masters at the start.
+    /// The initial master of shard `index`.
     #[must_use]
     pub fn master(&self, index: usize) -> &RedisServer {
         &self.masters[index]
     }
 
-    /// The server that was the replica of that master at the start.
+    /// The initial replica of shard `index`.
     #[must_use]
     pub fn replica(&self, index: usize) -> &RedisServer {
         &self.replicas[index]
@@ -99,7 +101,7 @@ impl RedisCluster {
         format!("rediss+cluster://{}", hosts.join(","))
     }
 
-    /// The slot of a key, by the server's own rule.
+    /// The slot of `key`, as computed by the server.
     pub async fn slot(&self, key: &str) -> u16 {
         self.living().query(cmd("CLUSTER").arg("KEYSLOT").arg(key)).await
     }
@@ -112,14 +114,14 @@ impl RedisCluster {
             .expect("every slot is some master's")
     }
 
-    /// Makes the replica of this index the master of its shard, in good order, and waits until all agree.
+    /// Promotes the replica of shard `index` by a manual failover, and waits until all nodes agree.
     pub async fn fail_over(&self, index: usize) {
         let replica = &self.replicas[index];
         let _: String = replica.query(cmd("CLUSTER").arg("FAILOVER")).await;
         self.takes_over(index).await;
     }
 
-    /// Waits until the replica of this index is a master, and every living node knows.
+    /// Waits until every live node sees the replica of shard `index` as a master.
     pub async fn takes_over(&self, index: usize) {
         let id = id(&self.replicas[index]).await;
         for node in self.nodes().filter(|node| node.is_running()) {
@@ -132,7 +134,7 @@ impl RedisCluster {
         }
     }
 
-    /// Begins to move a slot: from now on the source sends clients on for keys that it does not have.
+    /// Starts a slot migration. From now on the source redirects requests for missing keys.
     pub async fn begin_move(&self, slot: u16, from: &RedisServer, to: &RedisServer) {
         let set = |state: &str, peer: String| {
             let mut command = cmd("CLUSTER");
@@ -143,7 +145,7 @@ impl RedisCluster {
         let _: String = from.query(&set("MIGRATING", id(to).await)).await;
     }
 
-    /// Moves the keys of a slot whose move has begun, and ends the move on all masters.
+    /// Migrates the slot's keys and completes the migration on all masters.
     pub async fn end_move(&self, slot: u16, from: &RedisServer, to: &RedisServer) {
         loop {
             let keys: Vec<Vec<u8>> = from.query(cmd("CLUSTER").arg("GETKEYSINSLOT").arg(slot).arg(100)).await;
@@ -162,7 +164,7 @@ impl RedisCluster {
             let _: String = from.query(&migrate).await;
         }
         let owner = id(to).await;
-        // The new owner first, so that nobody is without one.
+        // Update the new owner first, so that the slot always has an owner.
         for node in [to, from].into_iter().chain(&self.masters) {
             let mut command = cmd("CLUSTER");
             command.arg("SETSLOT").arg(slot).arg("NODE").arg(&owner);

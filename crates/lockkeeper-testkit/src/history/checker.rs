@@ -1,23 +1,23 @@
-//! Judges a history: exclusion, tokens, and that every wait ended.
+//! Checks a history for mutual exclusion, rising tokens and unfinished waits.
 //!
-//! Each check sorts and sweeps once, so a history of a million holds is judged in seconds. Each fault found names
-//! the hold that should not have been, and one that proves it.
+//! Each check sorts and sweeps once, so a million holds take seconds. A fault names the offending hold and the hold
+//! that it conflicts with.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{Entry, History, Sharing};
 
-/// Something that must not happen. The pair is in the order of time.
+/// A violated guarantee. Pairs are in chronological order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// The second hold was believed before the first was given up.
+    /// The second hold became active before the first ended.
     Overlap(Box<(Entry, Entry)>),
-    /// More holds were believed at once than the object has permits; the entry is the one too many.
+    /// More holds were active at once than the object has permits.
     TooMany {
         /// The hold that was one too many.
         entry: Box<Entry>,
-        /// How many there were with it.
+        /// The number of active holds, including this one.
         holds: usize,
     },
     /// Two grants of one object have the same token.
@@ -40,7 +40,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// A hold that was believed, with its interval.
+/// A hold with the interval in which it was active.
 #[derive(Debug, Clone, Copy)]
 struct Believed<'a> {
     entry: &'a Entry,
@@ -52,7 +52,7 @@ fn pair(first: &Entry, second: &Entry) -> Box<(Entry, Entry)> {
     Box::new((first.clone(), second.clone()))
 }
 
-/// The believed holds of each object, in the order of their beginnings.
+/// Groups the holds that were ever active by object, sorted by start time.
 fn by_object(history: &History) -> BTreeMap<&str, Vec<Believed<'_>>> {
     let mut objects: BTreeMap<&str, Vec<Believed<'_>>> = BTreeMap::new();
     for entry in history.entries() {
@@ -70,12 +70,12 @@ fn by_object(history: &History) -> BTreeMap<&str, Vec<Believed<'_>>> {
 }
 
 impl History {
-    /// Finds holds that were believed while they excluded each other. At most one fault per later hold.
+    /// Finds conflicting holds that were active together. Reports at most one fault per later hold.
     #[must_use]
     pub fn overlaps(&self) -> Vec<Fault> {
         let mut faults = Vec::new();
         for holds in by_object(self).into_values() {
-            // Of each kind only the hold that lasts longest so far can reach a later one.
+            // For each sharing mode it is enough to compare with the hold that ends last.
             let mut longest: [Option<Believed<'_>>; 2] = [None, None];
             for hold in holds {
                 let own = usize::from(hold.entry.sharing == Sharing::Shared);
@@ -95,7 +95,7 @@ impl History {
         faults
     }
 
-    /// Finds moments at which more than `permits` holds of `object` were believed.
+    /// Finds moments at which more than `permits` holds of `object` were active.
     #[must_use]
     pub fn more_than(&self, permits: usize, object: &str) -> Vec<Fault> {
         let mut objects = by_object(self);
@@ -119,7 +119,7 @@ impl History {
         faults
     }
 
-    /// Finds tokens that were given out twice for one object. Holds that were never believed count too.
+    /// Finds tokens that were issued twice for one object, even to holds that were never active.
     #[must_use]
     pub fn repeated_tokens(&self) -> Vec<Fault> {
         let mut tokens: Vec<(&str, u64, &Entry)> = self
@@ -139,8 +139,8 @@ impl History {
     /// Finds holds whose token is not higher than that of a hold which had ended before. At most one per later
     /// hold.
     ///
-    /// Two sharing holds may be granted in one order and believed in the other while both are on the server, so for
-    /// them the earlier must have ended before the later was even asked for.
+    /// Two overlapping shared holds may reach their callers in the opposite order of their grants. So shared holds are
+    /// compared only if the first ended before the second was requested.
     #[must_use]
     pub fn falling_tokens(&self) -> Vec<Fault> {
         let mut faults = Vec::new();
@@ -165,7 +165,7 @@ impl History {
         faults
     }
 
-    /// Finds attempts that neither got a hold nor ended without one.
+    /// Finds attempts that never finished.
     #[must_use]
     pub fn endless_waits(&self) -> Vec<Fault> {
         let waiting = self.entries().iter().filter(|entry| entry.ending.is_none());

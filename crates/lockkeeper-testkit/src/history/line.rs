@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Sharing;
 
-/// One event of attempt `number` of `process`, at `at` nanoseconds of the boot clock.
+/// One event of attempt `number` of `process`. `at` is in nanoseconds of the boot clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Line {
     pub(super) process: String,

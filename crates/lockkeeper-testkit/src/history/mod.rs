@@ -1,10 +1,11 @@
-//! Who believed to hold what, and when; and whether that was right.
+//! Records which process held which lock when, and checks the record.
 //!
-//! Workers write what they believe with a [`Recorder`], each process to a file of its own that survives its death.
-//! Afterwards the test reads all files back as one [`History`] and lets the [`checker`] judge it.
+//! Each worker process writes its own file with a [`Recorder`]. The file survives a kill. Afterwards the test reads all
+//! files as one [`History`] and runs the [`checker`] on it.
 //!
-//! A hold is *believed* from the moment the caller had it until the earliest of: calling release, its deadline, and
-//! learning of its loss. Only these intervals matter: what the server thinks in between is its own affair.
+//! A hold is *active* while its holder may rely on it. That starts when the acquire call returns. It ends at the
+//! release call, the deadline or the notice of a loss, whichever is first. The checker uses only these intervals, not
+//! the state on the server.
 
 pub mod checker;
 mod line;
@@ -22,9 +23,9 @@ pub use recorder::{Attempt, RecordedHold, Recorder};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Sharing {
-    /// Nobody else: a mutex, a writer, an elected leader.
+    /// One holder only: a mutex, a writer, an elected leader.
     Exclusive,
-    /// Others that share too: a reader, a permit of a semaphore.
+    /// Compatible with other shared holds: a reader, a semaphore permit.
     Shared,
 }
 
@@ -41,14 +42,14 @@ pub enum Ending {
     ProcessEnded,
 }
 
-/// What a granted hold is known by. All times are nanoseconds of [`boot_time_ns`](crate::boot_time_ns).
+/// The record of a granted hold. All times are nanoseconds of [`boot_time_ns`](crate::boot_time_ns).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
-    /// Owner text on the server.
+    /// The owner id on the server.
     pub owner: String,
     /// Fencing token, where the object has them.
     pub token: Option<u64>,
-    /// When the caller had it.
+    /// When the acquire call returned.
     pub returned: u64,
     /// The last deadline known to the holder; `None` without one.
     pub deadline: Option<u64>,
@@ -60,7 +61,7 @@ pub struct Grant {
     pub process_ended: Option<u64>,
 }
 
-/// One attempt to get a hold, and what became of it.
+/// One acquire attempt and its outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// Name of the process.
@@ -87,8 +88,9 @@ impl Entry {
         }
     }
 
-    /// When the hold was believed: from (included) and until (excluded). `None` if never, which is also so for a
-    /// hold whose deadline had passed when its caller got it.
+    /// The half-open interval in which the hold was active.
+    ///
+    /// `None` if it was never granted, or if its deadline passed before the call returned.
     #[must_use]
     pub fn believed(&self) -> Option<(u64, u64)> {
         let grant = self.grant()?;

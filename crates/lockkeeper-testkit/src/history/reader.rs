@@ -17,12 +17,12 @@ pub struct History {
 impl History {
     /// Reads the files of several recorders.
     ///
-    /// A last line that is not whole is left out: its process was killed while writing it.
+    /// A truncated last line is skipped, since its process was killed while writing it.
     ///
     /// # Errors
     ///
-    /// If a file cannot be read, a line is no event, or events do not follow from one another (two processes of one
-    /// name, for one).
+    /// If a file is unreadable, a line is not an event, or the events are inconsistent. Two processes with the same
+    /// name cause the latter.
     pub fn read<P: AsRef<Path>>(files: impl IntoIterator<Item = P>) -> io::Result<Self> {
         let mut attempts: BTreeMap<(String, u64), Entry> = BTreeMap::new();
         for file in files {
@@ -63,8 +63,9 @@ impl History {
         self.entries.iter().filter(|entry| entry.grant().is_some()).count()
     }
 
-    /// Notes that a process ended at `at` (nanoseconds of the boot clock, taken after its end was seen): its
-    /// attempts under way wait no longer and its holds are believed by nobody.
+    /// Records the exit of a process, which ends its attempts and holds.
+    ///
+    /// `at` is in nanoseconds of the boot clock, read after the exit was observed.
     pub fn process_ended(&mut self, process: &str, at: u64) {
         for entry in self.entries.iter_mut().filter(|entry| entry.process == process) {
             match &mut entry.ending {
@@ -111,7 +112,7 @@ fn apply(attempts: &mut BTreeMap<(String, u64), Entry>, line: Line) -> Result<()
             };
             match later {
                 Event::Renewed { deadline } => grant.deadline = Some(deadline),
-                // Only the first counts: a hold that was given up is not believed again.
+                // Only the first release counts: a released hold never becomes active again.
                 Event::ReleaseCalled => {
                     grant.release_called = grant.release_called.or(Some(line.at));
                 }

@@ -18,7 +18,7 @@ struct Sink {
 }
 
 impl Sink {
-    /// Writes one whole line in one call: the system keeps it even if we are killed right after.
+    /// Writes a line in one system call, so that it survives a kill right afterwards.
     fn write(&self, number: u64, at: u64, event: Event) {
         let line = Line {
             process: self.process.clone(),
@@ -33,7 +33,7 @@ impl Sink {
     }
 }
 
-/// Records what one process believes, as JSON lines appended to a file. Cheap to clone.
+/// Appends the lock events of one process to a file as JSON lines. Cheap to clone.
 ///
 /// ```
 /// # use lockkeeper_testkit::history::{History, Recorder, Sharing};
@@ -56,7 +56,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Appends to `file` under the name of this process, which must be its own among all files read together.
+    /// Opens `file` for appending. `process` must be unique among the files of a history.
     ///
     /// # Errors
     ///
@@ -71,11 +71,11 @@ impl Recorder {
         Ok(Self { sink: Arc::new(sink) })
     }
 
-    /// Records that an attempt begins. Call it just before the lock is asked for.
+    /// Records the start of an attempt. Call it just before acquiring.
     ///
     /// # Panics
     ///
-    /// If the file cannot be written, as all methods of the recorder.
+    /// If the file cannot be written. This applies to all recording methods.
     #[must_use = "an attempt that is dropped counts as cancelled"]
     pub fn call(&self, object: impl Into<String>, sharing: Sharing) -> Attempt {
         let number = self.sink.attempts.fetch_add(1, Ordering::Relaxed) + 1;
@@ -91,7 +91,7 @@ impl Recorder {
     }
 }
 
-/// An attempt that is under way. Dropping it records that its future was dropped.
+/// An attempt in progress. Dropping it records that its future was dropped.
 #[derive(Debug)]
 #[must_use = "an attempt that is dropped counts as cancelled"]
 pub struct Attempt {
@@ -135,7 +135,7 @@ impl Drop for Attempt {
     }
 }
 
-/// A hold that was granted. Dropping it records nothing: say what happened.
+/// A granted hold. Dropping it records nothing, so record its end explicitly.
 #[derive(Debug)]
 #[must_use = "a hold without an end is believed until its deadline"]
 pub struct RecordedHold {
@@ -150,13 +150,14 @@ impl RecordedHold {
             .write(self.number, boot_time_ns(), Event::Renewed { deadline });
     }
 
-    /// Records that the hold is given up. Call it just *before* releasing: from the call on nobody may rely on it.
+    /// Records the release. Call it just *before* releasing, when the holder stops relying on the lock.
     pub fn release_called(&self) {
         self.sink.write(self.number, boot_time_ns(), Event::ReleaseCalled);
     }
 
-    /// Records a loss of which the holder would have learned by asking: it last asked at `held`, in nanoseconds of the boot clock,
-    /// and had it then.
+    /// Records a loss for a holder that polls its guard.
+    ///
+    /// `held` is the time of the last check that found the lock held, in nanoseconds of the boot clock.
     pub fn lost_since(&self, held: u64) {
         self.sink.write(self.number, held, Event::Lost);
     }

@@ -1,4 +1,4 @@
-//! The faults on offer.
+//! The faults that the proxy can inject.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::matcher::Matcher;
 use super::rule::{Fault, Rule, RuleBook, Turns, Way, Ways};
 
-/// Makes a fault for the traffic that a matcher chooses. Made by [`Proxy::on`](super::Proxy::on).
+/// Builds a fault for matching traffic. Created by [`Proxy::on`](super::Proxy::on).
 ///
-/// Delays, holds, drips and black holes strike at every match unless [`nth`](Self::nth) or
-/// [`times`](Self::times) says otherwise; the others strike once, at the first match. Traffic is
-/// counted when it is about to be sent on, for delays when it arrives.
+/// By default, delays, holds, drips and black holes fire at every match, and other faults only at the first.
+/// [`nth`](Self::nth) and [`times`](Self::times) change that. Delays count traffic when it arrives, other faults just
+/// before it is forwarded.
 #[derive(Debug)]
 #[must_use = "nothing happens until a fault is chosen"]
 pub struct Faults {
@@ -24,7 +24,7 @@ pub struct Faults {
     reason = "a fault is in force whether its rule is kept or not"
 )]
 impl Faults {
-    /// Strikes once, at the match with this number (from 1, counted from now on).
+    /// Fires only at match `number`. The next match is number 1.
     ///
     /// # Panics
     ///
@@ -38,7 +38,7 @@ impl Faults {
         self
     }
 
-    /// Strikes at the first `count` matches.
+    /// Fires at the first `count` matches.
     pub fn times(mut self, count: u64) -> Self {
         self.turns = Some(Turns {
             first: 1,
@@ -47,12 +47,12 @@ impl Faults {
         self
     }
 
-    /// Requests arrive at the server later by `by`. What follows on the same connection keeps its order.
+    /// Delays requests. Traffic on a connection keeps its order.
     pub fn delay_requests(self, by: Duration) -> Rule {
         self.delay_requests_with_jitter(by, Duration::ZERO)
     }
 
-    /// As [`delay_requests`](Self::delay_requests), with up to `jitter` more by chance.
+    /// Like [`delay_requests`](Self::delay_requests), plus a random delay of up to `jitter`.
     pub fn delay_requests_with_jitter(self, by: Duration, jitter: Duration) -> Rule {
         self.always(Fault::Delay {
             ways: Ways::Only(Way::Requests),
@@ -61,12 +61,12 @@ impl Faults {
         })
     }
 
-    /// Replies arrive at the client later by `by`, and with them all that follows on the connection.
+    /// Delays replies, and with them all later replies on the connection.
     pub fn delay_replies(self, by: Duration) -> Rule {
         self.delay_replies_with_jitter(by, Duration::ZERO)
     }
 
-    /// As [`delay_replies`](Self::delay_replies), with up to `jitter` more by chance.
+    /// Like [`delay_replies`](Self::delay_replies), plus a random delay of up to `jitter`.
     pub fn delay_replies_with_jitter(self, by: Duration, jitter: Duration) -> Rule {
         self.always(Fault::Delay {
             ways: Ways::Only(Way::Replies),
@@ -75,22 +75,23 @@ impl Faults {
         })
     }
 
-    /// Keeps requests back, and what follows them on the connection, until [`Rule::release`]. They are sent on
-    /// then even if the client has left.
+    /// Holds back matching and later requests of a connection until [`Rule::release`].
+    ///
+    /// They are then forwarded even if the client has disconnected.
     pub fn hold_requests(self) -> Rule {
         self.always(Fault::Hold {
             ways: Ways::Only(Way::Requests),
         })
     }
 
-    /// Keeps replies back, and what follows them on the connection, until [`Rule::release`].
+    /// Holds back matching and later replies of a connection until [`Rule::release`].
     pub fn hold_replies(self) -> Rule {
         self.always(Fault::Hold {
             ways: Ways::Only(Way::Replies),
         })
     }
 
-    /// Keeps back both requests and replies until [`Rule::release`].
+    /// Holds back both requests and replies until [`Rule::release`].
     pub fn hold(self) -> Rule {
         self.always(Fault::Hold { ways: Ways::Both })
     }
@@ -113,8 +114,10 @@ impl Faults {
         })
     }
 
-    /// From the first match on, the connection swallows everything both ways and is never closed, also after the
-    /// rule's end: bytes that got lost cannot come back. New connections are judged anew.
+    /// Discards all traffic of a connection from the first match on.
+    ///
+    /// The connection is never closed. It stays dead after the rule is removed, because its stream has lost bytes. New
+    /// connections are matched separately.
     pub fn black_hole(self) -> Rule {
         self.always(Fault::BlackHole)
     }
@@ -124,8 +127,9 @@ impl Faults {
         self.once(Fault::SwallowReplyThenReset)
     }
 
-    /// The request is sent on and the client's connection is reset at once, without waiting for the reply. The
-    /// server still gets the whole request and runs it.
+    /// Forwards the request and resets the client's connection without waiting for the reply.
+    ///
+    /// The server still receives the whole request and runs it.
     pub fn cut_after_request(self) -> Rule {
         self.once(Fault::CutAfterRequest)
     }

@@ -1,4 +1,4 @@
-//! The proxy's door: takes connections, or refuses them without giving up the port.
+//! The proxy's listener: accepts connections, or refuses them while keeping the port.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,10 +9,10 @@ use tokio::sync::mpsc;
 
 use super::{Shared, link};
 
-/// How many connections may wait to be taken.
+/// How many connections may wait to be accepted.
 const BACKLOG: u32 = 1024;
 
-/// An order to the door, with somebody waiting for its result.
+/// A command to the listener, with a channel for its result.
 #[derive(Debug)]
 pub(super) struct Order {
     pub(super) open: bool,
@@ -29,7 +29,7 @@ impl Door {
     fn shut(port: u16) -> io::Result<TcpSocket> {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
-        // Lets the shut door take the port while the open one still has it.
+        // Allows the refusing socket to bind while the listening socket still has the port.
         socket.set_reuseport(true)?;
         socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
         Ok(socket)
@@ -54,14 +54,14 @@ impl Door {
 
     async fn next(&self) -> Option<TcpStream> {
         match self {
-            // A connection that was reset before it was taken is not worth a word.
+            // Ignore connections that were reset before they were accepted.
             Self::Open(listener) => listener.accept().await.ok().map(|(client, _)| client),
             Self::Shut(_) => std::future::pending().await,
         }
     }
 }
 
-/// Runs the proxy until nobody can give orders any more. Tells its address first.
+/// Reports the proxy's address, then runs the proxy until its command channel closes.
 pub(super) async fn run(
     shared: Arc<Shared>,
     mut orders: mpsc::UnboundedReceiver<Order>,

@@ -1,4 +1,4 @@
-//! What went through the proxy.
+//! The log of requests that the proxy received.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +18,7 @@ pub struct Request {
     pub number: u64,
     /// The command's name in capitals, without its subcommand.
     pub command: String,
-    /// Everything behind the name.
+    /// The arguments after the command name.
     pub arguments: Vec<Vec<u8>>,
     /// When the proxy had read it.
     pub at: Instant,

@@ -1,4 +1,4 @@
-//! Which reply belongs to which request.
+//! Matches replies to their requests.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -6,14 +6,14 @@ use std::sync::Arc;
 use super::journal::Request;
 use crate::resp;
 
-/// What one value from the server is.
+/// Why the server sent a value.
 #[derive(Debug, PartialEq)]
 pub(super) enum Origin {
     /// A reply, or one of the confirmations of a subscription request.
     Reply(Arc<Request>),
-    /// A reply to the second copy of a request: the client must not see it.
+    /// The reply to a duplicate that the proxy injected. The client must not see it.
     Copy,
-    /// A message that nobody asked for just now.
+    /// A pub/sub or push message.
     Message,
 }
 
@@ -27,11 +27,11 @@ impl PartialEq for Request {
 struct Expected {
     request: Arc<Request>,
     copy: bool,
-    /// For subscription requests: the confirmations still to come.
+    /// The number of outstanding confirmations of a subscription request.
     confirmations: Option<usize>,
 }
 
-/// The open requests of one connection, oldest first.
+/// The unanswered requests of one connection, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     open: VecDeque<Expected>,
@@ -39,7 +39,7 @@ pub(super) struct Ledger {
     newer_protocol: bool,
 }
 
-/// The family of a subscription command (`P` for patterns, `S` for sharded) and whether it adds or takes away.
+/// Returns the family of a subscription command (`P` patterns, `S` sharded) and whether it subscribes.
 fn subscription(command: &str) -> Option<(&'static str, bool)> {
     match command {
         "SUBSCRIBE" => Some(("", true)),
@@ -57,7 +57,7 @@ pub(super) fn subscribes(command: &str) -> bool {
 }
 
 impl Ledger {
-    /// Notes a request before it is sent on.
+    /// Records a request before it is forwarded.
     pub(super) fn expect(&mut self, request: &Arc<Request>, copy: bool) {
         let confirmations = subscription(&request.command).map(|kind| self.confirmations(kind, request));
         self.open.push_back(Expected {
@@ -67,7 +67,9 @@ impl Ledger {
         });
     }
 
-    /// One per channel named; without names one per channel subscribed to, and one if there is none.
+    /// Counts the confirmations to expect: one per named channel.
+    ///
+    /// A request without names gets one per subscribed channel, and at least one.
     fn confirmations(&mut self, (family, adds): (&'static str, bool), request: &Request) -> usize {
         if request.arguments.is_empty() {
             let before = self.channels.len();
@@ -85,10 +87,10 @@ impl Ledger {
         request.arguments.len()
     }
 
-    /// Says what the next value from the server is.
+    /// Classifies the next value from the server.
     pub(super) fn origin(&mut self, value: &[u8]) -> Origin {
         let kind = value.first().copied().unwrap_or_default();
-        // These kinds do not exist in the older protocol, where messages look like replies.
+        // These types exist only in RESP3. In RESP2, messages have the same form as replies.
         self.newer_protocol |= matches!(kind, b'>' | b'%' | b'~' | b'_' | b'#' | b',' | b'|');
         if kind == b'>' || (kind == b'*' && !self.newer_protocol) {
             let word = resp::elements(value)

@@ -1,8 +1,8 @@
-//! One client's connection and its twin to the server.
+//! Relays traffic between one client connection and its server connection.
 //!
-//! Four steps run side by side: read requests, write requests, read replies, write replies. The readers cut the
-//! stream into whole values and stamp when each may go on; the writers apply the faults in order. When the client
-//! leaves, what it sent still goes to the server.
+//! Four loops run concurrently: read requests, write requests, read replies, write replies. The readers split the
+//! stream into whole values and compute when each is due. The writers apply the faults in order. Requests still reach
+//! the server after the client disconnects.
 
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,7 +30,7 @@ pub(super) struct Link {
     number: u64,
     shared: Arc<Shared>,
     subscriber: AtomicBool,
-    /// Not requests and replies any more, but a stream that is passed on as it comes.
+    /// Whether the traffic is now a raw stream, which is forwarded without parsing.
     opaque: AtomicBool,
     /// In a black hole.
     lost: AtomicBool,
@@ -52,7 +52,7 @@ enum End {
     Cut(Vec<Arc<RuleState>>),
 }
 
-/// Takes the link out of the list of open ones, also if its task is dropped.
+/// Unregisters the connection when its task ends or is dropped.
 struct Registration(Arc<Link>);
 
 impl Drop for Registration {
@@ -80,7 +80,7 @@ pub(super) async fn serve(shared: Arc<Shared>, number: u64, mut client: TcpStrea
         connected = TcpStream::connect(shared.upstream()) => connected.ok(),
     };
     let Some(mut server) = connected else {
-        // Nobody there: the client is told by a reset, the nearest thing to a closed port.
+        // The server is unreachable. A reset is the closest thing to a closed port.
         let _ = client.set_zero_linger();
         drop(client);
         return;
@@ -113,7 +113,7 @@ fn note_fired(rules: &[Arc<RuleState>]) {
     }
 }
 
-/// Lets the server finish: closing at once, with replies unread, could destroy requests it has not read.
+/// Reads the remaining replies. Closing with unread replies could discard requests that the server has not read.
 async fn drain(mut server: TcpStream) {
     let _ = server.shutdown().await;
     let mut sink = tokio::io::sink();
@@ -169,7 +169,7 @@ impl Link {
         Ok(())
     }
 
-    /// Notes a request in the journal. An empty line is none: the server does not answer it.
+    /// Records a request in the journal. Skips empty lines, which the server does not answer.
     fn note(&self, bytes: &[u8]) -> Option<Arc<Request>> {
         let words = resp::arguments(bytes);
         if words.is_empty() {
@@ -179,7 +179,7 @@ impl Link {
         if subscribes(&request.command) {
             self.subscriber.store(true, Ordering::Relaxed);
         }
-        // What follows these is not one reply per request.
+        // After these commands the server no longer sends one reply per request.
         if matches!(request.command.as_str(), "PSYNC" | "SYNC" | "MONITOR") {
             self.opaque.store(true, Ordering::Relaxed);
         }
@@ -213,7 +213,7 @@ impl Link {
             }
             for _ in 0..copies {
                 if !self.write(&mut server, &piece, Way::Requests).await {
-                    // The server has gone; its closed side ends this connection.
+                    // The server disconnected. The reply side will end this connection.
                     return Ok(());
                 }
             }
@@ -280,14 +280,14 @@ impl Link {
             if !swallows.is_empty() {
                 return Err(End::Reset(swallows));
             }
-            // Replies to a client that has left are thrown away: the server must be able to finish.
+            // Discard replies to a disconnected client, so that the server can finish.
             gone = gone || !self.write(&mut client, &piece, Way::Replies).await;
         }
         self.stay_if_lost().await;
         Err(End::Closed)
     }
 
-    /// When this piece may go on, by the delays in force now.
+    /// When a value may be forwarded, given the active delays.
     fn due(&self, way: Way, request: Option<&Request>) -> Instant {
         let mut due = Instant::now();
         for rule in self
@@ -303,7 +303,7 @@ impl Link {
         due
     }
 
-    /// Waits out the holds; `false` if the piece is swallowed.
+    /// Waits until no rule holds the value back. Returns `false` if it is discarded.
     async fn may_pass(&self, way: Way, request: Option<&Request>) -> bool {
         let book = &self.shared.book;
         while !self.lost.load(Ordering::Relaxed) {
@@ -326,14 +326,14 @@ impl Link {
         !self.lost.load(Ordering::Relaxed)
     }
 
-    /// A connection in a black hole is never closed: neither side learns of the other's end.
+    /// Keeps a black-holed connection open, so that neither side sees the other disconnect.
     async fn stay_if_lost(&self) {
         if self.lost.load(Ordering::Relaxed) {
             pending::<()>().await;
         }
     }
 
-    /// Writes a piece, in drips if a rule says so. `false` if the other side is gone.
+    /// Writes a value, slowly if a drip rule matches. Returns `false` if the peer disconnected.
     async fn write(&self, to: &mut WriteHalf<'_>, piece: &Piece, way: Way) -> bool {
         let drips = self
             .shared
@@ -372,7 +372,7 @@ impl Link {
     }
 }
 
-/// Reads what there is; `false` at the end, whether in good order or not.
+/// Reads the available bytes. Returns `false` at the end of the stream or on an error.
 async fn read_more(from: &mut ReadHalf<'_>, buffer: &mut Vec<u8>) -> bool {
     buffer.reserve(16 * 1024);
     from.read_buf(buffer).await.is_ok_and(|count| count > 0)

@@ -1,14 +1,14 @@
-//! Which traffic a fault is for.
+//! Selects the traffic that a fault applies to.
 
 use std::fmt;
 use std::sync::Arc;
 
 use super::journal::Request;
 
-/// Chooses requests, and the replies to them.
+/// Selects requests and their replies.
 ///
-/// All conditions must hold. Traffic that belongs to no request (messages of a subscription, a replication
-/// stream) is chosen only by conditions on the connection.
+/// All conditions must hold. Pub/sub messages and replication streams belong to no request, so only conditions on the
+/// connection can match them.
 #[derive(Clone, Default)]
 #[must_use]
 pub struct Matcher {
@@ -21,7 +21,7 @@ pub struct Matcher {
 
 type Condition = Arc<dyn Fn(&Request) -> bool + Send + Sync>;
 
-/// What a matcher may know of a connection.
+/// The properties of a connection that a matcher can test.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sight {
     pub(super) connection: u64,
@@ -29,12 +29,12 @@ pub(super) struct Sight {
 }
 
 impl Matcher {
-    /// Everything.
+    /// Matches all traffic.
     pub fn any() -> Self {
         Self::default()
     }
 
-    /// Requests of this command, in any case, such as `EVALSHA`.
+    /// Matches one command, such as `EVALSHA`, ignoring case.
     pub fn command(name: &str) -> Self {
         Self::commands([name])
     }
@@ -68,19 +68,19 @@ impl Matcher {
         }
     }
 
-    /// And one of the arguments contains this text.
+    /// Also requires an argument that contains `text`.
     pub fn containing(mut self, text: impl AsRef<[u8]>) -> Self {
         self.texts.push(text.as_ref().to_vec());
         self
     }
 
-    /// And it is on the connection with this number (from 1, see [`Request::connection`]).
+    /// Also requires connection `number` (from 1, see [`Request::connection`]).
     pub fn on_connection(mut self, number: u64) -> Self {
         self.connection = Some(number);
         self
     }
 
-    /// And this holds for the request.
+    /// Also requires `condition` to hold for the request.
     pub fn when(mut self, condition: impl Fn(&Request) -> bool + Send + Sync + 'static) -> Self {
         self.condition = Some(Arc::new(condition));
         self

@@ -1,10 +1,11 @@
-//! A network that misbehaves on purpose, at an exact request or reply.
+//! A proxy that injects network faults at an exact request or reply.
 //!
-//! A [`Proxy`] stands between clients and one server. It reads both directions as whole requests and whole replies
-//! (RESP2 and RESP3, messages and pushes told from replies), so "lose the reply to the second `EVALSHA`" means
-//! just that. It runs on a thread and runtime of its own: neither a paused clock nor a blocked runtime of the test
-//! stops it. Streams that are not requests and replies (replication, `MONITOR`) pass through and can be delayed,
-//! held and swallowed; clients that switch replies off (`CLIENT REPLY`) are not supported.
+//! A [`Proxy`] sits between clients and one server. It parses RESP2 and RESP3, and distinguishes replies from messages
+//! and pushes. So a test can say "lose the reply to the second `EVALSHA`". The proxy has its own thread and runtime,
+//! and keeps working when the test's clock is paused or its runtime is blocked.
+//!
+//! Raw streams (replication, `MONITOR`) pass through and can be delayed, held or discarded. `CLIENT REPLY` is not
+//! supported.
 //!
 //! ```no_run
 //! # async fn example() {
@@ -43,10 +44,10 @@ use journal::Journal;
 use link::Link;
 use rule::RuleBook;
 
-/// How long the proxy's thread may take to do what it is told.
+/// Time limit for the proxy's thread to carry out a command.
 const ORDER_LIMIT: Duration = Duration::from_secs(10);
 
-/// What the handle and the proxy's thread have in common.
+/// State shared by the handle and the proxy's thread.
 #[derive(Debug)]
 struct Shared {
     upstream: Mutex<SocketAddr>,
@@ -89,7 +90,7 @@ impl Proxy {
     ///
     /// # Panics
     ///
-    /// If the system gives no port or no thread.
+    /// If no port or thread is available.
     #[must_use]
     pub fn start(upstream: SocketAddr) -> Self {
         let shared = Arc::new(Shared {
@@ -139,7 +140,7 @@ impl Proxy {
         format!("{}{database}", self.url())
     }
 
-    /// Begins a fault for the traffic that `matcher` chooses; it is in force when a fault is named.
+    /// Selects traffic for a fault. The fault is active once a method of [`Faults`] creates its rule.
     pub fn on(&self, matcher: Matcher) -> Faults {
         Faults {
             book: Arc::clone(&self.shared.book),
@@ -148,7 +149,7 @@ impl Proxy {
         }
     }
 
-    /// Ends all rules and lets go what they hold.
+    /// Removes all rules and forwards the traffic that they held back.
     pub fn clear(&self) {
         self.shared.book.remove_all();
     }
@@ -158,7 +159,7 @@ impl Proxy {
         *self.shared.upstream.lock().unwrap_or_else(PoisonError::into_inner) = upstream;
     }
 
-    /// Resets all open connections (the clients see a reset, not an end). Returns how many.
+    /// Closes all open connections with a TCP reset, and returns their number.
     ///
     /// # Panics
     ///
@@ -168,7 +169,7 @@ impl Proxy {
         self.reset(&Matcher::any())
     }
 
-    /// Resets the open connections that `matcher` chooses by its conditions on connections. Returns how many.
+    /// Resets the connections that meet the connection conditions of `matcher`, and returns their number.
     ///
     /// # Panics
     ///
@@ -193,7 +194,7 @@ impl Proxy {
         chosen.len()
     }
 
-    /// Refuses new connections, as a port without a server does. Open ones live on.
+    /// Refuses new connections, like a closed port. Open connections keep working.
     ///
     /// # Panics
     ///
@@ -202,7 +203,7 @@ impl Proxy {
         self.turn_door(false);
     }
 
-    /// Takes connections again after [`refuse_connections`](Self::refuse_connections), on the same port.
+    /// Accepts connections on the same port again after [`refuse_connections`](Self::refuse_connections).
     ///
     /// # Panics
     ///
@@ -221,7 +222,7 @@ impl Proxy {
             .expect("the system lets a port be opened and shut");
     }
 
-    /// Number of connections taken so far.
+    /// Number of connections accepted so far.
     #[must_use]
     pub fn connections(&self) -> u64 {
         self.shared.journal().connections
@@ -239,7 +240,7 @@ impl Proxy {
         self.shared.journal().requests
     }
 
-    /// Number of requests of this command read from clients so far, in any case.
+    /// Number of requests for `command` received so far, ignoring case.
     #[must_use]
     pub fn requests_of(&self, command: &str) -> u64 {
         let command = command.to_ascii_uppercase();
@@ -258,7 +259,7 @@ impl Proxy {
         self.shared.journal().recent.iter().cloned().collect()
     }
 
-    /// Forgets the requests of the [`log`](Self::log); the counters go on.
+    /// Clears the [`log`](Self::log), but not the counters.
     pub fn clear_log(&self) {
         self.shared.journal().recent.clear();
     }
@@ -266,7 +267,7 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // Without anybody to give orders the thread ends, and with its runtime all connections.
+        // Closing the command channel ends the thread, its runtime and all connections.
         self.orders = None;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();

@@ -1,4 +1,4 @@
-//! Faults in force: which, for what, how often, and whether they have struck.
+//! Active faults: what they match, when they fire, and how often they have fired.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,14 +13,14 @@ use crate::real_time;
 /// How long [`Rule::fired`] waits.
 const FIRE_LIMIT: Duration = Duration::from_secs(10);
 
-/// One way through the proxy.
+/// A direction of traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
     Requests,
     Replies,
 }
 
-/// The ways that a fault concerns.
+/// The directions that a fault applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ways {
     Only(Way),
@@ -58,7 +58,7 @@ impl Fault {
     }
 }
 
-/// From which match on the rule strikes, and how often.
+/// The first match at which the rule fires, and how often it fires.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Turns {
     pub(super) first: u64,
@@ -71,15 +71,15 @@ pub(super) struct RuleState {
     pub(super) fault: Fault,
     pub(super) turns: Turns,
     seen: AtomicU64,
-    /// Strikes begun, for those who look after they felt one.
+    /// Counts firings before their effect, so a test that saw the effect also sees the count.
     struck: AtomicU64,
-    /// Strikes whose effect is there, for those who wait.
+    /// Counts firings after their effect, for tests that wait for it.
     fired: watch::Sender<u64>,
     over: watch::Sender<bool>,
 }
 
 impl RuleState {
-    /// Counts a match; `true` if it is one to strike at.
+    /// Counts a match and returns whether the rule fires at it.
     fn is_due(&self) -> bool {
         let seen = self.seen.fetch_add(1, Ordering::Relaxed) + 1;
         let count = self.turns.count;
@@ -94,21 +94,21 @@ impl RuleState {
         self.fired.send_modify(|times| *times += 1);
     }
 
-    /// Ends when the rule is taken away.
+    /// Waits until the rule is removed.
     pub(super) async fn ended(&self) {
-        // The sender lives in self: this only ends by the value.
+        // Cannot fail, because `self` owns the sender.
         let _ = self.over.subscribe().wait_for(|over| *over).await;
     }
 }
 
-/// All rules in force, in the order in which they were made.
+/// All active rules, in creation order.
 #[derive(Debug, Default)]
 pub(super) struct RuleBook {
     rules: Mutex<Vec<Arc<RuleState>>>,
 }
 
 impl RuleBook {
-    /// The rules among `wanted` kinds that strike at this piece of traffic. Counts it for each that matches.
+    /// Returns the `wanted` rules that fire at this value. Every matching rule counts it.
     pub(super) fn due(
         &self,
         way: Way,
@@ -157,8 +157,9 @@ impl RuleBook {
     }
 }
 
-/// A fault in force. Dropping this value does not end the fault: use [`remove`](Rule::remove), or
-/// [`Proxy::clear`](super::Proxy::clear) for all.
+/// An active fault.
+///
+/// Dropping this value does not end the fault. Use [`remove`](Rule::remove) or [`Proxy::clear`](super::Proxy::clear).
 #[derive(Debug, Clone)]
 pub struct Rule {
     state: Arc<RuleState>,
@@ -166,8 +167,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Waits until the fault has struck at least once: the reply is gone, the request is held, the connection is
-    /// cut. Ends at once if it has already.
+    /// Waits until the fault has taken effect at least once.
     ///
     /// # Panics
     ///
@@ -176,7 +176,7 @@ impl Rule {
         self.fired_times(1, FIRE_LIMIT).await;
     }
 
-    /// Waits until the fault has struck at least `times` times, for at most `limit` of real time.
+    /// Waits until the fault has fired `times` times, for at most `limit` of real time.
     ///
     /// # Panics
     ///
@@ -196,18 +196,18 @@ impl Rule {
         );
     }
 
-    /// How often it has struck so far. Counted before the effect: whoever saw the effect sees the count.
+    /// How often the fault has fired. The count rises before the effect is visible.
     #[must_use]
     pub fn times_fired(&self) -> u64 {
         self.state.struck.load(Ordering::SeqCst)
     }
 
-    /// Lets go what a hold keeps back, in order, and ends the rule. The same as [`remove`](Self::remove).
+    /// Forwards held traffic in order and ends the rule. An alias of [`remove`](Self::remove).
     pub fn release(&self) {
         self.remove();
     }
 
-    /// Ends the rule. A connection in a black hole stays there; nothing else is left of it.
+    /// Ends the rule. Connections that are already black-holed stay dead.
     pub fn remove(&self) {
         self.book.remove(&self.state);
     }

@@ -20,7 +20,7 @@ impl RegisterClient {
     ///
     /// # Errors
     ///
-    /// If nobody answers there.
+    /// If the connection fails.
     pub fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&address, ANSWER_LIMIT)?;
         stream.set_read_timeout(Some(ANSWER_LIMIT))?;
@@ -30,7 +30,7 @@ impl RegisterClient {
         })
     }
 
-    /// The value now; the next [`write`](Self::write) is judged by it.
+    /// Reads the value. The next [`write`](Self::write) is checked against this read.
     ///
     /// # Errors
     ///
@@ -41,7 +41,7 @@ impl RegisterClient {
         value.ok_or_else(|| unexpected(&answer))
     }
 
-    /// Writes blindly. `false` if others had written since the last [`read`](Self::read): their update is lost.
+    /// Writes without fencing. Returns `false` if this overwrote a change made since the last [`read`](Self::read).
     ///
     /// # Errors
     ///
@@ -54,7 +54,7 @@ impl RegisterClient {
         }
     }
 
-    /// Writes if `token` is at least the highest seen; the inner error says that it is not.
+    /// Writes if `token` is at least the highest seen. Otherwise returns the inner error.
     ///
     /// # Errors
     ///

@@ -1,9 +1,9 @@
-//! The thing behind the lock: what a lock is there to protect.
+//! A shared value for a lock to protect.
 //!
-//! A [`Register`] takes writes in two ways. A *guarded* write carries a fencing token and is refused if a higher
-//! token has been seen: with it, an old holder does no harm. A *blind* write is taken as it is, and the register
-//! counts the updates that got lost by it: the harm that a lock without fencing can do. A [`RegisterServer`] offers
-//! one register to several processes over loopback.
+//! A [`Register`] accepts two kinds of writes. A *guarded* write carries a fencing token and is refused after a higher
+//! token was seen, so a former holder does no harm. A *blind* write always succeeds, and the register counts the
+//! updates that it overwrote. That count measures the harm of a lock without fencing. A [`RegisterServer`] shares one
+//! register between processes.
 
 mod client;
 mod server;
@@ -22,17 +22,17 @@ pub struct Reading {
     pub version: u64,
 }
 
-/// A guarded write came with a token lower than one seen before.
+/// The error of a guarded write whose token is lower than an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stale {
     /// The highest token seen.
     pub highest: u64,
 }
 
-/// What a register has counted.
+/// The counters of a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tally {
-    /// Writes that were taken, of both ways.
+    /// Accepted writes, guarded or blind.
     pub writes: u64,
     /// Blind writes that overwrote a change which their writer had not read.
     pub lost_updates: u64,
@@ -56,7 +56,7 @@ impl State {
     }
 }
 
-/// A value that is 0 at first, and counts what is done to it.
+/// An integer, initially 0, that counts writes and lost updates.
 #[derive(Debug, Default)]
 pub struct Register {
     state: Mutex<State>,
@@ -79,7 +79,7 @@ impl Register {
         }
     }
 
-    /// Takes `value` in any case. `false` if others had written since `seen`: their update is lost.
+    /// Writes without fencing. Returns `false` if this overwrote a change made since `seen`.
     pub fn write(&self, seen: Reading, value: i64) -> bool {
         let mut state = self.state();
         let kept = state.version == seen.version;
@@ -88,7 +88,7 @@ impl Register {
         kept
     }
 
-    /// Takes `value` only if `token` is at least the highest seen so far.
+    /// Writes only if `token` is at least the highest seen so far.
     ///
     /// # Errors
     ///
@@ -106,7 +106,7 @@ impl Register {
         Ok(())
     }
 
-    /// What was counted so far.
+    /// Returns the current counters.
     #[must_use]
     pub fn tally(&self) -> Tally {
         self.state().tally

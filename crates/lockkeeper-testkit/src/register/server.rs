@@ -31,7 +31,7 @@ impl RegisterServer {
     ///
     /// # Panics
     ///
-    /// If the system gives no port or no thread.
+    /// If no port or thread is available.
     #[must_use]
     pub fn start() -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a loopback port for the register");
@@ -69,7 +69,7 @@ impl RegisterServer {
 impl Drop for RegisterServer {
     fn drop(&mut self) {
         self.shared.closing.store(true, Ordering::SeqCst);
-        // Wakes the thread, which then sees that it is over and closes its connections.
+        // Wake the accepting thread, so that it notices the shutdown and closes its connections.
         let woken = TcpStream::connect(self.address).is_ok();
         if let Some(thread) = self.thread.take()
             && woken
@@ -96,7 +96,7 @@ fn take_connections(listener: &TcpListener, shared: &Arc<Shared>) {
             .push(handle);
         let shared = Arc::clone(shared);
         threads.push(thread::spawn(move || {
-            // An error is the client's end.
+            // An error means that the client disconnected.
             let _ = serve(&stream, &shared.register);
         }));
     }
@@ -130,7 +130,7 @@ fn answer(line: &str, register: &Register, seen: &mut Option<Reading>) -> String
             let Ok(value) = value.parse() else {
                 return format!("error not a value: {line}");
             };
-            // Each reading is good for one write: the next one would not know of the first.
+            // A read is valid for one write. A second write would count the first as a lost update.
             let Some(reading) = seen.take() else {
                 return "error write without read".to_owned();
             };

@@ -1,4 +1,4 @@
-//! How a group is to be started.
+//! Configures and starts a replicated group.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub struct GroupBuilder {
     sentinel_password: Option<String>,
     lines: Vec<(String, String)>,
     own_clocks: bool,
-    /// What nodes and sentinels have in common.
+    /// Options shared by nodes and sentinels.
     all: ServerBuilder,
 }
 
@@ -39,27 +39,30 @@ impl GroupBuilder {
         }
     }
 
-    /// How many replicas the master has: two unless set.
+    /// Sets the number of replicas. Default: 2.
     pub fn replicas(mut self, count: usize) -> Self {
         self.replicas = count;
         self
     }
 
-    /// How many sentinels watch: three unless set, and none with zero. More than half of them must agree on a failover.
+    /// Sets the number of sentinels, which may be 0. A failover needs a majority of them. Default: 3.
     pub fn sentinels(mut self, count: usize) -> Self {
         self.sentinels = count;
         self
     }
 
-    /// For how long a server must be silent until a sentinel takes it for down: one and a half seconds unless set. With less than
-    /// a second sentinels take a new master for down before they have spoken to it, and fail over once more.
+    /// Sets the sentinels' `down-after-milliseconds`. Default: 1.5 seconds.
+    ///
+    /// Below one second, sentinels mark a new master as down before contacting it, and fail over again.
     pub fn down_after(mut self, silence: Duration) -> Self {
         self.down_after = silence;
         self
     }
 
-    /// The sentinels' `failover-timeout`: ten seconds unless set. It spaces repeated failovers, and after this time
-    /// sentinels lead a replica whose link is [proxied](Self::proxied_links) straight to the master.
+    /// Sets the sentinels' `failover-timeout`. Default: 10 seconds.
+    ///
+    /// It spaces out repeated failovers. After this time, sentinels also point a [proxied](Self::proxied_links) replica
+    /// directly at the master.
     pub fn failover_timeout(mut self, limit: Duration) -> Self {
         self.failover_timeout = limit;
         self
@@ -83,7 +86,7 @@ impl GroupBuilder {
         self
     }
 
-    /// Lets all of them speak TLS, as [`ServerBuilder::tls`], also with each other: the ports that sentinels name are those for TLS.
+    /// Enables TLS as in [`ServerBuilder::tls`], also between the servers. Sentinels announce the TLS ports.
     pub fn tls(mut self, identity: &Identity, authority: &Authority) -> Self {
         self.all = self.all.tls(identity, authority).config("tls-replication", "yes");
         self
@@ -105,7 +108,7 @@ impl GroupBuilder {
     ///
     /// # Panics
     ///
-    /// If something does not start, or the group does not come together.
+    /// If a server does not start, or the group does not form.
     pub async fn start(self) -> ReplicatedGroup {
         let master = self.node().start();
         let mut links = Vec::new();

@@ -1,7 +1,7 @@
 //! A master with replicas, and sentinels that watch over them.
 //!
-//! All of them are [`RedisServer`]s, so each can be killed, frozen and started again by itself. Whoever is killed leaves its
-//! place in the lists: the first node is the one that began as master, whatever it is later.
+//! Each member is a [`RedisServer`] and can be killed, frozen and restarted separately. Indices never change: node 0 is
+//! the initial master, whatever its later role.
 
 mod builder;
 
@@ -19,11 +19,12 @@ use crate::{Matcher, Proxy, RedisServer, real_time, wait_until};
 /// The name by which sentinels know the master.
 pub const MASTER_NAME: &str = "the-master";
 
-/// How long the group may take for what is to happen: a failover takes two seconds, and a failed one is repeated only after
-/// twice the failover timeout.
+/// Time limit for a change in the group.
+///
+/// A failover takes two seconds, but a failed one is retried only after twice the failover timeout.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// How long one server may take to answer a look.
+/// Time limit for one query to one server.
 const GLANCE: Duration = Duration::from_secs(2);
 
 /// A master, its replicas and their sentinels. Dropping it kills them all.
@@ -48,7 +49,7 @@ impl ReplicatedGroup {
     ///
     /// # Panics
     ///
-    /// If something does not start, or the group does not come together.
+    /// If a server does not start, or the group does not form.
     pub async fn start() -> Self {
         Self::builder().start().await
     }
@@ -90,8 +91,9 @@ impl ReplicatedGroup {
         hosts.join(",")
     }
 
-    /// Cuts a replica's link to the first master: nothing passes any more either way, and neither side is told. `replica` is
-    /// its place among the [`nodes`](Self::nodes).
+    /// Silently drops all traffic between a replica and the initial master.
+    ///
+    /// `replica` is an index into [`nodes`](Self::nodes).
     ///
     /// # Panics
     ///
@@ -100,7 +102,7 @@ impl ReplicatedGroup {
         self.link(replica).on(Matcher::any()).black_hole();
     }
 
-    /// Mends a link, and waits until the replica is up to date again.
+    /// Restores a replication link and waits until the replica is up to date.
     ///
     /// # Panics
     ///
@@ -113,12 +115,13 @@ impl ReplicatedGroup {
         self.all_confirm(0).await;
     }
 
-    /// Waits until all living nodes beside the master `node` confirm what it writes: a replica that has its data may not do that
-    /// yet.
+    /// Waits until all live replicas acknowledge writes of the master `node`.
+    ///
+    /// A replica that has just synchronised may not acknowledge yet.
     async fn all_confirm(&self, node: usize) {
         let replicas = self.nodes.iter().filter(|one| one.is_running()).count() - 1;
         let mut both = redis::pipe();
-        // Is copied like a write, and leaves nothing behind.
+        // `PUBLISH` is replicated like a write, but stores nothing.
         both.cmd("PUBLISH").arg("lockkeeper-testkit").arg("").ignore();
         both.cmd("WAIT").arg(replicas).arg(50);
         wait_until("replicas that confirm", PATIENCE, async || {
@@ -129,8 +132,9 @@ impl ReplicatedGroup {
         .await;
     }
 
-    /// One look at a node; nothing if it does not answer, as one that sentinels have just reconfigured: they cut the
-    /// connections of its clients.
+    /// Queries a node, or returns `None` if it does not answer.
+    ///
+    /// That can happen to a healthy node, because sentinels disconnect its clients when they reconfigure it.
     pub async fn ask<T: FromRedisValue>(&self, node: usize, command: &Cmd) -> Option<T> {
         look(&self.nodes[node], command).await
     }
@@ -155,7 +159,7 @@ impl ReplicatedGroup {
         .await;
     }
 
-    /// The nodes that take themselves for masters. A frozen or dead one tells nothing.
+    /// The nodes that report the master role. Frozen and dead nodes are skipped.
     pub async fn masters_by_role(&self) -> Vec<usize> {
         let mut masters = Vec::new();
         for (place, node) in self.nodes.iter().enumerate() {
@@ -171,7 +175,7 @@ impl ReplicatedGroup {
         let mut named = None;
         for sentinel in self.sentinels.iter().filter(|one| one.is_running()) {
             let command = named_master_command();
-            // A frozen sentinel has no say.
+            // Skip frozen sentinels.
             let Some((host, port)) = look::<(String, u16)>(sentinel, &command).await else {
                 continue;
             };
@@ -185,7 +189,9 @@ impl ReplicatedGroup {
         named
     }
 
-    /// Waits until all living sentinels name another master than `node`, which also takes itself for one, and tells which.
+    /// Waits for a master other than `node` and returns its index.
+    ///
+    /// All live sentinels and the new master itself must agree.
     ///
     /// # Panics
     ///
@@ -198,11 +204,11 @@ impl ReplicatedGroup {
         .await
     }
 
-    /// Forces a failover by one of the sentinels, without asking the others, and waits for its end. Tells the new master.
+    /// Forces a failover through one sentinel, waits for it, and returns the new master.
     ///
     /// # Panics
     ///
-    /// If there is none.
+    /// If no new master appears.
     pub async fn fail_over(&self) -> usize {
         let before = wait_until("a master", PATIENCE, async || {
             self.named_master().await.ok_or("no agreement")
@@ -221,7 +227,7 @@ impl ReplicatedGroup {
         self.master_other_than(before).await
     }
 
-    /// Waits until every living node is a replica that has its data and confirms, the named master aside.
+    /// Waits until every live node except the master is a synchronised replica that acknowledges writes.
     ///
     /// # Panics
     ///
@@ -256,7 +262,7 @@ impl ReplicatedGroup {
             self.replica_is_up(replica).await;
         }
         self.all_confirm(0).await;
-        // Sentinels find each other by a greeting every two seconds and look for replicas every ten: for this once they hurry.
+        // Speed up discovery. By default sentinels find each other every two seconds, and replicas every ten.
         for sentinel in &self.sentinels {
             set_periods(sentinel, &[("INFO-PERIOD", 100), ("PUBLISH-PERIOD", 100)]).await;
         }
@@ -266,8 +272,8 @@ impl ReplicatedGroup {
             })
             .await;
         }
-        // From now on everything takes a quarter of its usual time; and after a stall of the machine a sentinel does nothing for two
-        // seconds instead of thirty.
+        // From now on, use a quarter of the default periods. TILT mode after a stall lasts two seconds instead of
+        // thirty.
         for sentinel in &self.sentinels {
             let periods = [("INFO-PERIOD", 2_500), ("PUBLISH-PERIOD", 500), ("TILT-PERIOD", 2_000)];
             set_periods(sentinel, &periods).await;
@@ -300,7 +306,7 @@ fn named_master_command() -> Cmd {
     command
 }
 
-/// One look at a server that may be frozen or dead.
+/// Queries a server that may be frozen or dead.
 async fn look<T: FromRedisValue>(server: &RedisServer, command: &Cmd) -> Option<T> {
     if !server.is_running() {
         return None;
@@ -326,7 +332,7 @@ async fn of_master<T: FromRedisValue>(sentinel: &RedisServer, what: &str) -> Opt
     look(sentinel, cmd("SENTINEL").arg(what).arg(MASTER_NAME)).await
 }
 
-/// Servers before Redis 7 do not let their periods be set; then it just takes longer.
+/// Sets a sentinel's timer periods. Versions before Redis 7 refuse this and stay slower.
 async fn set_periods(sentinel: &RedisServer, periods: &[(&str, u64)]) {
     let mut command = cmd("SENTINEL");
     command.arg("DEBUG");

@@ -1,4 +1,4 @@
-//! Reading back what a server wrote: the proof of what really ran.
+//! Reads the append-only file, which proves which writes really ran.
 
 use std::fs;
 use std::io;
@@ -23,7 +23,7 @@ impl RedisServer {
             let bytes = fs::read(&file)?;
             let mut rest = bytes.as_slice();
             loop {
-                // Lines with a hash sign are the server's own notes.
+                // Lines that start with `#` are annotations.
                 if rest.first() == Some(&b'#') {
                     let end = rest
                         .iter()

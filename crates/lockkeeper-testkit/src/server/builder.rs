@@ -1,4 +1,4 @@
-//! How a server is to be started.
+//! Configures and starts a server.
 
 use std::env;
 use std::ffi::OsString;
@@ -47,8 +47,7 @@ impl ServerBuilder {
         self
     }
 
-    /// Keeps an append-only file, so that [`RedisServer::restart`] brings the data back and
-    /// [`RedisServer::append_only_commands`] can tell what was written.
+    /// Enables the append-only file for [`RedisServer::restart`] and [`RedisServer::append_only_commands`].
     ///
     /// The file is synced every second, which survives the death of the server but not of the machine.
     pub fn append_only(mut self) -> Self {
@@ -56,7 +55,7 @@ impl ServerBuilder {
         self
     }
 
-    /// Gives it a wall clock of its own, which [`RedisServer::set_clock`] sets. For Linux; needs the C compiler with which Rust links.
+    /// Gives the server a wall clock that [`RedisServer::set_clock`] can shift. Needs Linux and a C compiler.
     pub fn own_clock(mut self) -> Self {
         self.own_clock = true;
         self
@@ -68,23 +67,24 @@ impl ServerBuilder {
         self
     }
 
-    /// Opens a second port for TLS, where the server shows `identity` and trusts the clients of `authority`. A certificate is
-    /// asked of every client; `config("tls-auth-clients", "no")` asks none.
+    /// Opens a TLS port that presents `identity` and trusts `authority`.
+    ///
+    /// Client certificates are required, unless disabled by `config("tls-auth-clients", "no")`.
     pub fn tls(mut self, identity: &Identity, authority: &Authority) -> Self {
         self.tls = Some((identity.clone(), authority.file().to_owned()));
         self
     }
 
-    /// As [`tls`](Self::tls), for a node of a cluster: nodes speak TLS with each other too, and the ports for it are those that
-    /// clients are told of.
+    /// Like [`tls`](Self::tls), for a cluster node. Nodes use TLS between them and announce their TLS ports.
     pub fn tls_cluster(self, identity: &Identity, authority: &Authority) -> Self {
         self.tls(identity, authority)
             .config("tls-cluster", "yes")
             .config("tls-replication", "yes")
     }
 
-    /// Whether the server program was built with TLS. If not, this is said on standard error, past the capture of test
-    /// output: a test that then ends has shown nothing.
+    /// Whether the server was built with TLS.
+    ///
+    /// If not, prints a notice that bypasses output capture, so that a skipped test does not go unnoticed.
     #[must_use]
     pub fn can_speak_tls(&self) -> bool {
         let able = supports_tls(&self.binary);
@@ -98,7 +98,7 @@ impl ServerBuilder {
         able
     }
 
-    /// Adds a user, in the words of the server's access list: `user("bob", "on >secret ~lock:* +@all")`.
+    /// Adds a user with ACL rules: `user("bob", "on >secret ~lock:* +@all")`.
     pub fn user(self, name: &str, rules: &str) -> Self {
         self.config("user", &format!("{name} {rules}"))
     }
@@ -120,7 +120,7 @@ impl ServerBuilder {
         self
     }
 
-    /// Starts the server and returns when it answers. Blocks the calling thread, usually for some 20 ms.
+    /// Starts the server and blocks until it answers, usually about 20 ms.
     ///
     /// # Panics
     ///
@@ -138,7 +138,7 @@ impl ServerBuilder {
     ///
     /// # Errors
     ///
-    /// If the program is missing, refuses its options, or does not answer in time; the text carries its log.
+    /// If the program is missing, rejects its options, or does not answer in time. The message includes its log.
     pub fn try_start(self) -> io::Result<RedisServer> {
         launch::first_start(self)
     }

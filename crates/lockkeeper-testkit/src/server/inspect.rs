@@ -1,7 +1,7 @@
-//! Looking into a server: who is connected, what ran, what is stored.
+//! Inspects a server's clients, command counters and keys.
 //!
-//! All of it goes over a fresh connection of its own and has a real time limit of ten seconds, so that a frozen
-//! server fails a test instead of hanging it. The looks themselves show up in the server's counters.
+//! Each query uses a new connection and times out after ten seconds of real time. So a frozen server fails a test
+//! instead of hanging it. The queries appear in the server's counters too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use redis::{AsyncConnectionConfig, Client, Cmd, FromRedisValue, cmd};
 use super::RedisServer;
 use crate::real_time;
 
-/// How long one look may take.
+/// Time limit for one query.
 const LOOK_LIMIT: Duration = Duration::from_secs(10);
 
-/// What the server counted for one command.
+/// The server's counters for one command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CommandStatistics {
     /// How often it ran.
@@ -35,20 +35,19 @@ pub struct ConnectedClient {
 }
 
 impl ConnectedClient {
-    /// A field by the server's name for it (`id`, `addr`, `name`, `cmd`, `sub`, `psub`, `ssub`, `resp`, ..);
-    /// empty if the server does not tell.
+    /// Returns a field such as `id`, `addr` or `cmd`, or an empty string if it is missing.
     #[must_use]
     pub fn field(&self, name: &str) -> &str {
         self.fields.get(name).map_or("", String::as_str)
     }
 
-    /// The name that the client gave itself, or nothing.
+    /// The client's name, or an empty string.
     #[must_use]
     pub fn name(&self) -> &str {
         self.field("name")
     }
 
-    /// The last command, in lower case, with its subcommand behind a bar.
+    /// The last command in lower case, such as `client|list`.
     #[must_use]
     pub fn command(&self) -> &str {
         self.field("cmd")
@@ -106,7 +105,7 @@ impl RedisServer {
             .unwrap_or_else(|error| panic!("asking {}: {error}", self.address()))
     }
 
-    /// Everybody who is connected, the asking connection included.
+    /// All connected clients, including this query's connection.
     ///
     /// # Panics
     ///
@@ -124,7 +123,7 @@ impl RedisServer {
             .collect()
     }
 
-    /// Counters by command, in the server's spelling: lower case, subcommands behind a bar (`client|list`).
+    /// Counters by lower-case command name, such as `client|list`.
     ///
     /// # Panics
     ///
@@ -162,7 +161,7 @@ impl RedisServer {
     ///
     /// # Panics
     ///
-    /// As [`query`](Self::query), and if the server does not tell this field.
+    /// As [`query`](Self::query), and if the field is missing.
     pub async fn info_field(&self, section: &str, field: &str) -> String {
         let text: String = self.query(cmd("INFO").arg(section)).await;
         text.lines()

@@ -1,4 +1,4 @@
-//! Starting a server process on a port of its own, and knowing when it answers.
+//! Starts a server process on a free port and waits until it answers.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
@@ -23,14 +23,14 @@ const SAME_PORT: usize = 50;
 /// How long a server may take until it answers.
 const START_LIMIT: Duration = Duration::from_secs(30);
 
-/// Memory that is used as a disk, on Linux.
+/// A RAM-backed file system on Linux.
 const MEMORY: &str = "/dev/shm";
 /// How many bytes must be free there.
 const ROOM: u64 = 32 << 20;
 
 /// Why a start failed.
 enum Failure {
-    /// Somebody else has the port.
+    /// The port is in use.
     PortTaken,
     Other(io::Error),
 }
@@ -74,10 +74,10 @@ pub(super) fn first_start(builder: ServerBuilder) -> io::Result<RedisServer> {
     ))
 }
 
-/// Where a server keeps its files. While it waits for a disk that is busy, as after a build, it answers nobody, for seconds.
+/// Chooses where a server keeps its files, preferring RAM. A busy disk can stall a server for seconds.
 fn place(builder: &ServerBuilder) -> PathBuf {
     let has_room = || rustix::fs::statvfs(MEMORY).is_ok_and(|memory| memory.f_bavail * memory.f_frsize >= ROOM);
-    // The library with the clock is a program, and those often do not run there.
+    // The clock library must be executable, and `/dev/shm` is often mounted `noexec`.
     if !builder.own_clock && has_room() {
         PathBuf::from(MEMORY)
     } else {
@@ -85,7 +85,7 @@ fn place(builder: &ServerBuilder) -> PathBuf {
     }
 }
 
-/// Starts again on the same port, which others may hold for a moment as the near end of a connection.
+/// Restarts on the same port. Retries, because an outgoing connection may be using the port briefly.
 pub(super) fn start_again(builder: &ServerBuilder, folder: &TempDir) -> io::Result<Running> {
     for _ in 0..SAME_PORT {
         match launch(builder, folder.path()) {
@@ -167,7 +167,7 @@ fn write_configuration(
     fs::write(folder.join("server.conf"), text)
 }
 
-/// Asks a program that will not start anyway which of two lines it does not like.
+/// Detects TLS support from which of two options the server rejects. The server never starts.
 pub(super) fn supports_tls(binary: &Path) -> bool {
     Command::new(binary)
         .args(["--tls-port", "0", "--port", "none"])
@@ -180,7 +180,7 @@ pub(super) fn supports_tls(binary: &Path) -> bool {
 }
 
 fn launch(builder: &ServerBuilder, folder: &Path) -> Result<Running, Failure> {
-    // The log decides why a start failed, so each start has its own; an old socket would answer for nobody.
+    // Remove the old log, which would be misread as this start's failure, and the stale socket.
     for leftover in [log_path(folder), socket_path(folder)] {
         match fs::remove_file(leftover) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
@@ -206,7 +206,7 @@ fn launch(builder: &ServerBuilder, folder: &Path) -> Result<Running, Failure> {
     Ok(running)
 }
 
-/// Asks over the unix socket, which is surely this server's and opens only after the port is bound.
+/// Pings over the unix socket, which belongs to this server for certain and opens after the port is bound.
 fn wait_for_answer(child: &mut Child, password: Option<&str>, folder: &Path) -> Result<(), Failure> {
     let start = Instant::now();
     while start.elapsed() < START_LIMIT {
@@ -248,7 +248,7 @@ fn answers(socket: &Path, password: Option<&str>) -> bool {
         (&stream).write_all(b"PING\r\n")?;
         next()
     };
-    // A server whose default user may not say PING answers with a refusal: it is up all the same.
+    // A permission error also proves that the server is up.
     ask().is_ok_and(|line| {
         ["+PONG", "-NOAUTH", "-NOPERM"]
             .iter()

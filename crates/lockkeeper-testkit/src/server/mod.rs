@@ -27,7 +27,7 @@ pub use version::{ServerKind, ServerVersion};
 use crate::signal;
 use crate::watchdog::Watchdog;
 
-/// How long a server may take to end when asked politely.
+/// Time limit for a graceful shutdown.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 
 /// The server's process while there is one.
@@ -38,7 +38,7 @@ struct Running {
 }
 
 impl Running {
-    /// Sends the watchdog home while the pid is still ours, then takes the exit status.
+    /// Stops the watchdog before the pid can be reused, then collects the exit status.
     fn reap(&mut self) {
         self.watchdog = None;
         let _ = self.child.wait();
@@ -73,7 +73,7 @@ pub struct RedisServer {
 }
 
 impl RedisServer {
-    /// Starts a server with no options. Blocks until it answers, usually some 20 ms.
+    /// Starts a default server and blocks until it answers, usually about 20 ms.
     ///
     /// # Panics
     ///
@@ -158,7 +158,7 @@ impl RedisServer {
         self.running().as_ref().expect("the server is not running").child.id()
     }
 
-    /// Whether the process lives (a frozen one does).
+    /// Whether the process is alive. A frozen process is.
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.running()
@@ -171,7 +171,7 @@ impl RedisServer {
         *self.running() = None;
     }
 
-    /// Ends the server in good order (`SIGTERM`) and waits for it; a frozen one is thawed first.
+    /// Sends `SIGTERM` and waits for the exit. A frozen server is thawed.
     ///
     /// # Panics
     ///
@@ -192,7 +192,7 @@ impl RedisServer {
         *slot = None;
     }
 
-    /// Stops the process in its tracks (`SIGSTOP`): connections stay, nothing answers.
+    /// Freezes the process (`SIGSTOP`). Connections stay open but get no replies.
     ///
     /// # Panics
     ///
@@ -201,7 +201,7 @@ impl RedisServer {
         signal::freeze(&self.running().as_ref().expect("the server is not running").child);
     }
 
-    /// Lets a frozen process go on (`SIGCONT`); it then serves what has piled up.
+    /// Resumes a frozen process (`SIGCONT`), which then serves its backlog.
     ///
     /// # Panics
     ///
@@ -210,7 +210,7 @@ impl RedisServer {
         signal::thaw(&self.running().as_ref().expect("the server is not running").child);
     }
 
-    /// Sets its wall clock so many milliseconds ahead of the machine's, or behind it.
+    /// Sets the offset of the server's wall clock. `ahead` is in milliseconds and may be negative.
     ///
     /// # Panics
     ///

@@ -1,4 +1,4 @@
-//! Which server program this is, and what it can do.
+//! Detects the server's product, version and features.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -16,7 +16,7 @@ pub enum ServerKind {
     Valkey,
 }
 
-/// Program and version of a server, as its `--version` line tells.
+/// Product and version of a server, from its `--version` line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ServerVersion {
     /// Redis or Valkey.
@@ -32,7 +32,7 @@ pub struct ServerVersion {
 static KNOWN: LazyLock<Mutex<HashMap<PathBuf, ServerVersion>>> = LazyLock::new(Mutex::default);
 
 impl ServerVersion {
-    /// Asks the program at `binary`; asked once per program and then remembered.
+    /// Runs `binary --version`. The result is cached per program.
     ///
     /// # Errors
     ///
@@ -75,7 +75,7 @@ impl ServerVersion {
         })
     }
 
-    /// Whether this is at least the given version. Valkey counts on from Redis 7.2, so the numbers compare.
+    /// Whether this is at least the given version. Valkey continues the numbering of Redis 7.2.
     #[must_use]
     pub fn at_least(&self, major: u32, minor: u32) -> bool {
         (self.major, self.minor) >= (major, minor)

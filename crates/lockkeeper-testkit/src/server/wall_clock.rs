@@ -1,7 +1,7 @@
 //! A server's own wall clock, which a test can set.
 //!
-//! Servers end leases by the wall clock, and a test cannot set that of the machine. A small library (`wall_clock.c`) is loaded into the server
-//! in front of the system's, and moves what it reads. The compiler that links Rust programs makes it.
+//! Keys expire by the server's wall clock, and a test cannot set the machine's clock. So a small preloaded library
+//! (`wall_clock.c`) shifts the time that the server reads. It is built with the C compiler that Rust uses for linking.
 
 use std::env;
 use std::ffi::OsString;
@@ -12,7 +12,7 @@ use std::process::Command;
 
 const SOURCE: &str = include_str!("wall_clock.c");
 
-/// By how many milliseconds the clock is ahead, in the machine's own byte order.
+/// The file that holds the clock's offset, in milliseconds and native byte order.
 fn setting(folder: &Path) -> PathBuf {
     folder.join("wall_clock")
 }
@@ -21,7 +21,7 @@ fn library(folder: &Path) -> PathBuf {
     folder.join("wall_clock.so")
 }
 
-/// Makes the library, and a clock that goes as the machine's.
+/// Builds the library and sets the offset to zero.
 pub(super) fn prepare(folder: &Path) -> io::Result<()> {
     set(folder, 0)?;
     let source = folder.join("wall_clock.c");
@@ -39,7 +39,7 @@ pub(super) fn prepare(folder: &Path) -> io::Result<()> {
     Err(io::Error::other(format!("the clock was not made: {told}")))
 }
 
-/// Lets a server run by it.
+/// Preloads the library into a server.
 pub(super) fn wind(server: &mut Command, folder: &Path) {
     server
         .env("LD_PRELOAD", library(folder))
@@ -47,7 +47,7 @@ pub(super) fn wind(server: &mut Command, folder: &Path) {
 }
 
 pub(super) fn set(folder: &Path, ahead: i64) -> io::Result<()> {
-    // In place: the server looks at this very file.
+    // Write in place, because the server keeps reading this same file.
     let mut options = fs::OpenOptions::new();
     let file = options.write(true).create(true).truncate(false).open(setting(folder))?;
     std::os::unix::fs::FileExt::write_all_at(&file, &ahead.to_ne_bytes(), 0)
