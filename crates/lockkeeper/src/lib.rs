@@ -121,12 +121,12 @@ pub use base::clock::Clock;
 pub use base::kind::ObjectKind;
 pub use base::lease::Lease;
 pub use base::token::Token;
-pub use engine::Layout;
+pub use engine::{BarrierState, Holder, Inspection, Layout, NodeInspection, QueuedWaiter};
 pub use error::{
     CandidateError, Effect, Error, LeaseError, LossReason, NameError, NodeOutcome, NodeReport, PartiesError,
     PermitsError, Refusal, TlsFault, UrlError,
 };
-pub use keeper::{CloseReport, Holder, Inspection, Keeper, KeeperBuilder, NodeInspection, QueuedWaiter, Scan};
+pub use keeper::{CloseReport, Keeper, KeeperBuilder, Scan};
 pub use object::*;
 pub use service::hold::HoldState;
 pub use service::release::Unlocked;

@@ -172,7 +172,7 @@ async fn what_a_quorum_cannot_carry_is_not_freed_and_the_reason_told() {
     let answer = send(&console, &page, &wish, |_| {});
     assert_eq!(answer.status, 422, "{answer:?}");
     let detail = answer.json()["detail"].to_string();
-    assert!(detail.contains("cannot be kept on independent masters: "), "{detail}");
+    assert!(detail.contains("is not supported on this deployment: "), "{detail}");
     for master in &masters {
         assert!(is_there(master, "prices").await);
     }

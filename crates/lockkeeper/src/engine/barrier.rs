@@ -47,12 +47,27 @@ pub(crate) struct BarrierSeat {
     pub(crate) index: u64,
 }
 
-/// How a barrier stands. One that is not there has no parties.
+/// The state of a [`Barrier`](crate::Barrier) on the server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BarrierState {
-    pub(crate) parties: u64,
-    pub(crate) waiting: u64,
-    pub(crate) broken: bool,
+#[non_exhaustive]
+pub struct BarrierState {
+    /// The number of participants that a round needs. `None` if the barrier has not been used for an hour.
+    pub parties: Option<u32>,
+    /// The number of participants that are waiting.
+    pub waiting: u32,
+    /// Whether the barrier is broken.
+    pub broken: bool,
+}
+
+impl BarrierState {
+    /// Converts the stored numbers. `parties` is 0 if the barrier does not exist.
+    pub(crate) fn new(parties: u64, waiting: u64, broken: bool) -> Self {
+        Self {
+            parties: (parties > 0).then(|| parties.try_into().unwrap_or(u32::MAX)),
+            waiting: waiting.try_into().unwrap_or(u32::MAX),
+            broken,
+        }
+    }
 }
 
 /// How much longer than the lease of its parties a barrier is remembered, in milliseconds.

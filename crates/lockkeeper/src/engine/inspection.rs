@@ -1,30 +1,88 @@
 //! What is known of a name.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::Layout;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
+use crate::base::token::Token;
 
 /// What the server knows of a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Inspection {
-    /// `None` if there is no such key, and nobody waits for it.
-    pub(crate) kind: Option<ObjectKind>,
-    pub(crate) layout: Option<Layout>,
-    pub(crate) holders: Vec<Holder>,
-    /// How many milliseconds the name still rests, if nobody holds it and it does.
-    pub(crate) cooldown: Option<u64>,
-    /// The candidate's text of an election's leader.
-    pub(crate) candidate: Option<String>,
-    /// Who waits in a queue on the server, head first.
-    pub(crate) waiting: Vec<QueuedWaiter>,
-    /// Numbers that belong to its kind, each with a word for it.
-    pub(crate) counts: BTreeMap<&'static str, i64>,
-    /// The last token granted, if any is on record.
-    pub(crate) token: Option<u64>,
-    /// What each of several independent nodes has; empty where there is but one.
-    pub(crate) nodes: Vec<NodeInspection>,
+#[non_exhaustive]
+pub struct Inspection {
+    /// The name that was asked for.
+    pub name: String,
+    /// What it is; `None` if there is no such key.
+    ///
+    /// A fair mutex without waiters, a fenced mutex and a job lock look like any other mutex. Semaphores and latches are numbers
+    /// that look alike: which one it is, is known if Lockkeeper set it within the last day, or if leased permits are held.
+    /// Otherwise it is an [`ObjectKind::Number`].
+    pub kind: Option<ObjectKind>,
+    /// The layout of a lock.
+    pub layout: Option<Layout>,
+    /// Who holds it; of a semaphore with leased permits, one holder for each permit, under its id.
+    pub holders: Vec<Holder>,
+    /// How long a name that nobody holds still stays taken; see [`JobLock`](crate::JobLock).
+    pub cooldown: Option<Duration>,
+    /// Who waits in a line on the server, head first: of a fair mutex, and of a mutex in Redisson's layout, there one for each process; which
+    /// writers wait for a read-write lock, one for each process, in no order; and the parties at a barrier, in no order. Of other kinds,
+    /// and of peers' waiters for a mutex, the server knows nothing.
+    pub waiting: Vec<QueuedWaiter>,
+    /// What the leader of an election tells of itself.
+    pub candidate: Option<String>,
+    /// Numbers that belong to its kind: `available` and `acquired` permits of a semaphore, the `count` of a latch, the
+    /// `parties` of a barrier, how many are `waiting`, and 1 if it is `broken`.
+    pub counts: BTreeMap<&'static str, i64>,
+    /// The last fencing token on record; of an election with a leader the present term.
+    pub token: Option<Token>,
+    /// What each of several independent masters has; empty where there is but one server. What stands above is what a majority
+    /// of them agrees on.
+    pub nodes: Vec<NodeInspection>,
+}
+
+/// What one of several independent masters has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeInspection {
+    /// Its host and port.
+    pub node: String,
+    /// Who holds it there; `None` if the node did not answer.
+    pub holders: Option<Vec<Holder>>,
+}
+
+/// One holder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Holder {
+    /// The text that marks the hold. Whoever knows it can free the lock: keep it out of logs.
+    pub owner: String,
+    /// How often it is held; more than once only by a peer that counts re-entry on the server.
+    pub holds: u64,
+    /// When the hold ends unless it is renewed; `None` if the key carries no expiry. Zero for a reader that died and is still
+    /// listed: it keeps no writer of ours out. Of a lock with more than a thousand read holds each is told with the lock's own end.
+    pub time_left: Option<Duration>,
+    /// Whether it is the writer of a read-write lock.
+    pub writes: bool,
+}
+
+/// One that waits in a line on the server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueuedWaiter {
+    /// The text that marks the waiter, and will mark its hold: keep it out of logs.
+    pub owner: String,
+    /// When it counts as dead unless it is heard of; `None` if that is not on record.
+    pub time_left: Option<Duration>,
+}
+
+impl Inspection {
+    /// Whether anybody holds it.
+    #[must_use]
+    pub const fn is_held(&self) -> bool {
+        !self.holders.is_empty()
+    }
 }
 
 impl From<ObjectKind> for Inspection {
@@ -36,50 +94,24 @@ impl From<ObjectKind> for Inspection {
     }
 }
 
-/// What one of several independent nodes has.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NodeInspection {
-    pub(crate) node: String,
-    /// `None` if it did not answer.
-    pub(crate) holders: Option<Vec<Holder>>,
-}
-
-/// One waiter in a queue on the server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct QueuedWaiter {
-    pub(crate) owner: String,
-    /// Milliseconds until it counts as dead unless it is heard of; `None` if that is not on record.
-    pub(crate) time_left: Option<u64>,
-}
-
 impl QueuedWaiter {
+    pub(crate) fn new(owner: String, time_left_ms: Option<u64>) -> Self {
+        let time_left = time_left_ms.map(Duration::from_millis);
+        Self { owner, time_left }
+    }
+
     /// A waiter that keeps its place for as long as it is connected.
     pub(crate) fn of(owner: &Owner) -> Self {
-        Self {
-            owner: owner.as_str().to_owned(),
-            time_left: None,
-        }
+        Self::new(owner.as_str().to_owned(), None)
     }
 }
 
-/// One holder of an object.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Holder {
-    /// The owner text as stored. It is a bearer secret.
-    pub(crate) owner: String,
-    pub(crate) holds: u64,
-    /// Milliseconds until the hold ends unless it is renewed; `None` if the key has no expiry.
-    pub(crate) time_left: Option<u64>,
-    /// Whether it is the writer of a read-write lock.
-    pub(crate) writes: bool,
-}
-
 impl Holder {
-    pub(crate) const fn new(owner: String, time_left: Option<u64>) -> Self {
+    pub(crate) fn new(owner: String, time_left_ms: Option<u64>) -> Self {
         Self {
             owner,
             holds: 1,
-            time_left,
+            time_left: time_left_ms.map(Duration::from_millis),
             writes: false,
         }
     }

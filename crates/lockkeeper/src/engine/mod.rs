@@ -37,9 +37,10 @@ use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::error::{Effect, Error, LeaseError, NodeOutcome, NodeReport, Refusal, TlsFault, may_find_a_quorum, rounded};
 
-pub(crate) use barrier::{BARRIER_REST, BROKEN_ROUNDS, BarrierAction, BarrierSeat, BarrierState, ParticipantState};
+pub use barrier::BarrierState;
+pub(crate) use barrier::{BARRIER_REST, BROKEN_ROUNDS, BarrierAction, BarrierSeat, ParticipantState};
 pub(crate) use hand_off::{HandoffMessage, RemoteGrant};
-pub(crate) use inspection::{Holder, Inspection, NodeInspection, QueuedWaiter};
+pub use inspection::{Holder, Inspection, NodeInspection, QueuedWaiter};
 pub(crate) use listing::{Cursor, KEYS_PER_STEP, Listing, Page};
 pub(crate) use object::{
     Action, BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX,

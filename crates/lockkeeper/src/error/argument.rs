@@ -17,14 +17,15 @@ pub enum NameError {
     },
     /// The name's braces are no proper hash tag.
     #[error(
-        "its braces would put it and its helper keys into different slots of a cluster; use none, or one pair around a part, as in {{orders}}:42"
+        "its braces are not a valid hash tag, so a cluster would put its helper keys in another slot; use no braces, \
+         or one non-empty pair as in {{orders}}:42"
     )]
     Braces,
     /// Several names were to be taken together, and there is none.
-    #[error("there is none; several names that are taken together are at least one")]
+    #[error("a multi mutex needs at least one name")]
     NoNames,
     /// Too many names were to be taken together.
-    #[error("there are {count} of them, and at most {most} can be taken together; take one name for a group of them")]
+    #[error("a multi mutex takes at most {most} names, not {count}; use one name for a group of resources")]
     TooMany {
         /// How many different names there are.
         count: usize,
@@ -52,7 +53,7 @@ pub enum CandidateError {
 #[non_exhaustive]
 pub enum LeaseError {
     /// The lease is too short (zero included).
-    #[error("{lease:?} is too short, the shortest is {shortest:?}")]
+    #[error("{lease:?} is too short, the minimum is {shortest:?}")]
     TooShort {
         /// What was asked for.
         lease: Duration,
@@ -60,7 +61,7 @@ pub enum LeaseError {
         shortest: Duration,
     },
     /// The lease is too long.
-    #[error("{lease:?} is too long, the longest is {longest:?}")]
+    #[error("{lease:?} is too long, the maximum is {longest:?}")]
     TooLong {
         /// What was asked for.
         lease: Duration,
@@ -69,7 +70,8 @@ pub enum LeaseError {
     },
     /// Half the lease or more would be kept back as drift and margin.
     #[error(
-        "of {lease:?}, drift and margin keep back {kept_back:?}, half of it or more; ask for a longer lease or a smaller margin"
+        "drift and margin reserve {kept_back:?} of {lease:?}, which is half or more; use a longer lease or a smaller \
+         margin"
     )]
     ConsumedByMargin {
         /// What was asked for.
@@ -84,10 +86,10 @@ pub enum LeaseError {
 #[non_exhaustive]
 pub enum PartiesError {
     /// Nobody can meet.
-    #[error("at least one party must come")]
+    #[error("a barrier needs at least one participant")]
     None,
     /// There are too many.
-    #[error("{wanted} parties are too many, at most {most} can meet")]
+    #[error("a barrier takes at most {most} participants, not {wanted}")]
     TooMany {
         /// What was asked for.
         wanted: u32,
@@ -96,7 +98,8 @@ pub enum PartiesError {
     },
     /// The barrier was begun by others with another number.
     #[error(
-        "the barrier is one of {stored} parties, not of {wanted}; let all use one number, or reset it to the new one"
+        "the barrier expects {stored} participants, not {wanted}; use the same number everywhere, or reset the \
+         barrier"
     )]
     Differ {
         /// What was asked for.
@@ -111,7 +114,7 @@ pub enum PartiesError {
 #[non_exhaustive]
 pub enum PermitsError {
     /// A hold of no permits is none.
-    #[error("at least one permit must be asked for")]
+    #[error("at least one permit must be requested")]
     None,
     /// There are too many.
     #[error("{wanted} permits are too many, at most {most} are allowed")]
@@ -122,10 +125,10 @@ pub enum PermitsError {
         most: u32,
     },
     /// The life of the semaphore is too short or too long.
-    #[error("the life of a semaphore must be between a millisecond and a year")]
+    #[error("the time to live must be between a millisecond and a year")]
     Life,
     /// The id of a permit is not one that any permit can have.
-    #[error("the id of a permit is 32 hexadecimal digits in small letters, as an inspection tells it")]
+    #[error("a permit id is 32 lowercase hexadecimal digits, as shown by inspecting the semaphore")]
     Id,
 }
 
@@ -141,12 +144,12 @@ pub enum UrlError {
     Parameter(String),
     /// The scheme needs something that this build or version does not have.
     #[error(
-        "the scheme \"{0}\" is not supported here; use redis://, unix://, redis+sentinel://, redis+cluster:// or quorum://, or over TLS \
-         rediss://, rediss+sentinel://, rediss+cluster:// or rediss+quorum://"
+        "the scheme \"{0}\" is not supported here; use redis://, unix://, redis+sentinel://, redis+cluster:// or \
+         quorum://, or for TLS rediss://, rediss+sentinel://, rediss+cluster:// or rediss+quorum://"
     )]
     Scheme(String),
     /// A `rediss://` URL in a program that was built without TLS.
-    #[error("rediss:// needs TLS, and this program was built without it: switch Lockkeeper's cargo feature \"tls\" on")]
+    #[error("rediss:// needs TLS, but this program was built without it; enable Lockkeeper's cargo feature \"tls\"")]
     WithoutTls,
     /// A TLS setting for a connection that is in plain text, or half of a pair.
     #[error("{0}")]
@@ -156,8 +159,9 @@ pub enum UrlError {
     Certificate(String),
     /// A server on another machine, and no credentials.
     #[error(
-        "{0} is on another machine, and there are no credentials: whoever reaches it could take and free every lock; \
-         give a user and a password, or say allow-anonymous=true in the URL (RedisConfig::allow_anonymous) if the network is closed"
+        "no credentials for the remote server {0}: any client that reaches it could acquire and release every lock; \
+         set a user and a password, or on a closed network add allow-anonymous=true to the URL \
+         (RedisConfig::allow_anonymous)"
     )]
     Anonymous(String),
     /// A limit is too short or too long, or is for another deployment.

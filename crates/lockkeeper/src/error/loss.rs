@@ -6,10 +6,10 @@ pub enum LossReason {
     #[error("its deadline passed")]
     DeadlinePassed,
     /// The server no longer knows the hold: it expired, was freed by force, or the server lost its data.
-    #[error("the server no longer knows it")]
+    #[error("the server has no record of it")]
     GoneOnServer,
     /// The longest total time that was allowed for the hold is over.
-    #[error("its longest total time is over")]
+    #[error("its maximum hold time was reached")]
     MaxHoldReached,
     /// This process was forked from the one that holds it.
     #[error("it belongs to the parent process")]

@@ -13,7 +13,7 @@ pub use argument::{CandidateError, LeaseError, NameError, PartiesError, PermitsE
 pub use loss::LossReason;
 pub(crate) use node::may_find_a_quorum;
 pub use node::{NodeOutcome, NodeReport};
-use node::{are_out_of_reach, told};
+use node::{are_out_of_reach, joined};
 pub use refusal::Refusal;
 pub use tls::TlsFault;
 pub(crate) use words::rounded;
@@ -29,7 +29,7 @@ use crate::base::kind::ObjectKind;
 #[non_exhaustive]
 pub enum Error {
     /// Somebody else holds it, or there are not enough permits (none before somebody sets them), and the call was not to wait.
-    #[error("\"{name}\" is not free")]
+    #[error("\"{name}\" is busy")]
     Busy {
         /// The name, control characters escaped.
         name: String,
@@ -43,7 +43,7 @@ pub enum Error {
     ///
     /// Also returned if the server had been silent for less than a quarter of a second by then: that is too short to call it
     /// unreachable. So the error describes the last known state, and after a wait of a few milliseconds there may be none.
-    #[error("\"{name}\" was not to be had within {:?}", rounded(*waited))]
+    #[error("timed out after {:?} waiting for \"{name}\"", rounded(*waited))]
     TimedOut {
         /// The name, control characters escaped.
         name: String,
@@ -52,7 +52,7 @@ pub enum Error {
     },
 
     /// The limit on attempts of a polling wait was reached while somebody else held it.
-    #[error("\"{name}\" was still not free after {attempts} attempts")]
+    #[error("\"{name}\" is still busy after {attempts} attempts")]
     AttemptsExhausted {
         /// The name, control characters escaped.
         name: String,
@@ -73,7 +73,7 @@ pub enum Error {
     },
 
     /// The server is not trusted, or does not trust this side. Nothing was sent.
-    #[error("no TLS connection ({fault}): {detail}")]
+    #[error("TLS connection failed ({fault}): {detail}")]
     Tls {
         /// What is the matter.
         fault: TlsFault,
@@ -82,7 +82,7 @@ pub enum Error {
     },
 
     /// The server answered with an error.
-    #[error("the server refused ({refusal}): {detail}")]
+    #[error("the server refused the request ({refusal}): {detail}")]
     Refused {
         /// The class of the refusal.
         refusal: Refusal,
@@ -95,7 +95,7 @@ pub enum Error {
     /// Fewer than half of several independent masters could be counted. This says nothing about who holds the lock.
     ///
     /// Whether they could not be reached or refused is told by [`is_unreachable`](Self::is_unreachable), and by what each said.
-    #[error("fewer than {needed} of {} nodes agreed while {doing}: {}", nodes.len(), told(nodes))]
+    #[error("no quorum while {doing}: fewer than {needed} of {} nodes agreed ({})", nodes.len(), joined(nodes))]
     NoQuorum {
         /// What was being done.
         doing: &'static str,
@@ -108,7 +108,7 @@ pub enum Error {
     },
 
     /// Independent masters cannot carry this kind of object. Nothing was sent.
-    #[error("{} cannot be kept on independent masters: {because}", with_article(*kind))]
+    #[error("{} is not supported on this deployment: {because}", with_article(*kind))]
     Unsupported {
         /// What was asked for.
         kind: ObjectKind,
@@ -118,7 +118,7 @@ pub enum Error {
 
     /// It was granted, but fewer replicas than [wanted](crate::KeeperBuilder::replicas) confirmed it in time, so that a
     /// failover could undo it unseen. It does not count, and is given back in the background.
-    #[error("only {confirmed} of {wanted} replicas confirmed it in time; it does not count, and is given back")]
+    #[error("only {confirmed} of {wanted} replicas confirmed the grant in time, so it is being released")]
     Unconfirmed {
         /// How many confirmed.
         confirmed: u32,
@@ -128,7 +128,7 @@ pub enum Error {
 
     /// The server lost its data or was replaced, and what was granted before may still be believed: nothing is granted for the
     /// longest lease ([`KeeperBuilder::quarantine`](crate::KeeperBuilder::quarantine)).
-    #[error("the server lost its data or was replaced: nothing is granted for another {:?}", rounded(*left))]
+    #[error("the server is quarantined for another {:?} because it lost its data or was replaced", rounded(*left))]
     Quarantined {
         /// How long it takes until grants are given again.
         left: Duration,
@@ -156,51 +156,51 @@ pub enum Error {
     Lost(LossReason),
 
     /// There was nothing to release: the server holds no record of this guard's hold.
-    #[error("the lock was not held any more")]
+    #[error("the lock is no longer held on the server")]
     NotHeld,
 
     /// The release was sent but not confirmed. It is repeated in the background until it is confirmed or the lease ends.
-    #[error("the outcome of the release is not known: {detail}")]
+    #[error("the outcome of the release is unknown: {detail}")]
     OutcomeUnknown {
         /// What went wrong.
         detail: String,
     },
 
     /// The name cannot be used.
-    #[error("bad name: {0}")]
+    #[error("invalid name: {0}")]
     Name(#[from] NameError),
 
     /// The candidate's text of an election cannot be used.
-    #[error("bad candidate: {0}")]
+    #[error("invalid candidate: {0}")]
     Candidate(#[from] CandidateError),
 
     /// The lease cannot be used.
-    #[error("bad lease: {0}")]
+    #[error("invalid lease: {0}")]
     Lease(#[from] LeaseError),
 
     /// The number of parties cannot be used.
-    #[error("bad number of parties: {0}")]
+    #[error("invalid number of parties: {0}")]
     Parties(#[from] PartiesError),
 
     /// The round of a barrier was broken: a party died, gave up waiting, or failed in its action, or the barrier was reset. It
     /// stays broken until it is reset.
-    #[error("the barrier \"{name}\" is broken; reset it, once all its parties are to meet again")]
+    #[error("the barrier \"{name}\" is broken; reset it before the participants wait again")]
     BarrierBroken {
         /// The name, control characters escaped.
         name: String,
     },
 
     /// The number of permits cannot be used.
-    #[error("bad number of permits: {0}")]
+    #[error("invalid semaphore argument: {0}")]
     Permits(#[from] PermitsError),
 
     /// The URL or another part of the configuration cannot be used.
-    #[error("bad configuration: {0}")]
+    #[error("invalid configuration: {0}")]
     Url(#[from] UrlError),
 
     /// Only the plain mutex has a layout beside Redisson's. Nothing was sent.
     #[error(
-        "{} has Redisson's layout and no other; leave the layout as it is, or use a plain mutex",
+        "{} supports only Redisson's layout; keep the default layout or use an ordinary mutex",
         with_article(*kind)
     )]
     NoSuchLayout {
@@ -210,7 +210,8 @@ pub enum Error {
 
     /// Other readers hold the lock, so that this one cannot become its writer. The read hold stays as it was.
     #[error(
-        "\"{name}\" has other readers; give the read hold up before asking for the write lock, and look again at what was read"
+        "cannot upgrade \"{name}\": it has other readers; release the read lock, acquire the write lock and read \
+         again"
     )]
     OtherReaders {
         /// The name, control characters escaped.
@@ -218,7 +219,7 @@ pub enum Error {
     },
 
     /// Other guards share this hold, by re-entry, so that it cannot become another one.
-    #[error("other guards share this hold of \"{name}\"; give them up first")]
+    #[error("cannot upgrade or downgrade \"{name}\": other guards share the hold; release them first")]
     SharedHold {
         /// The name, control characters escaped.
         name: String,
@@ -226,7 +227,8 @@ pub enum Error {
 
     /// Whoever reads asked for the write lock, and would have waited for itself for ever. Nothing was sent.
     #[error(
-        "the caller reads \"{name}\" itself and would wait for itself; make the read guard a write guard by try_upgrade, or give it up first"
+        "write-locking \"{name}\" would deadlock: the caller holds its read lock; call try_upgrade or release the \
+         read lock first"
     )]
     WouldDeadlock {
         /// The name, control characters escaped.
@@ -235,7 +237,8 @@ pub enum Error {
 
     /// An inner lock call asked for a lease that the outer hold cannot satisfy.
     #[error(
-        "the inner lease of {:?} is longer than what the outer hold has left ({:?}); ask for less, or extend the outer hold first",
+        "cannot re-enter the lock: the inner lease ({:?}) could outlast the fixed outer lease ({:?}); \
+         use a shorter fixed lease",
         rounded(*inner), rounded(*outer)
     )]
     InnerLease {
@@ -246,14 +249,14 @@ pub enum Error {
     },
 
     /// Every retry of an optimistic update met a change by somebody else. Nothing was written.
-    #[error("the keys changed under every one of {attempts} attempts")]
+    #[error("optimistic update failed: another client changed the keys during each of {attempts} attempts")]
     Conflict {
         /// How many attempts were made.
         attempts: u32,
     },
 
     /// A blocking call was made on a thread that drives async tasks; it would have stopped them all.
-    #[error("a blocking call inside async code: await the async form, or move the call into tokio's spawn_blocking")]
+    #[error("blocking call inside async code: await the async method, or move the call into tokio's spawn_blocking")]
     BlockingInAsync,
 
     /// The keeper was closed.

@@ -80,23 +80,23 @@ impl fmt::Display for NodeReport {
         match &self.outcome {
             NodeOutcome::Done => f.write_str("agreed"),
             NodeOutcome::Busy => f.write_str("is held by another owner"),
-            NodeOutcome::NotThere => f.write_str("knows no such hold"),
-            NodeOutcome::Pending => f.write_str("had not answered yet"),
-            NodeOutcome::Unreachable(detail) => write!(f, "was not reached ({detail})"),
+            NodeOutcome::NotThere => f.write_str("has no record of the hold"),
+            NodeOutcome::Pending => f.write_str("had not replied yet"),
+            NodeOutcome::Unreachable(detail) => write!(f, "is unreachable ({detail})"),
             NodeOutcome::Refused(refusal, detail) => write!(f, "refused ({refusal}: {detail})"),
-            NodeOutcome::WrongKind(found) => write!(f, "holds a {found} there"),
+            NodeOutcome::WrongKind(found) => write!(f, "has {} under this name", super::with_article(*found)),
             NodeOutcome::Restarted { counts_in } => {
                 write!(f, "restarted, and counts again in {:?}", super::rounded(*counts_in))
             }
             NodeOutcome::Unconfirmed { confirmed, wanted } => {
-                write!(f, "had it confirmed by {confirmed} of {wanted} replicas")
+                write!(f, "got confirmation from only {confirmed} of {wanted} replicas")
             }
         }
     }
 }
 
 /// All reports in one line.
-pub(super) fn told(nodes: &[NodeReport]) -> String {
+pub(super) fn joined(nodes: &[NodeReport]) -> String {
     let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     nodes.join("; ")
 }

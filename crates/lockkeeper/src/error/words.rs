@@ -42,7 +42,7 @@ mod tests {
                 name: "job".to_owned(),
                 waited: Duration::from_nanos(nanos),
             };
-            assert_eq!(error.to_string(), format!("\"job\" was not to be had within {told}"));
+            assert_eq!(error.to_string(), format!("timed out after {told} waiting for \"job\""));
         }
     }
 

@@ -16,7 +16,6 @@ use crate::service::executor::Executor;
 use crate::service::parking::block_on;
 pub use builder::KeeperBuilder;
 pub use closing::CloseReport;
-pub use inspection::{Holder, Inspection, NodeInspection, QueuedWaiter};
 pub use scan::Scan;
 
 /// The client: one per process and deployment, cheap to clone, the one way in.

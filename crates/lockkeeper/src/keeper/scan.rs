@@ -4,12 +4,12 @@ use std::collections::{HashSet, VecDeque};
 
 use futures_util::future::join_all;
 
-use super::{Inspection, Keeper};
+use super::Keeper;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::{has_owner_shape, may_be_plain};
 use crate::base::pattern::Pattern;
-use crate::engine::{Cursor, Layout};
+use crate::engine::{Cursor, Inspection, Layout};
 use crate::error::Error;
 
 /// How many names are asked about at the same time.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::base::lease::Lease;
 use crate::base::name::Name;
-use crate::engine::{Action, BARRIER, BarrierAction, BarrierSeat, Outcome, Target};
+use crate::engine::{Action, BARRIER, BarrierAction, BarrierSeat, BarrierState, Outcome, Target};
 use crate::error::{Error, PartiesError};
 use crate::keeper::Keeper;
 use crate::service::barrier::{BarrierEvent, Participant};
@@ -89,18 +89,6 @@ impl BarrierRound {
     pub const fn is_leader(&self) -> bool {
         self.index + 1 == self.parties
     }
-}
-
-/// How a barrier stands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct BarrierState {
-    /// For how many parties it is; `None` if nobody has used it for an hour.
-    pub parties: Option<u32>,
-    /// How many wait.
-    pub waiting: u32,
-    /// Whether it is broken.
-    pub broken: bool,
 }
 
 impl Barrier {
@@ -240,11 +228,7 @@ impl Barrier {
     /// Nothing changes.
     pub async fn state(&self) -> Result<BarrierState, Error> {
         match self.operate(BarrierAction::Tell, "looking at a barrier").await? {
-            Outcome::Barrier(found) => Ok(BarrierState {
-                parties: (found.parties > 0).then(|| small(found.parties)),
-                waiting: small(found.waiting),
-                broken: found.broken,
-            }),
+            Outcome::Barrier(found) => Ok(found),
             _ => Err(Error::OutcomeUnknown {
                 detail: "an answer of another kind".to_owned(),
             }),

@@ -14,7 +14,7 @@ pub(crate) mod options;
 pub(crate) mod rwlock;
 pub(crate) mod scope;
 
-pub use barrier::{Barrier, BarrierRound, BarrierState};
+pub use barrier::{Barrier, BarrierRound};
 pub use election::{Election, Leader, Leadership, Observation};
 pub use hold_handle::HoldHandle;
 pub use job_lock::{JobLock, JobLockGuard};

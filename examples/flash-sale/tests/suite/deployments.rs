@@ -111,7 +111,7 @@ async fn what_a_quorum_cannot_carry_is_refused_with_the_reason() {
         answer.is_problem(422, "strategy-not-carried");
         assert_eq!(answer.retry_after, None, "it will be no different later");
         let detail = answer.json()["detail"].to_string();
-        assert!(detail.contains("cannot be kept on independent masters: "), "{detail}");
+        assert!(detail.contains("is not supported on this deployment: "), "{detail}");
         let order = json!({"stock": 5, "requests": 5, "concurrency": 2, "strategies": ["mutex", strategy]});
         let answer = ask(at, "POST", "/api/v1/runs", Some(&order)).await;
         answer.is_problem(422, "strategy-not-carried");

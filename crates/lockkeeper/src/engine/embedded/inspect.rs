@@ -53,10 +53,8 @@ fn scores(store: &mut Store<'_>, key: &str) -> Option<BTreeMap<String, i64>> {
 
 /// Waiters with the moments at which they count as dead.
 fn waiting(ends: &BTreeMap<String, i64>, now: i64) -> Vec<QueuedWaiter> {
-    let waiter = |(owner, end): (&String, &i64)| QueuedWaiter {
-        owner: owner.clone(),
-        time_left: Some(u64::try_from(end - now).unwrap_or(0)),
-    };
+    let waiter =
+        |(owner, end): (&String, &i64)| QueuedWaiter::new(owner.clone(), Some(u64::try_from(end - now).unwrap_or(0)));
     ends.iter().map(waiter).collect()
 }
 

@@ -1,15 +1,17 @@
 //! What the keys of a name say. It is the same for every engine that keeps Redis' keys.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::OBJECTS;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
+use crate::base::token::Token;
 use crate::engine::inspection::{Content, Facts, Permits};
 use crate::engine::{Holder, Inspection, Layout, UNLOCK_LATCH, is_cooldown_marker, is_data, is_unlock_latch};
 
 pub(crate) fn inspect(name: &Name, facts: Facts) -> Inspection {
-    let token = facts.token;
+    let token = facts.token.map(Token::new);
     let found = match &facts.content {
         Content::Nothing => waited_for(facts),
         Content::Other(kind) => ObjectKind::Other(kind).into(),
@@ -67,6 +69,7 @@ fn holders(fields: &BTreeMap<String, String>, time_left: Option<u64>) -> Option<
 
 fn lock(layout: Layout, mut holders: Vec<Holder>, facts: Facts) -> Inspection {
     let all = holders.len();
+    let time_left = facts.time_left.map(Duration::from_millis);
     holders.retain(|holder| !is_cooldown_marker(&holder.owner));
     // Without waiters in Redisson's queue a fair mutex cannot be told from another.
     let (kind, waiting) = match (layout, facts.fair_queue) {
@@ -76,7 +79,7 @@ fn lock(layout: Layout, mut holders: Vec<Holder>, facts: Facts) -> Inspection {
     };
     Inspection {
         layout: Some(layout),
-        cooldown: facts.time_left.filter(|_| holders.len() < all),
+        cooldown: time_left.filter(|_| holders.len() < all),
         holders,
         waiting,
         ..kind.into()

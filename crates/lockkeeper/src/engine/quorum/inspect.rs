@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::Members;
 use super::round::Round;
+use crate::base::token::Token;
 use crate::engine::{Answer, Holder, Inspect, Inspection, Lane, NodeInspection, Reply, StepError};
 
 /// How long slow nodes are waited for at least, once a majority has answered: an operator wants to see all of them.
@@ -73,8 +74,8 @@ fn merged(members: &Members, found: Vec<Option<Inspection>>) -> Inspection {
 }
 
 /// The highest token that a majority has reached: a node that granted late may be ahead.
-fn last_token(known: &[&Inspection], needed: usize) -> Option<u64> {
-    let mut tokens: Vec<Option<u64>> = known.iter().map(|inspection| inspection.token).collect();
+fn last_token(known: &[&Inspection], needed: usize) -> Option<Token> {
+    let mut tokens: Vec<Option<Token>> = known.iter().map(|inspection| inspection.token).collect();
     tokens.sort_unstable_by(|one, next| next.cmp(one));
     tokens.get(needed - 1).copied().flatten()
 }
@@ -82,6 +83,6 @@ fn last_token(known: &[&Inspection], needed: usize) -> Option<u64> {
 /// A holder whom a majority has on record, until the moment at which fewer than a majority have it.
 fn held_by_majority(mut seen: Vec<&Holder>, needed: usize) -> Option<Holder> {
     // The longest first.
-    seen.sort_by_key(|holder| std::cmp::Reverse(holder.time_left.unwrap_or(u64::MAX)));
+    seen.sort_by_key(|holder| std::cmp::Reverse(holder.time_left.unwrap_or(Duration::MAX)));
     seen.get(needed - 1).map(|holder| (*holder).clone())
 }

@@ -145,7 +145,7 @@ fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<(S
 }
 
 fn waiting(pairs: &Value, now: u64) -> Option<Vec<QueuedWaiter>> {
-    let waiter = |(owner, time_left)| QueuedWaiter { owner, time_left };
+    let waiter = |(owner, time_left)| QueuedWaiter::new(owner, time_left);
     Some(timed(pairs, now, any_text)?.into_iter().map(waiter).collect())
 }
 

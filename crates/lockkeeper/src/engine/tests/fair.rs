@@ -7,6 +7,7 @@ use lockkeeper_testkit::RedisServer;
 use tokio::runtime::Handle;
 
 use crate::base::clock::SystemClock;
+use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::embedded::EmbeddedEngine;
@@ -85,7 +86,7 @@ impl Line {
             .collect();
         assert_eq!(owners, wanted);
         for (waiter, (caller, left)) in found.iter().zip(expected) {
-            let told = waiter.time_left.unwrap();
+            let told = waiter.time_left.map(whole_milliseconds).unwrap();
             assert!(
                 told.abs_diff(*left) <= self.tolerance(),
                 "{caller}: {told} instead of {left}"
@@ -222,7 +223,13 @@ async fn only_the_front_of_a_long_queue_moves_up(engine: Arc<dyn Engine>) {
     }
     assert_eq!(line.release(2).await, Released::NotThere, "it gives up");
     assert!(!line.is_granted(1_006).await);
-    let ends: Vec<_> = line.inspect().await.waiting.iter().map(|one| one.time_left).collect();
+    let ends: Vec<_> = line
+        .inspect()
+        .await
+        .waiting
+        .iter()
+        .map(|one| one.time_left.map(whole_milliseconds))
+        .collect();
     let ends: Option<Vec<_>> = ends.into_iter().collect();
     let distances: Vec<_> = ends
         .unwrap()

@@ -56,8 +56,8 @@ fn seen(target: &Target, found: crate::engine::Inspection) -> Result<Option<Seen
         (Some(ObjectKind::Election), Some(candidate), Some(term), Some(holder)) => Ok(Some(Seen {
             leader: Leader {
                 candidate,
-                term: Token::new(term),
-                time_left: holder.time_left.map(Duration::from_millis),
+                term,
+                time_left: holder.time_left,
             },
             owner: holder.owner,
         })),

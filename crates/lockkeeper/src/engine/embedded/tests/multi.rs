@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use super::Foreign;
 use super::steps::{Stage, renewal};
+use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
+use crate::base::token::Token;
 use crate::engine::{Acquired, Busy, Cause, MULTI_MUTEX, MUTEX, Released, Renewed, StepError, Target};
 use crate::error::Refusal;
 
@@ -42,7 +44,7 @@ fn all_are_taken_each_as_a_mutex_with_a_token_of_its_own() {
     assert!(tokens[1] > tokens[0], "b has given out more of them: {tokens:?}");
     for (name, token) in ["a", "b"].into_iter().zip(&tokens) {
         assert_eq!(stage.holders(name), [owner.as_str()]);
-        assert_eq!(stage.inspect(&one(name)).token, Some(*token));
+        assert_eq!(stage.inspect(&one(name)).token.map(Token::get), Some(*token));
     }
     assert_eq!(
         stage.tokens(&both, &owner),
@@ -109,7 +111,10 @@ fn asking_again_never_shortens_a_life() {
     stage.acquire(&both, &owner, 5000, 1).unwrap();
     stage.tokens(&both, &owner);
     for name in ["a", "b"] {
-        assert_eq!(stage.inspect(&one(name)).holders[0].time_left, Some(5000));
+        assert_eq!(
+            stage.inspect(&one(name)).holders[0].time_left.map(whole_milliseconds),
+            Some(5000)
+        );
     }
 }
 
@@ -137,7 +142,11 @@ fn another_kind_or_a_used_up_token_changes_nothing() {
     for name in ["a", "b", "c"] {
         assert!(stage.holders(name).is_empty());
     }
-    assert_eq!(stage.inspect(&one("b")).token, None, "no token was used");
+    assert_eq!(
+        stage.inspect(&one("b")).token.map(Token::get),
+        None,
+        "no token was used"
+    );
 }
 
 #[test]
@@ -147,7 +156,10 @@ fn all_are_renewed_and_one_that_is_gone_is_the_loss_of_all() {
     stage.tokens(&both, &owner);
     let renew = || stage.renew(vec![renewal(&both, &owner, 3000, 3000)]);
     assert_eq!(renew(), [Renewed::Held]);
-    assert_eq!(stage.inspect(&one("b")).holders[0].time_left, Some(3000));
+    assert_eq!(
+        stage.inspect(&one("b")).holders[0].time_left.map(whole_milliseconds),
+        Some(3000)
+    );
     stage.release(&one("a"), &owner).unwrap();
     assert_eq!(renew(), [Renewed::Gone]);
 }

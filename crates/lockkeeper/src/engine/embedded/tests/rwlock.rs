@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Foreign;
 use super::steps::{Stage, renewal, wrong_kind};
+use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
@@ -162,7 +163,7 @@ fn the_last_live_reader_removes_the_fields_of_dead_readers() {
         .iter()
         .find(|holder| holder.owner == dead.as_str())
         .expect("still listed");
-    assert_eq!(dead.time_left, Some(0));
+    assert_eq!(dead.time_left.map(whole_milliseconds), Some(0));
     stage.release(&read, &two).unwrap();
     assert!(stage.engine.lives().is_empty());
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Foreign, HandClock};
+use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::embedded::EmbeddedEngine;
@@ -169,10 +170,16 @@ fn the_same_ids_are_granted_once_and_never_shortened() {
     stage.operate(set(3));
     let held = stage.take(2, 10_000);
     assert_eq!(stage.acquire(&held, 1_000, 2), GRANTED);
-    assert_eq!(stage.inspect().holders[0].time_left, Some(10_000));
+    assert_eq!(
+        stage.inspect().holders[0].time_left.map(whole_milliseconds),
+        Some(10_000)
+    );
     assert_eq!(stage.acquire(&held, 20_000, 2), GRANTED);
     assert_eq!(
-        (stage.inspect().holders[0].time_left, stage.counts()),
+        (
+            stage.inspect().holders[0].time_left.map(whole_milliseconds),
+            stage.counts()
+        ),
         (Some(20_000), (1, 2))
     );
 }
@@ -184,12 +191,19 @@ fn renewal_is_for_those_who_hold_all_of_their_permits() {
     let held = stage.take(2, 10_000);
     stage.pass(5_000);
     assert_eq!(stage.renew(&held, 10_000, 10_000), Renewed::Held);
-    assert_eq!(stage.inspect().holders[0].time_left, Some(10_000));
+    assert_eq!(
+        stage.inspect().holders[0].time_left.map(whole_milliseconds),
+        Some(10_000)
+    );
     assert_eq!(stage.renew(&held, 1_000, 10_000), Renewed::Held);
-    assert_eq!(stage.inspect().holders[0].time_left, Some(10_000), "never shortened");
+    assert_eq!(
+        stage.inspect().holders[0].time_left.map(whole_milliseconds),
+        Some(10_000),
+        "never shortened"
+    );
     assert_eq!(stage.renew(&held, 1_000, 4_000), Renewed::Held);
     assert_eq!(
-        stage.inspect().holders[0].time_left,
+        stage.inspect().holders[0].time_left.map(whole_milliseconds),
         Some(4_000),
         "unless it is more than was ever asked for"
     );

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use super::{Foreign, HandClock};
 use crate::base::kind::ObjectKind;
+use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
+use crate::base::token::Token;
 use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::{
     Acquire, Acquired, Cause, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, Layout, Release, Released,
@@ -451,18 +453,18 @@ fn inspection_reports_the_stored_state() {
         stage.pass(1);
         let held = stage.inspect(&target);
         assert_eq!(
-            (held.kind, held.layout, held.token),
+            (held.kind, held.layout, held.token.map(Token::get)),
             (Some(ObjectKind::Mutex), Some(layout), Some(first + 19))
         );
         assert_eq!(held.holders.len(), 1);
         let holder = &held.holders[0];
         assert_eq!(
-            (&*holder.owner, holder.holds, holder.time_left),
+            (&*holder.owner, holder.holds, holder.time_left.map(whole_milliseconds)),
             (owner.as_str(), 1, Some(999))
         );
         stage.release(&target, &owner).unwrap();
         let free = stage.inspect(&target);
-        assert_eq!((free.kind, free.token), (None, Some(first + 19)));
+        assert_eq!((free.kind, free.token.map(Token::get)), (None, Some(first + 19)));
     }
 }
 
@@ -497,12 +499,12 @@ fn inspection_tells_the_higher_of_both_tokens() {
             .put_foreign(&target.peer_token_key, Foreign::Text(text.to_owned()), None);
     };
     put("7");
-    assert_eq!(stage.inspect(&target).token, Some(7));
+    assert_eq!(stage.inspect(&target).token.map(Token::get), Some(7));
     let (first, _) = stage.granted(&target, &owner, 1000, 1);
     put("7");
-    assert_eq!(stage.inspect(&target).token, Some(first));
+    assert_eq!(stage.inspect(&target).token.map(Token::get), Some(first));
     put("twelve");
-    assert_eq!(stage.inspect(&target).token, Some(first));
+    assert_eq!(stage.inspect(&target).token.map(Token::get), Some(first));
 }
 
 #[test]

@@ -175,11 +175,8 @@ impl Party<'_, '_> {
             return BarrierState::default();
         };
         let broken = barrier.broken || self.some_died();
-        BarrierState {
-            parties: barrier.parties,
-            waiting: if broken { 0 } else { self.waiting().len() as u64 },
-            broken,
-        }
+        let waiting = if broken { 0 } else { self.waiting().len() as u64 };
+        BarrierState::new(barrier.parties, waiting, broken)
     }
 
     /// The party's own round and place, if it arrived.

@@ -34,7 +34,10 @@ pub(super) struct BarrierSteps;
 fn inspect(facts: &Facts) -> Option<Inspection> {
     let parties = facts.field("parties")?.parse().ok()?;
     // One that died has broken it, though nobody has come to see.
-    let some_died = facts.parties.iter().any(|party| party.time_left.unwrap_or(0) == 0);
+    let some_died = facts
+        .parties
+        .iter()
+        .any(|party| party.time_left.unwrap_or_default().is_zero());
     let broken = some_died || facts.field("broken").is_some();
     let waiting = if broken { Vec::new() } else { facts.parties.clone() };
     let counts = [

@@ -77,11 +77,9 @@ impl Calls for BarrierSteps {
         let numbers: Vec<u64> = reply.iter().map(number).collect::<Option<_>>()?;
         Some(match (action, &*numbers) {
             (Action::Barrier(BarrierAction::Reset { .. }), [1]) => Outcome::Number(1),
-            (Action::Barrier(BarrierAction::Tell), &[parties, waiting, broken]) => Outcome::Barrier(BarrierState {
-                parties,
-                waiting,
-                broken: broken == 1,
-            }),
+            (Action::Barrier(BarrierAction::Tell), &[parties, waiting, broken]) => {
+                Outcome::Barrier(BarrierState::new(parties, waiting, broken == 1))
+            }
             (_, told) => Outcome::ParticipantState(match *told {
                 [0, round, index, left] => ParticipantState::Waiting {
                     place: BarrierSeat { round, index },

@@ -4,6 +4,7 @@ mod embedded;
 mod redis;
 
 use crate::base::kind::ObjectKind;
+use crate::base::token::Token;
 use crate::engine::Layout;
 use crate::engine::inspection::{Content, Facts, Holder, Inspection};
 use crate::engine::spec::{LocalCallers, ObjectSpec, OwnerIds, ServerQueue};
@@ -36,7 +37,7 @@ fn inspect(facts: &Facts) -> Option<Inspection> {
     let mut leaders = fields.iter().filter(|(field, _)| *field != "mode" && *field != TERM);
     let (owner, candidate) = leaders.next()?;
     Some(Inspection {
-        token: Some(fields.get(TERM)?.parse().ok()?),
+        token: Some(Token::new(fields.get(TERM)?.parse().ok()?)),
         holders: vec![Holder::new(owner.clone(), facts.time_left)],
         candidate: Some(candidate.clone()),
         ..ObjectKind::Election.into()

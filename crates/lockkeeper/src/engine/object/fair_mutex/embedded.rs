@@ -332,11 +332,9 @@ pub(crate) fn fair_queue(store: &mut Store<'_>, target: &Target) -> Vec<QueuedWa
         _ => BTreeMap::new(),
     };
     let now = now.server_time / 1_000;
-    let waiter = |owner: String| QueuedWaiter {
-        time_left: ends
-            .get(&owner)
-            .map(|end| u64::try_from(*end).unwrap_or(0).saturating_sub(now)),
-        owner,
+    let waiter = |owner: String| {
+        let end = ends.get(&owner).map(|end| u64::try_from(*end).unwrap_or(0));
+        QueuedWaiter::new(owner, end.map(|end| end.saturating_sub(now)))
     };
     waiters.into_iter().map(waiter).collect()
 }

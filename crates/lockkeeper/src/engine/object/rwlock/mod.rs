@@ -56,11 +56,10 @@ fn inspect(facts: &Facts) -> Option<Inspection> {
         let writes = is_written && is_writing(owner);
         let reads_for = facts.read_holds.get(owner).filter(|_| !writes).copied();
         Some(Holder {
-            owner: owner.clone(),
             holds: holds.parse().ok()?,
-            // Each read hold ends on its own.
-            time_left: reads_for.unwrap_or(facts.time_left),
             writes,
+            // Each read hold expires on its own.
+            ..Holder::new(owner.clone(), reads_for.unwrap_or(facts.time_left))
         })
     };
     Some(Inspection {

@@ -40,10 +40,8 @@ pub(crate) fn waiting_writers(store: &mut Store<'_>, target: &Target) -> Vec<Que
     let mut notices: Vec<_> = notices(store, target).into_iter().collect();
     notices.retain(|(_, end)| *end > now_in_milliseconds);
     notices.sort_by(|(one, end), (other, other_end)| (end, one).cmp(&(other_end, other)));
-    let waiter = |(owner, end): (String, i64)| QueuedWaiter {
-        owner,
-        time_left: Some((end - now_in_milliseconds).unsigned_abs()),
-    };
+    let waiter =
+        |(owner, end): (String, i64)| QueuedWaiter::new(owner, Some((end - now_in_milliseconds).unsigned_abs()));
     notices.into_iter().map(waiter).collect()
 }
 

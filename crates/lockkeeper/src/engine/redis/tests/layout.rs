@@ -6,6 +6,8 @@ use futures_util::StreamExt;
 
 use super::*;
 use crate::base::kind::ObjectKind;
+use crate::base::lease::whole_milliseconds;
+use crate::base::token::Token;
 
 async fn life(stage: &Stage, key: &str) -> i64 {
     stage.ask(&["PTTL", key]).await
@@ -150,7 +152,7 @@ async fn inspection_reports_the_stored_state() {
         let (first, _) = stage.granted(&acquire).await;
         let held = stage.inspect(&target).await;
         assert_eq!(
-            (held.kind, held.layout, held.token),
+            (held.kind, held.layout, held.token.map(Token::get)),
             (Some(ObjectKind::Mutex), Some(layout), Some(first + 19))
         );
         let [holder] = held.holders.as_slice() else {
@@ -160,11 +162,12 @@ async fn inspection_reports_the_stored_state() {
         assert!(
             holder
                 .time_left
+                .map(whole_milliseconds)
                 .is_some_and(|left| is_about(left.cast_signed(), 30_000))
         );
         stage.release(&target, &owner).await.unwrap();
         let free = stage.inspect(&target).await;
-        assert_eq!((free.kind, free.token), (None, Some(first + 19)));
+        assert_eq!((free.kind, free.token.map(Token::get)), (None, Some(first + 19)));
     }
 }
 
@@ -197,6 +200,10 @@ async fn inspection_knows_other_kinds() {
             .iter()
             .map(|holder| (&*holder.owner, holder.holds))
             .collect();
-        assert_eq!((found.kind, told, found.token), (kind, holders, Some(77)), "{words:?}");
+        assert_eq!(
+            (found.kind, told, found.token.map(Token::get)),
+            (kind, holders, Some(77)),
+            "{words:?}"
+        );
     }
 }

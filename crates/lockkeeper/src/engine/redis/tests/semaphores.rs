@@ -8,6 +8,7 @@ use redis::aio::PubSub;
 
 use super::*;
 use crate::base::kind::ObjectKind;
+use crate::base::lease::whole_milliseconds;
 use crate::engine::{Action, Busy, COUNTING_SEMAPHORE, Cause, LATCH, NEVER, ObjectSpec, Operation, Outcome, SEMAPHORE};
 use crate::error::Refusal;
 
@@ -340,7 +341,11 @@ async fn renewal_moves_ends_on_and_takes_nothing_again() {
     let left = async || {
         let holders = stage.inspect(&target).await.holders;
         assert_eq!(holders.len(), 2);
-        holders.iter().map(|holder| holder.time_left.unwrap()).min().unwrap()
+        holders
+            .iter()
+            .map(|holder| holder.time_left.map(whole_milliseconds).unwrap())
+            .min()
+            .unwrap()
     };
     assert!(left().await > 25_000);
     // A shorter wish shortens nothing, unless more is left than was ever asked for.

@@ -5,6 +5,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 
 use super::*;
+use crate::base::token::Token;
 use crate::error::Effect;
 
 fn is_unreachable(outcome: &Result<Acquired, StepError>, effect: Effect) -> bool {
@@ -80,7 +81,7 @@ async fn a_lost_reply_is_unknown_and_the_same_owner_gets_the_same_tokens() {
         assert!(open_until > 0);
 
         let (first, _) = stage.granted(&acquire).await;
-        assert_eq!(stage.inspect(&acquire.target).await.token, Some(first));
+        assert_eq!(stage.inspect(&acquire.target).await.token.map(Token::get), Some(first));
         assert_eq!(stage.inspect(&acquire.target).await.holders[0].holds, 1);
         assert!(
             acquire.requests.open_until() >= open_until,
@@ -103,7 +104,10 @@ async fn a_repeated_request_changes_nothing() {
         let owner = owner();
         proxy.on(Matcher::command("EVALSHA")).repeat_request();
         let (first, block) = stage.granted(&asking(&target, &owner)).await;
-        assert_eq!(stage.inspect(&target).await.token, Some(first + u64::from(block) - 1));
+        assert_eq!(
+            stage.inspect(&target).await.token.map(Token::get),
+            Some(first + u64::from(block) - 1)
+        );
         assert_eq!(stage.inspect(&target).await.holders[0].holds, 1);
         stage.release(&target, &owner).await.unwrap();
     }

@@ -9,6 +9,7 @@ use super::Alteration;
 use super::moves::{Move, Moves, PROCESS};
 use super::sides::Sides;
 use super::tally::Tally;
+use crate::base::lease::whole_milliseconds;
 use crate::engine::{
     Acquired, Cause, Engine, HandoffMessage, Inspect, Lane, Outcome, ParticipantState, Released, Reply, Step,
     StepError, Subscription, Target, Topic,
@@ -278,10 +279,20 @@ impl Walk {
                 times.push(time_left.take())
             }
             Ok(Reply::Inspected(inspection)) => {
-                times.push(inspection.cooldown.take());
+                times.push(inspection.cooldown.take().map(whole_milliseconds));
                 inspection.holders.sort_by(|a, b| a.owner.cmp(&b.owner));
-                times.extend(inspection.holders.iter_mut().map(|holder| holder.time_left.take()));
-                times.extend(inspection.waiting.iter_mut().map(|waiter| waiter.time_left.take()));
+                times.extend(
+                    inspection
+                        .holders
+                        .iter_mut()
+                        .map(|holder| holder.time_left.take().map(whole_milliseconds)),
+                );
+                times.extend(
+                    inspection
+                        .waiting
+                        .iter_mut()
+                        .map(|waiter| waiter.time_left.take().map(whole_milliseconds)),
+                );
             }
             Err(StepError {
                 cause: Cause::Refused(_, detail),
