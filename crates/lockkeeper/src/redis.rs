@@ -1,7 +1,7 @@
 //! What is Redis' own: the settings of its connections, the scripts, and optimistic updates.
 
 pub use crate::engine::redis::{
-    Diagnosis, Finding, Loaded, LuaScript, RedisConfig, Row, Severity, diagnose, diagnose_all, load_scripts,
+    Diagnosis, Finding, Guarantee, Loaded, LuaScript, RedisConfig, Severity, diagnose, diagnose_all, load_scripts,
     load_scripts_everywhere, scripts,
 };
 

@@ -41,7 +41,7 @@ fn verdict(diagnoses: &[Diagnosis]) -> Exit {
 }
 
 fn report(diagnosis: &Diagnosis) -> DiagnosisReport {
-    let row = diagnosis.row.map(|row| RowReport {
+    let row = diagnosis.guarantee.map(|row| RowReport {
         id: row.id.to_owned(),
         deployment: row.deployment.to_owned(),
         promise: row.promise.to_owned(),

@@ -4,9 +4,9 @@ use std::time::Duration;
 use super::Keeper;
 use crate::base::clock::{Clock, SystemClock};
 use crate::engine::embedded::EmbeddedEngine;
-use crate::engine::quorum::{QuorumConfig, QuorumEngine};
+use crate::engine::quorum::QuorumEngine;
 use crate::engine::redis::cluster::ClusterEngine;
-use crate::engine::redis::{Deployment, RedisConfig, RedisEngine};
+use crate::engine::redis::{Deployment, QuorumConfig, RedisConfig, RedisEngine};
 use crate::error::Error;
 use crate::service::core::{HandoffBudget, Settings};
 use crate::service::executor::Executor;
@@ -242,7 +242,7 @@ impl KeeperBuilder {
 
     async fn open_quorum(mut self, mut config: QuorumConfig) -> Result<Keeper, Error> {
         if let Some(least) = self.quarantine.take() {
-            config = config.quarantine(least);
+            config.quarantine = least;
         }
         for node in &mut config.nodes {
             *node = self.with_settings(node.clone())?;

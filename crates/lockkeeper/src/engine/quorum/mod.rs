@@ -6,7 +6,6 @@
 
 mod acquire;
 mod ballot;
-mod config;
 mod contention;
 mod inspect;
 mod listing;
@@ -29,12 +28,11 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use self::ballot::{Ballots, CLOSED};
-pub(crate) use self::config::QuorumConfig;
 use self::contention::Contention;
 use self::member::Member;
 use self::round::Round;
 use self::tally::Tally;
-use super::redis::keeper_ended;
+use super::redis::{QuorumConfig, keeper_ended};
 use super::{
     Answer, Cursor, Engine, Lane, Listing, ObjectSpec, Released, Reply, SignalTable, Step, StepError, StepFuture,
     Subscription, Target, Topic,

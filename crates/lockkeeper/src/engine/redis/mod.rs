@@ -51,11 +51,11 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub(crate) use self::config::Deployment;
 pub use self::config::RedisConfig;
+pub(crate) use self::config::{Deployment, QuorumConfig};
 use self::confirming::Confirming;
 use self::connections::Connections;
-pub use self::diagnosis::{Diagnosis, Finding, Row, Severity, diagnose, diagnose_all};
+pub use self::diagnosis::{Diagnosis, Finding, Guarantee, Severity, diagnose, diagnose_all};
 use self::hedging::perform;
 pub use self::loading::{Loaded, LuaScript, load_scripts, load_scripts_everywhere, scripts};
 use self::server::Server;

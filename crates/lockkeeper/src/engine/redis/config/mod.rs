@@ -3,6 +3,7 @@
 //! - `url`: what URLs say
 //! - `scrub`: texts without secrets
 
+mod quorum;
 mod scrub;
 mod url;
 
@@ -12,6 +13,7 @@ use std::time::Duration;
 use redis::io::tcp::{TcpSettings, socket2::TcpKeepalive};
 use redis::{ConnectionAddr, ConnectionInfo, ProtocolVersion, RedisConnectionInfo};
 
+pub(crate) use self::quorum::QuorumConfig;
 pub(crate) use self::url::Deployment;
 use self::url::unreadable;
 use super::sentinel::SentinelConfig;

@@ -2,8 +2,7 @@ use redis::IntoConnectionInfo;
 
 use super::super::parameters::Parameters;
 use super::super::sentinel::SentinelConfig;
-use super::RedisConfig;
-use crate::engine::quorum::QuorumConfig;
+use super::{QuorumConfig, RedisConfig};
 use crate::error::UrlError;
 
 impl RedisConfig {

@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use super::super::cluster::{SlotMap, Survey};
 use super::facts::Facts;
 use super::rules::{add, counted, setting};
-use super::{Diagnosis, Finding, Severity, look, row};
+use super::{Diagnosis, Finding, Severity, guarantee, look};
 use crate::base::name::Name;
 use crate::engine::redis::config::RedisConfig;
 use crate::error::Error;
@@ -30,7 +30,7 @@ pub(super) async fn diagnose(seeds: Vec<RedisConfig>, name: &Name) -> Result<Vec
     let whole = Diagnosis {
         server: format!("cluster of {}", servers.join(", ")),
         version: counted(servers.len() as u64, "master"),
-        row: Some(row::of_cluster(&seen, servers.len())),
+        guarantee: Some(guarantee::of_cluster(&seen, servers.len())),
         findings,
     };
     diagnoses.insert(0, whole);

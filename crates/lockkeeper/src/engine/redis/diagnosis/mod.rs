@@ -2,16 +2,16 @@
 //!
 //! [`facts`] asks the server, [`probe`] tries what this user may do, and [`rules`], [`topology`] and [`clocks`] judge: they ask nobody, so
 //! that every rule can be tried with facts of any kind. [`quorum`] judges several independent masters together, and [`cluster`] the masters
-//! of a cluster. [`row`] says which row of the promise table the server is in, [`versions`] which versions have
+//! of a cluster. [`guarantee`] says which row of the promise table the server is in, [`versions`] which versions have
 //! known faults.
 
 mod clocks;
 mod cluster;
 mod facts;
+mod guarantee;
 mod permissions;
 mod probe;
 mod quorum;
-mod row;
 mod rules;
 mod topology;
 mod versions;
@@ -26,7 +26,7 @@ use super::server::Server;
 use crate::base::clock::SystemClock;
 use crate::base::name::Name;
 use crate::error::{Error, Refusal};
-pub use row::Row;
+pub use guarantee::Guarantee;
 pub(super) use topology::stops_alone;
 
 /// How bad a finding is.
@@ -84,7 +84,7 @@ pub struct Diagnosis {
     /// Program and version, as it says itself.
     pub version: String,
     /// What it promises at best; `None` where it could not be found out.
-    pub row: Option<Row>,
+    pub guarantee: Option<Guarantee>,
     /// What weakens that, the worst first.
     pub findings: Vec<Finding>,
 }
@@ -95,7 +95,7 @@ impl Diagnosis {
         Self {
             server,
             version: "unknown".to_owned(),
-            row: None,
+            guarantee: None,
             findings: vec![finding],
         }
     }
@@ -193,7 +193,7 @@ async fn look(mut config: RedisConfig, name: &Name) -> Result<(Diagnosis, Facts)
     let diagnosis = Diagnosis {
         server,
         version: facts.version.clone(),
-        row: row::of(&facts),
+        guarantee: guarantee::of(&facts),
         findings,
     };
     Ok((diagnosis, facts))

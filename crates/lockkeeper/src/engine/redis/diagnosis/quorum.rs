@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 
 use super::facts::{Facts, Role};
 use super::rules::add;
-use super::{Diagnosis, Finding, Severity, look, row};
+use super::{Diagnosis, Finding, Severity, guarantee, look};
 use crate::base::name::Name;
 use crate::engine::redis::config::RedisConfig;
 
@@ -36,7 +36,7 @@ pub(super) async fn diagnose(nodes: Vec<RedisConfig>, name: &Name) -> Vec<Diagno
     let whole = Diagnosis {
         server: format!("quorum of {}", servers.join(", ")),
         version: format!("{} nodes, {} decide", servers.len(), needed(servers.len())),
-        row: Some(row::of_quorum(servers.len())),
+        guarantee: Some(guarantee::of_quorum(servers.len())),
         findings,
     };
     diagnoses.insert(0, whole);

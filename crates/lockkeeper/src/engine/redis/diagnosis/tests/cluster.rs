@@ -19,10 +19,10 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     for url in [cluster.url(), format!("redis+cluster://{replica}")] {
         let seen = all(&url).await;
         assert_eq!(seen.len(), 4, "the whole, and each master");
-        assert_eq!(seen[0].row.unwrap().deployment, "a cluster");
+        assert_eq!(seen[0].guarantee.unwrap().deployment, "a cluster");
         assert_eq!(ids(&seen[0]), Vec::<&str>::new(), "{seen:?}");
         for node in &seen[1..] {
-            assert_eq!(node.row.unwrap().id, "P6");
+            assert_eq!(node.guarantee.unwrap().id, "P6");
             assert_eq!(severity(node, "unconfirmed-replicas"), Some(Severity::Warning));
             for id in ["cluster-node", "missing-permissions", "replica"] {
                 assert_eq!(severity(node, id), None, "{node:?}");
@@ -30,7 +30,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
         }
     }
     let seen = all(&format!("{}?replicas=1", cluster.url())).await;
-    assert!(seen[0].row.unwrap().deployment.contains("confirm"), "{seen:?}");
+    assert!(seen[0].guarantee.unwrap().deployment.contains("confirm"), "{seen:?}");
 
     // By the address of a single server most names are refused.
     let alone = diagnosis(&cluster.master(0).url()).await;

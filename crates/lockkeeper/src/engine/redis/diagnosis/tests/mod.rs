@@ -40,7 +40,7 @@ async fn a_good_server_has_nothing_but_notes() {
     let seen = diagnosis(&server.url()).await;
     let rest: Vec<_> = ids(&seen).into_iter().filter(|id| !ALWAYS.contains(id)).collect();
     assert!(rest.is_empty(), "{seen:?}");
-    assert_eq!(seen.row.unwrap().id, "P2s");
+    assert_eq!(seen.guarantee.unwrap().id, "P2s");
     assert_eq!(severity(&seen, "restarted-lately"), Some(Severity::Note));
     assert_eq!(seen.server, server.address().to_string());
     assert!(server.keys().await.is_empty(), "nothing is written");
@@ -48,7 +48,7 @@ async fn a_good_server_has_nothing_but_notes() {
 
 #[tokio::test]
 async fn each_weakness_is_found() {
-    for (settings, id, wanted, row) in [
+    for (settings, id, wanted, guarantee) in [
         (vec![], "no-persistence", Severity::Warning, "P1"),
         (vec![("save", "3600 1")], "snapshots-only", Severity::Warning, "P1"),
         (
@@ -100,7 +100,7 @@ async fn each_weakness_is_found() {
         }
         let seen = diagnosis(&server.url()).await;
         assert_eq!(severity(&seen, id), Some(wanted), "{settings:?}: {seen:?}");
-        assert_eq!(seen.row.unwrap().id, row, "{settings:?}");
+        assert_eq!(seen.guarantee.unwrap().id, guarantee, "{settings:?}");
         assert!(
             seen.findings
                 .is_sorted_by_key(|finding| std::cmp::Reverse(finding.severity))
@@ -138,26 +138,26 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
     })
     .await;
     let seen = diagnosis(&master.url()).await;
-    assert_eq!(seen.row.unwrap().id, "P3");
+    assert_eq!(seen.guarantee.unwrap().id, "P3");
     for id in ["unconfirmed-replicas", "old-master-goes-on"] {
         assert_eq!(severity(&seen, id), Some(Severity::Warning), "{seen:?}");
     }
     // A master that is to stop, but not soon, or not at all, goes on beside the new one all the same.
     let _: () = master.query(&set("min-replicas-to-write", "1")).await;
-    for (lag, row, goes_on) in [
+    for (lag, guarantee, goes_on) in [
         ("0", "P3", Some(Severity::Warning)),
         ("10", "P3", Some(Severity::Warning)),
         ("1", "P4", None),
     ] {
         let _: () = master.query(&set("min-replicas-max-lag", lag)).await;
         let seen = diagnosis(&master.url()).await;
-        assert_eq!(seen.row.unwrap().id, row, "{lag}: {seen:?}");
+        assert_eq!(seen.guarantee.unwrap().id, guarantee, "{lag}: {seen:?}");
         assert_eq!(severity(&seen, "old-master-goes-on"), goes_on, "{lag}");
     }
 
     let seen = diagnosis(&replica.url()).await;
     assert_eq!(severity(&seen, "replica"), Some(Severity::Serious), "{seen:?}");
-    assert_eq!(seen.row, None);
+    assert_eq!(seen.guarantee, None);
 }
 
 #[tokio::test]
@@ -197,7 +197,7 @@ async fn missing_permissions_are_reported_per_object() {
     for id in ["settings-hidden", "state-hidden", "foreign-name"] {
         assert_eq!(severity(&seen, id), Some(Severity::Note), "{seen:?}");
     }
-    assert_eq!(seen.row, None, "nothing is guessed");
+    assert_eq!(seen.guarantee, None, "nothing is guessed");
 
     // Without transactions, and without anything else that is needed.
     let seen = as_user("least").await;
@@ -239,7 +239,7 @@ async fn sufficient_permissions_cause_no_warning() {
 fn the_guide_has_every_row() {
     let guide = include_str!("../../../../guide/failover.md");
     let (table, shown) = guide.split_once("| shown by |").unwrap();
-    for id in row::IDS {
+    for id in guarantee::IDS {
         assert!(
             table.contains(&format!("\n| {id} | ")),
             "{id} is not in the table of promises"
@@ -276,7 +276,7 @@ async fn a_quarantine_is_reported_and_not_begun() {
     let server = RedisServer::start();
     let url = format!("{}?quarantine=1m", server.url());
     let seen = diagnosis(&url).await;
-    assert_eq!(seen.row.unwrap().id, "PQ");
+    assert_eq!(seen.guarantee.unwrap().id, "PQ");
     assert_eq!(severity(&seen, "held-off"), Some(Severity::Serious), "{seen:?}");
     assert!(server.keys().await.is_empty(), "nothing is written");
 

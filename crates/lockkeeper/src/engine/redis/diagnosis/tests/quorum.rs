@@ -23,9 +23,9 @@ async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
     let servers: Vec<_> = (0..5).map(|_| durable()).collect();
     let all: Vec<_> = servers.iter().collect();
     let seen = quorum(&all, "durable=true").await;
-    assert_eq!(seen[0].row.unwrap().id, "P8");
+    assert_eq!(seen[0].guarantee.unwrap().id, "P8");
     let seen = quorum(&all[..3], "durable=true").await;
-    assert_eq!(seen[0].row.unwrap().id, "P7");
+    assert_eq!(seen[0].guarantee.unwrap().id, "P7");
     assert!(ids(&seen[0]).is_empty(), "{seen:?}");
     for node in &seen[1..] {
         assert!(ids(node).iter().all(|id| ALWAYS.contains(id)), "{node:?}");

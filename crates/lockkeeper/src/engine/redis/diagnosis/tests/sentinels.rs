@@ -13,7 +13,7 @@ const MASTER_NAME: &str = "the-master";
 async fn the_sentinels_of_a_master_are_checked() {
     let group = ReplicatedGroup::start().await;
     let seen = diagnosis(&group.url()).await;
-    assert_eq!(seen.row.unwrap().id, "P3", "{seen:?}");
+    assert_eq!(seen.guarantee.unwrap().id, "P3", "{seen:?}");
     let of_sentinels = [
         "too-few-sentinels",
         "sentinels-silent",
@@ -28,7 +28,7 @@ async fn the_sentinels_of_a_master_are_checked() {
     for name in ["min-replicas-to-write", "min-replicas-max-lag"] {
         let _: () = group.nodes()[0].query(&set(name, "1")).await;
     }
-    assert_eq!(diagnosis(&group.url()).await.row.unwrap().id, "P4");
+    assert_eq!(diagnosis(&group.url()).await.guarantee.unwrap().id, "P4");
 
     // What was not copied is over before anything is granted by a new master.
     let seen = diagnosis(&format!("{}?quarantine=30s", group.url())).await;
@@ -38,13 +38,13 @@ async fn the_sentinels_of_a_master_are_checked() {
     // All replicas confirm, or some, or more than there are.
     let with = |replicas: u32| format!("{}?replicas={replicas}", group.url());
     let seen = diagnosis(&with(2)).await;
-    assert_eq!(seen.row.unwrap().id, "P5", "{seen:?}");
+    assert_eq!(seen.guarantee.unwrap().id, "P5", "{seen:?}");
     for id in ["unconfirmed-replicas", "not-all-confirm", "too-few-to-confirm"] {
         assert_eq!(severity(&seen, id), None, "{seen:?}");
     }
     let seen = diagnosis(&with(1)).await;
     assert_eq!(severity(&seen, "not-all-confirm"), Some(Severity::Warning), "{seen:?}");
-    assert_eq!(seen.row.unwrap().id, "P4");
+    assert_eq!(seen.guarantee.unwrap().id, "P4");
     let seen = diagnosis(&with(3)).await;
     assert_eq!(
         severity(&seen, "too-few-to-confirm"),

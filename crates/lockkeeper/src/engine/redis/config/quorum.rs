@@ -1,53 +1,49 @@
-use std::collections::BTreeSet;
+//! The configuration of a quorum of independent masters.
+
 use std::time::Duration;
 
-use crate::engine::redis::RedisConfig;
+use super::RedisConfig;
 use crate::error::UrlError;
 
-/// How long a node that restarted grants nothing, unless longer leases were asked for: the default lease, and a little.
-const QUARANTINE: Duration = Duration::from_secs(32);
+/// Slightly longer than the default lease.
+const DEFAULT_QUARANTINE: Duration = Duration::from_secs(32);
 
-/// Which independent masters to use.
-#[derive(Clone, Debug)]
+/// The validated nodes of a quorum.
+#[derive(Debug)]
 pub(crate) struct QuorumConfig {
     pub(crate) nodes: Vec<RedisConfig>,
-    pub(super) quarantine: Duration,
+    /// How long a restarted node is excluded from grants. The engine raises it to the longest lease requested.
+    pub(crate) quarantine: Duration,
 }
 
 impl QuorumConfig {
     /// # Errors
-    /// [`UrlError::Limit`] for an even number of nodes, fewer than three, the same twice, or one behind sentinels.
+    /// [`UrlError::Limit`] for an even number of nodes, fewer than three, a duplicate, or a node behind sentinels.
     pub(crate) fn new(nodes: Vec<RedisConfig>) -> Result<Self, UrlError> {
         if nodes.len() < 3 || nodes.len().is_multiple_of(2) {
-            return Err(UrlError::Limit(
-                "a quorum has an odd number of nodes, at least 3, so that more than half is more than one",
-            ));
+            return Err(UrlError::Limit("a quorum needs an odd number of nodes, at least 3"));
         }
         if nodes.iter().any(RedisConfig::has_sentinels) {
             return Err(UrlError::Limit(
-                "a node of a quorum is one server: a replica that takes its place may not know what it granted",
+                "a quorum node cannot use Sentinel: a promoted replica may lack locks that its master granted",
             ));
         }
-        let servers: BTreeSet<_> = nodes.iter().map(RedisConfig::server).collect();
-        if servers.len() < nodes.len() {
+        let servers: Vec<_> = nodes.iter().map(RedisConfig::server).collect();
+        if (1..servers.len()).any(|index| servers[..index].contains(&servers[index])) {
             return Err(UrlError::Limit("a quorum must not name the same node twice"));
         }
         let quarantine = nodes.iter().filter_map(|node| node.quarantine).max();
-        let quarantine = quarantine.unwrap_or(QUARANTINE);
+        let quarantine = quarantine.unwrap_or(DEFAULT_QUARANTINE);
         Ok(Self {
             nodes: nodes.into_iter().map(|node| node.into_member(quarantine)).collect(),
             quarantine,
         })
     }
 
-    pub(crate) const fn quarantine(mut self, least: Duration) -> Self {
-        self.quarantine = least;
-        self
-    }
-
-    /// Reads `quorum://user:password@host:port,host:port,host:port/database`, or the same with `rediss+quorum` for TLS, and the
-    /// parameters of [`RedisConfig::from_url`], which go for all hosts. User and password are those of all hosts too, unless
-    /// several hosts have their own: `quorum://a:1@one,b:2@two,c:3@three`.
+    /// Parses `quorum://user:password@host:port,host:port,host:port/database`, or `rediss+quorum://` for TLS.
+    ///
+    /// The parameters of [`RedisConfig::from_url`] apply to all hosts. So do user and password, unless several hosts
+    /// have their own: `quorum://a:1@one,b:2@two,c:3@three`.
     ///
     /// # Errors
     /// Those of [`RedisConfig::from_url`] and [`new`](Self::new).
@@ -61,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_share_what_the_url_says_and_keep_their_ports() {
+    fn hosts_share_the_url_parameters_and_keep_their_ports() {
         let url = "quorum://bob:hunter2@localhost:7001,two,[::1]:7003/4?quarantine=2m&durable=true&connect-limit=300ms";
         let config = QuorumConfig::from_url(url).unwrap();
         let servers: Vec<_> = config.nodes.iter().map(RedisConfig::server).collect();
@@ -72,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_must_be_more_than_one_and_of_different_nodes() {
+    fn a_quorum_needs_an_odd_number_of_distinct_nodes() {
         for hosts in ["one", "one,two", "one,two,three,four", "one,two,one", "one,,two"] {
             assert!(QuorumConfig::from_url(&format!("quorum://{hosts}")).is_err(), "{hosts}");
         }
@@ -96,17 +92,17 @@ mod tests {
         assert_eq!(
             login("quorum://a:1,2@one,two,three"),
             [of("a", "1,2"), of("a", "1,2"), of("a", "1,2")],
-            "a comma of a password that all have"
+            "a shared password may contain a comma"
         );
         assert_eq!(
             login("quorum://a:1@one,two,c:3@three"),
             [of("a", "1"), (None, None), of("c", "3")],
-            "credentials of some are not those of the others"
+            "per-host credentials are not shared"
         );
     }
 
     #[test]
-    fn a_node_behind_sentinels_is_none() {
+    fn a_node_behind_sentinels_is_refused() {
         let behind = RedisConfig::sentinel("the-master", ["one", "two", "three"]).unwrap();
         let alone = |host| RedisConfig::from_url(&format!("redis://{host}")).unwrap();
         let refused = QuorumConfig::new(vec![behind, alone("two"), alone("three")]);
@@ -114,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_make_no_sense_are_refused() {
+    fn invalid_parameters_are_refused() {
         for query in [
             "durable=perhaps",
             "quarantine=",

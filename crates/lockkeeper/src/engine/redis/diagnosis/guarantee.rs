@@ -8,7 +8,7 @@ use super::topology::stops_alone;
 /// deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Row {
+pub struct Guarantee {
     /// Its sign in the guide's table.
     pub id: &'static str,
     /// What the deployment is.
@@ -34,82 +34,82 @@ pub(super) const IDS: [&str; 10] = [
     FIVE.id,
 ];
 
-const MEMORY: Row = Row {
+const MEMORY: Guarantee = Guarantee {
     id: "P1",
     deployment: "one server, nothing on disk",
     promise: "nobody else holds a lock until the guard's deadline, as long as the server does not restart",
     breaks: "a restart of the server within a lease, a flush, an eviction",
 };
 
-const NO_FILE: Row = Row {
+const NO_FILE: Guarantee = Guarantee {
     deployment: "one server without an append-only file",
     ..MEMORY
 };
 
-const SNAPSHOTS: Row = Row {
+const SNAPSHOTS: Guarantee = Guarantee {
     id: "P1",
     deployment: "one server, snapshots on disk",
     promise: "nobody else holds a lock until the guard's deadline, as long as the server does not restart",
     breaks: "a restart of the server, which forgets what was taken since the last snapshot and brings back what was freed",
 };
 
-const EACH_SECOND: Row = Row {
+const EACH_SECOND: Guarantee = Guarantee {
     id: "P2",
     deployment: "one server, an append-only file that is synced now and then",
     promise: "nobody else holds a lock until the guard's deadline, also over a crash of the server's process",
     breaks: "a loss of power, for what was taken in the last second or two",
 };
 
-const ALWAYS: Row = Row {
+const ALWAYS: Guarantee = Guarantee {
     id: "P2s",
     deployment: "one server, an append-only file that is synced with each write",
     promise: "nobody else holds a lock until the guard's deadline, over any crash of the server",
     breaks: "a disk that does not keep what it says it has written",
 };
 
-const REPLICAS: Row = Row {
+const REPLICAS: Guarantee = Guarantee {
     id: "P3",
     deployment: "a master with replicas, which need not confirm",
     promise: "nobody else holds a lock until the guard's deadline, as long as no replica takes over",
     breaks: "a failover: what the new master had not heard of is granted again, and the old one may go on granting",
 };
 
-const GUARDED_REPLICAS: Row = Row {
+const GUARDED_REPLICAS: Guarantee = Guarantee {
     id: "P4",
     deployment: "a master that stops without its replicas",
     promise: "as without replicas while none takes over; an old master stops granting soon after it lost its replicas",
     breaks: "a failover to a replica that had not heard of a grant",
 };
 
-const CONFIRMED_REPLICAS: Row = Row {
+const CONFIRMED_REPLICAS: Guarantee = Guarantee {
     id: "P5",
     deployment: "a master all of whose replicas confirm each grant",
     promise: "nobody else holds a lock until the guard's deadline, over failovers to any of these replicas too",
     breaks: "a replica that is added and not counted, or restarts empty; clocks of the nodes that differ",
 };
 
-const QUARANTINED: Row = Row {
+const QUARANTINED: Guarantee = Guarantee {
     id: "PQ",
     deployment: "one server or a master with replicas, with a quarantine",
     promise: "nobody else holds a lock until the guard's deadline, after a loss of data and a failover too",
     breaks: "a client without the quarantine or with a longer lease, and an old master that still has clients",
 };
 
-const MEMBER: Row = Row {
+const MEMBER: Guarantee = Guarantee {
     id: "P7",
     deployment: "one of several independent masters",
     promise: "its vote, and nothing by itself",
     breaks: "a replica that takes its place, or the loss of its data within a lease while it counts",
 };
 
-const THREE: Row = Row {
+const THREE: Guarantee = Guarantee {
     id: "P7",
     deployment: "three independent masters, of which two decide",
     promise: "nobody else holds a lock until the guard's deadline, with one of them down or late, and tokens rise",
     breaks: "a node that forgets what it granted within a lease and counts all the same, or whose clock is set",
 };
 
-const FIVE: Row = Row {
+const FIVE: Guarantee = Guarantee {
     id: "P8",
     deployment: "five or more independent masters, of which more than half decide",
     promise: "nobody else holds a lock until the guard's deadline, with less than half of them down or late, and tokens rise",
@@ -117,36 +117,36 @@ const FIVE: Row = Row {
 };
 
 /// So many independent masters together.
-pub(super) const fn of_quorum(nodes: usize) -> Row {
+pub(super) const fn of_quorum(nodes: usize) -> Guarantee {
     if nodes < 5 { THREE } else { FIVE }
 }
 
-const CLUSTER: Row = Row {
+const CLUSTER: Guarantee = Guarantee {
     id: "P6",
     deployment: "a cluster",
     promise: "for each lock what a master with replicas promises, on its shard",
     breaks: "a failover of the lock's shard: what the new master had not heard of is granted again",
 };
 
-const CONFIRMED_CLUSTER: Row = Row {
+const CONFIRMED_CLUSTER: Guarantee = Guarantee {
     deployment: "a cluster, all of whose replicas confirm each grant",
     promise: "nobody else holds a lock until the guard's deadline, over failovers of its shard too",
     breaks: CONFIRMED_REPLICAS.breaks,
     ..CLUSTER
 };
 
-const SHARD: Row = Row {
+const SHARD: Guarantee = Guarantee {
     deployment: "a node of a cluster",
     ..CLUSTER
 };
 
-const CONFIRMED_SHARD: Row = Row {
+const CONFIRMED_SHARD: Guarantee = Guarantee {
     deployment: "a node of a cluster, all of whose replicas confirm each grant",
     ..CONFIRMED_CLUSTER
 };
 
 /// All masters of a cluster together, of which some were seen.
-pub(super) fn of_cluster(seen: &[Facts], masters: usize) -> Row {
+pub(super) fn of_cluster(seen: &[Facts], masters: usize) -> Guarantee {
     if seen.len() == masters && seen.iter().all(is_confirmed) {
         CONFIRMED_CLUSTER
     } else {
@@ -160,7 +160,7 @@ fn is_confirmed(facts: &Facts) -> bool {
 }
 
 /// `None` if the server does not tell enough.
-pub(super) fn of(facts: &Facts) -> Option<Row> {
+pub(super) fn of(facts: &Facts) -> Option<Guarantee> {
     if facts.is_cluster {
         return Some(if is_confirmed(facts) { CONFIRMED_SHARD } else { SHARD });
     }
