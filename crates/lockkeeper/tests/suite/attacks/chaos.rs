@@ -1,4 +1,5 @@
-//! Every object under load while the server forgets scripts, cuts connections, stands still, loses its data or is out of memory.
+//! Every object under load while the server flushes scripts, cuts connections, freezes, loses data or runs out of
+//! memory.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ type Call = Pin<Box<dyn Future<Output = Result<Guard, Error>> + Send>>;
 
 struct Object {
     name: &'static str,
-    /// How many may be in.
+    /// The maximum number of concurrent holders.
     most: i64,
     inside: AtomicI64,
     rounds: AtomicU64,
@@ -64,7 +65,7 @@ fn objects() -> Vec<Arc<Object>> {
     }
 }
 
-/// Takes and gives up until told to stop; each round must end in time, however it ends.
+/// Acquires and releases until `stop` is set. A round may fail, but must not hang.
 async fn work(
     object: Arc<Object>,
     keeper: Keeper,
@@ -101,7 +102,7 @@ async fn work(
     }
 }
 
-/// What is done to the server, once and again.
+/// Runs all objects under load while a fault is applied to the server repeatedly.
 async fn chaos(server: &RedisServer, exclusive: bool, mischief: impl AsyncFn(&RedisServer)) {
     let keepers = [server_keeper(server).await, server_keeper(server).await];
     keepers[0].semaphore("permits").set_permits(3).await.unwrap();
@@ -126,7 +127,7 @@ async fn chaos(server: &RedisServer, exclusive: bool, mischief: impl AsyncFn(&Re
     while tokio::time::Instant::now() < end {
         mischief(server).await;
     }
-    // Without trouble all of them go on.
+    // Every object must make progress once the faults stop.
     let before: Vec<_> = objects
         .iter()
         .map(|object| object.rounds.load(Ordering::Relaxed))
@@ -257,7 +258,7 @@ async fn memory_runs_out_again_and_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_server_becomes_a_replica_again_and_again() {
     chaos(&RedisServer::start(), true, async |server| {
-        // Nobody is there: it stays what it is, and takes no writes.
+        // That master does not exist, so the server keeps its data and refuses writes.
         let () = server
             .query(cmd("CONFIG").arg("SET").arg("replica-serve-stale-data").arg("yes"))
             .await;
@@ -269,8 +270,8 @@ async fn the_server_becomes_a_replica_again_and_again() {
     .await;
 }
 
-/// Parties that come and go at any point, in rounds with and without an action, while connections are cut: nobody waits for
-/// ever, and whoever is told of a round is one of as many as meet.
+/// Participants leave at any point while connections are cut, in rounds with and without an action. No wait may hang,
+/// and no round may admit more participants than the barrier has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn participants_die_at_every_point() {
     const PARTIES: u32 = 3;
@@ -295,7 +296,7 @@ async fn participants_die_at_every_point() {
                     };
                     barrier.wait_with(action).await.map(Result::unwrap)
                 };
-                // One in four goes away early.
+                // Every fourth participant leaves early.
                 let patience = if turn % 4 == 3 { turn % 23 } else { 12_000 };
                 match tokio::time::timeout(Duration::from_millis(patience), party).await {
                     Ok(Ok(round)) => met.lock().unwrap().entry(round.round).or_default().push(round.index),
@@ -317,7 +318,7 @@ async fn participants_die_at_every_point() {
         }
     }
     stop.store(true, Ordering::Release);
-    // Those who wait for others that will not come.
+    // Reset the barrier to wake the participants of the last, incomplete round.
     let last = server_keeper(&server).await.barrier("meet", PARTIES);
     while !tasks.is_empty() {
         last.reset().await.unwrap();

@@ -1,4 +1,4 @@
-//! Closing while calls are on their way.
+//! Closing the keeper while calls are in flight.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,7 @@ async fn a_direct_attempt_reports_that_the_keeper_closed() {
     drop(held);
 }
 
-/// A grant that is under way when the keeper closes: closing waits until it is given back.
+/// `close` waits until an in-flight grant is released.
 #[tokio::test]
 async fn closing_waits_for_attempts_on_their_way() {
     let server = RedisServer::start();
@@ -48,7 +48,7 @@ async fn closing_waits_for_attempts_on_their_way() {
     soon("the call", lone).await.unwrap().unwrap_err();
 }
 
-/// Who only waited had nothing that could be freed.
+/// A waiter held no lock, so `close` must not count it as freed.
 #[tokio::test]
 async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
     let server = RedisServer::start();
@@ -86,7 +86,7 @@ async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
     drop(guard);
 }
 
-/// A request that never left leaves nothing to be undone, so that the end of a program does not wait for a dead server.
+/// An unsent request needs no clean-up, so a program's exit does not wait for a dead server.
 #[tokio::test]
 async fn closing_does_not_wait_for_a_server_that_was_never_asked() {
     let server = RedisServer::start();
@@ -114,7 +114,7 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked() {
     }
 }
 
-/// Nothing was acquired, so the caller decides how long a place in a queue is worth waiting for; what stays is reported.
+/// The caller's limit also bounds the removal of a queue entry. An entry that remains is reported.
 #[tokio::test]
 async fn close_within_keeps_its_limit_despite_a_queue_entry() {
     let server = RedisServer::start();

@@ -1,4 +1,4 @@
-//! Values under the keys of each object that nobody of ours or Java's has put there.
+//! Each object's keys filled with values that neither Lockkeeper nor Redisson would write.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -26,7 +26,7 @@ fn values() -> Vec<Vec<u8>> {
     .to_vec()
 }
 
-/// The commands that put one value under a key, in each shape.
+/// Commands that store `value` under `key`, in each shape that a script may find.
 fn shapes(key: &str, value: &[u8]) -> Vec<Cmd> {
     let text = std::str::from_utf8(value).unwrap_or_default();
     let score = text.parse::<f64>().unwrap_or(-1.0);

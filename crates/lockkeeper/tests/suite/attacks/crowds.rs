@@ -1,4 +1,4 @@
-//! A thousand callers of one process at one name, half of whom go away.
+//! A thousand callers of one process wait for one name, and half of them cancel.
 
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ async fn crowds(keeper: Keeper) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_of_a_thousand_is_forgotten_on_redis() {
     let server = RedisServer::start();
-    // On a busy machine some of a thousand wait long for an answer, which is not what this is about.
+    // On a busy machine some callers wait long for a reply. That must not fail this test.
     let keeper = Keeper::builder().unreachable_after(Duration::from_secs(60));
     crowds(keeper.connect(&server.url()).await.unwrap()).await;
 }

@@ -1,4 +1,6 @@
-//! Every call of every object, dropped after each number of polls: nothing stays taken, no permit is lost, no key stays for ever.
+//! Drops every call of every object after each possible number of polls.
+//!
+//! No lock may stay held, no permit may be lost, and no key may remain for ever.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -23,7 +25,7 @@ where
     Box::new(move |keeper: &Keeper| Box::pin(make(keeper.clone())) as Call)
 }
 
-/// Polls as often as it is woken, `times` at most, and drops it then. Tells whether it had come to its end, and well.
+/// Polls `call` at most `times` times, then drops it. Returns whether it completed successfully.
 async fn poll_and_drop(mut call: Call, times: usize) -> bool {
     let mut polled = 0;
     poll_fn(|context| {
@@ -33,7 +35,7 @@ async fn poll_and_drop(mut call: Call, times: usize) -> bool {
         polled += 1;
         match call.as_mut().poll(context) {
             Poll::Ready(outcome) => Poll::Ready(outcome.is_ok()),
-            // Some polls come without being woken, as in a `select!`.
+            // Add spurious polls, as a `select!` does.
             Poll::Pending if polled % 2 == 0 => {
                 context.waker().wake_by_ref();
                 Poll::Pending
@@ -44,7 +46,7 @@ async fn poll_and_drop(mut call: Call, times: usize) -> bool {
     .await
 }
 
-/// Each takes what excludes all the others of its group, if it runs to its end.
+/// The calls to drop. Each one that completes excludes the other calls of its group.
 fn calls() -> Vec<(&'static str, Make)> {
     let lease = Lease::renewed(Duration::from_secs(60));
     vec![
@@ -112,7 +114,7 @@ fn calls() -> Vec<(&'static str, Make)> {
         (
             "counter",
             call(move |keeper| async move {
-                // Nobody but the caller can know of permits that were acquired: its end is the caller's last moment to drop it.
+                // Counted permits have no guard. Once the call completes, only the caller can release them.
                 keeper.counting_semaphore("counter").acquire(3).await
             }),
         ),
@@ -137,7 +139,7 @@ fn calls() -> Vec<(&'static str, Make)> {
     ]
 }
 
-/// Takes everything at once, or waits until it can.
+/// Acquires every object, waiting if necessary.
 async fn take_all(keeper: &Keeper) -> impl Sized + use<> {
     let taken = async {
         (
@@ -165,7 +167,7 @@ async fn take_all(keeper: &Keeper) -> impl Sized + use<> {
     soon("everything", taken).await
 }
 
-/// What the counter's call has acquired, if it came to its end. Of a call that was dropped nothing stays taken.
+/// Releases the counting semaphore's permits if the call completed. A dropped call must undo itself.
 async fn give_back(counter: &CountingSemaphore, what: &str, ended: bool) {
     if what == "counter" && ended {
         counter.release(3).await.unwrap();
@@ -178,7 +180,7 @@ async fn drop_everywhere(keeper: &Keeper, other: &Keeper) {
     counter.try_set_permits(3).await.unwrap();
     for (what, make) in calls() {
         for polls in 0..POLLS {
-            // Free, and held until after the call was dropped, or a moment before.
+            // First on a free object. Then on one that is released just before or after the drop.
             let ended = poll_and_drop(make(keeper), polls).await;
             give_back(&counter, what, ended).await;
             let held = take_all(other).await;
@@ -190,7 +192,7 @@ async fn drop_everywhere(keeper: &Keeper, other: &Keeper) {
                 .unwrap_or_else(|_| panic!("{what} after {polls} polls still waits"))
                 .unwrap();
             give_back(&counter, what, ended).await;
-            // Whatever may be under way, it ends.
+            // In-flight requests must not leave anything held.
             drop(take_all(other).await);
             wait_until(
                 &format!("three permits after {polls} polls of {what}"),

@@ -1,4 +1,4 @@
-//! Views of a hold, scopes and guards that tell more than is so.
+//! Hold views, scopes and guards must never claim a lock that they do not have.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ async fn a_scope_knows_two_servers_apart() {
         let other = there.embedded_peer().unwrap();
         let tried = other.mutex("same").try_lock().await;
         assert!(matches!(tried, Err(Error::Busy { .. })), "{tried:?}");
-        // Both are known for re-entry.
+        // The scope can re-enter both locks.
         let again = scope.lock(&here.mutex("same")).await.unwrap();
         assert_eq!(again.owner(), one.owner());
         let again = scope.lock(&there.mutex("same")).await.unwrap();
@@ -27,7 +27,7 @@ async fn a_scope_knows_two_servers_apart() {
     .await;
 }
 
-/// Passing on locally must look as if each caller had gone to the server.
+/// A local hand-off must behave as if each caller had acquired from the server.
 #[tokio::test(start_paused = true)]
 async fn a_view_of_a_handed_off_guard_is_not_held() {
     let keeper = Keeper::embedded();
@@ -53,7 +53,7 @@ fn lock(mutex: &lockkeeper::Mutex) -> impl Future<Output = Result<lockkeeper::Mu
     async move { mutex.lock().await }
 }
 
-/// A turn that lay in the slot until its lease was over is no lock.
+/// A grant that expired before its caller was polled must not be returned as a lock.
 #[tokio::test(start_paused = true)]
 async fn an_unpolled_caller_gets_no_expired_hold() {
     let keeper = Keeper::embedded();
@@ -62,7 +62,7 @@ async fn an_unpolled_caller_gets_no_expired_hold() {
     let mut waiting = tokio_test_pin(lock(&mutex));
     assert!(poll_once(&mut waiting).await.is_none());
     drop(guard);
-    // The pump takes the lock for the one in line, who is not polled.
+    // The dispatcher acquires the lock for the queued caller, whose future is not polled.
     let watcher = keeper.embedded_peer().unwrap();
     for _ in 0..100 {
         tokio::task::yield_now().await;
@@ -87,7 +87,7 @@ async fn poll_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
     .await
 }
 
-/// The end of `lost()` never comes for a guard that was given up; it must not keep connections and a thread for ever.
+/// `lost()` never completes for a released guard. It must not keep the keeper's connections and thread alive.
 #[tokio::test]
 async fn waiting_for_a_loss_that_never_comes_keeps_no_keeper() {
     let server = RedisServer::start();

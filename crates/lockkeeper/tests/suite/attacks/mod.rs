@@ -1,4 +1,4 @@
-//! Orderings and misuses that a reader of the source would try in order to break it.
+//! Adversarial tests: orderings and misuses chosen by reading the source.
 
 mod chaos;
 mod closing;
@@ -13,7 +13,7 @@ mod wakers;
 
 use std::time::Duration;
 
-/// Long enough for anything that is to happen, short enough to fail a hung test.
+/// A generous time limit whose only purpose is to fail a hung test.
 const SOON: Duration = Duration::from_secs(10);
 
 /// Fails instead of hanging.

@@ -1,4 +1,4 @@
-//! Numbers that nobody would set, but that a caller may compute.
+//! Extreme settings, such as `Duration::MAX`, that a caller may compute.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use lockkeeper_testkit::RedisServer;
 
 use super::soon;
 
-/// "Never look again by yourself": a waiter lives by signals alone then.
+/// With an infinite re-check interval, only signals wake a waiter.
 #[tokio::test]
 async fn a_recheck_without_end_is_one() {
     let server = RedisServer::start();
@@ -52,7 +52,7 @@ async fn waits(holder: &Keeper, waiter: &Keeper) {
     assert_eq!(all, (Ok(()), Ok(()), Ok(()), Ok(())));
 }
 
-/// A pause without end stops nobody but its own caller, whose wait still ends.
+/// An infinite polling pause blocks no other caller, and its own caller still times out.
 #[tokio::test]
 async fn a_polling_pause_without_end_is_one() {
     let holder = Keeper::embedded();
@@ -70,7 +70,7 @@ async fn a_polling_pause_without_end_is_one() {
     }
 }
 
-/// Limits without end are long ones, to every engine.
+/// Every engine treats infinite limits as very long ones.
 #[tokio::test]
 async fn limits_without_end_are_long_ones() {
     let server = RedisServer::start();

@@ -1,4 +1,4 @@
-//! A call without a wait of its own puts up with silence for as long as was set, whatever it waits for.
+//! A call without a wait limit reports a silent server after the configured time, at every stage of its wait.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ async fn told_in_time(mutex: &lockkeeper::Mutex) {
     assert!(took < PATIENCE + Duration::from_millis(1_500), "{took:?}");
 }
 
-/// The release before it is never answered: the line waits for that, though not for the whole lease.
+/// The queue waits for an earlier release that gets no reply, but not for the whole lease.
 #[tokio::test]
 async fn behind_a_release_that_is_never_answered() {
     let (_server, proxy, keeper) = stage().await;
@@ -45,7 +45,7 @@ async fn at_a_lock_that_nobody_asked_for_before() {
     told_in_time(&keeper.mutex("seat").lease(Lease::renewed(Duration::from_secs(6)))).await;
 }
 
-/// What an earlier caller went through is not held against a later one.
+/// An outage that an earlier caller saw must not fail a later caller.
 #[tokio::test]
 async fn long_after_an_outage() {
     let (_server, proxy, keeper) = stage().await;
@@ -72,7 +72,7 @@ async fn long_after_an_outage() {
     drop(hole);
 }
 
-/// A try that comes while the line waits for its subscription must not be told an old "busy".
+/// While the queue waits for its subscription, `try_lock` must not return a stale "busy".
 #[tokio::test]
 async fn a_try_asks_while_a_subscription_hangs() {
     let (server, proxy, keeper) = stage().await;
@@ -83,7 +83,7 @@ async fn a_try_asks_while_a_subscription_hangs() {
     let waiting = tokio::spawn(async move { waiting.lock().await.map(drop) });
     hanging.fired().await;
     let _hole = proxy.on(Matcher::any()).black_hole();
-    // What the line was told counts for a tenth of a second.
+    // The queue reuses its last refusal for 100 ms.
     real_time::sleep(Duration::from_millis(150)).await;
     let error = keeper.mutex("seat").try_lock().await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");

@@ -1,4 +1,4 @@
-//! A polling caller in front must not hand its pause down to those behind it.
+//! The pause of a polling caller must not delay the callers queued behind it.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ async fn the_pause_of_a_cancelled_caller_is_not_inherited() {
     let other = keeper.embedded_peer().unwrap();
     let held = other.mutex("seat").lock().await.unwrap();
     let polling = keeper.mutex("seat").polling(Polling::every(HOUR));
-    // One poll: told "busy", in line; gone before the pump has run.
+    // One poll is refused and enqueues the caller. It is dropped before the dispatcher runs.
     tokio::select! {
         biased;
         _ = polling.lock() => panic!("it is held"),
@@ -25,7 +25,7 @@ async fn the_pause_of_a_cancelled_caller_is_not_inherited() {
     let mutex = keeper.mutex("seat");
     let behind = mutex.lock();
     tokio::pin!(behind);
-    // It, too, is in line before the pump has run.
+    // This caller is also queued before the dispatcher runs.
     tokio::select! {
         biased;
         _ = &mut behind => panic!("it is held"),
@@ -56,7 +56,7 @@ async fn the_pause_of_an_exhausted_caller_is_not_inherited() {
     drop(soon("the one behind", behind).await.unwrap().unwrap());
 }
 
-/// As above, where the attempt was that of a lone caller and others had come meanwhile.
+/// The same for a direct attempt, behind which other callers have queued.
 #[tokio::test]
 async fn an_exhausted_direct_attempt_wakes_the_queue() {
     let server = RedisServer::start();

@@ -1,4 +1,6 @@
-//! Waking may run foreign code, such as the end of a task whose executor has gone: never under a lock of ours.
+//! The library must not call a waker while it holds an internal lock.
+//!
+//! A waker can run arbitrary code, such as the destructor of a task whose executor is gone.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, mpsc};
@@ -10,7 +12,7 @@ use lockkeeper_testkit::real_time;
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A task of the simplest executor there is, after that executor has gone: only its waker keeps it, so waking ends it.
+/// A task whose executor is gone. Only its waker owns it, so waking drops it.
 struct Orphan(Mutex<Option<Work>>);
 
 impl Wake for Orphan {
@@ -27,11 +29,11 @@ fn orphan(work: impl Future<Output = ()> + Send + 'static) {
     assert_eq!(polled, Poll::Pending);
 }
 
-/// Runs the case on a thread of its own, since what may fail is a deadlock.
+/// Runs the case on its own thread, so that a deadlock fails the test.
 fn ends(case: impl Future<Output = ()> + Send + 'static) {
     let (done, told) = mpsc::channel();
     std::thread::spawn(move || {
-        // One thread, so that nothing is answered before the orphan was polled.
+        // With one thread, no reply is processed before the orphan is polled.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -67,7 +69,7 @@ fn telling_of_a_loss_may_end_the_holder() {
             drop(guard);
         });
         real_time::sleep(Duration::from_millis(100)).await;
-        // Asked in the very moment at which the deadline passes, who asks tells of the loss.
+        // If the deadline passes during a `try_lock`, that call wakes the holder with the loss.
         let started = std::time::Instant::now();
         while started.elapsed() < Duration::from_secs(3) {
             if let Ok(guard) = mutex.try_lock().await {

@@ -62,7 +62,7 @@ fn is_broken<T: std::fmt::Debug>(outcome: &Result<T, Error>, name: &str) {
     }
 }
 
-/// The same barrier seen by so many processes.
+/// Handles to one barrier from `processes` separate keepers.
 async fn seen_by(stage: &Stage, processes: usize, name: &str, parties: u32) -> Vec<Barrier> {
     let mut barriers = Vec::new();
     for _ in 0..processes {
@@ -149,7 +149,7 @@ async fn rounds_follow_each_other_and_rise(stage: Stage) {
                 let met = barrier.wait().await.unwrap();
                 assert!(met.round > last, "{last} then {met:?}");
                 last = met.round;
-                // All of this round have come, and none can be two rounds ahead.
+                // All participants of this round have arrived, and none can be two rounds ahead.
                 let count = here.load(Ordering::SeqCst);
                 let all = round * u64::from(PARTIES);
                 assert!(
@@ -251,7 +251,7 @@ async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
         barrier.wait_with(action).await
     });
     soon("the action", begins).await.unwrap();
-    // It neither opens the round, nor acts in it, nor breaks it by going away.
+    // A late arrival does not open the round, run its action, or break it by leaving.
     let tried = soon("a try", barriers[2].wait_timeout(Duration::ZERO)).await;
     assert!(matches!(tried, Err(Error::TimedOut { .. })), "{tried:?}");
     let twice = async || -> Result<(), Error> { panic!("a second action in one round") };
@@ -292,7 +292,7 @@ async fn a_dropped_wait_breaks_the_barrier_for_all(stage: Stage) {
     assert_eq!(barriers[0].waiting().await, Ok(0));
 }
 
-/// With one thread nothing but the party itself can keep it from leaving: it must not look again and again instead.
+/// On one thread, a dropped participant that kept polling would block its own leave request.
 #[tokio::test]
 async fn a_dropped_participant_leaves_at_once() {
     let keeper = Keeper::embedded();
@@ -312,7 +312,8 @@ async fn a_dropped_participant_leaves_at_once() {
     }
 }
 
-/// On a server the keeper's own thread goes on speaking for a party; there its process has to die, see `lifecycle::barrier`.
+/// Embedded only. On Redis the keeper's thread continues the heartbeat until the process dies; see
+/// `lifecycle::barrier`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
     let keeper = Keeper::embedded();

@@ -1,4 +1,4 @@
-//! The blocking API does what the async one does; a stage is set up by a runtime of its own beside the threads.
+//! The blocking API behaves like the async API. A separate runtime sets up the stage.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 
 use super::deployment::{Lent, Topology};
 
-/// Two keepers for threads, on one engine.
+/// Two blocking keepers on one engine.
 struct Pair {
     first: blocking::Keeper,
     second: blocking::Keeper,
@@ -178,7 +178,7 @@ fn other_objects_are_used_by_block_on(pair: &Pair) {
     assert_eq!(keeper.block_on(permit.unlock()), Ok(Unlocked::Freed));
     assert_eq!(waiting.join().unwrap(), Ok(()));
 
-    // Errors of a caller's own go through.
+    // The caller's own error type passes through.
     let found: Result<(), Box<dyn std::error::Error>> = keeper.block_on(async { Err("no such order".into()) });
     assert_eq!(found.unwrap_err().to_string(), "no such order");
 }

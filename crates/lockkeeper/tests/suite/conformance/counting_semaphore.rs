@@ -1,4 +1,4 @@
-//! The plain semaphore.
+//! The counting semaphore, whose permits have no lease.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -36,7 +36,7 @@ async fn available(semaphore: &CountingSemaphore) -> i64 {
 async fn zero_permits_succeed_at_once(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.counting_semaphore("none");
-    // By then everything is over that connecting brings along.
+    // Finish the connection set-up before counting round trips.
     assert_eq!(available(&semaphore).await, 0);
     let before = keeper.round_trips();
     assert_eq!(semaphore.acquire(0).await, Ok(()));
@@ -242,7 +242,7 @@ async fn the_largest_numbers_do_not_overflow(stage: Stage) {
     );
 }
 
-/// Once acquired they belong to nobody that could lose them: neither a dropped handle nor a closed keeper gives them back.
+/// Acquired permits have no owner. Dropping the handle or closing the keeper does not release them.
 async fn taken_permits_stay_taken(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let there = second.counting_semaphore("taken");

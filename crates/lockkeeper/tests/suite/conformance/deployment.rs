@@ -1,4 +1,4 @@
-//! The servers on which cases run, started once and lent to one case after the other.
+//! A pool of server deployments that the conformance cases reuse.
 
 use std::env;
 use std::ops::Deref;
@@ -11,29 +11,29 @@ use redis::{Value, cmd};
 
 use crate::security::tls_parameters;
 
-/// How the servers are run.
+/// The arrangement of the servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Topology {
-    /// One server, by its port.
+    /// One server, over TCP.
     Single,
-    /// One server, by its socket.
+    /// One server, over its unix socket.
     Unix,
     /// One server, over TLS.
     Tls,
-    /// A master that sentinels name.
+    /// A master found through sentinels.
     Sentinel,
-    /// The same, where a replica confirms what is granted.
+    /// Sentinels, plus a replica that must confirm each grant.
     Replicas,
     /// Three masters that share the slots.
     Cluster,
-    /// The same, over TLS.
+    /// A cluster over TLS.
     TlsCluster,
-    /// Three masters that know nothing of each other. Mutexes and multi mutexes alone are kept there.
+    /// Three independent masters. Supports only the mutex and the multi mutex.
     Quorum,
 }
 
 impl Topology {
-    /// The one that `LOCKKEEPER_TOPOLOGY` names, or else a single server.
+    /// The topology in `LOCKKEEPER_TOPOLOGY`. Default: a single server.
     pub(crate) fn chosen() -> Self {
         match env::var("LOCKKEEPER_TOPOLOGY").as_deref() {
             Err(_) | Ok("" | "single") => Self::Single,
@@ -48,14 +48,14 @@ impl Topology {
         }
     }
 
-    /// Whether the server program can be run so. If not, that is said on standard error.
+    /// Whether the installed server supports this topology. Prints a notice if not.
     pub(crate) fn is_possible(self) -> bool {
         let needs_tls = matches!(self, Self::Tls | Self::TlsCluster);
         !needs_tls || RedisServer::builder().can_speak_tls()
     }
 }
 
-/// Servers that run, and how clients reach them.
+/// Running servers and their URL.
 pub(crate) struct Deployment {
     topology: Topology,
     servers: Servers,
@@ -91,7 +91,7 @@ impl Deployment {
                 (Servers::One(Box::new(server)), url, Some((authority, client)))
             }
             Topology::Sentinel | Topology::Replicas => {
-                // No case lets a server fail, and a slow machine is no failure.
+                // No case needs a failover, and a slow machine must not cause one.
                 let group = ReplicatedGroup::builder()
                     .replicas(1)
                     .down_after(Duration::from_secs(60));
@@ -144,7 +144,7 @@ impl Deployment {
         }
     }
 
-    /// Makes it as new. First whatever an earlier case may still have under way is cut off, so that it does not come after.
+    /// Resets the servers. Disconnects clients first, so that no request of an earlier case runs afterwards.
     async fn clear(&self) {
         for master in self.masters() {
             for kind in ["normal", "pubsub"] {
@@ -164,10 +164,10 @@ fn certificates() -> (Authority, Identity, Identity) {
     (authority, node, client)
 }
 
-/// Those that no case has at the moment. They end with the process.
+/// Idle deployments. They run until the process exits.
 static FREE: Mutex<Vec<Deployment>> = Mutex::new(Vec::new());
 
-/// A deployment for one case.
+/// A deployment checked out of the pool for one case.
 pub(crate) struct Lent(Option<Deployment>);
 
 impl Lent {
@@ -197,7 +197,7 @@ impl Deref for Lent {
 
 impl Drop for Lent {
     fn drop(&mut self) {
-        // A single server is started in a moment, and a case that failed may leave anything.
+        // Do not pool single servers, which start quickly, or servers that a failed case may have broken.
         let deployment = self
             .0
             .take()

@@ -1,4 +1,4 @@
-//! Leader election: at most one leader, terms that rise, and everybody may know who leads.
+//! Leader election: at most one leader, rising terms, and observers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -107,13 +107,13 @@ async fn an_observation_reports_each_change(stage: Stage) {
         let leadership = election.campaign().await.unwrap();
         let leader = soon("a leader", observation.changed()).await.unwrap().unwrap();
         assert_eq!((leader.candidate.as_str(), leader.term), ("one", leadership.term()));
-        // Nothing has changed: a look that is given up misses nothing.
+        // Nothing has changed yet. Cancelling this wait must not lose a later change.
         let early = tokio::time::timeout(Duration::from_millis(30), observation.changed()).await;
         assert!(early.is_err(), "{early:?}");
         leadership.resign().await.unwrap();
         assert_eq!(soon("a vacancy", observation.changed()).await, Ok(None));
     }
-    // The same candidate again before anybody looked is a change all the same: another term.
+    // Re-electing the same candidate is a change too, because the term is new.
     let before = election.campaign().await.unwrap();
     assert!(soon("a leader", observation.changed()).await.unwrap().is_some());
     before.resign().await.unwrap();
@@ -126,7 +126,7 @@ async fn an_observation_reports_each_change(stage: Stage) {
         }
     });
     assert_eq!(leader.await.term, after.term());
-    // One that begins to look now is told the present first.
+    // A new observer first gets the current leader.
     let leader = second.election("observed").observe().changed().await.unwrap().unwrap();
     assert_eq!(leader.term, after.term());
 }
@@ -143,7 +143,7 @@ async fn an_observation_sees_a_leader_that_died(stage: Stage) {
         let election = second.election("died");
         async move { (election.campaign().await.unwrap(), Instant::now()) }
     });
-    // Nobody says a word: the end of the lease is all there is to see.
+    // No message is published. The lease just expires.
     let reason = soon("the loss", leadership.lost()).await;
     assert_eq!(reason, LossReason::DeadlinePassed);
     let _dead = std::mem::ManuallyDrop::new(leadership);
@@ -170,7 +170,7 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
         assert!(campaigning.await.unwrap_err().is_cancelled());
     }
     leadership.resign().await.unwrap();
-    // If one of them had come to lead, it would for a lease of 30 seconds.
+    // A cancelled campaign that had won would block this one for its 30 s lease.
     let next = second.election("cancelled").wait(SOON).campaign().await.unwrap();
     next.resign().await.unwrap();
     assert_eq!(first.election("cancelled").leader().await, Ok(None));

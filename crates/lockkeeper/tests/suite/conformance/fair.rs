@@ -95,7 +95,7 @@ async fn a_try_overtakes_nobody(stage: Stage) {
     let waiting = locking(&second, "try");
     in_line(&first, "try", 1).await;
     guard.unlock().await.unwrap();
-    // The lock may be free for a moment, or the waiter has it already: either way it is not ours.
+    // The lock is briefly free or already with the waiter. The try must fail either way.
     assert!(matches!(
         first.fair_mutex("try").try_lock().await,
         Err(Error::Busy { .. })
@@ -185,7 +185,7 @@ async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
-/// The shortest grace, and a holder that stays for longer: the end of a waiter's place moves on while it waits.
+/// The lock is held for longer than the grace period, so the waiter must keep extending its queue entry.
 async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
     let grace = Duration::from_secs(2);
     let (first, second) = (
@@ -198,7 +198,7 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
     let begun = in_line(&first, "long", 1).await;
     let behind = locking(&first, "long");
     in_line(&first, "long", 2).await;
-    // Longer than the first end of the head's place.
+    // Sleep past the first expiry of the head's entry.
     let first_end = begun.waiting[0].time_left.unwrap();
     assert!(first_end <= grace + Duration::from_millis(600), "{first_end:?}");
     tokio::time::sleep(first_end + Duration::from_millis(300)).await;
@@ -212,7 +212,7 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
     drop(soon("the one behind", behind).await.unwrap().unwrap());
 }
 
-/// B14: however often others come and go, a place ends at most one grace for each place after the lock's own end.
+/// B14: an entry expires at most one grace period per queue position after the lock does, however many waiters leave.
 async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let _guard = first.fair_mutex("drift").lock().await.unwrap();
@@ -241,7 +241,7 @@ async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
     last.abort();
 }
 
-/// As many callers as there are, each with a short lease that nobody gives up.
+/// Every caller lets its short lease expire instead of unlocking.
 async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     let served = Arc::new(Mutex::new(Vec::new()));

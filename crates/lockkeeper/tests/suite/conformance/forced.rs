@@ -1,4 +1,4 @@
-//! Permits that an operator gives back, whoever holds them.
+//! An operator releases semaphore permits by force.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ on_both_engines!(
     other_kinds_are_left_alone,
 );
 
-/// Renewed three times a second: by then at the latest a holder knows.
+/// Renewed three times a second, so a holder notices a loss within a third of a second.
 const LEASE: Lease = Lease::renewed(Duration::from_secs(1));
 
 async fn one_permit_is_released_by_its_id(stage: Stage) {
@@ -52,7 +52,7 @@ async fn all_permits_are_released_and_counted(stage: Stage) {
     }
     drop((many, one));
     let again = semaphore.acquire_many(130).await.unwrap();
-    // What its late holders give back is not theirs any more.
+    // Releases by the former holders must not add permits.
     wait_until("their clean-up", SOON, async || {
         semaphore.available_permits().await == Ok(0) && semaphore.acquired_permits().await == Ok(130)
     })

@@ -1,4 +1,4 @@
-//! At most one run in a period: `at least` and `at most` hold, whatever ends the run.
+//! The job lock keeps `at_least` and `at_most`, however a run ends.
 
 use std::time::{Duration, Instant};
 
@@ -37,7 +37,7 @@ async fn is_none(what: &str, job_lock: &JobLock) {
     assert!(started.is_none(), "{what}: {started:?}");
 }
 
-/// Waits until somebody may begin, and tells when.
+/// Waits until a run can start, and returns that moment.
 async fn begin(job_lock: &JobLock) -> Instant {
     let patient = job_lock.clone().wait(SOON);
     let started = soon("the next run", patient.try_start()).await.unwrap();
@@ -63,7 +63,7 @@ async fn a_run_keeps_others_out_for_its_least_time(stage: Stage) {
     );
     assert!(found.holders.is_empty() && !found.is_held());
     assert!(found.cooldown.is_some_and(|left| left <= LEAST), "{found:?}");
-    // Neither the process that ran, nor another, nor an ordinary lock.
+    // The cooldown blocks the same process, other processes and ordinary locks.
     is_none("a run in the rest", &job).await;
     is_none("another's run in the rest", &job_lock(&stage, &second, "job")).await;
     for keeper in [&first, &second] {
@@ -118,7 +118,7 @@ async fn a_dropped_or_cancelled_run_starts_the_cooldown(stage: Stage) {
     assert!(begin(&other).await - before >= LEAST);
 
     let before = Instant::now();
-    // A run whose work has not begun counts as none.
+    // Let the work start, or the run would not count.
     let (begins, begun) = tokio::sync::oneshot::channel();
     let working = tokio::spawn(async move {
         let work = async |_| {
@@ -167,7 +167,7 @@ async fn the_old_run_cannot_change_the_cooldown(stage: Stage) {
     let owner = run.owner().to_owned();
     assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
     let before = keeper.inspect("late").await.unwrap().cooldown.expect("a rest");
-    // A guard of another owner, and the process that goes away, with all that they may still send.
+    // Neither a new attempt nor closing the keeper may change the cooldown.
     is_none("a run in the rest", &job.clone().at_least(4 * SOON)).await;
     drop(job);
     keeper.close().await;
@@ -198,7 +198,7 @@ async fn a_waiter_starts_when_the_cooldown_expires(stage: Stage) {
     let before = Instant::now();
     let job = job_lock(&stage, &first, "waited").at_least(LEAST);
     job.run(|_| async {}).await.unwrap().expect("nobody else is here");
-    // An ordinary lock of another process, which hears of nothing, and learns by the time left.
+    // An ordinary waiter gets no signal when the cooldown expires. It retries by the key's TTL.
     let mutex = stage.mutex(&second, "waited").wait(SOON);
     let guard = soon("the lock", mutex.lock()).await.unwrap();
     assert!(before.elapsed() >= LEAST);

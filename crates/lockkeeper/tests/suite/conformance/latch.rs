@@ -33,14 +33,14 @@ fn waiting(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
     tokio::spawn(async move { latch.wait().await })
 }
 
-/// Sets the count, and looks once, so that every script that a wait needs is loaded.
+/// Sets the count and checks it once, which loads every script that a wait needs.
 async fn set(latch: &CountDownLatch, count: u32) {
     assert_eq!(latch.try_set_count(count).await, Ok(true));
     let refused = latch.wait_timeout(Duration::ZERO).await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
 }
 
-/// Waits until every wait of this keeper has looked twice: it sleeps then, and only a signal or a re-check wakes it.
+/// Waits until each waiter has checked twice. It then sleeps until a signal or a re-check.
 async fn all_sleep(keeper: &Keeper, before: u64, waits: u64) {
     wait_until("sleeping waiters", SOON, async || {
         let looks = keeper.round_trips() - before;
@@ -79,7 +79,7 @@ async fn the_count_is_set_once_and_a_removed_latch_is_none(stage: Stage) {
     assert_eq!(latch.try_set_count(7).await, Ok(true));
 }
 
-/// Five in async code and two threads, in one process.
+/// Five async waiters and two blocking ones, in one process.
 async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("all"), second.latch("all"));
@@ -170,11 +170,11 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(stage: Stage) {
     for wait in waits {
         assert_eq!(soon("a waiter", wait).await.unwrap(), Ok(LatchEnd::Removed));
     }
-    // Who comes now finds no latch, and so none that is closed.
+    // A missing latch counts as open for new waiters.
     assert_eq!(latch.wait().await, Ok(LatchEnd::Open));
 }
 
-/// The latch that was waited for has ended, although there is a closed one of its name when the waiter looks.
+/// The wait ends with its own latch, even if a new latch has the same name when the waiter checks.
 async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("again"), second.latch("again"));

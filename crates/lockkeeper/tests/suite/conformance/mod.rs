@@ -1,4 +1,4 @@
-//! What every engine and layout must do, chosen by a list: a case is written once and run on each stage.
+//! Behaviour that all engines and layouts share. Each case is written once and runs on every stage.
 
 mod barrier;
 mod blocking;
@@ -48,8 +48,9 @@ macro_rules! on_every_stage {
 }
 pub(crate) use on_every_stage;
 
-/// Runs each named case on every topology but the single server: a few of each object. All cases run there by
-/// `./test --topologies`. What a quorum carries is tried there as well, when it is named first.
+/// Runs each named case over TLS, with sentinels, with confirming replicas and on a cluster.
+///
+/// The prefix `quorum:` adds a quorum. Each object lists only a few cases here; `./test --topologies` runs all.
 macro_rules! on_every_topology {
     (quorum: $($case:ident),* $(,)?) => {
         mod independent_masters {

@@ -48,7 +48,7 @@ async fn becomes_free(keeper: &Keeper, name: &str) {
     .await;
 }
 
-/// Waits until somebody waits for the multi lock: it was refused, and its first look is over.
+/// Starts a waiter for the multi mutex and returns after its first refusal.
 async fn waiting(
     keeper: &Keeper,
     names: &'static [&'static str],
@@ -141,7 +141,7 @@ async fn a_waiter_is_woken_by_whichever_name_frees_last(stage: Stage) {
             assert!(!waiter.is_finished());
             guard.unlock().await.unwrap();
         }
-        // Far less than the half minute after which it would look by itself.
+        // The limit is far below the 30 s re-check, so a signal must wake the waiter.
         let guard = soon("the woken waiter", waiter).await.unwrap().unwrap();
         guard.unlock().await.unwrap();
     }
@@ -190,7 +190,7 @@ async fn overlapping_sets_all_finish_and_lose_no_update(stage: Stage) {
     overlap([stage.keeper().await, stage.keeper().await, stage.keeper().await]).await;
 }
 
-/// Lets many callers take overlapping sets of names until all have had their rounds.
+/// Runs many callers that lock overlapping sets of names, until all finish their rounds.
 pub(crate) async fn overlap(keepers: [Keeper; 3]) {
     const NAMES: usize = 6;
     const ROUNDS: u64 = 12;

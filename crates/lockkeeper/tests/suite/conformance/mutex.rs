@@ -98,7 +98,7 @@ async fn a_counter_under_the_lock_loses_no_update(stage: Stage) {
         match tokio::time::timeout(SOON, tasks.join_next()).await {
             Ok(Some(task)) => task.unwrap(),
             Ok(None) => break,
-            // All rounds may take long, but not one.
+            // The whole run may be slow, but it must make progress.
             Err(_) => {
                 let now = counter.load(Ordering::Relaxed);
                 assert!(now > seen, "no round since {now} of them");
@@ -177,7 +177,7 @@ async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
     assert_eq!(second.force_unlock().await, Ok(true));
     let next = soon("the freed lock", second.lock()).await.unwrap();
     assert!(next.token() > guard.token());
-    // Whom an operator saw may have gone since: the present holder is left alone.
+    // The owner that an operator saw may be gone. The current holder must keep the lock.
     assert_eq!(first.force_unlock_from(guard.owner()).await, Ok(false));
     assert_eq!(guard.unlock().await, Err(Error::NotHeld));
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
@@ -193,7 +193,7 @@ async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
 
 async fn the_longest_hold_ends_a_renewed_lease(stage: Stage) {
     let (first, second) = stage.two("hung").await;
-    // Long enough for a machine that is held up: only the longest hold may end it.
+    // Long enough to survive a stall of the machine, so that only `max_hold` ends the hold.
     let lease = Lease::renewed(Duration::from_millis(1500));
     let guard = first
         .lease(lease)

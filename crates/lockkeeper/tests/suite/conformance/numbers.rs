@@ -1,4 +1,4 @@
-//! Semaphores and latches are numbers that look alike. Each is refused where another was made, and is left as it was.
+//! Semaphores and latches are all stored as numbers. Each kind must refuse another kind's key and leave it unchanged.
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ impl Number {
         .unwrap()
     }
 
-    /// What every call says.
+    /// Makes every call of this kind and returns the results.
     async fn calls(self, keeper: &Keeper, name: &str) -> Vec<Result<(), Error>> {
         let life = Duration::from_secs(60);
         match self {
@@ -163,7 +163,7 @@ async fn a_name_is_free_for_another_kind_once_it_is_given_up(stage: Stage) {
             assert!(after.remove(&keeper, name).await);
         }
     }
-    // A latch that opens is given up as well.
+    // Opening a latch frees its name too.
     let latch = keeper.latch("opens");
     for after in [Semaphore, Counting] {
         latch.try_set_count(1).await.unwrap();

@@ -1,4 +1,4 @@
-//! What a process gives up is free for its own next attempt, whichever kinds of object the two are.
+//! A process can acquire a name right after dropping its guard, whichever kinds of object it uses.
 
 use std::pin::Pin;
 
@@ -13,7 +13,7 @@ on_both_engines!(
 
 type Taken<'a> = Pin<Box<dyn Future<Output = Result<Box<dyn Send>, Error>> + Send + 'a>>;
 
-/// One way to take something, without waiting.
+/// One way to acquire a name without waiting.
 struct Way {
     name: &'static str,
     take: for<'a> fn(&'a Keeper) -> Taken<'a>,
@@ -28,7 +28,7 @@ macro_rules! ways {
     };
 }
 
-/// Takes and drops, again and again, one way after the other.
+/// Repeatedly acquires and drops the name in each pair of ways.
 async fn take_turns(keeper: &Keeper, ways: &[Way]) {
     for round in 0..10 {
         for former in ways {

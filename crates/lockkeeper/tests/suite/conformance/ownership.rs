@@ -14,7 +14,7 @@ on_every_stage!(
     a_lost_hold_is_never_entered_again,
 );
 
-/// Two tasks of one thread are two callers, and a guard may be given up by another task than the one that locked.
+/// Two tasks of one thread are separate callers, and any task may release a guard.
 async fn ownership_belongs_to_the_guard(stage: Stage) {
     let (first, second) = stage.two("owned").await;
     let guard = first.lock().await.unwrap();

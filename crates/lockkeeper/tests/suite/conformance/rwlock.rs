@@ -80,7 +80,7 @@ async fn all_waiting_readers_enter_together(stage: Stage) {
             let everybody = std::sync::Arc::clone(&everybody);
             tokio::spawn(async move {
                 let guard = lock.read().await.unwrap();
-                // Nobody goes on before all are in.
+                // No reader continues until all hold the lock.
                 everybody.wait().await;
                 guard.unlock().await.unwrap();
             })
@@ -108,11 +108,11 @@ async fn a_writer_waits_for_the_last_reader(stage: Stage) {
     writer.unlock().await.unwrap();
 }
 
-/// B19: the short lease of a second reader, who dies, cuts nobody's.
+/// B19: a dead reader's short lease does not shorten another reader's lease.
 async fn each_reader_has_a_lease_of_its_own(stage: Stage) {
     let (first, second) = two(&stage, "leases").await;
     let started = Instant::now();
-    // Guards of fixed leases that nobody gives up: as if their holders had died.
+    // Fixed leases that are never released simulate dead holders.
     let _long = first.clone().lease(Lease::fixed(ms(1500))).read().await.unwrap();
     let _short = second.clone().lease(Lease::fixed(ms(200))).read().await.unwrap();
     let waiting = second.write();
@@ -122,7 +122,7 @@ async fn each_reader_has_a_lease_of_its_own(stage: Stage) {
     writer.unlock().await.unwrap();
 }
 
-/// The other way round: a hold with a long lease that ends early leaves the hash no longer than the dead reader's own.
+/// When a reader with a long lease releases, the hash's TTL falls to the remaining dead reader's lease.
 async fn a_dead_reader_costs_its_own_lease(stage: Stage) {
     let (first, second) = two(&stage, "dead").await;
     let _dead = first.clone().lease(Lease::fixed(ms(600))).read().await.unwrap();
@@ -198,7 +198,7 @@ async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
 
-/// Waits until so many writers have left a notice.
+/// Waits until `writers` writers are registered as waiting.
 async fn waits(keeper: &Keeper, name: &str, writers: usize) {
     wait_until("writers that wait", SOON, async || {
         let waiting = keeper.inspect(name).await.unwrap().waiting.len();
@@ -207,7 +207,7 @@ async fn waits(keeper: &Keeper, name: &str, writers: usize) {
     .await;
 }
 
-/// B20: what was a write hold is renewed as a read hold.
+/// B20: a downgraded hold is renewed as a read hold.
 async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
     let (first, second) = two(&stage, "down").await;
     let writer = first.lease(Lease::renewed(ms(400))).write().await.unwrap();
@@ -311,7 +311,7 @@ async fn a_converted_hold_keeps_its_longest_total_time(stage: Stage) {
     assert_eq!(reason, LossReason::MaxHoldReached);
 }
 
-/// B23: a mutex and a read-write lock of one name are told apart, and neither spoils the other.
+/// B23: a mutex and a read-write lock refuse each other's key and leave it unchanged.
 async fn other_kinds_are_refused_and_kept(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let guard = keeper.mutex("one").lock().await.unwrap();

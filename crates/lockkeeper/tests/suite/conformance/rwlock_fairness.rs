@@ -1,4 +1,4 @@
-//! Readers and writers take turns: neither side keeps the other out for ever.
+//! Neither readers nor writers starve.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -28,7 +28,7 @@ fn is_busy<T>(result: &Result<T, Error>) -> bool {
     matches!(result, Err(Error::Busy { .. }))
 }
 
-/// Waits until so many writers have left a notice.
+/// Waits until `wanted` writers are registered as waiting.
 async fn notices(keeper: &Keeper, name: &str, wanted: usize) {
     wait_until("the writers' notices", SOON, async || {
         let waiting = keeper.inspect(name).await.unwrap().waiting.len();
@@ -37,8 +37,8 @@ async fn notices(keeper: &Keeper, name: &str, wanted: usize) {
     .await;
 }
 
-/// The stated bound: once a writer's notice stands, no reader comes in before it but those whose attempt was already on its
-/// way, and one round of those who had waited for more than a second.
+/// Checks the documented bound. Only two groups of readers may overtake a registered writer: those with a request in
+/// flight, and once those that have waited for over a second.
 async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
     const READERS: usize = 50;
     const WRITES: usize = 5;
@@ -49,7 +49,7 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
             let lock = keepers[number % 2].rwlock("crowd");
             let (entered, over) = (Arc::clone(&entered), Arc::clone(&over));
             tokio::spawn(async move {
-                // So many readers, each for so long, leave no gap by themselves.
+                // These readers overlap, so the lock is never free by chance.
                 while !over.load(Ordering::SeqCst) {
                     let guard = lock.read().await.unwrap();
                     entered.fetch_add(1, Ordering::SeqCst);
@@ -79,7 +79,7 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
         let passed = at_entry.saturating_sub(before);
         assert!(passed <= 2 * READERS, "{passed} readers came in before writer {write}");
         guard.unlock().await.unwrap();
-        // The crowd goes on in between.
+        // Readers make progress between the writes.
         let seen = entered.load(Ordering::SeqCst);
         wait_until("readers again", SOON, async || entered.load(Ordering::SeqCst) > seen).await;
     }
@@ -89,7 +89,7 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
     }
 }
 
-/// Writers of several processes, one on the other's heels.
+/// Starts writers in several keepers that lock back to back.
 fn writers(locks: &[RwLock], over: &Arc<AtomicBool>, writes: &Arc<AtomicUsize>) -> Vec<JoinHandle<()>> {
     let writer = |lock: &RwLock| {
         let (lock, over, writes) = (lock.clone(), Arc::clone(over), Arc::clone(writes));
@@ -105,8 +105,8 @@ fn writers(locks: &[RwLock], over: &Arc<AtomicBool>, writes: &Arc<AtomicUsize>) 
     locks.iter().map(writer).collect()
 }
 
-/// The stated bound: a reader that has waited for more than a second waits for those who are in, and two writers more. What its
-/// first second lets through is not counted.
+/// Checks the documented bound. After its first second, a reader waits only for the current holders and two more
+/// writers.
 async fn writers_do_not_keep_a_reader_out(stage: Stage) {
     let mut locks = Vec::new();
     for _ in 0..4 {
@@ -126,7 +126,7 @@ async fn writers_do_not_keep_a_reader_out(stage: Stage) {
                 (writes.load(Ordering::SeqCst), guard)
             }
         });
-        // A signal may be late on a busy machine: then it is one more round.
+        // On a busy machine a late signal may cost one more round.
         let late = tokio::time::sleep(ms(1_200));
         late.await;
         let before = writes.load(Ordering::SeqCst);
@@ -191,7 +191,7 @@ async fn a_dropped_wait_of_a_writer_lets_readers_in(stage: Stage) {
     assert!(is_busy(&second.rwlock("dropped").try_write().await));
 }
 
-/// Between one writer and the next it is the turn of a reader who has waited for long, and looked since.
+/// A reader that has waited for over a second, and has retried since, enters between two writers.
 async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
     let (first, second, third) = (stage.keeper().await, stage.keeper().await, stage.keeper().await);
     let writer = first.rwlock("between").write().await.unwrap();
@@ -214,7 +214,7 @@ async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
             guard.unlock().await.unwrap();
         }
     });
-    // That is how long it must have waited.
+    // Let the reader wait long enough to get priority.
     tokio::time::sleep(ms(1_300)).await;
     writer.unlock().await.unwrap();
     soon("the reader", reader).await.unwrap();

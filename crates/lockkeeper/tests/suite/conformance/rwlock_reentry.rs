@@ -21,7 +21,7 @@ fn is_busy<T>(result: &Result<T, Error>) -> bool {
     matches!(result, Err(Error::Busy { .. }))
 }
 
-/// B22: writing, a caller may also read.
+/// B22: a writer may also read.
 async fn a_scope_that_writes_may_read_and_write(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let lock = keeper.rwlock("inside");
@@ -100,7 +100,7 @@ async fn shared_holds_are_not_converted(stage: Stage) {
             let (outer, inner) = (scope.write(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
             let refused = outer.into_owned().downgrade().await;
             assert!(matches!(refused, Err(Error::SharedHold { .. })), "{refused:?}");
-            // What shares a write hold is a writer at once.
+            // A read guard that shares a write hold upgrades at once.
             let writer = inner.into_owned().try_upgrade().await.unwrap();
             assert!(writer.token().get() > 0);
             assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
@@ -128,7 +128,7 @@ async fn a_guard_taken_out_of_its_scope_is_a_strangers(stage: Stage) {
         .await;
 }
 
-/// Two keepers for threads, on one engine.
+/// Two blocking keepers on one engine.
 struct Pair {
     first: blocking::Keeper,
     second: blocking::Keeper,
@@ -206,7 +206,7 @@ fn a_thread_reenters(pair: &Pair) {
     }
     assert_eq!(reader.unlock(), Ok(Unlocked::StillHeld));
     assert!(is_busy(&other.try_write()));
-    // Made movable, it is nobody's in particular.
+    // A movable guard no longer belongs to this thread, so the thread cannot re-enter.
     let movable = again.into_async();
     assert!(is_busy(&lock.try_write()));
     drop(movable);

@@ -1,4 +1,4 @@
-//! Listing: every kind is found by its layout, once, and nothing else is.
+//! A scan finds each object exactly once, and no other keys.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use lockkeeper::{Error, Inspection, Keeper, Layout};
 use super::Stage;
 use super::stage::soon;
 
-/// What a whole scan finds, by name. Fails if a name comes twice.
+/// Collects a whole scan by name. Fails on a duplicate.
 async fn listed(keeper: &Keeper, pattern: &str) -> BTreeMap<String, Inspection> {
     let mut scan = keeper.scan(pattern).unwrap();
     let mut found = BTreeMap::new();
@@ -110,7 +110,7 @@ async fn a_pattern_that_is_none_is_refused(stage: Stage) {
     for pattern in [String::new(), "x".repeat(1025)] {
         assert!(matches!(keeper.scan(&pattern), Err(Error::Name(_))));
     }
-    // What is no name of ours is a pattern all the same.
+    // A pattern need not be a valid name.
     assert!(listed(&keeper, "a{b*").await.is_empty());
 }
 

@@ -43,7 +43,7 @@ on_every_topology!(
     renewed_permits_outlive_their_lease_and_extended_ones_too
 );
 
-/// Available, held, and all together.
+/// Returns the available, held and total permits.
 async fn counts(semaphore: &Semaphore) -> (i64, i64, i64) {
     (
         semaphore.available_permits().await.unwrap(),
@@ -75,7 +75,7 @@ async fn without_permits_there_are_none(stage: Stage) {
     ));
     let waited = semaphore.clone().wait(Duration::from_millis(100)).acquire().await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
-    // Who waits goes on once they are set.
+    // A waiter continues once permits are set.
     let waiting = tokio::spawn({
         let semaphore = semaphore.clone();
         async move { semaphore.acquire().await }
@@ -235,7 +235,7 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
             })
         })
         .collect();
-    // Each keeper was refused, and has looked again once it listened.
+    // Each keeper was refused, and retried after subscribing.
     wait_until("all to wait", SOON, async || {
         let asked = [&first, &second].map(Keeper::round_trips);
         let sleeps = begun.load(Ordering::SeqCst) == 6 && (0..2).all(|keeper| asked[keeper] >= before[keeper] + 2);
@@ -250,7 +250,7 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
     assert_eq!(counts(&here).await, (0, 6, 6));
 }
 
-/// Two permits are hardly ever free at once, unless those who want one stand behind who wants two.
+/// Two permits are rarely free at once, unless callers for one permit queue behind the caller for two.
 async fn a_waiter_for_many_permits_is_not_overtaken(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "many", 2).await;
@@ -346,7 +346,7 @@ async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
     counts_become(&semaphore, (3, 0, 3)).await;
     let told = ending.unlock().await;
     assert!(matches!(told, Err(Error::Lost(_) | Error::NotHeld)), "{told:?}");
-    // Whatever clean-up does behind it, there are never more than were set.
+    // The clean-up must not raise the number of permits above the total.
     let kept = semaphore.acquire_many(3).await.unwrap();
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
     assert_eq!(kept.unlock().await, Ok(Unlocked::Freed));
@@ -415,7 +415,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
             tokio::spawn(async move {
                 for _ in 0..10 {
                     let permit = semaphore.acquire().await.unwrap();
-                    // Read, and written after others had their chance.
+                    // Yield between the read and the write to provoke a lost update.
                     let read = counter.load(Ordering::SeqCst);
                     tokio::task::yield_now().await;
                     counter.store(read + 1, Ordering::SeqCst);
@@ -464,7 +464,7 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
     assert_eq!(soon("the loss", renewed.lost()).await, LossReason::GoneOnServer);
     assert_eq!(held.unlock().await, Err(Error::NotHeld));
     drop(renewed);
-    // What is given back to a semaphore that is not there makes none.
+    // Releasing permits does not recreate a removed semaphore.
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
     assert_eq!(semaphore.try_set_permits(2).await, Ok(true));
     assert_eq!(counts(&semaphore).await, (2, 0, 2));
@@ -494,7 +494,7 @@ async fn a_dropped_wait_leaves_nothing(stage: Stage) {
             assert!(poll_immediate(&mut wait).await.is_none(), "it is held");
             tokio::task::yield_now().await;
         }
-        // The grant may be on its way when its caller goes.
+        // The grant may be in flight when the wait is dropped.
         permit.unlock().await.unwrap();
         drop(wait);
         counts_become(&semaphore, (1, 0, 1)).await;

@@ -4,7 +4,7 @@ use lockkeeper::{Keeper, Layout, Mutex};
 
 use super::deployment::{Lent, Topology};
 
-/// An engine with a layout, on which several keepers play several processes.
+/// An engine and a layout to run a case on. Each keeper acts as a separate process.
 pub(crate) struct Stage {
     layout: Layout,
     engine: Engine,
@@ -23,14 +23,14 @@ impl Stage {
         }
     }
 
-    /// The deployment that this run of the tests is about: a single server, unless told otherwise.
+    /// A stage on the topology chosen for this test run, by default a single server.
     pub(crate) async fn redis(layout: Layout) -> Self {
         Self::on(Topology::chosen(), layout)
             .await
             .expect("a server program that can be run so")
     }
 
-    /// `None` if the server program cannot be run so.
+    /// Returns `None` if the installed server does not support the topology.
     pub(crate) async fn on(topology: Topology, layout: Layout) -> Option<Self> {
         topology.is_possible().then_some(())?;
         Some(Self {
@@ -47,7 +47,7 @@ impl Stage {
         }
     }
 
-    /// A keeper whose fair mutexes keep places for `grace`.
+    /// A keeper with the given grace period for fair mutexes.
     pub(crate) async fn keeper_with_grace(&self, grace: Duration) -> Keeper {
         match &self.engine {
             // Peers share the first one's settings.
@@ -71,7 +71,7 @@ impl Stage {
         (self.mutex(&first, name), self.mutex(&second, name))
     }
 
-    /// Whether attempts at one time may each get a part of the votes, and none enough.
+    /// Whether concurrent attempts can split the nodes so that none gets a majority.
     pub(crate) fn may_split(&self) -> bool {
         matches!(&self.engine, Engine::Redis(deployment) if deployment.is_quorum())
     }
@@ -81,7 +81,7 @@ impl Stage {
     }
 }
 
-/// Long enough for anything that is to happen, short enough to fail a hung test.
+/// A generous time limit whose only purpose is to fail a hung test.
 pub(crate) const SOON: Duration = Duration::from_secs(10);
 
 /// Fails instead of hanging.

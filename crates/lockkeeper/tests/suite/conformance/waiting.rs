@@ -220,7 +220,7 @@ async fn an_unpolled_grant_goes_to_the_next_waiter(stage: Stage) {
     });
     tokio::time::sleep(Duration::from_millis(50)).await;
     drop(guard);
-    // Nobody polls the first in line: after the claim time its turn goes to the next one.
+    // The head of the queue is never polled. After the pickup timeout, the next waiter gets the lock.
     let next = soon("the turn that was passed on", behind).await.unwrap().unwrap();
     next.unlock().await.unwrap();
     drop(soon("the lock for another process", second.lock()).await.unwrap());

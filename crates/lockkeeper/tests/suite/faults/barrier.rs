@@ -8,19 +8,19 @@ use lockkeeper_testkit::proxy::Request;
 
 use super::bed::{Bed, soon};
 
-/// The request by which a party leaves: of those with all keys it alone begins with how long a barrier rests.
+/// Matches a participant's leave request: the only one with four keys that starts with the idle barrier's TTL.
 fn leaves(name: &str) -> Matcher {
     let is_leave = |request: &Request| request.argument(1) == "4" && request.argument(6) == "3600000";
     Matcher::scripts().containing(name).when(is_leave)
 }
 
-/// A party whose time is over leaves, which breaks the round. If the answer is lost, its repeat finds a broken round: its own
-/// doing, and no news.
+/// A participant that times out leaves and breaks the round. If the reply is lost, the retry finds the round broken.
+/// The call must still report its own timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_reply_to_a_leave_still_reports_the_timeout() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
-    // From here on the server knows the script.
+    // Load the script.
     let warm = keeper.barrier("warm", 2).wait_timeout(Duration::ZERO).await;
     assert!(matches!(warm, Err(Error::TimedOut { .. })), "{warm:?}");
     let lost = bed.proxy.on(leaves("left")).times(1).swallow_reply_then_reset();

@@ -9,7 +9,7 @@ use lockkeeper_testkit::{Proxy, RedisServer, real_time, wait_until};
 use redis::{Cmd, FromRedisValue, cmd};
 use tokio::task::JoinHandle;
 
-/// Long enough for anything that is to happen, short enough to fail a hung test.
+/// A generous time limit whose only purpose is to fail a hung test.
 pub(super) const SOON: Duration = Duration::from_secs(10);
 
 /// A server, a proxy in front of it, and the layout in which a case runs.
@@ -24,9 +24,9 @@ impl Bed {
         Self::on(RedisServer::start(), layout)
     }
 
-    /// With an append-only file, which tells afterwards what was really written.
+    /// Enables the append-only file, which records what the server really wrote.
     pub(super) fn recorded(layout: Layout) -> Self {
-        // With a sync under way in the background, any other policy puts writes to the file off.
+        // Other policies postpone writes to the file during a background fsync.
         let builder = RedisServer::builder().append_only().config("appendfsync", "no");
         Self::on(builder.start(), layout)
     }
@@ -36,8 +36,9 @@ impl Bed {
         Self { server, proxy, layout }
     }
 
-    /// A process that reaches the server through the proxy. All of its connections and scripts are ready, so that a
-    /// rule meets the request that it is meant for.
+    /// A keeper that connects through the proxy.
+    ///
+    /// Its connections are open and its scripts loaded, so a proxy rule matches only the intended request.
     pub(super) async fn behind_proxy(&self) -> Keeper {
         self.behind_proxy_with(Keeper::builder()).await
     }
@@ -57,7 +58,7 @@ impl Bed {
         keeper
     }
 
-    /// Another process, with a path of its own to the server.
+    /// A keeper that bypasses the proxy and acts as another process.
     pub(super) async fn direct(&self) -> Keeper {
         let keeper = Keeper::connect(&self.server.url()).await.expect("a running server");
         self.warm(&keeper).await;
@@ -78,7 +79,7 @@ impl Bed {
         self.server.query(command).await
     }
 
-    /// Remaining life of a key in milliseconds: -2 if there is none, -1 if it never ends.
+    /// The `PTTL` of a key: -2 if it is missing, -1 if it has no expiry.
     pub(super) async fn life(&self, key: &str) -> i64 {
         self.ask(cmd("PTTL").arg(key)).await
     }
@@ -87,7 +88,7 @@ impl Bed {
         self.life(name).await != -2
     }
 
-    /// Waits until `name` is free, nobody listens, and whatever is left carries an expiry.
+    /// Waits until `name` is free, no subscription remains, and every remaining key has an expiry.
     pub(super) async fn nothing_is_left_of(&self, name: &str) {
         wait_until("a free lock", SOON, async || !self.is_locked(name).await).await;
         self.nobody_listens().await;
@@ -102,14 +103,14 @@ impl Bed {
         .await;
     }
 
-    /// Every key carries an expiry, so that nothing outlives its purpose.
+    /// Asserts that every key has an expiry.
     pub(super) async fn every_key_ends(&self) {
         for key in self.server.keys().await {
             assert_ne!(self.life(&key).await, -1, "{key} never ends");
         }
     }
 
-    /// Waits until somebody listens on the channel of `name`, which a waiter does once it was told that it is busy.
+    /// Waits until the channel of `name` has a subscriber. A waiter subscribes after its first refusal.
     pub(super) async fn somebody_listens(&self, name: &str) {
         wait_until("a subscription", SOON, async || {
             let channels = self.server.pubsub_channels().await;
@@ -119,7 +120,7 @@ impl Bed {
         .await;
     }
 
-    /// The writes of the append-only file that name `key`, by command in capitals.
+    /// Counts the writes of `command` to `key` in the append-only file.
     pub(super) fn writes(&self, key: &str, command: &str) -> usize {
         let commands = self.server.append_only_commands().expect("an append-only file");
         let hits = commands.iter().filter(|words| {
@@ -172,7 +173,7 @@ pub(super) async fn soon<F: Future>(what: &str, future: F) -> F::Output {
     }
 }
 
-/// Locks in a task of its own, and tells when it had the lock.
+/// Locks in a spawned task, which returns the guard and the time of the grant.
 pub(super) fn locking(mutex: &Mutex) -> JoinHandle<Result<(MutexGuard, Instant), Error>> {
     let mutex = mutex.clone();
     tokio::spawn(async move { mutex.lock().await.map(|guard| (guard, Instant::now())) })
@@ -184,12 +185,12 @@ pub(super) fn taking_a_turn(mutex: &Mutex) -> JoinHandle<Result<Unlocked, Error>
     tokio::spawn(async move { mutex.lock().await?.unlock().await })
 }
 
-/// The call ends when its budget does, whatever is broken: not before, and at most a moment later.
+/// Asserts that `call` fails when `budget` expires, neither earlier nor much later.
 pub(super) async fn ends_on_time<T: std::fmt::Debug>(
     budget: Duration,
     call: impl Future<Output = Result<T, Error>>,
 ) -> Error {
-    // The machine may be busy: half a second is not the library's.
+    // Allow half a second for a busy machine.
     let slack = Duration::from_millis(500);
     let started = Instant::now();
     let error = soon("the end of a wait", call).await.unwrap_err();
@@ -198,7 +199,7 @@ pub(super) async fn ends_on_time<T: std::fmt::Debug>(
     error
 }
 
-/// The server cannot be reached, and nobody says that somebody else has the lock.
+/// Asserts that the error reports an unreachable server, and not contention.
 pub(super) fn assert_unreachable(error: &Error) {
     assert!(error.is_unreachable() && !error.is_contention(), "{error:?}");
 }

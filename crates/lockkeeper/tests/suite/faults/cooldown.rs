@@ -1,4 +1,4 @@
-//! The end of a run made once in a period, when its request or reply is lost: the rest is never cut short.
+//! A lost request or reply at the end of a job's run never shortens the cooldown.
 
 use std::time::Duration;
 
@@ -21,12 +21,12 @@ in_both_layouts!(
 const LEAST: Duration = Duration::from_secs(50);
 const LIMIT: Duration = Duration::from_millis(200);
 
-/// Requests that lay a name to rest: no other step knows the mark.
+/// Matches requests that start a cooldown. No other step sends this prefix.
 fn rests() -> Matcher {
     Matcher::scripts().containing("lockkeeper_cooldown:")
 }
 
-/// A rest and nothing else: nobody holds the name, and it ends with the least time, whatever the lease was.
+/// Asserts that `name` has no holder and cools down until `at_least` has passed, regardless of the lease.
 async fn assert_rests(bed: &Bed, keeper: &Keeper, name: &str) {
     let found = keeper.inspect(name).await.unwrap();
     assert!(found.holders.is_empty(), "{found:?}");
@@ -51,7 +51,7 @@ async fn a_lost_cooldown_reply_does_not_free_the_name(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "unheard").await;
     let lost = bed.proxy.on(rests()).nth(1).swallow_reply_then_reset();
-    // The repeat finds the mark, and is told the same.
+    // The retry finds the cooldown and gets the same reply.
     assert_eq!(soon("the end", run.unlock()).await, Ok(Unlocked::Cooldown));
     lost.fired().await;
     assert_rests(&bed, &bed.direct().await, "unheard").await;
@@ -77,7 +77,7 @@ async fn clean_up_starts_the_cooldown_of_a_dropped_run(layout: Layout) {
         other.inspect("dropped").await.unwrap().cooldown.is_some()
     })
     .await;
-    // Clean-up repeats what it has to do until that is answered, and it is never a release.
+    // The clean-up retries the cooldown request until it is answered. It never sends a plain release.
     wait_until("a repeat", SOON, async || {
         let log = bed.proxy.log();
         let rests = log.iter().filter(|request| request.contains("lockkeeper_cooldown:"));
@@ -94,12 +94,12 @@ async fn a_repeated_cooldown_request_has_one_effect(layout: Layout) {
     assert_eq!(soon("the end", run.unlock()).await, Ok(Unlocked::Cooldown));
     twice.fired().await;
     assert_rests(&bed, &bed.direct().await, "twice").await;
-    // One write for the run, and one for its rest.
+    // One write for the run, and one for its cooldown.
     wait_until("the record", SOON, async || bed.grants("twice") >= 2).await;
     assert_eq!(bed.grants("twice"), 2);
 }
 
-/// The caller went away before it heard of its grant: nothing has begun, so the next one may begin at once.
+/// The caller was cancelled before its grant arrived. No work started, so there is no cooldown.
 async fn a_start_that_nobody_took_counts_as_no_run(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -116,7 +116,7 @@ async fn a_start_that_nobody_took_counts_as_no_run(layout: Layout) {
     assert!(run.is_some());
 }
 
-/// The mark needs memory, which a full server refuses: the hold stays until it is there.
+/// A server that is out of memory refuses to store the cooldown. The lock stays held until it can.
 async fn a_server_without_memory_keeps_the_hold_until_the_cooldown_starts(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "full").await;

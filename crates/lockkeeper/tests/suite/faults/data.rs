@@ -1,4 +1,4 @@
-//! What others do to the data: flush it, use the name for something else, let the lease end.
+//! Keys that change behind the holder's back: flushed, reused for another type, or expired.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
     let () = bed.ask(cmd("FLUSHALL").arg("SYNC")).await;
     let flushed = Instant::now();
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
-    // The next renewal tells; without it the deadline would, a good second later.
+    // The next renewal reports the loss, over a second before the deadline would.
     assert!(
         flushed.elapsed() < Duration::from_millis(1000),
         "{:?}",
@@ -87,7 +87,7 @@ async fn a_name_of_another_kind_is_refused_and_untouched(layout: Layout) {
         assert_eq!(dump().await, before, "{kind}");
         assert_eq!(bed.life(&name).await, -1, "{kind}");
     }
-    // Nothing was written beside them either.
+    // No helper keys were written either.
     let keys = bed.server.keys().await;
     assert!(
         keys.iter().all(|key| key.starts_with("kind:") || key.contains("warm")),
@@ -95,7 +95,7 @@ async fn a_name_of_another_kind_is_refused_and_untouched(layout: Layout) {
     );
 }
 
-/// B32: a definite answer is never repeated, and the new holder is left alone.
+/// B32: a release with a definite reply is not retried, and the new holder keeps the lock.
 async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -125,7 +125,7 @@ async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
     assert_eq!(traffic(&bed.proxy, "expired").releases, 1, "no release was repeated");
 }
 
-/// A record that somebody broke is an error and no grant with a token that falls.
+/// A corrupt token record causes an error, never a grant with a lower token.
 async fn a_record_that_is_no_token_is_refused(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.direct().await;

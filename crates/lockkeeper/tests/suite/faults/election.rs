@@ -19,7 +19,7 @@ async fn a_lost_reply_costs_no_term() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(LIMIT)).await;
     let other = bed.direct().await;
-    // The scripts are known by then, so that the first request is the acquire.
+    // Load the scripts, so that the next request is the acquire.
     keeper
         .election("warm")
         .campaign()
@@ -73,7 +73,7 @@ async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
     bed.nothing_is_left_of("gone").await;
 }
 
-/// A message that is lost costs a re-check, and no more: by candidates and by those who observe.
+/// A lost message delays candidates and observers by at most one re-check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_message_costs_one_recheck() {
     let recheck = Duration::from_millis(600);
@@ -85,12 +85,12 @@ async fn a_lost_message_costs_one_recheck() {
     assert_eq!(leader.term, leadership.term());
     let observing = tokio::spawn(async move { (observation.changed().await, Instant::now()) });
     bed.somebody_listens("unheard").await;
-    // Removed without a word.
+    // Delete the key without publishing a message.
     let _: () = bed.ask(redis::cmd("DEL").arg("unheard")).await;
     let removed = Instant::now();
     let (told, at) = soon("the vacancy", observing).await.unwrap();
     assert_eq!(told, Ok(None));
-    // A tenth of jitter, and what the machine takes.
+    // Allow for 10 % jitter and a slow machine.
     assert!(at - removed < recheck * 2, "{:?}", at - removed);
     drop(leadership);
 }
@@ -143,7 +143,7 @@ async fn a_cut_leader_stops_before_the_next_one_leads() {
     let stopped = Instant::now();
     let (next, led) = soon("the next leader", campaigning).await.unwrap();
     assert!(stopped < led && next.term() > leadership.term());
-    // The lease and a re-check behind it: the timer is set by the time left.
+    // The candidate's timer follows the key's TTL, so it leads within the lease plus a re-check.
     assert!(led - cut < lease + Duration::from_secs(2), "{:?}", led - cut);
     bed.proxy.accept_connections();
     wait_until("the keeper well again", SOON, async || {

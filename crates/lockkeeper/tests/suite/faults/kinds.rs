@@ -1,4 +1,4 @@
-//! Several kinds of lock, and several ways to wait, on one name: all of them exclude each other, and each has its turns.
+//! Different lock kinds and wait strategies on one name exclude each other, and none starves.
 
 use std::pin::Pin;
 use std::time::{Duration, Instant};
@@ -47,7 +47,7 @@ async fn a_release_wakes_waiters_of_every_kind() {
                 let guard = wait(&waiter).await.unwrap();
                 (guard, waiter, Instant::now())
             });
-            // The second look comes once its subscription is confirmed; then it sleeps.
+            // The waiter retries once its subscription is confirmed, and then sleeps.
             let looks = || {
                 let log = bed.proxy.log();
                 let scripts = log.iter().filter(|request| request.command == "EVALSHA");
@@ -65,7 +65,7 @@ async fn a_release_wakes_waiters_of_every_kind() {
     }
 }
 
-/// Processes that hand the lock to each other in turns of 20 ms, for as long as the set lives.
+/// Keepers that hold the lock for 20 ms each in turn, until the set is dropped.
 async fn crowd(bed: &Bed, processes: usize) -> JoinSet<()> {
     let mut crowd = JoinSet::new();
     for _ in 0..processes {
@@ -81,7 +81,7 @@ async fn crowd(bed: &Bed, processes: usize) -> JoinSet<()> {
     crowd
 }
 
-/// A waiter that no message reaches has its turns beside a queue that never ends.
+/// A polling waiter gets the lock although the queue is never empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_that_polls_has_its_turns_beside_a_queue() {
     let bed = Bed::new(Layout::Redisson);

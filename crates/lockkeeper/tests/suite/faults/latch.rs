@@ -1,4 +1,4 @@
-//! Latches whose messages are late, lost or of peers.
+//! Latch messages that are late, lost or sent by Redisson.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use super::bed::{Bed, SOON, soon};
 /// The channel of the latch "java".
 const CHANNEL: &str = "redisson_countdownlatch__channel__{java}";
 
-/// A user who may not subscribe, as one whose messages are all lost.
+/// A keeper that may not subscribe, which simulates the loss of all messages.
 async fn deaf(bed: &Bed) -> Keeper {
     let config = RedisConfig::from_url(&format!("redis://deaf:x@{}/", bed.server.address())).unwrap();
     Keeper::builder().connect_with(config).await.unwrap()
@@ -23,7 +23,7 @@ fn bed_without_signals() -> Bed {
     Bed::on(RedisServer::builder().user("deaf", user).start(), Layout::Redisson)
 }
 
-/// Whoever heard no message still learns how a latch of ours ended, one re-check later.
+/// A waiter that missed the message learns the latch's result at its next re-check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_message_only_delays_the_result() {
     let bed = bed_without_signals();
@@ -50,7 +50,7 @@ async fn a_lost_message_only_delays_the_result() {
     }
 }
 
-/// A peer's latch ends with a message and leaves no record of ours.
+/// Redisson only publishes how a latch ended. It stores no result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peers_messages_show_how_its_latch_ended() {
     let bed = Bed::new(Layout::Redisson);
@@ -61,7 +61,7 @@ async fn a_peers_messages_show_how_its_latch_ended() {
         let waiting = tokio::spawn(async move { latch.wait().await });
         bed.somebody_listens(CHANNEL).await;
         let before = keeper.round_trips();
-        // A count that is set again says nothing of its end.
+        // Setting the count publishes `1` too, which must not end the wait.
         let told: u64 = bed.ask(cmd("PUBLISH").arg(CHANNEL).arg("1")).await;
         assert_eq!(told, 1);
         wait_until("another look", SOON, async || keeper.round_trips() > before).await;
@@ -74,7 +74,7 @@ async fn a_peers_messages_show_how_its_latch_ended() {
     bed.nobody_listens().await;
 }
 
-/// Whoever waits is told for how long the latch is there, as of a lock.
+/// A waiter sets its timer by the latch's TTL, as it does for a lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_latch_that_expires_is_noticed_at_once() {
     let bed = Bed::new(Layout::Redisson);
@@ -85,11 +85,11 @@ async fn a_latch_that_expires_is_noticed_at_once() {
         soon("the end", keeper.latch("java").wait()).await,
         Ok(LatchEnd::Vanished)
     );
-    // Its last message is waited for for a second. The next look of whoever knows no end is half a minute away.
+    // The waiter allows one second for a last message. Without the TTL it would sleep for 30 seconds.
     assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
 }
 
-/// H47: a latch that opens while nobody can be told is found open with the next subscription.
+/// H47: a waiter that was disconnected when the latch opened checks again after it resubscribes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_latch_that_opened_while_disconnected_is_seen_after_reconnecting() {
     let bed = Bed::new(Layout::Redisson);
@@ -112,14 +112,14 @@ async fn a_latch_that_opened_while_disconnected_is_seen_after_reconnecting() {
     }
 }
 
-/// How often the server was looked at since its scripts were there.
+/// Counts the waiter's requests to the server.
 struct Looks<'a> {
     bed: &'a Bed,
     before: u64,
 }
 
 impl<'a> Looks<'a> {
-    /// Begins to count, once the keeper's script is known to the server.
+    /// Loads the script, then starts counting.
     async fn of(bed: &'a Bed, keeper: &Keeper) -> Self {
         assert_eq!(
             keeper.latch("another").wait_timeout(Duration::ZERO).await,
@@ -137,8 +137,8 @@ impl<'a> Looks<'a> {
     }
 }
 
-/// A message of a count that was set says nothing of an end, also where a look finds the latch gone before the message of its
-/// end is here.
+/// The message for a newly set count is not mistaken for a removal. That holds even if a check finds the latch gone
+/// before the opening message arrives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_count_that_was_set_is_taken_for_no_removal() {
     let bed = Bed::new(Layout::Redisson);
@@ -149,7 +149,7 @@ async fn a_count_that_was_set_is_taken_for_no_removal() {
     let waiting = tokio::spawn(async move { latch.wait().await });
     bed.somebody_listens(CHANNEL).await;
     looks.come_to(2).await;
-    // The message of the setting arrives, and the next look overtakes that of the end.
+    // Deliver the "count set" message, so that the next check overtakes the opening message.
     let mut late = redis::pipe();
     late.atomic().del("java").publish(CHANNEL, "1");
     let mut connection = bed.server.connection().await;
@@ -159,7 +159,7 @@ async fn a_count_that_was_set_is_taken_for_no_removal() {
     assert_eq!(soon("the end", waiting).await.unwrap(), Ok(LatchEnd::Open));
 }
 
-/// A latch that opened is told as open, also if it was set again before its waiter was through.
+/// An opened latch is reported as open, even if it is set again before the waiter returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_opening_is_not_covered_by_the_next_message() {
     let bed = Bed::new(Layout::Redisson);
@@ -170,7 +170,7 @@ async fn an_opening_is_not_covered_by_the_next_message() {
     let waiting = tokio::spawn(async move { latch.wait().await });
     bed.somebody_listens(CHANNEL).await;
     looks.come_to(2).await;
-    // Both messages are here before the answer that it is gone.
+    // Both messages arrive before the reply that the latch is gone.
     let held = bed.proxy.on(Matcher::scripts()).hold_replies();
     let mut ending = redis::pipe();
     ending.atomic().del("java").publish(CHANNEL, "0").publish(CHANNEL, "1");
@@ -181,7 +181,7 @@ async fn an_opening_is_not_covered_by_the_next_message() {
     assert_eq!(soon("the end", waiting).await.unwrap(), Ok(LatchEnd::Open));
 }
 
-/// A wait whose time ends while its last look is on its way has timed out: the server was there.
+/// A wait that expires during its last check reports a timeout, because the server was reachable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_last_check_without_time_left_is_no_outage() {
     const LIMIT: Duration = Duration::from_secs(2);
@@ -196,13 +196,13 @@ async fn a_last_check_without_time_left_is_no_outage() {
     looks.come_to(2).await;
     let last_look = Matcher::scripts().when(move |request| request.at >= late);
     let held = bed.proxy.on(last_look).hold_replies();
-    // Too late for an answer, too early for none to be asked for. If it comes later still, the wait is over without a look.
+    // Wake the waiter in time to send a check, but too late for the reply. On a slow machine it times out without one.
     tokio::time::sleep_until(late.into()).await;
     let _: u64 = bed.ask(cmd("PUBLISH").arg(CHANNEL).arg("1")).await;
     let ended = soon("the end", waiting).await.unwrap();
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     drop(held);
-    // A server that is silent for longer is told as such.
+    // A longer silence is reported as unreachable.
     let _silent = bed.proxy.on(Matcher::scripts()).hold_replies();
     let ended = soon("the end", keeper.latch("java").wait_timeout(Duration::from_millis(600))).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");

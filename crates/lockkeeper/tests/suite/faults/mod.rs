@@ -1,4 +1,5 @@
-//! Faults between a keeper and one server: what other libraries were caught at, and what can go wrong by principle.
+//! Faults between a keeper and one server: known bugs of other libraries, and general hazards.
+//!
 //! Each case runs on a real server, mostly behind a proxy that breaks one exact request or reply.
 
 mod barrier;

@@ -1,4 +1,4 @@
-//! Several locks at once, over a bad network and beside peers.
+//! The multi mutex over a bad network and next to Redisson's locks.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ fn several(keeper: &Keeper) -> MultiMutex {
     keeper.multi_mutex(NAMES)
 }
 
-/// The request that takes all of them: it alone names six keys for each.
+/// Matches the acquire request: the only one with six keys per name.
 fn acquires() -> Matcher {
     let is_acquire = |request: &Request| request.argument(1) == (6 * NAMES.len()).to_string();
     Matcher::scripts().containing(NAMES[0]).when(is_acquire)
 }
 
-/// A keeper behind the proxy, to a server that knows the scripts.
+/// A keeper behind the proxy, with the scripts loaded.
 async fn ready(bed: &Bed) -> Keeper {
     let keeper = bed.behind_proxy().await;
     let guard = keeper.multi_mutex(["warm"]).lock().await.unwrap();
@@ -35,7 +35,7 @@ async fn nothing_is_left(bed: &Bed) {
     }
 }
 
-/// B26: any elapsed millisecond must not count as "time is up".
+/// B26: a zero wait makes one full attempt, however long that takes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_zero_wait_takes_free_names_on_a_slow_network() {
     let bed = Bed::new(Layout::Redisson);
@@ -51,7 +51,7 @@ async fn a_zero_wait_takes_free_names_on_a_slow_network() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-/// B42: the repeat finds what the first copy took, and every name has one token.
+/// B42: the retry finds the first request's grant, so each name uses only one token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_reply_costs_no_token_of_any_name() {
     let bed = Bed::recorded(Layout::Redisson);
@@ -68,7 +68,7 @@ async fn a_lost_reply_costs_no_token_of_any_name() {
     nothing_is_left(&bed).await;
 }
 
-/// B40: the grant comes to a caller that has gone, and every name is given back long before the lease ends.
+/// B40: a grant to a cancelled caller is released for every name, long before the lease expires.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancelled_acquire_releases_every_name() {
     let bed = Bed::new(Layout::Redisson);
@@ -89,7 +89,7 @@ async fn a_cancelled_acquire_releases_every_name() {
     nothing_is_left(&bed).await;
 }
 
-/// B60: the whole of it is one request, so a client that dies leaves all names or none.
+/// B60: each operation is one request, so a client that dies holds all names or none.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn taking_and_freeing_are_one_request_each() {
     let bed = Bed::new(Layout::Redisson);
@@ -101,7 +101,7 @@ async fn taking_and_freeing_are_one_request_each() {
     assert_eq!(log.iter().filter(|request| request.contains(NAMES[0])).count(), 2);
 }
 
-/// A member held by Redisson's lock, re-entered there: it is waited for, left as it is, and its unlock wakes us.
+/// Redisson holds one name re-entrantly. The waiter leaves that lock unchanged and wakes at its release.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_of_redissons_keeps_all_out_and_wakes_when_it_is_freed() {
     let bed = Bed::new(Layout::Redisson);

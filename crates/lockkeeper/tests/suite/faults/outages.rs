@@ -1,4 +1,6 @@
-//! Servers that are dead, frozen, paused or out of reach: every call ends on time, says so, and works again afterwards.
+//! Dead, frozen, paused and unreachable servers.
+//!
+//! Every call fails on time with the right error, and the keeper works again afterwards.
 
 use std::time::{Duration, Instant};
 
@@ -24,15 +26,15 @@ in_both_layouts!(
     a_sleeping_server_costs_the_hold_and_reports_it,
 );
 
-/// What is wrong with the server or the way to it.
+/// A fault of the server or the network.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Killed,
     Frozen,
     BlackHole,
-    /// The door is shut and every connection was reset.
+    /// New connections are refused and open ones were reset.
     Refusing,
-    /// Only writes are kept back, and so are our scripts.
+    /// Writes are paused, which includes the scripts.
     Paused,
 }
 
@@ -66,8 +68,8 @@ impl Fault {
     }
 }
 
-/// B09, B46b: a call that begins in the fault, one that was waiting when it began, a try, and a polling one. None says
-/// that somebody else has the lock, none is late, and the next call works on the same keeper.
+/// B09, B46b: covers a new call, a call that is already waiting, a try and a polling call. None reports contention or
+/// returns late, and the keeper recovers.
 async fn waits_end_on_time(layout: Layout, fault: Fault) {
     let budget = Duration::from_millis(900);
     let limit = Duration::from_millis(300);
@@ -107,7 +109,7 @@ async fn waits_end_on_time(layout: Layout, fault: Fault) {
         .expect("the same keeper works on");
     again.unlock().await.unwrap();
     drop(guard);
-    // The proxy keeps the server's ends of a black hole open, with the subscription on one of them.
+    // The proxy keeps black-holed connections open on the server's side, including a subscription.
     bed.proxy.reset_all();
     for name in ["held", "free", "tried", "zero", "polled"] {
         bed.nothing_is_left_of(name).await;
@@ -134,7 +136,7 @@ async fn waits_end_on_time_while_writes_are_paused(layout: Layout) {
     waits_end_on_time(layout, Fault::Paused).await;
 }
 
-/// B09 for threads: no runtime of the caller's is there to keep the time.
+/// B09 for the blocking API, where the caller has no runtime to provide timers.
 #[test]
 fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     let server = lockkeeper_testkit::RedisServer::start();
@@ -157,14 +159,14 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     );
 }
 
-/// H44c: half-open connections of every kind. Once the way is free the keeper gets out by itself.
+/// H44c: all connections are half-open. The keeper replaces them by itself.
 async fn a_black_hole_without_a_reset_is_found_out(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(250);
     let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
     let lease = Lease::renewed(Duration::from_secs(3));
     let guard = bed.mutex(&keeper, "kept").lease(lease).lock().await.unwrap();
-    // Only the connections that are open now: new ones are well.
+    // Black-hole only the open connections. New ones work.
     let connections = bed.proxy.connections();
     let hole = bed
         .proxy
@@ -176,7 +178,7 @@ async fn a_black_hole_without_a_reset_is_found_out(layout: Layout) {
         .expect("within its wait");
     hole.fired().await;
     assert!(bed.proxy.connections() > connections);
-    // Renewal, on its own connection, finds out in time too.
+    // The renewal connection is replaced in time too.
     wait_until("a renewal on a new connection", SOON, async || {
         let log = bed.proxy.log();
         log.iter()
@@ -213,7 +215,7 @@ async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
     assert!(slow.times_fired() >= 3 && traffic(&bed.proxy, "polled").acquires < 10);
 }
 
-/// B46a: a cancelled wait returns nothing that could be taken for a lock, and takes nothing with it.
+/// B46a: a cancelled wait returns no guard and does not disturb the holder.
 async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -242,7 +244,7 @@ async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
     assert_eq!(traffic(&bed.proxy, "left").acquires, before);
 }
 
-/// B46b: closing has a limit of its own, and says what it could not do.
+/// B46b: `close` has its own time limit and reports what it could not release.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
     let bed = Bed::new(Layout::Redisson);
@@ -260,7 +262,7 @@ async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
     assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
 }
 
-/// B58: busy, unreachable, lost and never held are four things, for each of the calls.
+/// B58: each call distinguishes busy, unreachable, lost and not held.
 async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(200);
@@ -298,11 +300,11 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     let lease_over = soon("the deadline", ours.lost()).await;
     assert_eq!(lease_over, LossReason::DeadlinePassed);
     assert_eq!(ours.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
-    // The release of a lock of 30 seconds cannot be waited for: dropping the call leaves it to the background.
+    // The release would retry for the 30 s lease. Dropping the call moves it to the background.
     let release = tokio::time::timeout(Duration::from_millis(300), doomed.unlock()).await;
     assert!(release.is_err(), "{release:?}");
     hole.remove();
-    // The hole swallowed the ends of connections too: the server still has those that were replaced meanwhile, with what they listened to.
+    // The black hole also swallowed disconnects, so the server still has the old connections and their subscriptions.
     bed.proxy.reset_all();
     bed.nothing_is_left_of("doomed").await;
     held.unlock().await.unwrap();
@@ -314,7 +316,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
         .unwrap();
 }
 
-/// H09: no renewal comes through, and the holder's own clock decides; what the server says later changes nothing.
+/// H09: no renewal succeeds, so the hold is lost at its deadline. A late reply does not revive it.
 async fn a_paused_server_costs_the_hold_and_reports_it(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -376,7 +378,7 @@ async fn a_sleeping_server_costs_the_hold_and_reports_it(layout: Layout) {
     asleep.await.unwrap().unwrap();
 }
 
-/// H44b: many clients and a server that is away for a while. They space their attempts out, and all come back.
+/// H44b: many clients back off while the server is down, and all of them reconnect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_is_no_storm_of_connections() {
     const KEEPERS: u64 = 20;
@@ -396,7 +398,7 @@ async fn a_restart_is_no_storm_of_connections() {
                 for _ in 0..200 {
                     let guard = mutex.lock().await?;
                     sleep(Duration::from_millis(5)).await;
-                    // It may have been lost with the server's memory.
+                    // The restart may have erased the lock.
                     drop(guard.unlock().await);
                 }
                 Ok::<_, Error>(())
@@ -411,8 +413,8 @@ async fn a_restart_is_no_storm_of_connections() {
     let attempts = bed.proxy.connections() - before;
     let away = away.elapsed();
     bed.server.restart_empty();
-    // 10, 20, 40 .. milliseconds up to a second, each cut by up to a half: at most some 11 in two seconds, on three
-    // connections.
+    // The backoff doubles from 10 ms to 1 s, and jitter may halve it. That allows about 11 attempts in two seconds for
+    // each of three connections.
     let most = KEEPERS * 3 * (12 + away.as_secs().saturating_sub(2) * 2);
     assert!(
         attempts > KEEPERS && attempts <= most,

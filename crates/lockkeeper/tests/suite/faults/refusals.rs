@@ -1,4 +1,4 @@
-//! What the server answers instead of doing it: each refusal has a class, comes fast, changes nothing, and passes.
+//! Error replies from the server. Each is classified, returns fast, changes nothing, and leaves the keeper usable.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -21,12 +21,12 @@ in_both_layouts!(
     a_missing_permission_is_reported_at_once,
 );
 
-/// A password that no text may show.
+/// A password that must not appear in any message.
 const CANARY: &str = "canary-5f2b";
 
 const FAST: Duration = Duration::from_millis(700);
 
-/// The refusal of a call that is not repeated, which comes at once and changes nothing.
+/// Asserts that `call` is refused at once and without effect, and returns the refusal.
 async fn refused_at_once<T: std::fmt::Debug>(call: impl Future<Output = Result<T, Error>>) -> Refusal {
     let error = told_at_once(call).await;
     assert_eq!(error.effect(), Effect::None, "{error:?}");
@@ -83,8 +83,9 @@ async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
     drop(other.try_lock().await.unwrap());
 }
 
-/// Calls that are in place until the server's state is over: they wait, and are told the class when their time is up. `held` was taken
-/// before.
+/// Checks a transient refusal: calls retry until it ends, and report it if they time out first.
+///
+/// `held` was acquired before the refusals began.
 async fn passes_by_itself(bed: &Bed, keeper: &Keeper, held: MutexGuard, refusal: Refusal, end: impl AsyncFnOnce()) {
     let budget = Duration::from_millis(400);
     let asked = Instant::now();
@@ -152,7 +153,7 @@ async fn a_server_without_its_master_is_not_ready(layout: Layout) {
     .await;
 }
 
-/// H35: LOADING. The data is read back slowly, and the server answers everybody so meanwhile.
+/// H35: LOADING, while the server slowly reads its data set.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_loading_server_is_waited_for() {
     let bed = Bed::new(Layout::Redisson);
@@ -184,7 +185,7 @@ async fn a_loading_server_is_waited_for() {
     soon("the end of the reload", reload).await.unwrap().unwrap();
 }
 
-/// H35: NOREPLICAS, until a replica is back. Who only tries is told at once.
+/// H35: NOREPLICAS, until a replica is back. `try_lock` reports it at once.
 async fn too_few_replicas_are_waited_for(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -200,7 +201,7 @@ async fn too_few_replicas_are_waited_for(layout: Layout) {
     assert!(traffic(&bed.proxy, "short").acquires < 12, "no storm");
 }
 
-/// H35: MISCONF, until a snapshot succeeds. A folder stands where it would go.
+/// H35: MISCONF, until a snapshot succeeds. A folder blocks the snapshot's path.
 async fn a_server_that_cannot_persist_is_waited_for(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -288,7 +289,7 @@ async fn a_missing_permission_is_reported_at_once(layout: Layout) {
     }
 }
 
-/// H35: NOAUTH and WRONGPASS, told when connecting, and no password in any text.
+/// H35: connecting reports NOAUTH and WRONGPASS without showing the password.
 #[tokio::test]
 async fn wrong_credentials_are_reported_at_once_and_not_shown() {
     let server = RedisServer::builder().password("the-right-one").start();
@@ -313,7 +314,7 @@ async fn wrong_credentials_are_reported_at_once_and_not_shown() {
     drop(keeper.mutex("open").lock().await.unwrap());
 }
 
-/// H35, H65: a user that is disabled while the keeper works. Its next connection is refused, and the refusal is told.
+/// H35, H65: the keeper's user is disabled at run time. The next reconnect reports the refusal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_that_was_disabled_is_reported_at_once() {
     let server = RedisServer::builder()
@@ -327,14 +328,14 @@ async fn a_user_that_was_disabled_is_reported_at_once() {
     let () = bed.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("off")).await;
     bed.proxy.reset_all();
     let mutex = bed.mutex(&keeper, "after").wait(SOON);
-    // The reset may have met a request on its way, whose effect nobody knows.
+    // The reset may have hit an in-flight request, so the effect may be unknown.
     let error = told_at_once(mutex.lock()).await;
     assert_eq!(refusal_of(&error), Refusal::Permission);
     let () = bed.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("on")).await;
     drop(soon("the lock afterwards", mutex.lock()).await.unwrap());
 }
 
-/// H35: max clients. It may pass by itself, so it is waited for where there is a wait.
+/// H35: `maxclients` is reached. This may be transient, so calls retry within their wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_server_is_reported_and_waited_for() {
     let bed = Bed::new(Layout::Redisson);
@@ -356,7 +357,7 @@ async fn a_full_server_is_reported_and_waited_for() {
     let asked = Instant::now();
     let error = Keeper::connect(&bed.server.url()).await.unwrap_err();
     assert!(asked.elapsed() < FAST && !error.is_contention(), "{error:?}");
-    // The server hangs up behind its answer, which may destroy it on the way.
+    // The server closes the connection right after its error reply, which may get lost.
     let told = matches!(
         error,
         Error::Refused {
@@ -366,7 +367,7 @@ async fn a_full_server_is_reported_and_waited_for() {
     );
     assert!(told, "{error:?}");
     drop(bed.mutex(&keeper, "inside").lock().await.expect("who is in stays in"));
-    // Now the keeper's own connections are broken, and somebody else takes the places.
+    // Break the keeper's connections and leave no room for new ones.
     bed.proxy.reset_all();
     limit(&mut door, 1).await;
     let waiting = locking(&bed.mutex(&keeper, "outside").wait(SOON));

@@ -1,5 +1,4 @@
-//! A mutex passes from process to process without being free in between: what becomes of it when letters are lost, come late, or
-//! reach nobody.
+//! Remote hand-off of a mutex when hand-off messages are lost, late or have no receiver.
 
 use std::time::{Duration, Instant};
 
@@ -12,8 +11,8 @@ use crate::scripts::acquires;
 
 const NAME: &str = "baton";
 
-/// The lease of those who wait, and how long a process that was handed the lock may keep silent: a third of it, what a holder keeps back,
-/// and the time for a renewal.
+/// The waiters' lease. A lock handed to a silent waiter is reserved for a third of it, plus the margin and the time for
+/// one renewal.
 const LEASE: Duration = Duration::from_secs(6);
 const SILENCE: Duration = Duration::from_millis(2_762);
 
@@ -29,7 +28,7 @@ async fn holder(bed: &Bed, keeper: &Keeper) -> MutexGuard {
     soon("the free lock", bed.mutex(keeper, NAME).lock()).await.unwrap()
 }
 
-/// Twenty processes, one after the other in the order of coming: each release is the only script of its turn.
+/// Twenty processes get the lock in arrival order. Each hand-off runs only the release script.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_is_the_only_script_of_a_turn() {
     const PROCESSES: usize = 20;
@@ -54,7 +53,7 @@ async fn a_release_is_the_only_script_of_a_turn() {
         guard.unlock().await.unwrap();
     }
     let scripts = bed.server.calls("evalsha").await - before;
-    // A turn that takes longer than a few milliseconds is renewed, and a busy machine has some of those.
+    // A hold of more than a few milliseconds is renewed, which happens on a busy machine.
     assert!(
         scripts < 2 * PROCESSES as u64 + 2 && scripts > PROCESSES as u64,
         "{scripts} scripts for {PROCESSES} turns"
@@ -62,7 +61,7 @@ async fn a_release_is_the_only_script_of_a_turn() {
     bed.nothing_is_left_of(NAME).await;
 }
 
-/// What was passed on for a short time has its whole lease a moment later, and keeps it.
+/// A hand-off grants a short lease at first. The first renewal extends it to the full lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
     let bed = Bed::new(Layout::Redisson);
@@ -77,7 +76,7 @@ async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
         guard.unlock().await.unwrap();
         let (guard, _) = soon("the lock", waiting).await.unwrap().unwrap();
         let most = lease.duration() * 9 / 10;
-        // A fixed lease is all there from the beginning: nobody lengthens it.
+        // A fixed lease is never renewed, so it must be complete from the start.
         assert!(!at_once || guard.remaining() > most, "{:?}", guard.remaining());
         wait_until("the whole lease", SOON, async || {
             let left = bed.life(NAME).await;
@@ -93,7 +92,7 @@ async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
     bed.nothing_is_left_of(NAME).await;
 }
 
-/// A waiter whose connections are gone is passed over in the step itself: it costs nobody anything.
+/// The release script skips a disconnected waiter, so it causes no delay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_waiter_costs_nothing() {
     let bed = Bed::new(Layout::Redisson);
@@ -123,7 +122,7 @@ async fn a_dead_waiter_costs_nothing() {
     buried.abort();
 }
 
-/// Waiters that are connected and do not react cost a third of their lease each, also one behind the other.
+/// Each connected but unresponsive waiter delays the queue by a third of its lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frozen_waiters_cost_a_third_of_their_lease_each() {
     for frozen in 1..=2 {
@@ -146,7 +145,7 @@ async fn frozen_waiters_cost_a_third_of_their_lease_each() {
         assert!(got - freed < most, "{:?} for {frozen}", got - freed);
         guard.unlock().await.unwrap();
         ice.remove();
-        // They never believed to have it then; now they have their turns, in any order.
+        // The frozen waiters never received a guard. Now they get the lock, in any order.
         let mut turns = tokio::task::JoinSet::new();
         for (stuck, keeper) in stuck {
             turns.spawn(async move {
@@ -161,7 +160,7 @@ async fn frozen_waiters_cost_a_third_of_their_lease_each() {
     }
 }
 
-/// A lease is chosen by the longest pause that its holder may make. One right after a hand-off is no exception.
+/// Users choose a lease to survive pauses. That must hold right after a hand-off too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pause_right_after_a_handoff_costs_no_lock() {
     let bed = Bed::new(Layout::Redisson);
@@ -185,7 +184,7 @@ async fn a_pause_right_after_a_handoff_costs_no_lock() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-/// Long turns are where the order matters most.
+/// Order matters most when holds are long.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holds_of_more_than_a_second_are_handed_off_in_order() {
     let bed = Bed::new(Layout::Redisson);
@@ -205,7 +204,7 @@ async fn holds_of_more_than_a_second_are_handed_off_in_order() {
     guard.unlock().await.unwrap();
 }
 
-/// The letter is lost with its connection: the same owner asks again, and has the lock that was kept for it.
+/// The hand-off message is lost with its connection. A retry with the same owner id gets the reserved lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_handoff_message_costs_one_retry() {
     let bed = Bed::new(Layout::Redisson);
@@ -231,7 +230,7 @@ async fn a_lost_handoff_message_costs_one_retry() {
     bed.nothing_is_left_of(NAME).await;
 }
 
-/// A letter that comes when the lock has long gone to somebody else says nothing.
+/// A hand-off message that arrives after another client got the lock is ignored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stale_handoff_message_is_ignored() {
     let bed = Bed::new(Layout::Redisson);
@@ -242,7 +241,7 @@ async fn a_stale_handoff_message_is_ignored() {
     in_line(&bed, 1).await;
     let slow = bed.proxy.on(Matcher::subscribers()).hold_replies();
     guard.unlock().await.unwrap();
-    // An operator frees it, and a peer has it at once.
+    // An operator frees the lock, and another client acquires it at once.
     let mut taking = redis::pipe();
     taking.atomic().del(NAME).hset(NAME, "0a1b:7", 1).pexpire(NAME, 60_000);
     let () = taking.query_async(&mut bed.server.connection().await).await.unwrap();
@@ -259,11 +258,12 @@ async fn a_stale_handoff_message_is_ignored() {
     guard.unlock().await.unwrap();
 }
 
-/// A copy of a request that arrives after its owner's release leaves no entry in the queue: the lock would be handed to nobody.
+/// A request that arrives after its owner's release must leave no queue entry. Otherwise the lock would be handed to a
+/// waiter that is gone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_request_leaves_no_entry_in_the_queue() {
     let bed = Bed::new(Layout::Redisson);
-    // Two parts of the way: the near one breaks, the far one is slow.
+    // Chain two proxies: the near one resets the connection, the far one delays the request.
     let near = Proxy::start(bed.proxy.address());
     let (first, last) = (bed.direct().await, bed.direct().await);
     let waiter = Keeper::connect(&near.url()).await.unwrap();
@@ -284,7 +284,7 @@ async fn a_late_request_leaves_no_entry_in_the_queue() {
     guard.unlock().await.unwrap();
 }
 
-/// A caller that goes away in the very moment in which it is passed the lock keeps nobody out.
+/// A caller that is cancelled during its hand-off does not block the next waiter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter() {
     let bed = Bed::new(Layout::Redisson);
@@ -300,7 +300,7 @@ async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter() {
             tokio::task::yield_now().await;
         }
         gone.abort();
-        // It may have the lock already; then its guard goes here.
+        // If the caller already has the lock, this drops its guard.
         drop(gone);
         release.await.unwrap().unwrap();
         let freed = Instant::now();
@@ -311,7 +311,7 @@ async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter() {
     bed.nothing_is_left_of(NAME).await;
 }
 
-/// Whoever waits for several names stands in no line, and is not kept out by one that never ends.
+/// A multi mutex waits outside the queue. It gets the lock even if the queue is never empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_endless_queue_starves_no_outside_waiter() {
     let bed = Bed::new(Layout::Redisson);
@@ -336,8 +336,8 @@ async fn an_endless_queue_starves_no_outside_waiter() {
     bed.nothing_is_left_of(NAME).await;
 }
 
-/// A planned switch of masters cuts nobody's connection: whoever listens at the old one hears all that the new one says, and stands in the
-/// line that was copied. It is passed over, and must not hear that the lock is its own.
+/// A planned failover closes no connection. A waiter subscribed at the old master still receives the new master's
+/// messages, and its queue entry was replicated. The release skips this waiter, so it must not publish a grant for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_subscriber_of_a_former_master_is_skipped_without_a_message() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
@@ -373,7 +373,7 @@ async fn a_subscriber_of_a_former_master_is_skipped_without_a_message() {
 
     guard.unlock().await.unwrap();
     let (guard, _) = soon("the one that the master reaches", waiting).await.unwrap().unwrap();
-    // Whatever was said when the lock was passed on has come by now.
+    // Give any hand-off message time to arrive.
     real_time::sleep(Duration::from_millis(200)).await;
     assert!(!deaf.is_finished(), "two processes have the lock");
     guard.unlock().await.unwrap();

@@ -1,4 +1,4 @@
-//! The read-write lock in trouble: lost replies, cancelled conversions, late subscriptions, lost data.
+//! The read-write lock with lost replies, cancelled conversions, late subscriptions and lost data.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ async fn warm(bed: &Bed, builder: lockkeeper::KeeperBuilder) -> Keeper {
     keeper
 }
 
-/// Waits until `name` is free of holds, and nothing of it is left that never ends.
+/// Waits until `name` has no holders and all its remaining keys expire.
 async fn free(bed: &Bed, name: &str) {
     bed.nothing_is_left_of(name).await;
     let keys = bed.server.keys().await;
@@ -40,7 +40,7 @@ fn conversions(predicate: fn(&lockkeeper_testkit::proxy::Request) -> bool) -> Ma
     Matcher::command("EVALSHA").when(predicate)
 }
 
-/// B01: the release comes while the subscription is on its way. The lease is 30 seconds: nobody waits for its end.
+/// B01: the release overtakes the subscription. The waiter must not sleep through the 30 s lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_before_the_subscription_is_seen() {
     let bed = bed();
@@ -88,7 +88,7 @@ async fn a_lost_reply_of_a_conversion_costs_nothing() {
     free(&bed, "lost").await;
 }
 
-/// Without an answer nobody knows which hold there is: neither is believed, and clean-up ends both.
+/// Without a reply the client cannot know which hold it has. It relies on neither and releases both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unanswered_conversion_leaves_nothing() {
     let bed = bed();
@@ -119,7 +119,7 @@ async fn an_unanswered_conversion_leaves_nothing() {
     }
 }
 
-/// A caller that went away in the middle, with the request on its way or the reply.
+/// The caller is cancelled while the request or its reply is in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancelled_conversion_leaves_nothing() {
     let bed = bed();
@@ -138,7 +138,7 @@ async fn a_cancelled_conversion_leaves_nothing() {
         call.abort();
         assert!(call.await.unwrap_err().is_cancelled());
         if !replies {
-            // The way back must not depend on what is held up; the late request finds nothing to convert.
+            // The release must not wait for the delayed traffic. The late request finds nothing to convert.
             wait_until("the hold given back", SOON, async || !bed.is_locked("cancelled").await).await;
         }
         held_back.release();
@@ -159,7 +159,7 @@ async fn convert(lock: &RwLock, upgrade: bool) -> tokio::task::JoinHandle<()> {
     }
 }
 
-/// The server answers a renewal of the read hold after it has become a write hold: that is no loss.
+/// A read renewal that fails because the hold was just upgraded is not a loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
     let bed = bed();
@@ -185,7 +185,7 @@ async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
     free(&bed, "crossing").await;
 }
 
-/// B36: the last release ends renewal, however often the caller came in.
+/// B36: the last release stops the renewal, however often the caller re-entered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_renewed_after_the_last_release() {
     let bed = bed();
@@ -214,7 +214,7 @@ async fn nothing_is_renewed_after_the_last_release() {
                 }
             })
             .await;
-        // One that was on its way when the guard went may still be seen; none comes later.
+        // Let a renewal finish that was in flight at the release. No later one may follow.
         tokio::time::sleep(lease / 3).await;
         let after = renewals(&bed);
         tokio::time::sleep(lease * 3).await;
@@ -224,7 +224,7 @@ async fn nothing_is_renewed_after_the_last_release() {
     free(&bed, "twice").await;
 }
 
-/// A server that lost its data: both kinds of holds learn of it, and the next ones are kept alive.
+/// After a flush, readers and writers learn of their loss, and new holds are renewed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flush_while_held_is_reported() {
     let bed = bed();

@@ -1,4 +1,4 @@
-//! Scripts: missing, flushed all the time, kept out by somebody else's; and what goes over the line for a call.
+//! Flushed scripts, a server busy with another client's script, and the traffic per call.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ in_both_layouts!(
     every_prefix_of_requests_leaves_only_keys_that_end,
 );
 
-/// B66: one `EVALSHA` a call, the script's text never again, and one command for the whole of each operation.
+/// B66: each operation is one `EVALSHA`. The script source is not sent again.
 async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -41,7 +41,7 @@ async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     }
 }
 
-/// B66: renewal and release meet a server without scripts.
+/// B66: renewal and release reload flushed scripts.
 async fn a_flush_while_held_is_not_noticed(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -110,7 +110,7 @@ async fn a_flush_right_before_the_call_every_time_is_not_noticed(layout: Layout)
     let mut connection = bed.server.connection().await;
     let mut flushes = 0;
     cmd("SCRIPT").arg("FLUSH").exec_async(&mut connection).await.unwrap();
-    // Between the load, which has run, and the word of it.
+    // Hold the reply to the load, so that the flush runs before the client's next request.
     let hold_next_load = || {
         let loads = bed
             .proxy
@@ -138,7 +138,7 @@ async fn a_flush_right_before_the_call_every_time_is_not_noticed(layout: Layout)
     guard.unlock().await.unwrap();
 }
 
-/// H33: somebody's endless script. It is not ours to kill.
+/// H33: another client runs an endless script. The keeper must not kill it.
 async fn a_busy_server_is_waited_for(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -165,7 +165,7 @@ async fn a_busy_server_is_waited_for(layout: Layout) {
     assert!(!waiting.is_finished());
     let short = bed.mutex(&keeper, "busy-too").wait(Duration::from_millis(200));
     let refused = short.lock().await.unwrap_err();
-    // Its last copy may have had no time left for an answer.
+    // The last retry may have timed out before its reply.
     let typed = matches!(
         refused,
         Error::Refused {
@@ -185,13 +185,13 @@ async fn a_busy_server_is_waited_for(layout: Layout) {
     assert!(endless.await.unwrap().is_err());
 }
 
-/// B60: a client that dies behind any of its requests. Each step is one command, so there is nothing half done.
+/// B60: the client dies after each of its requests in turn. Each step is one command, so none is left half done.
 async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
     let bed = Bed::new(layout);
     let mut seen = BTreeSet::new();
     let mut complete = false;
     for prefix in 1..=40 {
-        // A way of its own, which nobody from an earlier round can use.
+        // A new proxy, which clients of earlier rounds cannot use.
         let proxy = Proxy::start(bed.server.address());
         let cut = proxy.on(Matcher::any()).nth(prefix).cut_after_request();
         let name = format!("prefix{prefix}");
@@ -207,14 +207,14 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
         };
         let died = async {
             cut.fired().await;
-            // No second chance: whatever the client would do to clean up stays inside.
+            // Block the client's clean-up, as its death would.
             proxy.refuse_connections();
             proxy.reset_all();
         };
         tokio::select! {
             () = died => {}
             lived = life => {
-                // Not yet cut: this was the whole of it, unless the cut is what ended it.
+                // If the cut never fired, every request of the sequence has been tried.
                 complete = lived.is_ok() && cut.times_fired() == 0;
             }
         }
@@ -231,7 +231,7 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
         }
     }
     assert!(complete, "more than 40 requests");
-    // Else nothing was looked at.
+    // Make sure that the loop checked any keys at all.
     assert_eq!(
         seen.into_iter().collect::<Vec<_>>(),
         ["NAME", "lockkeeper_token:{NAME}"]

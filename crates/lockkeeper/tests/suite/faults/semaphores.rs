@@ -1,4 +1,4 @@
-//! Semaphores, and latches as their counterpart, between failing networks and dying holders.
+//! Semaphores and latches with network faults and dying holders.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use lockkeeper_testkit::{Matcher, wait_until};
 use super::bed::{Bed, SOON, soon};
 use crate::scripts::{acquires, releases};
 
-/// What is free and what is held, together always what was set.
+/// Returns the available and the held permits. Their sum must equal the configured total.
 async fn counts(semaphore: &Semaphore) -> (i64, i64) {
     let available = semaphore.available_permits().await.unwrap();
     (available, semaphore.acquired_permits().await.unwrap())
@@ -79,7 +79,7 @@ async fn no_acquire_waits_out_its_limit_while_permits_are_free() {
     bed.nobody_listens().await;
 }
 
-/// B02: the message of a release comes when the waiter has long gone to sleep again.
+/// B02: a release message arrives long after the waiter went back to sleep.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_message_still_wakes_the_waiter() {
     let bed = bed();
@@ -106,7 +106,7 @@ async fn a_late_message_still_wakes_the_waiter() {
     slow.remove();
 }
 
-/// B26: zero wait is one full attempt, however slow the line is.
+/// B26: a zero wait is one full attempt, however slow the network is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_zero_wait_succeeds_on_a_slow_network() {
     let bed = bed();
@@ -127,7 +127,7 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
     assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
 }
 
-/// B68: the connection breaks when the server has recorded the permit and before it has said so.
+/// B68: the connection breaks after the server stored the permit, but before the reply.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_reply_costs_no_permit() {
     let bed = bed();
@@ -137,7 +137,7 @@ async fn a_lost_reply_costs_no_permit() {
     plain.try_set_permits(2).await.unwrap();
     for _ in 0..10 {
         let lost = bed.proxy.on(acquires("lost")).times(2).swallow_reply_then_reset();
-        // The call sends it again under the same ids, and is told what the first copy got.
+        // The retry uses the same ids and gets the first request's result.
         let permit = soon("the permit", keeper.semaphore("lost").acquire_many(2))
             .await
             .unwrap();
@@ -154,7 +154,7 @@ async fn a_lost_reply_costs_no_permit() {
     }
 }
 
-/// B68: the caller goes away while the server has granted already.
+/// B68: the caller is cancelled after the server granted the permits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancelled_acquire_releases_its_permits() {
     let bed = bed();
@@ -162,7 +162,7 @@ async fn a_cancelled_acquire_releases_its_permits() {
     let (leased, plain) = (other.semaphore("gone"), other.counting_semaphore("gone too"));
     leased.try_set_permits(2).await.unwrap();
     plain.try_set_permits(2).await.unwrap();
-    // The scripts are known to the server from here on.
+    // Load the scripts.
     leased.acquire().await.unwrap().unlock().await.unwrap();
     plain.acquire(1).await.unwrap();
     plain.release(1).await.unwrap();
@@ -192,7 +192,7 @@ async fn a_cancelled_acquire_releases_its_permits() {
     drop(soon("both", leased.acquire_many(2)).await.unwrap());
 }
 
-/// H30: every script runs twice, with the effect of once.
+/// H30: every script runs twice but takes effect once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_request_has_one_effect() {
     let bed = bed();
@@ -234,7 +234,7 @@ async fn a_lost_reply_counts_down_once() {
     }
 }
 
-/// B70: holders that died give nothing back, and their permits are available when their lease is over.
+/// B70: the permits of dead holders become available when their leases expire.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn permits_of_dead_holders_return_within_a_lease() {
     let bed = bed();
@@ -263,7 +263,7 @@ async fn permits_of_dead_holders_return_within_a_lease() {
             "each knew before"
         );
     }
-    // What the dead have to say when they are heard again changes nothing.
+    // Late releases from the former holders change nothing.
     hole.remove();
     bed.proxy.reset_all();
     drop(permits);
@@ -281,7 +281,7 @@ async fn permits_of_dead_holders_return_within_a_lease() {
     assert_eq!(counts(&semaphore).await, (3, 0));
 }
 
-/// A release whose answer is lost is repeated, and gives back once.
+/// A release whose reply is lost is retried, and returns the permits only once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_release_takes_effect_once() {
     let bed = bed();
@@ -303,7 +303,7 @@ async fn a_lost_release_takes_effect_once() {
     }
 }
 
-/// B72: names that are used once leave nothing that stays, where they were given a life.
+/// B72: objects that are used once with a TTL leave no permanent keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_used_once_leave_only_keys_that_end() {
     let bed = bed();
@@ -316,7 +316,7 @@ async fn names_used_once_leave_only_keys_that_end() {
             .try_set_permits_for(2, Duration::from_millis(800))
             .await
             .unwrap();
-        // Never given back, as by a process that died.
+        // Never released, as if the process had died.
         kept.push(semaphore.acquire().await.unwrap());
         let latch = keeper.latch(format!("latch {name}"));
         latch.try_set_count(1).await.unwrap();

@@ -1,4 +1,4 @@
-//! Waits that end before there can be an answer: no time to ask shows no outage.
+//! A wait that is too short for a reply times out. It does not report an outage.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::bed::{Bed, assert_unreachable, soon};
 
 type Call = Pin<Box<dyn Future<Output = Result<(), Error>>>>;
 
-/// One wait of each kind, for something that is free.
+/// One wait for each kind of object, all of them free.
 fn calls(keeper: &Keeper, wait: Duration) -> Vec<(&'static str, Call)> {
     macro_rules! call {
         ($what:literal, $handle:expr, |$held:ident| $wait:expr) => {{
@@ -46,7 +46,7 @@ async fn a_wait_without_time_for_an_answer_is_no_outage() {
     for (what, call) in calls(&keeper, Duration::from_millis(600)) {
         assert_unreachable(&soon(what, call).await.unwrap_err());
     }
-    // Who waits for less asks when others have had no answer for long.
+    // Earlier calls have now seen a long silence, so even a short wait reports the outage.
     for (what, call) in calls(&keeper, Duration::from_millis(10)) {
         assert_unreachable(&soon(what, call).await.unwrap_err());
     }

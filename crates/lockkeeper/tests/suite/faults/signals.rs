@@ -1,4 +1,4 @@
-//! Waking: signals that come too early, too late, never, or from a connection that is half dead.
+//! Wake-up signals that are early, late or lost, and half-open signal connections.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,8 +30,8 @@ in_both_layouts!(
 
 const MOMENT: Duration = Duration::from_millis(900);
 
-/// B01, H46: the release comes while the subscription is on its way. Without a look after the confirmation the waiter
-/// would sleep on a signal that is gone.
+/// B01, H46: the release overtakes the subscription. The waiter must retry once subscribed, or it would wait for a
+/// signal that it has missed.
 async fn a_release_before_the_subscription_is_seen_at_once(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -77,7 +77,7 @@ async fn releases_before_many_subscriptions_are_all_seen(layout: Layout) {
         let (guard, _) = soon("every freed lock", wait).await.unwrap().unwrap();
         guard.unlock().await.unwrap();
     }
-    // No lease had to run out: they are of 30 seconds.
+    // No waiter slept until the 30 s lease expired.
     assert!(
         let_through.elapsed() < Duration::from_secs(5),
         "{:?}",
@@ -86,13 +86,13 @@ async fn releases_before_many_subscriptions_are_all_seen(layout: Layout) {
     bed.nobody_listens().await;
 }
 
-/// B06: the call that met the failure is the only one that suffers from it.
+/// B06: a failed subscription affects only the call that made it.
 async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
     let bed = Bed::new(layout);
     let holder = bed.direct().await;
     let waiter = bed.behind_proxy_beating(Duration::from_millis(150)).await;
     let guard = bed.mutex(&holder, "poison").lock().await.unwrap();
-    // Longer than the probe's limit: this connection is given up with its subscription unconfirmed.
+    // The heartbeat times out, so the connection is dropped with its subscription unconfirmed.
     let stuck = bed.proxy.on(Matcher::command("SUBSCRIBE")).black_hole();
     let budget = Duration::from_millis(500);
     let error = ends_on_time(budget, bed.mutex(&waiter, "poison").wait(budget).lock()).await;
@@ -110,7 +110,7 @@ async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
     bed.nothing_is_left_of("poison").await;
 }
 
-/// H49: a user who may not subscribe waits by looking again, and listens as soon as it is allowed to.
+/// H49: a user without channel permissions waits by timer, and subscribes once it is allowed to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_subscription_only_costs_speed() {
     let server = RedisServer::builder()
@@ -137,7 +137,7 @@ async fn a_refused_subscription_only_costs_speed() {
     assert!(got - freed < Duration::from_secs(2), "{:?}", got - freed);
     let waiting = locking(&bed.mutex(&holder, "deaf-name"));
     bed.somebody_listens("deaf-name").await;
-    // It may not publish either, and frees all the same: the other finds out when the lease it was told of ends.
+    // The release works without permission to publish. The waiter retries when the last known TTL expires.
     guard.unlock().await.unwrap();
     let (guard, _) = soon("the lock freed in silence", waiting).await.unwrap().unwrap();
     let waiting = locking(&bed.mutex(&waiter, "deaf-name"));
@@ -157,7 +157,7 @@ async fn a_refused_subscription_only_costs_speed() {
 /// B07: channels are multiplexed on one connection, and one wait that ends does not disturb the others.
 async fn many_contended_names_share_one_connection(layout: Layout) {
     const NAMES: usize = 300;
-    // One for the lock's signals, one for its queue, and one on which it is handed to this process.
+    // The lock's channel, its queue's channel, and the process channel for hand-offs.
     let channels = if layout == Layout::Redisson { 3 } else { 1 };
     let bed = Bed::new(layout);
     let holder = bed.direct().await;
@@ -188,7 +188,7 @@ async fn many_contended_names_share_one_connection(layout: Layout) {
     })
     .await;
     assert!(subscriptions().await.0 <= 3, "{:?}", subscriptions().await);
-    // One more, which gives up; then one of the first is freed.
+    // One more waiter times out. Then one of the other locks is released.
     let budget = Duration::from_millis(300);
     let error = ends_on_time(budget, bed.mutex(&waiter, &name(NAMES)).wait(budget).lock()).await;
     assert!(matches!(error, Error::TimedOut { .. }), "{error:?}");
@@ -212,7 +212,7 @@ async fn many_contended_names_share_one_connection(layout: Layout) {
     bed.every_key_ends().await;
 }
 
-/// B11: nothing stale wakes who comes later. In the plain layout waiters poll besides, so their looks are not counted.
+/// B11: no stale signal wakes a later waiter. Requests are not counted in the plain layout, where waiters also poll.
 async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -246,7 +246,7 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
     guard.unlock().await.unwrap();
 }
 
-/// B waits on a live subscription while A holds; then something happens to B's signal connection.
+/// A holder and a subscribed waiter, whose signal connection the test then breaks.
 struct Listening {
     guard: MutexGuard,
     waiter: Keeper,
@@ -276,7 +276,7 @@ impl Listening {
         }
     }
 
-    /// Another connection has taken over the subscription, without any release.
+    /// Waits until a new connection has resubscribed, while the lock is still held.
     async fn is_replaced(&self, bed: &Bed) {
         wait_until("another subscription", SOON, async || {
             let log = bed.proxy.log();
@@ -289,12 +289,12 @@ impl Listening {
         self.bury(bed);
     }
 
-    /// A proxy keeps the server's end of a black hole open, with the subscription on it.
+    /// Closes the server's side of the black-holed connection, which still has the subscription.
     fn bury(&self, bed: &Bed) {
         bed.proxy.reset(&Matcher::any().on_connection(self.connection));
     }
 
-    /// The lock comes soon after its release, and the next wait has a working subscription.
+    /// Asserts that a release wakes the waiter promptly, and that the next wait has a working subscription.
     async fn recovers(self, bed: &Bed, name: &str) {
         let connection = self.connection;
         self.guard.unlock().await.unwrap();
@@ -316,7 +316,7 @@ impl Listening {
     }
 }
 
-/// B65a, H44c: no message, no error. Only the probe can tell.
+/// B65a, H44c: the connection delivers neither messages nor errors. Only the heartbeat detects that.
 async fn a_silent_signal_connection_is_found_out(layout: Layout) {
     let bed = Bed::new(layout);
     let listening = Listening::on(&bed, "silent").await;
@@ -329,7 +329,7 @@ async fn a_silent_signal_connection_is_found_out(layout: Layout) {
     listening.recovers(&bed, "silent").await;
 }
 
-/// B65a at its worst: the release itself falls into the hole.
+/// B65a, worst case: the release message itself is lost in the black hole.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_during_a_black_hole_is_found_within_two_probes() {
     let bed = Bed::new(Layout::Redisson);
@@ -402,7 +402,7 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
     bed.nothing_is_left_of("killed").await;
 }
 
-/// B67: who polls needs no channel.
+/// B67: a polling waiter does not subscribe.
 async fn polling_makes_no_signal_traffic(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -435,7 +435,7 @@ async fn polling_makes_no_signal_traffic(layout: Layout) {
     assert!(clients.iter().all(|client| client.subscriptions() == 0), "{clients:?}");
 }
 
-/// Whatever a name needed goes with its last user: the entry in the keeper, the channel on the server.
+/// The last user of a name removes its entry in the keeper and its subscription.
 async fn an_idle_keeper_forgets_its_names(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.direct().await);

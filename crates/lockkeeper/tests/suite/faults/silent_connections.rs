@@ -1,5 +1,4 @@
-//! Connections that fall silent for good, without a reset, while the server is there and new ones work: a firewall forgot them, or the
-//! network healed and they did not.
+//! Connections that die without a reset while new connections work, as when a firewall drops its state.
 
 use std::time::{Duration, Instant};
 
@@ -20,19 +19,20 @@ const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// All connections that are open now fall silent, and stay so.
+/// Black-holes all open connections.
 fn silence(bed: &Bed) -> Rule {
     silence_until(bed, bed.proxy.connections())
 }
 
-/// The same for all up to this one.
+/// Black-holes all connections up to number `connections`.
 fn silence_until(bed: &Bed, connections: u64) -> Rule {
     let old = Matcher::any().when(move |request| request.connection <= connections);
     bed.proxy.on(old).black_hole()
 }
 
-/// A hold behind connections that fall silent, and one of the same lease with less time for each renewal and good connections. Only a
-/// machine that stands still costs that one too.
+/// A hold whose connections are black-holed, and a control hold on healthy connections.
+///
+/// The control has the same lease but less time per renewal. It is lost only if the machine stalls.
 struct Held {
     mutex: Mutex,
     calm: Mutex,
@@ -55,13 +55,13 @@ impl Held {
     }
 }
 
-/// Whatever the lease, the renewals find a way within it, again and again.
+/// For every lease length, renewal moves to a new connection in time, repeatedly.
 async fn holds_outlive_silent_connections(layout: Layout) {
     let bed = Bed::new(layout);
     let other = bed.direct().await;
     let mut held = Vec::new();
     for lease in [ms(500), ms(2_000), ms(7_000)] {
-        // Each keeper has one: what the renewal of another finds out would help.
+        // Use one keeper per hold, so that no hold profits from another's reconnect.
         let keeper = bed.behind_proxy().await;
         let mutex = |keeper, name: &str| {
             bed.mutex(keeper, &format!("{name}:{lease:?}"))
@@ -84,7 +84,7 @@ async fn holds_outlive_silent_connections(layout: Layout) {
     }
 }
 
-/// Nothing was held during the outage, so nobody has seen that the connection for renewals did not outlive it.
+/// No lock was held during the outage, so the keeper has not noticed that its renewal connection is dead.
 async fn the_next_hold_after_an_outage_survives(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -100,7 +100,7 @@ async fn the_next_hold_after_an_outage_survives(layout: Layout) {
     }
 }
 
-/// A call whose connection has just fallen silent. It is done within the time for one answer.
+/// Black-holes the open connections and asserts that `call` still finishes within the response limit.
 async fn around_the_silence<T>(bed: &Bed, what: &str, call: impl Future<Output = T>) -> T {
     let silent = silence(bed);
     let started = Instant::now();
@@ -130,14 +130,15 @@ async fn calls_find_their_way_around_a_silent_connection(layout: Layout) {
         wait_until("a free lock", SOON, async || !bed.is_locked("found").await).await;
     };
     around_the_silence(&bed, "a drop", freeing).await;
-    // Behind the release, whose answer may still be on its way.
+    // Wait for the earlier release, whose reply may still be in flight.
     mutex.lock().await.unwrap().unlock().await.unwrap();
     let short = mutex.wait(ms(500));
     let guard = around_the_silence(&bed, "a short wait", short.lock()).await.unwrap();
     guard.unlock().await.unwrap();
 }
 
-/// Callers that give up after a few milliseconds never see that a connection is dead, and must not take a slow one for it.
+/// Very short waits end before they can detect a dead connection. The keeper must replace it anyway, but must keep one
+/// that is only slow.
 async fn a_silent_connection_is_replaced_though_nobody_waits_long(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;

@@ -1,4 +1,4 @@
-//! Requests whose outcome is unknown: lost, slow and repeated replies, callers that went away, servers that stood still.
+//! Requests with an unknown outcome: lost, slow and repeated replies, cancelled callers and frozen servers.
 
 use std::pin::Pin;
 use std::task::Poll;
@@ -29,7 +29,7 @@ in_both_layouts!(
     a_renewal_without_answer_is_repeated_and_never_takes_again,
 );
 
-/// B40: the grant comes to a caller that has gone.
+/// B40: the grant arrives after its caller was cancelled.
 async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -40,7 +40,7 @@ async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
     assert!(bed.is_locked("cancelled").await, "granted, and nobody knows");
     call.abort();
     assert!(call.await.unwrap_err().is_cancelled());
-    // The way back does not wait for the reply, nor for the lease.
+    // The release waits neither for the reply nor for the lease.
     let gone = Instant::now();
     wait_until("the grant given back", Duration::from_millis(500), async || {
         !bed.is_locked("cancelled").await
@@ -59,7 +59,7 @@ async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
     bed.nothing_is_left_of("cancelled").await;
 }
 
-/// B42: the acquire is sent again, and the second copy finds the first one's hold.
+/// B42: the retry finds the hold that the first request created.
 async fn a_slow_reply_leaves_one_hold(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(250);
@@ -83,7 +83,7 @@ async fn a_slow_reply_leaves_one_hold(layout: Layout) {
     );
 }
 
-/// B44: the reply comes after the response limit, to a caller that was told so.
+/// B44: the grant arrives after the call has already failed at its response limit.
 async fn an_acquire_answered_too_late_is_released(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(100);
@@ -101,7 +101,7 @@ async fn an_acquire_answered_too_late_is_released(layout: Layout) {
     bed.nothing_is_left_of("late").await;
 }
 
-/// H08: what piled up in a frozen server runs when nobody wants it any more.
+/// H08: a thawed server runs its backlog after the callers have given up.
 async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(200);
@@ -121,19 +121,19 @@ async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
     assert_eq!(guard.unwrap().unlock().await, Ok(Unlocked::Freed));
 }
 
-/// H08, with a client that died: nobody is left to clean up, so the request itself must know that it is stale.
+/// H08 with a dead client. No clean-up runs, so the script itself must reject the stale request.
 async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(200);
     let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
     let ran = bed.server.calls("evalsha").await;
-    // What would clean up gets no further than the proxy.
+    // Discard the clean-up requests.
     let buried = bed.proxy.on(releases("dead")).black_hole();
     bed.server.freeze();
     let error = bed.mutex(&keeper, "dead").try_lock().await.unwrap_err();
     assert_unreachable(&error);
     buried.fired().await;
-    // Well after the use-by: the keeper knows the server's time only as well as a busy machine lets it.
+    // Wait well past the use-by time, since the estimate of the server's clock is rough on a busy machine.
     tokio::time::sleep(limit).await;
     bed.server.thaw();
     wait_until("the late run", SOON, async || bed.server.calls("evalsha").await > ran).await;
@@ -141,7 +141,7 @@ async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     assert!(!bed.is_locked("dead").await);
 }
 
-/// H26: the reply is lost with its connection; the same owner asks again and is told the same.
+/// H26: the reply is lost with its connection. The retry uses the same owner id and gets the same grant.
 async fn a_lost_reply_costs_no_token(layout: Layout) {
     let bed = Bed::recorded(layout);
     let keeper = bed.behind_proxy().await;
@@ -162,7 +162,7 @@ async fn a_lost_reply_costs_no_token(layout: Layout) {
     bed.nothing_is_left_of("lost").await;
 }
 
-/// H26b: the first copy is stuck on an old connection until everything is over.
+/// H26b: the first request is stuck on an old connection until after its use-by time.
 async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(150);
@@ -181,11 +181,11 @@ async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
     assert!(!bed.is_locked("stuck").await);
 }
 
-/// H26b within the use-by: the connection broke, the repeat was granted and freed, and only then the first copy arrives,
-/// still fresh. Its owner text must not be closed before that is over.
+/// H26b: the first request arrives before its use-by time, but after its retry was granted and released. The revocation
+/// of the owner id must still be running then.
 async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout) {
     let bed = Bed::recorded(layout);
-    // Two parts of the way: the near one breaks, the far one is slow.
+    // Chain two proxies: the near one resets the connection, the far one delays the request.
     let near = Proxy::start(bed.proxy.address());
     let keeper = Keeper::connect(&near.url()).await.unwrap();
     drop(bed.mutex(&keeper, "warm-up").lock().await.unwrap());
@@ -200,7 +200,7 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout)
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     slow.release();
     wait_until("the late copy", SOON, async || bed.grants("fresh") == 2).await;
-    // At the latest when no copy can come any more, which is two seconds from its sending.
+    // The lock is freed by the request's use-by time at the latest, two seconds after it was sent.
     wait_until("the orphan given back", Duration::from_secs(4), async || {
         !bed.is_locked("fresh").await
     })
@@ -208,7 +208,8 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout)
     soon("all clean-up", keeper.close()).await;
 }
 
-/// H27: the first copy freed the lock, and the second one finds nothing. That is no proof of a theft: what is known is that it has ended.
+/// H27: the first release freed the lock, so the retry finds nothing. The result is that the hold ended, not that it
+/// was lost.
 async fn a_lost_reply_of_a_release_is_no_theft(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -216,7 +217,7 @@ async fn a_lost_reply_of_a_release_is_no_theft(layout: Layout) {
     let lost = bed.proxy.on(releases("theft")).swallow_reply_then_reset();
     assert_eq!(soon("the release", guard.unlock()).await, Ok(Unlocked::Ended));
     lost.fired().await;
-    // The same where the reply is lost in silence, and the second copy is sent on another connection.
+    // The same without a reset, where the retry is sent on another connection.
     let guard = bed.mutex(&keeper, "theft").lock().await.unwrap();
     let connections = bed.proxy.connections();
     let old = releases("theft").when(move |request| request.connection <= connections);
@@ -231,7 +232,7 @@ async fn a_lost_reply_of_a_release_is_no_theft(layout: Layout) {
     bed.nothing_is_left_of("theft").await;
 }
 
-/// H27, the other way round: the release never arrived, and its repeat says so with certainty.
+/// H27: the first release never arrived, so the retry frees the lock and reports that.
 async fn a_lost_release_is_repeated(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(200);
@@ -244,7 +245,7 @@ async fn a_lost_release_is_repeated(layout: Layout) {
     bed.nothing_is_left_of("swallowed").await;
 }
 
-/// H30: something on the way sends requests twice.
+/// H30: the network duplicates requests.
 async fn a_repeated_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -268,7 +269,7 @@ async fn a_repeated_request_has_one_effect(layout: Layout) {
     drop(soon("the lock", bed.mutex(&other, "twice").try_lock()).await.unwrap());
 }
 
-/// H28: the connection breaks right behind each request, which the server gets all the same.
+/// H28: the connection breaks right after each request, but the server still receives it.
 async fn a_cut_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let keeper = bed.behind_proxy().await;
@@ -288,7 +289,7 @@ async fn a_cut_request_has_one_effect(layout: Layout) {
     }
 }
 
-/// Polls a future so many times at most; it is dropped with its answer missing if that was not enough.
+/// Polls `future` at most `polls` times, and drops it if it is still pending.
 async fn polled<F: Future + Unpin>(mut future: F, polls: u32) -> Option<F::Output> {
     for _ in 0..polls {
         let seen = std::future::poll_fn(|cx| {
@@ -306,8 +307,7 @@ async fn polled<F: Future + Unpin>(mut future: F, polls: u32) -> Option<F::Outpu
     None
 }
 
-/// H29: calls that are dropped half way must not shift the replies of the others. Every answer is compared with what
-/// only its own question can have told.
+/// H29: dropped calls must not shift replies to other callers. Each reply is checked for data unique to its request.
 async fn dropped_calls_never_mix_replies_up(layout: Layout) {
     const TASKS: u64 = 8;
     const ROUNDS: u32 = 60;
@@ -330,7 +330,7 @@ async fn dropped_calls_never_mix_replies_up(layout: Layout) {
                 let guard = mutex.lock().await.unwrap();
                 let seen = keeper.inspect(&name).await.unwrap();
                 assert_eq!(seen.holders[0].owner, guard.owner(), "{name}: somebody else's answer");
-                // With a block of tokens set aside, the record tells its last one.
+                // If a block of tokens was reserved, the record holds the block's last token.
                 assert!(seen.token >= Some(guard.token()), "{name}: an old answer");
                 compared += 1;
                 if draw.below(2) == 0 {
@@ -358,7 +358,7 @@ async fn dropped_calls_never_mix_replies_up(layout: Layout) {
     bed.every_key_ends().await;
 }
 
-/// A small source of numbers that a seed brings back.
+/// A small seeded random number generator.
 struct Draw(u64);
 
 impl Draw {
@@ -378,7 +378,7 @@ fn seed_of_this_run() -> u64 {
         .unwrap_or_else(lockkeeper_testkit::boot_time_ns)
 }
 
-/// H31: the driver's own limit would be half a second. A line on which everything is slow is not given up for another one.
+/// H31: the driver's default timeout of 500 ms does not apply. A uniformly slow connection is not replaced.
 async fn a_reply_slower_than_the_drivers_default_is_awaited(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -390,7 +390,7 @@ async fn a_reply_slower_than_the_drivers_default_is_awaited(layout: Layout) {
     assert_eq!((acquires, releases), (1, 1), "neither was sent again");
 }
 
-/// A lost renewal is repeated inside the lease; a hold that is gone is not taken again by it.
+/// A lost renewal is retried within the lease. It never re-acquires a lock that is gone.
 async fn a_renewal_without_answer_is_repeated_and_never_takes_again(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(150);

@@ -1,4 +1,4 @@
-//! From hand to hand: how fast a lock goes on after a release, and after a death.
+//! How quickly a waiter gets the lock after a release or the holder's death.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ in_both_layouts!(
     a_release_before_hundreds_of_waiters_is_no_herd,
 );
 
-/// B13: a lost race re-arms the wait, and is no reason for a sleep.
+/// B13: a waiter that loses a race waits for the next signal instead of sleeping.
 async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
     const KEEPERS: usize = 8;
     const ROUNDS: usize = 6;
@@ -69,7 +69,7 @@ async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
     bed.nothing_is_left_of("hands").await;
 }
 
-/// The life of the lock at this moment: the waiter has it that soon, and not before.
+/// Asserts that a waiter gets the lock when its current TTL expires, and not earlier.
 async fn owns_when_the_lease_ends(bed: &Bed, name: &str) {
     let other = bed.direct().await;
     let waiting = locking(&bed.mutex(&other, name));
@@ -79,7 +79,7 @@ async fn owns_when_the_lease_ends(bed: &Bed, name: &str) {
     let left = Duration::from_millis(left);
     let (guard, got) = soon("the lock of the dead", waiting).await.unwrap().unwrap();
     let waited = got - asked;
-    // Half a second is for a busy machine; the next timer would be thirty.
+    // Allow half a second for a busy machine. The next re-check would be after 30 seconds.
     assert!(
         waited + Duration::from_millis(50) > left,
         "{waited:?} of {left:?}: too early"
@@ -89,13 +89,13 @@ async fn owns_when_the_lease_ends(bed: &Bed, name: &str) {
     bed.nothing_is_left_of(name).await;
 }
 
-/// H48: nobody signals and nobody renews any more. No event of the server's is waited for.
+/// H48: a dead holder neither signals nor renews. The waiter needs no keyspace notification.
 async fn a_dead_holder_costs_its_lease_and_no_more(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
     let lease = Lease::renewed(Duration::from_millis(1200));
     let guard = bed.mutex(&keeper, "died").lease(lease).lock().await.unwrap();
-    // Dead for everybody else: nothing of it arrives any more.
+    // Cut the holder off, so that it appears dead.
     let grave = bed.proxy.on(Matcher::any()).black_hole();
     bed.proxy.refuse_connections();
     owns_when_the_lease_ends(&bed, "died").await;
@@ -103,7 +103,7 @@ async fn a_dead_holder_costs_its_lease_and_no_more(layout: Layout) {
     drop(guard);
 }
 
-/// H48 with a peer of another make, which neither renews nor signals.
+/// H48 with a holder from another library, which neither renews nor signals.
 async fn a_foreign_holder_that_died_costs_its_lease_and_no_more(layout: Layout) {
     let bed = Bed::new(layout);
     if layout == Layout::Plain {
@@ -117,7 +117,7 @@ async fn a_foreign_holder_that_died_costs_its_lease_and_no_more(layout: Layout) 
     owns_when_the_lease_ends(&bed, "foreign").await;
 }
 
-/// H50: of five hundred callers of a process one asks the server, whatever is signalled.
+/// H50: only one of a process's 500 waiters sends requests after a signal.
 async fn a_release_before_hundreds_of_waiters_is_no_herd(layout: Layout) {
     const WAITERS: usize = 500;
     let bed = Bed::new(layout);
@@ -134,7 +134,7 @@ async fn a_release_before_hundreds_of_waiters_is_no_herd(layout: Layout) {
     let (first, _, others) = soon("the first of them", select_all(waiters)).await;
     let first = first.unwrap();
     let asked = bed.server.calls("evalsha").await - before;
-    // The release, which may pass it on at once; else a look, and the one of the new subscription, if that was still to come.
+    // The release may hand the lock off directly. Otherwise add one retry, and one for a pending subscription.
     assert!((1..=5).contains(&asked), "{asked} calls");
     assert_eq!(others.len(), WAITERS - 1);
     drop(others);

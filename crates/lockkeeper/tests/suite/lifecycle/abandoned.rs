@@ -1,4 +1,4 @@
-//! Guards that are not given up in good order: early return, panic, abort, a runtime's end, odd threads.
+//! Guards dropped without `unlock`: by an early return, a panic, an abort, a runtime shutdown, or on unusual threads.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ in_both_layouts!(
     blocking_calls_in_async_code_are_refused
 );
 
-/// The lease is 30 s, so whoever gets in now was let in by a release.
+/// Asserts a quick acquire. With a 30 s lease, that proves a release.
 async fn is_free_soon(other: &Mutex, what: &str) {
     let started = Instant::now();
     let guard = soon(what, other.lock())
@@ -101,7 +101,7 @@ fn runtime() -> Runtime {
 
 type End = fn(Runtime);
 
-/// How a runtime can go while a task of it holds the lock.
+/// The ways to end a runtime while one of its tasks holds the lock.
 fn ends_of_runtimes() -> [(&'static str, End); 3] {
     [
         ("dropped", |runtime| drop(runtime)),
@@ -216,7 +216,7 @@ async fn a_guard_may_be_dropped_in_any_thread(layout: Layout) {
         elsewhere.join().unwrap();
         is_free_soon(&other, "dropped in a runtime that ends").await;
 
-        // Not even the keeper has to be there any more.
+        // The guard may outlive its keeper.
         let guard = taken().await;
         drop((mutex, keeper));
         std::thread::spawn(move || drop(guard)).join().unwrap();
@@ -250,15 +250,15 @@ async fn blocking_calls_in_async_code_are_refused(layout: Layout) {
     soon("a blocking task", unlocked).await.unwrap();
     tokio::task::block_in_place(|| drop(mutex.lock().unwrap()));
 
-    // A guard that was taken in good order and is given up in async code is not lost.
+    // A blocking unlock in async code returns an error, but still releases the lock.
     let guard = tokio::task::block_in_place(|| mutex.lock().unwrap());
-    // `block_in_place` lifts the mark of async code until the task waits again.
+    // After `block_in_place`, the task counts as blocking code until it yields.
     tokio::task::yield_now().await;
     assert_eq!(guard.unlock(), Err(Error::BlockingInAsync));
     stage.nothing_left().await;
 }
 
-/// The same on the one thread of a small runtime, where a blocking call would hang for ever.
+/// The same on a current-thread runtime, where a blocking call would hang for ever.
 #[tokio::test(flavor = "current_thread")]
 async fn a_blocking_call_on_the_only_thread_is_refused() {
     let stage = Stage::new(Layout::Redisson);

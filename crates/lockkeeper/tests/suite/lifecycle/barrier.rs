@@ -1,4 +1,4 @@
-//! Barriers whose parties are processes that are killed and that stand still.
+//! Barriers whose participant processes are killed or frozen.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use lockkeeper_testkit::wait_until;
 use super::stage::{SOON, Stage, ms, soon};
 use super::worker::Worker;
 
-/// Of who dies: so long the others wait for it.
+/// The lease of the participant that dies. The others wait this long for it.
 const SHORT: Duration = ms(1_500);
 
-/// Of all others: if it were theirs that counted, no test would see the end of it.
+/// The lease of the other participants. A test that waited for it would time out.
 const LONG: Duration = Duration::from_secs(60);
 
-/// Starts a process that comes to the barrier, and waits until it has come.
+/// Starts a participant process and waits until it has arrived at the barrier.
 async fn came(stage: &Stage, barrier: &Barrier, parties: u32, lease: Duration) -> Worker {
     let before = barrier.waiting().await.unwrap();
     let mut worker = Worker::start(&stage.server.url(), Layout::Redisson);
@@ -26,7 +26,7 @@ async fn came(stage: &Stage, barrier: &Barrier, parties: u32, lease: Duration) -
     worker
 }
 
-/// A party that is killed breaks the round for all others within its lease, and the next one for nobody.
+/// A killed participant breaks the round within its lease. The next round is not affected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_participant_breaks_the_round_within_its_lease() {
     let stage = Stage::new(Layout::Redisson);
@@ -52,7 +52,7 @@ async fn a_killed_participant_breaks_the_round_within_its_lease() {
     }
 }
 
-/// A party that stands still past its lease is one that died; when it goes on, it is told so.
+/// A participant frozen past its lease counts as dead. It finds the round broken when it resumes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_participant_finds_the_round_broken() {
     let stage = Stage::new(Layout::Redisson);
@@ -65,7 +65,7 @@ async fn a_frozen_participant_finds_the_round_broken() {
     assert_eq!(frozen.answer().await, "broken");
 }
 
-/// As long as all live, each may wait for longer than its lease, whatever else the processes do.
+/// Live participants may wait for longer than their leases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn living_participants_outlast_their_leases() {
     let stage = Stage::new(Layout::Redisson);
@@ -75,7 +75,7 @@ async fn living_participants_outlast_their_leases() {
         came(&stage, &barrier, 3, SHORT).await,
         came(&stage, &barrier, 3, SHORT).await,
     ];
-    // A key that lives as long as two leases tells the time by the server's clock.
+    // Measure two leases on the server's clock with an expiring key.
     stage.ask::<()>(&["SET", "clock", "1", "PX", "3000"]).await;
     wait_until("the end of two leases", SOON, async || !stage.exists("clock").await).await;
     let round = soon("the parties", barrier.wait()).await.unwrap().round;

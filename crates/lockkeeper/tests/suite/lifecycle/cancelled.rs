@@ -1,4 +1,4 @@
-//! Futures that are dropped at every point at which they wait. Nothing is left behind, and the lock can be had at once.
+//! Futures dropped at every await point leave nothing behind, and the lock is available at once.
 
 use std::pin::pin;
 use std::task::Poll;
@@ -32,7 +32,7 @@ enum Call {
     WaitBehindNeighbour,
     /// Behind another process, which keeps it.
     WaitBehindStranger,
-    /// Behind another process, which gives it up meanwhile.
+    /// Behind another process, which releases it meanwhile.
     WaitAsItIsFreed,
 }
 
@@ -47,7 +47,7 @@ const CALLS: [Call; 8] = [
     Call::WaitAsItIsFreed,
 ];
 
-/// Drops a future when it was pending so many times, or when it is not woken any more.
+/// Drops a future after it was pending `times` times, or when it is no longer woken.
 async fn dropped_after<F: Future>(times: u32, future: F) -> Option<F::Output> {
     let mut pending = 0;
     let mut future = Box::pin(future);
@@ -110,7 +110,7 @@ async fn drop_a_call(call: Call, times: u32, mutex: &Mutex, other: &Mutex) {
     }
 }
 
-/// The lease is half a minute: whoever gets in now was let in.
+/// Asserts a quick acquire. With a 30 s lease, that proves a release.
 async fn had_quickly(other: &Mutex, what: &dyn std::fmt::Debug) {
     let started = Instant::now();
     let guard = soon("the lock", other.lock())
@@ -129,7 +129,7 @@ async fn drop_everywhere(mutex: &Mutex, other: &Mutex) {
         for times in 1..=8 {
             drop_a_call(call, times, mutex, other).await;
             had_quickly(other, &(call, times)).await;
-            // The same process is not in its own way either.
+            // The same keeper can acquire again too.
             had_quickly(mutex, &(call, times)).await;
         }
     }
@@ -159,7 +159,7 @@ async fn a_call_dropped_at_any_point_leaves_nothing_embedded() {
 
 type Belongs = fn(&Request) -> bool;
 
-/// The calls that send a request of their own, with a way to know it.
+/// The calls that send a request, each with a predicate that recognises it.
 const SENDING: [(Call, Belongs); 5] = [
     (Call::Lock, is_acquire),
     (Call::TryLock, is_acquire),
@@ -174,14 +174,14 @@ enum Held {
     Reply,
 }
 
-/// Drops each call while its first request, or the reply to it, is kept back.
+/// Drops each call while the proxy holds its first request or the reply.
 async fn drop_while_held(stage: &Stage, held: Held) {
     let limit = ms(700);
     let other = stage.mutex(&stage.keeper().await, "held");
     for (call, belongs) in SENDING {
         let keeper = stage.far_keeper(limit).await;
         let mutex = stage.mutex(&keeper, "held");
-        // The scripts are loaded, so that the first request is the one.
+        // Load the scripts, so that the rule matches the intended request.
         had_quickly(&mutex, &call).await;
         let guard = match call {
             Call::Unlock | Call::Extend => Some(mutex.lock().await.unwrap()),
@@ -211,12 +211,12 @@ async fn drop_while_held(stage: &Stage, held: Held) {
                 () = rule.fired() => {}
             }
         }
-        // It is gone, and what it asked for is still on its way.
+        // The call is dropped, but its request is still in flight.
         had_quickly(&other, &(call, held)).await;
         rule.release();
         had_quickly(&other, &(call, held)).await;
         had_quickly(&mutex, &(call, held)).await;
-        // A late copy may have run after all; it is found and undone.
+        // The delayed request may still have run. The clean-up must undo it.
         tokio::time::sleep(limit).await;
         stage.nothing_left().await;
         assert_eq!(keeper.close().await.unconfirmed, Vec::<String>::new());
@@ -231,13 +231,13 @@ async fn a_call_dropped_before_its_held_request_leaves_nothing(layout: Layout) {
     drop_while_held(&Stage::new(layout), Held::Request).await;
 }
 
-/// The grant to a waiter, or its way back, is kept back while the waiter goes away.
+/// The waiter is dropped while the proxy holds its acquire request or the reply.
 async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
     let stage = Stage::new(layout);
     let other = stage.mutex(&stage.keeper().await, "granted");
     for held in [Held::Request, Held::Reply] {
         let keeper = stage.far_keeper(ms(700)).await;
-        // With a fixed lease the waiter asks for it, also where the lock is passed on to it.
+        // A fixed lease makes the waiter send a request even after a remote hand-off.
         let lease = Lease::fixed(Duration::from_secs(30));
         let mutex = stage.mutex(&keeper, "granted").lease(lease);
         had_quickly(&mutex, &held).await;
@@ -257,7 +257,7 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
         rule.fired().await;
         waiting.abort();
         assert!(waiting.await.unwrap_err().is_cancelled());
-        // The keeper's own connection is stuck: the grant is given back all the same.
+        // The grant is released although the keeper's connection is stuck.
         had_quickly(&other, &held).await;
         rule.release();
         had_quickly(&mutex, &held).await;
@@ -266,7 +266,7 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
     }
 }
 
-/// Callers that go away at random points, on few names, from two processes.
+/// Callers of two keepers contend for a few names and are cancelled at random points.
 async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
     let seed = fastrand::u64(..);
     println!("seed {seed}");

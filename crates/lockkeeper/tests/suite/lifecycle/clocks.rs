@@ -1,4 +1,4 @@
-//! Which clock decides: the holder's own, which counts sleep, and the server's. Never a wall clock.
+//! Only the holder's boot clock and the server's clock matter. The client's wall clock never does.
 
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -46,7 +46,7 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
     let lost = [tokio::spawn(renewed.lost()), tokio::spawn(fixed.lost())];
     tokio::task::yield_now().await;
 
-    // The boot clock moves an hour while the monotonic one, and with it every timer, stood still.
+    // Simulate a suspend: the boot clock advances an hour, but the monotonic clock and the timers do not.
     clock.put_forward(Duration::from_secs(3600));
     let woken = Instant::now();
     for guard in [&renewed, &fixed] {
@@ -75,7 +75,7 @@ async fn a_restored_machine_learns_that_its_hold_expired(layout: Layout) {
     let other = stage.mutex(&stage.keeper().await, "restored");
     let mutex = stage.mutex(&keeper, "restored").lease(Lease::renewed(ms(900)));
     let guard = mutex.lock().await.unwrap();
-    // The machine's snapshot: its clock stands, the server's goes on.
+    // Simulate a VM snapshot: the client's clock stops while the server's continues.
     clock.stop();
     let next = soon("the next holder", other.lock()).await.unwrap();
     assert_eq!(
@@ -105,7 +105,7 @@ fn wall_clock() -> u64 {
 
 async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
     let stage = Stage::new(layout);
-    // With the margin two clocks may run apart by more than the hundredth that drift alone covers.
+    // The drift allowance covers a 1 % difference in clock rate. The margin covers more.
     for (pace, margin) in [(980_000_u64, None), (990_000, Some(Duration::ZERO))] {
         let clock = SteeredClock::with_pace(pace);
         let keeper = steered(&stage, &clock).await;
@@ -116,7 +116,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
                 mutex = mutex.margin(margin);
             }
             let guard = mutex.lock().await.unwrap();
-            // Each sample is an upper bound of the moment at which the holder stops to believe.
+            // Each sample is an upper bound of the holder's deadline.
             let believed_until = (0..50)
                 .map(|_| {
                     let remaining = u64::try_from(guard.remaining().as_micros()).unwrap();
@@ -161,8 +161,8 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
     assert_eq!(next.state(), HoldState::Held);
 }
 
-/// No part of the library reads a wall clock, but for the embedded engine: it is the server, and its time begins with one
-/// look at it, so that tokens rise across restarts.
+/// No lock decision reads a wall clock. The embedded engine acts as the server and reads it once, so that tokens rise
+/// across restarts.
 #[test]
 fn the_library_reads_no_wall_clock() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
@@ -173,7 +173,7 @@ fn the_library_reads_no_wall_clock() {
         for entry in std::fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                // Unit tests may read what they like.
+                // Unit tests are exempt.
                 if !path.ends_with("tests") {
                     folders.push(path);
                 }
@@ -197,8 +197,7 @@ fn the_library_reads_no_wall_clock() {
     }
     assert!(files > 30, "the sources were looked through: {files}");
     looks.sort();
-    // The embedded engine's server time begins there, and the doctor compares the wall clock with the server's: that decides
-    // nothing.
+    // The embedded engine seeds its server time. The doctor only reports the offset from the server's clock.
     let allowed = ["engine/embedded/mod.rs", "engine/redis/diagnosis/facts.rs"];
     assert_eq!(looks.len(), allowed.len(), "{looks:?}");
     for (look, allowed) in looks.iter().zip(allowed) {

@@ -1,4 +1,4 @@
-//! Elections by processes that are killed and that stand still.
+//! Elections whose leader process is killed or frozen.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use lockkeeper::{Layout, Lease};
 use super::stage::{SOON, Stage, ms, soon};
 use super::worker::Worker;
 
-/// A gap of at most the lease and a re-check, whoever dies.
+/// A new leader follows within the lease plus a re-check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_costs_its_lease() {
     let stage = Stage::new(Layout::Redisson);
@@ -44,7 +44,7 @@ async fn a_killed_leader_costs_its_lease() {
     }
 }
 
-/// A leader that stood still past its lease knows at its first look that it leads no more.
+/// A leader frozen past its lease sees the loss at its first check after resuming.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_leader_finds_itself_deposed() {
     let stage = Stage::new(Layout::Redisson);

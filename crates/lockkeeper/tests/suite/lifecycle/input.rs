@@ -1,4 +1,4 @@
-//! What comes from users and from other programs: durations, names, numbers.
+//! Unusual input from users and other programs: durations, names and numbers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,7 +49,7 @@ async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout:
     assert!(matches!(margin, Err(Error::Lease(LeaseError::ConsumedByMargin { .. }))));
     assert_eq!(keeper.round_trips(), sent, "nothing was sent");
 
-    // An extension by nothing must not end the hold, nor claim success.
+    // An invalid extension must fail without ending the hold.
     let guard = mutex.lease(Lease::fixed(Duration::from_secs(20))).lock().await.unwrap();
     let sent = keeper.round_trips();
     for duration in refused {
@@ -234,7 +234,7 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
         assert!(other.inspect(name).await.unwrap().is_held());
         let waiting = tokio::spawn(async move { second.lock().await });
-        // Beside the lock and its token, and the channel: a queue with its channel, and one of the waiter's process.
+        // Lock key, token key and channel. Redisson's layout adds the queue, its channel and the process channel.
         let all = if stage.layout == Layout::Plain { 3 } else { 6 };
         let keys = wait_until("a waiter", SOON, async || {
             let mut keys = stage.server.keys().await;

@@ -1,4 +1,4 @@
-//! Runs made once in a period, by processes that race and die.
+//! Job locks in processes that race and die.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ async fn processes_race_and_one_begins(layout: Layout) {
     let least = ms(400);
     let mut last: Option<(Instant, u64)> = None;
     let mut rounds = 0;
-    // All try, over and over, without any pause, and each run is over as soon as it has begun.
+    // All workers try in a tight loop, and each run ends immediately.
     while rounds < 5 {
         let before = Instant::now();
         for worker in &mut workers {
@@ -33,7 +33,7 @@ async fn processes_race_and_one_begins(layout: Layout) {
         assert!(begun.len() <= 1, "{begun:?}");
         let Some(token) = begun.pop() else { continue };
         if let Some((began, previous)) = last {
-            // The run before began before its answer came, and this one not before it was asked for.
+            // The span from the previous request to this reply contains the starts of both runs.
             assert!(Instant::now() - began >= least, "{:?}", Instant::now() - began);
             assert!(token > previous);
         }

@@ -14,7 +14,7 @@ in_both_layouts!(
     the_other_layout_is_refused_and_kept,
 );
 
-/// A command that makes a key of a kind that is no mutex of this layout.
+/// Commands that each create a key which is not a mutex of this layout.
 fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
     let mut makers = vec![
         vec!["RPUSH", "K", "a", "b"],
@@ -56,7 +56,7 @@ async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
         assert!(stage.left("K").await > 50_000);
         assert_eq!(stage.server.keys().await, ["K"], "nothing beside it");
         let _: () = stage.ask(&["DEL", "K"]).await;
-        // The failure is the key's, not the handle's.
+        // The handle works again once the key is gone.
         let guard = soon("the lock without the key", mutex.lock()).await.unwrap();
         assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
         let _: () = stage.ask(&["FLUSHALL"]).await;

@@ -1,4 +1,4 @@
-//! A grant that comes when its lease is over is given to nobody.
+//! A grant that arrives after its lease expired is never returned to a caller.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,7 @@ fn owners_asking(stage: &Stage) -> usize {
     owners.len()
 }
 
-/// Freezes the server from the moment at which an acquire is on its way until its lease is over.
+/// Freezes the server during an acquire, for longer than the lease.
 async fn freeze_over_an_acquire(stage: &Stage) {
     stage.proxy.clear_log();
     stage.server.freeze();
@@ -78,7 +78,7 @@ async fn a_late_grant_to_a_waiter_is_not_given_out(layout: Layout) {
         !stage.server.pubsub_channels().await.is_empty()
     })
     .await;
-    // The reply that grants is kept back; in the plain layout other looks may come before.
+    // Hold the granting reply. In the plain layout, polls may precede it.
     let held = stage.proxy.on(Matcher::command("EVALSHA").when(is_acquire)).hold();
     guard.unlock().await.unwrap();
     held.fired().await;

@@ -1,4 +1,4 @@
-//! Hand-over between callers of one process: fast, bounded, and invisible otherwise.
+//! Local hand-off between callers of one process: fast, bounded, and otherwise invisible.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ in_both_layouts!(
 
 type Locking<'a> = Pin<Box<dyn Future<Output = Result<MutexGuard, Error>> + 'a>>;
 
-/// Takes a place in line without waiting for the lock.
+/// Enqueues a caller by polling its future once.
 fn in_line(mutex: &Mutex) -> Locking<'_> {
     let mut locking: Locking<'_> = Box::pin(mutex.lock());
     let polled = locking.as_mut().poll(&mut Context::from_waker(Waker::noop()));
@@ -38,7 +38,7 @@ fn in_line(mutex: &Mutex) -> Locking<'_> {
     locking
 }
 
-/// A process whose clock stands, with a hold whose block of tokens was asked for with callers waiting.
+/// A keeper with a stopped clock, whose hold has reserved a block of tokens for waiting callers.
 struct Turns {
     stage: Stage,
     keeper: Keeper,
@@ -62,7 +62,9 @@ impl Turns {
         }
     }
 
-    /// The first holder, with `waiting` others behind it. The first hold had nobody waiting, so it is given back.
+    /// Returns a guard with `waiting` callers queued behind it.
+    ///
+    /// The very first hold is released, because it had no waiters and reserved no block.
     async fn begin(&self, waiting: usize) -> (MutexGuard, Vec<Locking<'_>>) {
         let lone = soon("the first lock", self.mutex.lock()).await.unwrap();
         let mut line: Vec<Locking<'_>> = (0..=waiting).map(|_| in_line(&self.mutex)).collect();
@@ -149,7 +151,7 @@ async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
             assert!(second.token().get() > last, "the next grant is above the block");
         }
         second.unlock().await.unwrap();
-        // Whatever is left of a block ends with its hold.
+        // Unused tokens of a block are discarded with the hold.
         let after = turns.mutex.lock().await.unwrap();
         assert!(after.token().get() > last);
         drop(after);
@@ -173,7 +175,7 @@ async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
         assert!(remaining >= trusted, "{index}: {remaining:?} of {trusted:?}");
         assert_eq!(remaining, started - ms(15) * index, "a hand-over moves no deadline");
     }
-    // The key lives as much longer as the clocks may run apart in the time of the turns.
+    // The TTL includes the clock drift allowed during the hand-off budget.
     assert!(turns.stage.left("turns").await <= 5051);
 }
 
@@ -203,7 +205,7 @@ async fn a_hold_gone_on_the_server_is_not_handed_off(layout: Layout) {
     let (first, mut line) = turns.begin(1).await;
     let owner = first.owner().to_owned();
     let _: () = turns.stage.ask(&["DEL", "turns"]).await;
-    // To the next renewal.
+    // Advance to the next renewal.
     turns.clock.put_forward(ms(301));
     assert_eq!(soon("the loss", first.lost()).await, LossReason::GoneOnServer);
     assert_eq!(first.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
@@ -217,7 +219,7 @@ async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
     let turns = Turns::new(layout, builder, long_lease()).await;
     let (first, mut line) = turns.begin(1).await;
     let owner = first.owner().to_owned();
-    // Past the time at which a renewal should have come.
+    // Advance until the renewal is overdue.
     turns.stage.server.freeze();
     turns.clock.put_forward(Duration::from_secs(35));
     assert_eq!(first.state(), HoldState::Doubtful);
@@ -255,7 +257,7 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
             });
         }
         let mut waits = Vec::new();
-        // So many turns of the other, and so many hand-overs that there was something to get under.
+        // Continue until both the other process's acquires and the local hand-offs are numerous enough.
         for _ in 0..200 {
             if waits.len() >= 20 && passed_on.load(Ordering::Relaxed) > 50 {
                 break;
@@ -297,8 +299,7 @@ async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
     assert!(slow.times_fired() >= 9);
 }
 
-/// The first caller's own attempt is under way when others line up behind it; then it is told "busy", and waits with them
-/// or gives up.
+/// Callers queue behind a direct attempt that is in flight. It is refused, and its caller then waits or gives up.
 async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
     let stage = Stage::new(layout);
     let holder = stage.mutex(&stage.keeper().await, "line");
@@ -318,7 +319,7 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
         assert!(tokio::time::timeout(ms(10), &mut first).await.is_err());
         held.fired().await;
         let mut line: Vec<Locking<'_>> = (0..2).map(|_| in_line(&mutex)).collect();
-        // The line's own task sees the attempt under way, and waits for its end.
+        // Let the dispatcher see the direct attempt and wait for its result.
         tokio::time::sleep(ms(50)).await;
         held.release();
         let told = Instant::now();
@@ -332,7 +333,7 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
                 "{ended:?}"
             );
         }
-        // The first of the line is polled again for its answer to be read.
+        // Poll the first caller again, so that it reads its reply.
         let listening = wait_until("a subscriber", ms(900), async || {
             !stage.server.pubsub_channels().await.is_empty()
         });

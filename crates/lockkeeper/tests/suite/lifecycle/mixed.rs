@@ -1,5 +1,6 @@
-//! Everything at once: several processes, hot and cold names, killed and frozen workers, a server that crashes and comes
-//! back with its data. Who believed to hold what is recorded and judged.
+//! A mixed run with several processes, hot and cold names, killed and frozen workers, and server crashes.
+//!
+//! The server restarts with its data. The history checker verifies the recorded holds.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,7 +24,7 @@ const COLD_NAMES: u32 = 20;
 const LEASE: Duration = Duration::from_secs(1);
 const WAIT: Duration = Duration::from_secs(3);
 
-/// How long the run lasts, in seconds; more than the default for a soak.
+/// The environment variable that sets the run's length in seconds.
 const SOAK: &str = "LOCKKEEPER_SOAK_SECONDS";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -42,7 +43,7 @@ async fn kinds() {
     run(Mix::Kinds).await;
 }
 
-/// What the callers use.
+/// The locks that the callers use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mix {
     Redisson,
@@ -56,7 +57,7 @@ impl Mix {
         all.into_iter().find(|mix| format!("{mix:?}") == text).expect("a mix")
     }
 
-    /// A lock of this name, at random where there are several.
+    /// Returns a lock for `name`, of a random kind if the mix has several.
     fn mutex(self, keeper: &Keeper, name: &str, random: &mut fastrand::Rng) -> Mutex {
         match (self, random.u32(0..6)) {
             (Self::Plain, _) => keeper.mutex(name).layout(Layout::Plain),
@@ -78,9 +79,9 @@ struct Run {
     files: Vec<PathBuf>,
     /// Processes that were killed, with the moment at which they were gone.
     killed: Vec<(String, u64)>,
-    /// Moments at which a disturbance was over.
+    /// The times at which each fault ended.
     healed: Vec<u64>,
-    /// What workers said that have ended.
+    /// Output lines of workers that have exited.
     said: Vec<String>,
     seed: u64,
 }
@@ -116,7 +117,7 @@ impl Run {
         self.start_worker().await;
     }
 
-    /// For longer than a lease; and another one for a pause that costs no lock, whenever it comes.
+    /// Freezes one worker for longer than a lease, and another so briefly that it must keep its locks.
     async fn freeze_workers(&mut self) {
         let [_, (_, long), (_, short), ..] = &*self.workers else {
             unreachable!("there are {WORKERS}")
@@ -136,7 +137,7 @@ impl Run {
         self.healed.push(boot_time_ns());
     }
 
-    /// Reads what a worker said until its end.
+    /// Collects a worker's output until it exits.
     async fn listen(&mut self, process: &mut Process) {
         while let Ok(line) = process.next_line(ms(5000)).await {
             if let Some(line) = line.strip_prefix("> ") {
@@ -168,12 +169,12 @@ async fn run(mix: Mix) {
     for _ in 0..WORKERS {
         run.start_worker().await;
     }
-    // The last seconds are quiet, so that the way back to work can be seen.
+    // Inject no faults in the last seconds, so that the recovery is visible.
     let quiet = LEASE * 2 + ms(500);
     let end = Instant::now() + Duration::from_secs(seconds);
     for round in 0_u64.. {
         tokio::time::sleep(ms(500)).await;
-        // Each disturbance at least once, however slow the machine.
+        // Inject each fault at least once, however slow the machine is.
         if round >= 4 && Instant::now() + quiet > end {
             break;
         }
@@ -222,7 +223,7 @@ async fn judge(run: &Run) {
     assert!(run.healed.len() >= 4, "{} disturbances", run.healed.len());
     assert!(guarded.writes > 100, "{guarded:?}");
     assert_eq!(stale, 0, "a believed holder's write was refused: {said:?}");
-    // A write that came after its writer's deadline harms at most itself and the one it ran into.
+    // A write after its writer's deadline loses at most two updates: itself and a concurrent one.
     assert!(blind.lost_updates <= 2 * late, "{blind:?} with {late} late writes");
     assert!(harmed <= late, "{harmed} holders were harmed by {late} late writes");
     for at in &run.healed {
@@ -242,8 +243,10 @@ async fn judge(run: &Run) {
     nothing_left(&run.server).await;
 }
 
-/// After the leases only records are left, and each of them ends by itself. Redisson's own do not: the tokens of the fenced mutex, and the
-/// queue of the fair one, in which a process that was killed keeps its place until somebody looks.
+/// Asserts that only expiring records remain after the leases.
+///
+/// Two of Redisson's structures are exempt: the fenced mutex's token, and the fair mutex's queue. A killed waiter stays
+/// in that queue until the next request.
 async fn nothing_left(server: &RedisServer) {
     let ours = async || {
         let mut keys = server.keys().await;
@@ -267,7 +270,7 @@ async fn nothing_left(server: &RedisServer) {
     }
 }
 
-/// The worker's side; ends when its input does.
+/// The worker's main function. Runs until standard input closes.
 pub(super) fn work(arguments: &[&str]) {
     let [url, mix, file, name, guarded, blind, seed] = arguments else {
         panic!("arguments: {arguments:?}")
@@ -279,7 +282,7 @@ pub(super) fn work(arguments: &[&str]) {
     let over = Arc::new(AtomicBool::new(false));
     let told = Arc::clone(&over);
     std::thread::spawn(move || {
-        // Its end is the sign to stop, or the end of the test.
+        // Standard input closes when the test stops the worker or exits.
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         told.store(true, Ordering::SeqCst);
     });
@@ -326,7 +329,7 @@ fn is_lost(guard: &MutexGuard) -> bool {
 }
 
 fn deadline(guard: &MutexGuard) -> u64 {
-    // Read first, so that the deadline is never told too late.
+    // Read the clock first, so that the recorded deadline is never too late.
     let now = boot_time_ns();
     now + u64::try_from(guard.remaining().as_nanos()).unwrap()
 }
@@ -359,7 +362,7 @@ impl Caller {
                     if self.random.bool() {
                         drop(guard);
                     } else {
-                        // A lost hold or a server that is away: told, and seen in the history.
+                        // A lost hold or an unreachable server is expected here, and shows in the history.
                         let _ = guard.unlock().await;
                     }
                 }
@@ -374,7 +377,7 @@ impl Caller {
         }
     }
 
-    /// Reads, thinks and writes, as code under a lock does, in both kinds of store.
+    /// Does a read-modify-write on both the fenced and the unfenced register.
     async fn change_the_shared(&mut self, guard: &MutexGuard, hold: &RecordedHold) {
         let seen = self.blind.read().unwrap();
         if self.random.u8(..) < 8 {
@@ -406,7 +409,7 @@ impl Caller {
             tokio::time::sleep(Duration::from_micros(self.random.u64(0..3000))).await;
             return;
         }
-        // Longer than the lease, so that it lives by its renewals.
+        // Hold for longer than the lease, so that renewals are needed.
         let started = Instant::now();
         while started.elapsed() < LEASE + LEASE / 2 && !is_lost(guard) {
             tokio::time::sleep(ms(50)).await;

@@ -1,7 +1,7 @@
-//! The lives of holds and of those who hold them: renewal, loss, pauses, crashes, cancelled calls, hand-over.
+//! The life cycle of holds and holders: renewal, loss, pauses, crashes, cancelled calls and local hand-off.
 //!
-//! Each test acts one case out on a real server, with a second process where a crash or a pause is the point.
-//! `tests/README.md` tells which case is which test. The long run of [`mixed`] can be made longer:
+//! Each test uses a real server, and a second process if it needs a crash or a pause. `tests/README.md` maps cases to
+//! tests. To run [`mixed`] for longer:
 //!
 //! ```sh
 //! LOCKKEEPER_SOAK_SECONDS=600 cargo test -p lockkeeper --test suite lifecycle::mixed -- --nocapture

@@ -67,7 +67,7 @@ async fn a_guard_is_given_up_in_another_thread(layout: Layout) {
     std::thread::spawn(move || drop(guard)).join().unwrap();
     drop(soon("the lock dropped elsewhere", other.lock()).await.unwrap());
 
-    // Taken by one task, extended and given up by another.
+    // Acquired by one task, extended and released by another.
     let guard = soon("the lock", mutex.lock()).await.unwrap();
     let unlocked = tokio::spawn(async move {
         guard.extend(Duration::from_secs(40)).await.unwrap();
@@ -87,7 +87,7 @@ async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
         let guard = waiter.wait(Duration::from_secs(20)).lock().await;
         guard.map(|guard| (guard.remaining(), guard))
     });
-    // Three leases of the waiter's pass while it waits.
+    // The wait lasts three times the waiter's lease.
     tokio::time::sleep(lease * 3).await;
     assert!(!waiting.is_finished(), "a wait is not cut by its lease");
     guard.unlock().await.unwrap();
@@ -97,7 +97,7 @@ async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
     drop(next);
 }
 
-/// The holder keeps it for 20 s; the waiter, whose lease is 12 s, gets it then and has all 12.
+/// After waiting for 20 s, the waiter still gets its full lease of 12 s.
 #[tokio::test(start_paused = true)]
 async fn a_patient_waiter_gets_its_whole_lease() {
     let keeper = Keeper::embedded();

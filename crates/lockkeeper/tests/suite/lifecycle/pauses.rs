@@ -1,4 +1,4 @@
-//! A holder that is frozen past its lease and goes on as if nothing had happened.
+//! A holder is frozen past its lease and then resumes its work.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layou
         let token: u64 = held.split(' ').next().unwrap().parse().unwrap();
         assert_eq!(worker.ask(&format!("write {address} {round}")).await, "Ok(())");
         worker.0.freeze();
-        // Asked while it stands: its first look is the first thing it does when it goes on.
+        // Send the commands while it is frozen, so that it checks its state first on resuming.
         worker.send("state");
         worker.send(&format!("write {address} -1"));
         worker.send("lost");

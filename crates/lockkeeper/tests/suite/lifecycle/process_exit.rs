@@ -1,4 +1,4 @@
-//! The end of the holder's process, in every way it can come; and a fork.
+//! The holder's process exits, is killed or forks.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ async fn locked(worker: &mut Worker, name: &str, lease: Duration) {
     worker.ask(&format!("lock {name} {}", lease.as_millis())).await;
 }
 
-/// The next holder comes when the dead one's lease is over.
+/// Asserts that the lock is available once the dead holder's lease expires.
 async fn next_within_the_lease(stage: &Stage, name: &str, how: &str) {
     let mutex = stage.mutex(&stage.keeper().await, name);
     let started = Instant::now();
@@ -51,7 +51,7 @@ async fn an_exit_with_a_guard_costs_the_lease(layout: Layout) {
 async fn an_exit_after_releasing_costs_nothing(layout: Layout) {
     let stage = Stage::new(layout);
     let mutex = stage.mutex(&stage.keeper().await, "flushed");
-    // Closed in good order, or flushed as the last handle goes. The lease is much longer than the test.
+    // The worker calls `close` or drops its last handle. The lease is much longer than the test.
     for orders in [&["close", "exit"][..], &["leave"]] {
         for _ in 0..3 {
             let mut worker = Worker::start(&stage.server.url(), layout);
@@ -99,7 +99,7 @@ async fn a_forked_child_holds_nothing(layout: Layout) {
     let mut worker = Worker::start(&stage.server.url(), layout);
     let held = worker.ask("lock forked 60000").await;
     let owner = held.split(' ').nth(1).unwrap().to_owned();
-    // State of the guard, re-entry, unlock; and whether a lock of its own has another owner.
+    // The child reports the guard's state, re-entry, unlock, and whether a new lock gets a new owner id.
     let seen = worker.ask("fork other").await;
     assert_eq!(seen, "Lost(Forked) false Err(Lost(Forked)) Ok(true)");
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Renewal: it survives trouble, ends with the hold, covers the hold alone, and never takes a lock again.
+//! Renewal survives faults, stops with the hold, touches no other hold, and never re-acquires a lock.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ fn is_lost(guard: &MutexGuard) -> bool {
     matches!(guard.state(), HoldState::Lost(_))
 }
 
-/// Watches for `span` that the guard holds and nobody else gets in.
+/// Asserts for `span` that the guard stays held and `other` cannot acquire.
 async fn stays_held(guard: &MutexGuard, other: &Mutex, span: Duration) {
     let started = Instant::now();
     while started.elapsed() < span {
@@ -96,7 +96,7 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
         let guard = mutex.lock().await.unwrap();
         let owner = guard.owner().to_owned();
         if round % 2 == 0 {
-            // Given up while its renewal is running, else right after the grant.
+            // Some rounds release after renewal has started, the others right after the grant.
             wait_until("a renewal", SOON, async || !stage.renewals_of(&owner).is_empty()).await;
         }
         match round % 3 {
@@ -113,7 +113,7 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
     stage.nothing_left().await;
     tokio::time::sleep(lease * 3).await;
     for (owner, given_up) in owners {
-        // A renewal may have been on its way; the next would have come after a third of the lease.
+        // Tolerate a renewal that was in flight. A new one would follow a third of the lease later.
         let late = |request: &Arc<Request>| request.at > given_up + ms(50);
         assert!(!stage.renewals_of(&owner).iter().any(late), "renewed after its release");
     }
@@ -164,7 +164,7 @@ async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
     key_ttls_follow_their_holds(&stage);
 }
 
-/// By the server's own record: nobody's expiry is touched between an end and the next grant.
+/// Asserts from the append-only file that no TTL changes between a release and the next grant.
 fn key_ttls_follow_their_holds(stage: &Stage) {
     let mut held: HashMap<String, bool> = HashMap::new();
     let mut grants = 0;
@@ -199,7 +199,7 @@ async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
         .into_iter()
         .map(Result::unwrap)
         .collect();
-    // One is gone, one is of another type, one is somebody else's.
+    // One key is deleted, one gets another type, and one gets another owner.
     let _: () = stage.ask(&["DEL", "batch:7"]).await;
     let _: () = stage.ask(&["DEL", "batch:8", "batch:9"]).await;
     let _: () = stage.ask(&["RPUSH", "batch:8", "x"]).await;
@@ -299,7 +299,7 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
         .lock()
         .await
         .unwrap();
-    // What a backward step of the server's clock looks like from inside.
+    // A backward step of the server's clock has the same effect as a longer TTL.
     let far = || stage.ask::<()>(&["PEXPIRE", "stepped", "3600000"]);
     let cut_to = async |longest: i64| {
         wait_until("a cut life", SOON, async || {
@@ -390,7 +390,7 @@ async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-/// Three seconds of work, extend, three more, extend, three more: with a lease of five.
+/// Two extensions let nine seconds of work finish under a five-second lease.
 #[tokio::test(start_paused = true)]
 async fn work_and_extend_in_turn_outlast_the_lease() {
     let keeper = Keeper::embedded();

@@ -10,7 +10,7 @@ use crate::scripts::is_renewal;
 use lockkeeper_testkit::{Proxy, RedisServer, boot_time_ns, wait_until};
 use redis::{FromRedisValue, cmd};
 
-/// Long enough for anything that is to happen, short enough to fail a hung test.
+/// A generous time limit whose only purpose is to fail a hung test.
 pub(super) const SOON: Duration = Duration::from_secs(15);
 
 pub(super) const fn ms(count: u64) -> Duration {
@@ -25,7 +25,7 @@ pub(super) async fn soon<F: Future>(what: &str, future: F) -> F::Output {
     }
 }
 
-/// A server, a network that can misbehave, and a layout.
+/// A server, a proxy for network faults, and a layout.
 pub(super) struct Stage {
     pub(super) server: RedisServer,
     pub(super) proxy: Proxy,
@@ -37,7 +37,7 @@ impl Stage {
         Self::on(RedisServer::start(), layout)
     }
 
-    /// Keeps an append-only file, which tells afterwards what really ran.
+    /// Enables the append-only file, which records what the server really wrote.
     pub(super) fn with_record(layout: Layout) -> Self {
         Self::on(RedisServer::builder().append_only().start(), layout)
     }
@@ -47,7 +47,7 @@ impl Stage {
         Self { server, proxy, layout }
     }
 
-    /// A keeper straight to the server.
+    /// A keeper that bypasses the proxy.
     pub(super) async fn keeper(&self) -> Keeper {
         Keeper::connect(&self.server.url()).await.expect("a running server")
     }
@@ -71,7 +71,7 @@ impl Stage {
         self.server.query(&request).await
     }
 
-    /// Milliseconds that a key has left, as the server tells: -1 without expiry, -2 without a key.
+    /// The `PTTL` of a key: -2 if it is missing, -1 if it has no expiry.
     pub(super) async fn left(&self, key: &str) -> i64 {
         self.ask(&["PTTL", key]).await
     }
@@ -80,7 +80,7 @@ impl Stage {
         self.ask(&["EXISTS", key]).await
     }
 
-    /// Who holds a lock by the server's own record.
+    /// The owner id stored under `name` on the server.
     pub(super) async fn holder(&self, name: &str) -> Option<String> {
         match self.layout {
             Layout::Plain => self.ask(&["GET", name]).await,
@@ -116,7 +116,7 @@ impl Stage {
     }
 }
 
-/// The arguments of a script call behind its keys, split into those that are owner texts and the others.
+/// Splits the `ARGV` of a script call into owner ids and other arguments.
 pub(super) fn owners_and_numbers(request: &Request) -> (Vec<String>, Vec<String>) {
     let keys: usize = request.argument(1).parse().expect("a number of keys");
     let behind = 2 + keys..request.arguments.len();
@@ -125,16 +125,16 @@ pub(super) fn owners_and_numbers(request: &Request) -> (Vec<String>, Vec<String>
         .partition(|text| text.len() > 36 && text.as_bytes()[36] == b':')
 }
 
-/// A deadline clock in the test's hand: it runs with the machine's until it is stopped, and can be put forward.
+/// A deadline clock that the test can stop and advance. Otherwise it follows the machine's clock.
 #[derive(Clone, Debug)]
 pub(super) struct SteeredClock(Arc<Steering>);
 
 #[derive(Debug)]
 struct Steering {
     ahead: AtomicU64,
-    /// Nanoseconds at which it stands; 0 while it runs.
+    /// The time at which the clock was stopped, in nanoseconds. 0 while it runs.
     stands_at: AtomicU64,
-    /// How far it gets in a million nanoseconds.
+    /// Nanoseconds that the clock advances per million real nanoseconds.
     pace: u64,
     origin: u64,
 }
@@ -144,7 +144,7 @@ impl SteeredClock {
         Self::with_pace(1_000_000)
     }
 
-    /// A clock that runs slow or fast, in millionths.
+    /// A slow or fast clock. A `pace` of 1,000,000 is real time.
     pub(super) fn with_pace(pace: u64) -> Self {
         Self(Arc::new(Steering {
             ahead: AtomicU64::new(0),
@@ -170,7 +170,7 @@ impl SteeredClock {
             .store(u64::try_from(now.as_nanos()).unwrap(), Ordering::SeqCst);
     }
 
-    /// Goes on from where it stood, as the clock of a machine that was restored does.
+    /// Resumes from the stopped time, like the clock of a restored VM.
     pub(super) fn go_on(&self) {
         let stood_at = self.0.stands_at.load(Ordering::SeqCst);
         let running = self.0.paced();

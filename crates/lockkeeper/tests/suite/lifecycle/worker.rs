@@ -1,6 +1,6 @@
-//! The second process of the tests: this very program, started again for one hidden test.
+//! The worker process: this test binary, started again to run one ignored test.
 //!
-//! It takes orders, one a line, and answers each with one line. The process can be killed and frozen, which a task cannot.
+//! It reads one command per line and replies with one line. Unlike a task, it can be killed and frozen.
 
 use std::io::BufRead;
 use std::process::Command;
@@ -28,7 +28,7 @@ pub(super) fn start(role: &str, arguments: &[String]) -> Process {
     Process::from_command(command).expect("a second process")
 }
 
-/// A process that takes orders.
+/// A process that runs commands from the test.
 pub(super) struct Worker(pub(super) Process);
 
 impl Worker {
@@ -56,7 +56,7 @@ fn role() {
     let Ok(role) = std::env::var(ROLE) else { return };
     let arguments = std::env::var(ARGUMENTS).expect("arguments beside the role");
     let arguments: Vec<&str> = arguments.split('\n').collect();
-    // The test runner has begun a line.
+    // End the line that the test runner has started.
     println!();
     match role.as_str() {
         "orders" => tokio::runtime::Builder::new_current_thread()
@@ -196,10 +196,9 @@ fn job_lock(keeper: &Option<Keeper>, name: &str, layout: Layout, least: &str, mo
         .at_most(milliseconds(most))
 }
 
-/// Forks, and goes on in the child: the parent ends at once, without any destructor.
+/// Forks and continues in the child. The parent exits at once, without running destructors.
 fn become_a_child() {
-    // A fork copies every lock as it is. One that another thread holds just then is held for ever in the child, which is no
-    // matter of this library's, so the others must be at rest.
+    // Wait until the other threads sleep. An in-process mutex held during the fork would stay locked in the child.
     let started = Instant::now();
     while !others_sleep() {
         assert!(started.elapsed() < Duration::from_secs(10), "threads that never rest");
@@ -213,7 +212,7 @@ fn become_a_child() {
     });
 }
 
-/// Whether all other threads of this process wait for something; taken for granted where the system does not tell.
+/// Whether all other threads of this process sleep. Assumed true without `/proc`.
 fn others_sleep() -> bool {
     let (Ok(threads), Ok(own)) = (
         std::fs::read_dir("/proc/self/task"),
@@ -226,7 +225,7 @@ fn others_sleep() -> bool {
         .filter(|thread| Some(&*thread.file_name()) != own.file_name())
         .all(|thread| {
             let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-            // Behind the name, which stands in parentheses.
+            // The state follows the thread's name, which is in parentheses.
             stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('S'))
         })
 }
