@@ -1,7 +1,8 @@
-//! Distributed locks and synchronizers on Redis and Valkey: many processes on many machines take turns.
+//! Distributed locks and synchronizers on Redis and Valkey.
 //!
-//! A lock here is the same lock that Java services hold with Redisson, or, in the plain layout, the one that services in Python,
-//! Go or Node hold with `SET name value NX PX`. With no server at all, everything runs on an embedded engine inside one process.
+//! Lockkeeper shares its locks with Java services that use Redisson. Its mutex also works with the
+//! `SET name value NX PX` locks of Python, Go and Node.js libraries. An embedded engine runs the same API inside one
+//! process, without a server.
 //!
 //! ```
 //! use lockkeeper::{Error, Keeper};
@@ -12,97 +13,81 @@
 //! let keeper = Keeper::embedded(); // or Keeper::connect("redis://127.0.0.1:6379").await?
 //! let mutex = keeper.mutex("order:1001").wait(Duration::from_secs(5));
 //!
+//! // The lock is renewed in the background for as long as the guard exists.
 //! let guard = mutex.lock().await?;
-//! // Nobody else is here until the guard's deadline, which is renewed in the background.
-//! let fence = guard.token().get(); // to be checked by what is written to
+//! let fence = guard.token().get(); // lets your database reject a former holder's late write
 //! assert!(guard.remaining() > Duration::ZERO);
 //! # let _ = fence;
 //!
-//! // Somebody else's attempt says what is the matter, and never calls a dead server "busy".
+//! // Errors distinguish a busy lock from an unreachable server.
 //! match mutex.try_lock().await {
-//!     Ok(_) => unreachable!("it is held"),
+//!     Ok(_) => unreachable!("the lock is held"),
 //!     Err(error) => assert!(error.is_contention()),
 //! }
 //!
-//! guard.unlock().await?; // or drop it: then it is freed in the background
+//! guard.unlock().await?; // or drop the guard to release in the background
 //! # Ok(()) }
 //! ```
 //!
-//! # What there is
+//! # Where to start
 //!
-//! | object | made by | in one line |
-//! |---|---|---|
-//! | [`Mutex`] | [`Keeper::mutex`] | one at a time; a hold passes between local callers without asking the server |
-//! | | [`Keeper::fair_mutex`] | first come, first served across all processes |
-//! | | [`Keeper::fenced_mutex`] | tokens on Redisson's own key |
-//! | | [`Keeper::spin_mutex`] | waits without pub/sub |
-//! | [`MultiMutex`] | [`Keeper::multi_mutex`] | several names, all or nothing |
-//! | [`RwLock`] | [`Keeper::rwlock`] | many readers or one writer |
-//! | [`Semaphore`] | [`Keeper::semaphore`] | leased permits, back after a crash |
-//! | [`CountingSemaphore`] | [`Keeper::counting_semaphore`] | Redisson's plain counter |
-//! | [`CountDownLatch`] | [`Keeper::latch`] | wait until so many things have happened |
-//! | [`Barrier`] | [`Keeper::barrier`] | so many parties meet, round by round |
-//! | [`Election`] | [`Keeper::election`] | at most one leader, with a rising term |
-//! | [`JobLock`] | [`Keeper::job_lock`] | at most one run in a period |
+//! [`Keeper`] is the client and creates all objects:
+//!
+//! - For mutual exclusion: [`Mutex`] (also [fair](Keeper::fair_mutex), [fenced](Keeper::fenced_mutex) or
+//!   [spinning](Keeper::spin_mutex)), [`MultiMutex`] and [`RwLock`].
+//! - To limit concurrency: [`Semaphore`] and [`CountingSemaphore`].
+//! - To wait for other processes: [`CountDownLatch`] and [`Barrier`].
+//! - To pick one process for a task: [`Election`] and [`JobLock`].
+//!
+//! Synchronous code uses [`blocking`] and [`Keeper::block_on`].
+//!
+//! A keeper [connects](guide::choosing#connecting) to a single server, a Sentinel group, a cluster or a quorum of
+//! independent masters, each with or without TLS. It needs at least Redis 6.2 or Valkey 7.2.
 //!
 //! # What it promises
 //!
-//! - **Nobody else holds the lock until the guard's deadline**, as long as the server neither loses data nor steps its clock,
-//!   and clocks run apart by no more than a hundredth. The deadline lies before the end of the lease on the server, and is counted
-//!   on a clock that goes on while the machine sleeps (on Linux).
-//! - **A loss is told**, by the holder's own clock and no later than the deadline: [`MutexGuard::state`], [`MutexGuard::lost`], and
-//!   [`Mutex::run`], which cancels the work.
-//! - **Each guard has a [fencing token](Token)** that rises from grant to grant.
-//! - **Dropping any future or guard at any point leaves nothing behind** but, at worst, a lease that runs out.
-//! - **A call ends within its [wait](Mutex::wait)**, a frozen or dead server included.
-//! - **Errors are never merged.** Busy, unreachable, refused and lost are different [errors](Error), and each says whether the
-//!   call may have taken effect.
+//! Every lock has a *lease*: it expires unless it is renewed, so a crashed holder cannot block others forever. A guard
+//! is valid until its *deadline*, shortly before the lease expires.
+//!
+//! - **No other caller holds the lock before your guard's deadline.** This assumes that the server keeps its data, its
+//!   clock does not jump, and clocks drift apart by at most 1%. On Linux, time in suspend counts towards the deadline.
+//! - **You learn of a lost lock** from the local clock, at the deadline at the latest. See [`MutexGuard::state`],
+//!   [`MutexGuard::lost`] and [`Mutex::run`], which cancels the work.
+//! - **Each exclusive guard has a [fencing token](Token)** that rises with every grant.
+//! - **You can drop any future or guard at any time.** At worst, the lock stays until its lease expires.
+//! - **A call returns within its [time limit](Mutex::wait)**, even if the server is frozen or down.
+//! - **Errors are specific.** Busy, unreachable, refused and lost are different [errors](Error), and each says whether
+//!   the call may have taken effect.
 //!
 //! # What it does not promise
 //!
-//! - A lock on a server is a lease. A holder that is paused past its deadline, or whose write is slow on the network, can still do
-//!   harm: only a resource that [checks the token](guide::fencing) is safe against that.
-//! - If the server loses the lock (a restart without persistence, an eviction, a flush, a **failover** to a replica that had not
-//!   heard of the grant), it can be granted twice. A renewed hold learns of it at its next renewal.
-//! - There is no order between processes, except of the [fair mutex](Keeper::fair_mutex). Inside a process a mutex is first come, first
-//!   served.
-//! - What a failover costs depends on the [deployment](#where-it-runs).
-//!
-//! # Where it runs
-//!
-//! The server must be Redis 6.2, Valkey 7.2, or later. The guide's chapter on [failover](guide::failover) has the exact conditions
-//! under which each of these is exclusive.
-//!
-//! | deployment | by | when servers die |
-//! |---|---|---|
-//! | embedded | [`Keeper::embedded`] | it lives and dies with its process |
-//! | one server | `redis://host` | what it keeps is what its persistence keeps |
-//! | Sentinel | `redis+sentinel://one,two,three/name` | the new master is found at once, and what is held is held on or told lost; a grant that was not copied can be granted twice |
-//! | replicas that confirm | [`KeeperBuilder::replicas`] | a grant counts only when so many replicas have it; with all that can be promoted, it survives |
-//! | cluster | `redis+cluster://one,two,three` | each name lives on its shard, which fails over as on Sentinel; the others go on |
-//! | several independent masters | `quorum://one,two,three`, for mutexes and multi mutexes | more than half of them decide: it survives fewer than half of them |
-//! | with a quarantine | `?quarantine=TIME`, not on a cluster | after a loss of data or a failover nothing is granted until all old holds are over |
-//!
-//! One server and a cluster also over [TLS](guide::security): `rediss://` and `rediss+cluster://`.
+//! - **Safety from a holder that is paused past its deadline**, or whose write is delayed on the network. Only a
+//!   resource that [checks the fencing token](guide::fencing) is safe from that.
+//! - **Safety across a failover or data loss.** A lock can be granted twice after a restart without persistence, an
+//!   eviction, a flush, or a failover to a replica that lacks the key. The first holder finds out at its next renewal.
+//!   The risk depends on the [deployment](guide::failover).
+//! - **Arrival order between processes**, except with the [fair mutex](Keeper::fair_mutex). Within a process, callers
+//!   get a mutex in arrival order.
 //!
 //! # The guide
 //!
-//! - [Choosing](guide::choosing): lease, wait, layout, re-entry, and what to set when.
-//! - [Reading](guide::reading): many readers or one writer, and whose turn it is.
-//! - [Semaphores, latches and barriers](guide::semaphores): at most so many at once, waiting for so many, and meeting.
-//! - [Fencing](guide::fencing): paused holders, and how to write safely.
-//! - [Cancellation](guide::cancellation): dropped futures and guards, the end of the process, unknown outcomes.
-//! - [Failover](guide::failover): Sentinel, replicas that confirm, and what each deployment promises.
-//! - [Security](guide::security): TLS, what a user of the server must be allowed, and scripts that an administrator loads.
-//! - [Observing](guide::observing): all events and metrics, and asking the server.
+//! The [guide] defines the terms used in this documentation and has these chapters:
 //!
-//! Threads without async code use [`blocking`] and [`Keeper::block_on`].
+//! - [Choosing](guide::choosing): objects, URLs, leases, time limits, layouts and re-entry.
+//! - [Read-write locks](guide::reading): fairness, upgrade and downgrade.
+//! - [Semaphores, latches and barriers](guide::semaphores): limiting concurrency and waiting for other processes.
+//! - [Fleets](guide::fleets): leader election and scheduled jobs.
+//! - [Fencing](guide::fencing): protecting writes from paused holders.
+//! - [Cancellation](guide::cancellation): dropped futures and guards, process exit and unknown outcomes.
+//! - [Failover](guide::failover): what each deployment promises when servers fail.
+//! - [Security](guide::security): TLS, credentials, ACL permissions and preloaded scripts.
+//! - [Observing](guide::observing): logs, metrics and inspecting locks.
 //!
-//! # Features
+//! # Cargo features
 //!
-//! - `tls`: `rediss://` URLs, with [verified certificates](redis::RedisConfig::from_url).
-//! - `redis-client`: a keeper may take address and credentials from a `redis::Client` of your own. It is the only place where a
-//!   dependency's type is in the API.
+//! - `tls` enables `rediss://` URLs. Certificates are [always verified](guide::security).
+//! - `redis-client` lets a keeper take its address and credentials from your `redis::Client`. This is the only place
+//!   where the API exposes a dependency's type.
 
 pub mod blocking;
 pub mod guide;

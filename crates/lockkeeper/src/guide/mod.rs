@@ -1,6 +1,22 @@
-//! The guide: how to choose, what to send along, what happens when things end early, and what can be seen.
+//! The guide: how to use Lockkeeper, one topic per chapter.
 //!
-//! All examples run on the embedded engine, many of them in virtual time: that is also how you can test your own code.
+//! Start with [`choosing`]. Read [`fencing`] and [`failover`] before you protect important data with a lock.
+//!
+//! Most examples run on the embedded engine, without a server, and many use tokio's paused clock. You can test your own
+//! code the same way.
+//!
+//! # Terms
+//!
+//! - A **keeper** is the client. Its **engine** stores the locks, on Redis or embedded in the process.
+//! - An **object** is a lock or synchronizer: a mutex, a semaphore, a latch and so on.
+//! - A **grant** is the server's acceptance of a request to acquire. It starts a **hold**, which lasts until the lock
+//!   is released or lost. A **guard** is the Rust value that represents the hold.
+//! - The **lease** is the time after which the server expires a hold that is not renewed.
+//! - The **deadline** is the moment until which the holder can rely on the lock, shortly before the lease expires.
+//! - The **owner id** identifies one acquisition on the server.
+//! - A **fencing token** is a number that rises with each grant, so that a resource can reject late writes.
+//! - A **hand-off** passes a lock directly to the next waiter, in the same process (local) or another one (remote).
+//! - The **layout** is the format in which a mutex is stored in Redis.
 
 #[doc = include_str!("choosing.md")]
 pub mod choosing {}
@@ -26,7 +42,7 @@ pub mod failover {}
 #[doc = include_str!("observing.md")]
 pub mod observing {}
 
-// Its links lead to what the feature adds.
+// This chapter links to items that exist only with the feature.
 #[cfg_attr(feature = "tls", doc = include_str!("security.md"))]
 #[cfg_attr(
     not(feature = "tls"),
@@ -37,7 +53,7 @@ pub mod security {}
 #[cfg(test)]
 mod tests;
 
-/// The README's code, so that it is compiled with the examples.
+/// Compiles the README's example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../../../../README.md")]
 struct Readme;

@@ -1,4 +1,4 @@
-//! The tables of the chapter on observing, held against the code.
+//! Checks the tables of events and metrics in `observing.md` against the code.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,7 +9,7 @@ use crate::error::LossReason;
 const CHAPTER: &str = include_str!("observing.md");
 const METERS: &str = include_str!("../service/meters.rs");
 
-/// The rows below the table head that begins with `head`, as cells without their back quotes.
+/// The cells, without backticks, of the table whose header starts with `head`.
 fn rows(head: &str) -> Vec<Vec<String>> {
     let from = CHAPTER.find(head).unwrap_or_else(|| panic!("no table {head}"));
     CHAPTER[from..]
@@ -25,7 +25,7 @@ fn rows(head: &str) -> Vec<Vec<String>> {
         .collect()
 }
 
-/// Name, kind and labels of every metric that the code makes.
+/// Name, kind and labels of every metric that the code registers.
 fn metrics_in_code() -> BTreeSet<[String; 3]> {
     let mut found = BTreeSet::new();
     for kind in ["counter", "gauge", "histogram"] {
@@ -42,7 +42,7 @@ fn metrics_in_code() -> BTreeSet<[String; 3]> {
 }
 
 #[test]
-fn the_table_of_metrics_is_the_codes() {
+fn the_table_of_metrics_matches_the_code() {
     let table: BTreeSet<_> = rows("| name | kind | labels |")
         .into_iter()
         .map(|row| [row[0].clone(), row[1].clone(), row[2].clone()])
@@ -52,7 +52,7 @@ fn the_table_of_metrics_is_the_codes() {
 }
 
 #[test]
-fn the_table_of_reasons_is_the_codes() {
+fn the_table_of_reasons_matches_the_code() {
     let table: BTreeSet<_> = rows("| `reason` | meaning |")
         .into_iter()
         .map(|row| row[0].clone())
@@ -98,10 +98,10 @@ fn arguments(text: &str) -> &str {
             return &text[..at];
         }
     }
-    panic!("a call that is not closed: {text}")
+    panic!("unclosed macro call: {text}")
 }
 
-/// Level, message and fields of every event that the code tells.
+/// Level, message and fields of every event that the code logs.
 fn events_in_code() -> BTreeSet<[String; 3]> {
     let mut files = Vec::new();
     sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut files);
@@ -131,7 +131,7 @@ fn events_in_code() -> BTreeSet<[String; 3]> {
     found
 }
 
-/// The fields, separated by the commas that are not inside of parentheses.
+/// Splits at the commas outside parentheses.
 fn split_fields(text: &str) -> Vec<&str> {
     let mut depth = 0;
     text.split(|character| {
@@ -146,7 +146,7 @@ fn split_fields(text: &str) -> Vec<&str> {
 }
 
 #[test]
-fn the_table_of_events_is_the_codes() {
+fn the_table_of_events_matches_the_code() {
     let table: BTreeSet<_> = rows("| level | message | fields |")
         .into_iter()
         .map(|row| [row[0].clone(), row[1].clone(), row[2].clone()])
@@ -156,6 +156,6 @@ fn the_table_of_events_is_the_codes() {
     let stale: Vec<_> = table.difference(&code).collect();
     assert!(
         missing.is_empty() && stale.is_empty(),
-        "in the code, not in guide/observing.md: {missing:?}; the other way round: {stale:?}"
+        "in the code, not in guide/observing.md: {missing:?}; in the guide, not in the code: {stale:?}"
     );
 }

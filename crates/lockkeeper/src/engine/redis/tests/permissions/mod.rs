@@ -75,7 +75,8 @@ async fn each_object_works_with_these_patterns_and_with_none_less() {
 
 #[test]
 fn the_guide_has_the_same_tables() {
-    let guide = include_str!("../../../../guide/security.md");
+    // Markdown needs a `|` inside a table cell escaped.
+    let guide = include_str!("../../../../guide/security.md").replace("\\|", "|");
     let commands = |commands: &[&str]| format!("`+{}`", commands.join(" +"));
     for command in CLUSTER
         .iter()
