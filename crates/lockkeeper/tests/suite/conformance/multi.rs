@@ -130,8 +130,10 @@ async fn a_busy_name_keeps_the_others_free_and_is_reported(stage: Stage) {
 }
 
 async fn a_waiter_is_woken_by_whichever_name_frees_last(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let first = stage.keeper().await;
     for order in [["a", "b", "c"], ["c", "b", "a"], ["b", "c", "a"]] {
+        // The keeper of the last round may still be subscribed, and would then send only one attempt.
+        let second = stage.keeper().await;
         let mut held = Vec::new();
         for name in order {
             held.push(first.mutex(name).lock().await.unwrap());

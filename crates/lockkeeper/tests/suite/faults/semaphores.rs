@@ -327,7 +327,7 @@ async fn names_used_once_leave_only_keys_that_end() {
         let keys = bed.server.keys().await;
         let left: Vec<_> = keys
             .into_iter()
-            .filter(|key| key.contains("once ") && !key.contains("answer"))
+            .filter(|key| key.contains("once ") && !key.starts_with("lockkeeper_result:"))
             .collect();
         if left.is_empty() { Ok(()) } else { Err(left.len()) }
     })
