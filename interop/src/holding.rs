@@ -1,4 +1,4 @@
-//! Our side of every kind of object that can be held, by the words that the peers use for it.
+//! One interface to every Lockkeeper object that can be held, named as in the peers' protocol.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -7,16 +7,16 @@ use lockkeeper::{
     CountingSemaphore, Error, Keeper, Lease, MutexGuard, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit,
 };
 
-/// A way of holding something.
+/// A kind of hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// The mutex, Redisson's `RLock`.
     Mutex,
     /// The mutex whose tokens Java reads.
     Fenced,
-    /// The mutex that is waited for without messages.
+    /// The mutex that polls instead of subscribing.
     Spin,
-    /// The mutex that serves first who came first.
+    /// The mutex that serves waiters in arrival order.
     Fair,
     /// A reader.
     Read,
@@ -24,7 +24,7 @@ pub enum Kind {
     Write,
     /// A leased permit.
     Permit,
-    /// A permit of the plain counter.
+    /// A permit of the counting semaphore.
     Count,
 }
 
@@ -47,11 +47,11 @@ impl FromStr for Kind {
 }
 
 impl Kind {
-    /// Acquires it: with no `wait` for as long as it takes, with one of zero by exactly one attempt.
+    /// Acquires the object. A `wait` of `None` has no limit, and zero makes one attempt.
     ///
     /// # Errors
     ///
-    /// As the object's own call.
+    /// Those of the object's own acquire call.
     pub async fn acquire(
         self,
         keeper: &Keeper,
@@ -59,7 +59,7 @@ impl Kind {
         wait: Option<Duration>,
         lease: Lease,
     ) -> Result<Hold, Error> {
-        /// The handles of all kinds have these options, and no type in common.
+        /// All handles have these options, but share no trait.
         macro_rules! with_options {
             ($handle:expr) => {{
                 let handle = $handle.lease(lease);
@@ -89,23 +89,23 @@ impl Kind {
     }
 }
 
-/// What was acquired. Dropping it gives it back, a plain count aside.
+/// An acquired object. Dropping it releases it, except for [`Hold::Count`].
 #[derive(Debug)]
 pub enum Hold {
     /// A mutex of any kind.
     Mutex(MutexGuard),
-    /// A reader's.
+    /// A read hold.
     Read(RwLockReadGuard),
-    /// A writer's.
+    /// A write hold.
     Write(RwLockWriteGuard),
     /// A leased permit.
     Permit(SemaphorePermit),
-    /// A permit of this counter, which nobody gives back but [`Hold::release`].
+    /// A permit of this counting semaphore. Only [`Hold::release`] returns it.
     Count(Box<CountingSemaphore>),
 }
 
 impl Hold {
-    /// The text that marks the hold on the server.
+    /// The hold's owner id on the server.
     #[must_use]
     pub fn owner(&self) -> &str {
         match self {
@@ -127,7 +127,7 @@ impl Hold {
         }
     }
 
-    /// How long it may still be believed.
+    /// The time until the hold's deadline.
     #[must_use]
     pub fn remaining(&self) -> Option<Duration> {
         match self {
@@ -139,17 +139,17 @@ impl Hold {
         }
     }
 
-    /// Whether dropping it gives it back.
+    /// Whether dropping the hold releases it.
     #[must_use]
     pub fn is_guarded(&self) -> bool {
         !matches!(self, Self::Count(_))
     }
 
-    /// Gives it back.
+    /// Releases the hold.
     ///
     /// # Errors
     ///
-    /// As the guard's own call.
+    /// Those of the guard's own unlock call.
     pub async fn release(self) -> Result<(), Error> {
         match self {
             Self::Mutex(guard) => guard.unlock().await.map(drop),

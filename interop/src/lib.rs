@@ -1,8 +1,8 @@
-//! Lockkeeper's locks beside those of its peers: real Redisson in a real JVM, real redis-py in a real Python,
-//! redsync in Go and node-redlock in Node.js.
+//! Interoperability tests against real Redisson, redis-py, redsync and node-redlock.
 //!
-//! A peer is a small program that does what it is told over its standard input ([`Peer`]); `interop/test` builds them. The tests drive
-//! both sides on one server, and a [mixed load](load) runs processes of both kinds against each other.
+//! A [`Peer`] is a small program that runs one of these libraries and reads commands from standard input.
+//! `interop/test` builds the peers. The tests drive Lockkeeper and a peer on one server. A [mixed load](load) lets Rust
+//! and Java processes contend.
 
 pub mod holding;
 pub mod load;

@@ -1,4 +1,4 @@
-//! A program in another language that does what it is told.
+//! Controls a program that runs another lock library.
 
 use std::collections::HashMap;
 use std::fmt::{self, Display};
@@ -17,7 +17,7 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 /// The longest that any request may take; only a hung peer needs so long.
 const ANSWER_LIMIT: Duration = Duration::from_secs(120);
 
-/// Answers that are still to come; `None` once the peer has ended.
+/// Outstanding requests, or `None` once the peer has exited.
 type Waiting = Option<HashMap<u64, oneshot::Sender<String>>>;
 
 /// A running peer. Dropping it kills it.
@@ -31,7 +31,7 @@ pub struct Peer {
     requests: AtomicU64,
 }
 
-/// The peer could not do it, and says why: the class of its error and the message.
+/// An error from the peer: its class and message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refused(pub String);
 
@@ -71,7 +71,7 @@ impl Peer {
                     deliver(&answered, &line);
                 }
             }
-            // Whoever waits for an answer learns that none will come.
+            // Fail all outstanding requests.
             *locked(&answered) = None;
         });
         if is_ready.recv_timeout(START_LIMIT).is_err() {
@@ -84,7 +84,7 @@ impl Peer {
         }
     }
 
-    /// One of its threads, which owns what it locks. It is made when it is first used.
+    /// A named thread in the peer, created on first use. Locks belong to the thread that acquired them.
     #[must_use]
     pub fn thread(&self, name: impl Into<String>) -> PeerThread<'_> {
         PeerThread {
@@ -93,7 +93,7 @@ impl Peer {
         }
     }
 
-    /// Kills it at once (`SIGKILL`): nothing is unlocked, and nobody is told.
+    /// Kills the peer (`SIGKILL`), so that it releases and publishes nothing.
     ///
     /// # Panics
     ///
@@ -109,7 +109,7 @@ impl Peer {
             waiting.insert(number, sender);
         }
         let line = format!("{number} {thread} {request}");
-        // If it has ended, the answer tells.
+        // If the peer has exited, waiting for the answer reports that.
         let _ = locked(&self.process).write_line(&line);
         Pending { line, answer }
     }
@@ -119,7 +119,7 @@ fn deliver(waiting: &Mutex<Waiting>, line: &str) {
     let (number, answer) = line.split_once(' ').expect("an answer has a number");
     let number = number.parse::<u64>().expect("an answer has a number");
     let sender = locked(waiting).as_mut().and_then(|waiting| waiting.remove(&number));
-    // The one who asked may not care.
+    // The test may have dropped the request.
     let _ = sender
         .expect("an answer to a request that was sent")
         .send(answer.to_owned());
@@ -133,16 +133,16 @@ pub struct PeerThread<'a> {
 }
 
 impl PeerThread<'_> {
-    /// Sends a request now, and lets it go on while the test does something else.
+    /// Sends a request without waiting for its answer.
     pub fn start(&self, request: impl Display) -> Pending {
         self.peer.send(&self.name, &request.to_string())
     }
 
-    /// Does it, or says why not.
+    /// Runs a request and returns its result.
     ///
     /// # Errors
     ///
-    /// What the peer's own call threw.
+    /// The exception that the peer's call threw.
     ///
     /// # Panics
     ///
@@ -151,20 +151,20 @@ impl PeerThread<'_> {
         self.start(request).answer().await
     }
 
-    /// Does it, which must work, and returns what the peer's call did.
+    /// Runs a request and parses its result.
     ///
     /// # Panics
     ///
-    /// If it does not work, or returns something else.
+    /// If the request fails, or its result is not a `T`.
     pub async fn ask<T: FromStr>(&self, request: impl Display) -> T {
         self.start(request).value().await
     }
 
-    /// Does it, which must work.
+    /// Runs a request and ignores its result.
     ///
     /// # Panics
     ///
-    /// If it does not work.
+    /// If the request fails.
     pub async fn tell(&self, request: impl Display) {
         self.ask::<String>(request).await;
     }
@@ -179,7 +179,7 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// Whether the peer is still at it.
+    /// Whether the answer is still outstanding.
     #[must_use]
     pub fn is_under_way(&self) -> bool {
         self.answer.is_empty()
@@ -189,7 +189,7 @@ impl Pending {
     ///
     /// # Errors
     ///
-    /// What the peer's own call threw.
+    /// The exception that the peer's call threw.
     ///
     /// # Panics
     ///
@@ -226,7 +226,7 @@ impl Pending {
 mod tests {
     use super::*;
 
-    /// Says its two answers in the wrong order, and ends when it is told to.
+    /// A fake peer that answers two requests in reverse order, and exits on request.
     const SHELL: &str = r#"
 echo ready
 read first thread rest

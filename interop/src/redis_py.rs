@@ -1,4 +1,4 @@
-//! Python's side.
+//! Starts the redis-py peer.
 
 use std::env;
 use std::path::PathBuf;

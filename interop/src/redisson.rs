@@ -1,4 +1,4 @@
-//! Java's side.
+//! Starts the Redisson peer.
 
 use std::env;
 use std::ffi::OsString;
@@ -25,12 +25,12 @@ pub fn leaves_latches() -> bool {
     version().starts_with("3.")
 }
 
-/// Redisson's own times.
+/// Redisson's timeout settings.
 #[derive(Debug, Clone, Copy)]
 pub struct Times {
-    /// The lease of whatever is locked without one; renewed every third of it.
+    /// The default lease, which is renewed after each third.
     pub watchdog: Duration,
-    /// How long a waiter in a fair queue is believed in that set no time of its own.
+    /// How long the fair queue keeps a waiter that has no wait limit of its own.
     pub fair_wait: Duration,
 }
 
@@ -65,7 +65,7 @@ pub fn start(server: &RedisServer, times: Times) -> Peer {
     path.push(built.join("lib").join("*"));
     let mut command = Command::new(env::var_os("JAVA").unwrap_or_else(|| "java".into()));
     command
-        // The quickest start; nothing here runs long enough for more.
+        // Optimise for start-up time, since the tests are short.
         .args([
             "-XX:TieredStopAtLevel=1",
             "-XX:+UseSerialGC",

@@ -1,4 +1,4 @@
-//! Redlock's side, in Go and in JavaScript.
+//! Starts the Redlock peers for Go and JavaScript.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -7,7 +7,7 @@ use lockkeeper_testkit::RedisServer;
 
 use crate::Peer;
 
-/// Whose Redlock.
+/// A Redlock implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Make {
     /// redsync, for Go.

@@ -1,4 +1,4 @@
-//! A Rust process beside the test's own: one that can be killed, or that takes part in the load.
+//! A separate Rust process that a test can kill or use in the load.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ fn milliseconds(text: &str) -> Duration {
     Duration::from_millis(text.parse().expect("a number of milliseconds"))
 }
 
-/// Holds objects, each written as `KIND:NAME`, by renewed leases until somebody kills the process.
+/// Holds objects (`KIND:NAME`) with renewed leases until the process is killed.
 async fn hold(url: &str, lease: &str, objects: &[&str]) {
     let keeper = Keeper::connect(url).await.expect("a server");
     let lease = Lease::renewed(milliseconds(lease));

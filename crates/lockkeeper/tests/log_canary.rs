@@ -1,4 +1,6 @@
-//! Everything that an operator needs is logged, and never a secret. One test, since it installs the program's log.
+//! Logs contain what an operator needs, and no secrets.
+//!
+//! This is a separate binary with one test, because it installs the global log subscriber.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex};
@@ -37,7 +39,7 @@ impl<'a> MakeWriter<'a> for Lines {
     }
 }
 
-/// A bit of everything: a lock, a busy try, a wait that times out, a hand-over, a loss, a cancelled call.
+/// Produces a lock, a busy try, a timeout, a local hand-off, a loss and a cancelled call.
 async fn exercise_the_library(keeper: &Keeper, owners: &mut Vec<String>) {
     let mutex = keeper.mutex("seen\nFORGED");
     let guard = mutex.lock().await.unwrap();

@@ -1,5 +1,5 @@
-// Does with redsync what it is told on standard input, one request a line, and prints one reply line each. Its arguments are the
-// nodes, each HOST:PORT.
+// Runs redsync calls from standard input, one request and one reply per line. The arguments are the nodes, each
+// HOST:PORT.
 //
 // A request is `NUMBER THREAD lock METHOD NAME ARGUMENT...`, with times in milliseconds. Its reply is `NUMBER ok VALUE` or
 // `NUMBER error TEXT`. Requests run side by side; the owner of a lock is its thread.

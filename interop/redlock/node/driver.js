@@ -1,5 +1,5 @@
-// Does with node-redlock what it is told on standard input, one request a line, and prints one reply line each. Its arguments are
-// the nodes, each HOST:PORT.
+// Runs node-redlock calls from standard input, one request and one reply per line. The arguments are the nodes, each
+// HOST:PORT.
 //
 // A request is `NUMBER THREAD lock METHOD NAME ARGUMENT...`, with times in milliseconds. Its reply is `NUMBER ok VALUE` or
 // `NUMBER error TEXT`. Requests run side by side; the owner of a lock is its thread.
@@ -7,7 +7,7 @@
 import readline from "node:readline";
 import { createRequire } from "node:module";
 
-// The package has types for modules, and no entry that Node takes for one.
+// The package has no entry point that Node can import as an ES module.
 const require = createRequire(import.meta.url);
 const { Redis } = require("ioredis");
 const { default: Redlock, ExecutionError, ResourceLockedError } = require("redlock");

@@ -1,19 +1,19 @@
-//! The objects that the load fights for.
+//! The objects that the load contends for.
 
 use crate::holding::Kind;
 
 /// How many may hold an object at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Limit {
-    /// Nobody else.
+    /// One holder.
     One,
-    /// Any number of readers, while nobody writes.
+    /// Any number of readers, while there is no writer.
     Readers,
-    /// So many.
+    /// This number of holders.
     Permits(usize),
 }
 
-/// An object that the load fights for.
+/// An object that the load contends for.
 #[derive(Debug, Clone)]
 pub struct Contended {
     /// How it is held.
@@ -25,7 +25,7 @@ pub struct Contended {
 }
 
 impl Contended {
-    /// Reads `KIND:NAME` or `KIND:NAME:PERMITS`; one for each way of using it, as readers and writers are two.
+    /// Parses `KIND:NAME` or `KIND:NAME:PERMITS`. A read-write lock gives two entries, one per side.
     ///
     /// # Panics
     ///
@@ -49,7 +49,7 @@ impl Contended {
         }
     }
 
-    /// What it protects, as the history knows it: several names for one that is made of several.
+    /// The names under which the history records a hold. A multi mutex has several.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         self.name.split('+').map(str::to_owned).collect()

@@ -1,7 +1,7 @@
-//! Random work on a few names, by processes of both kinds at once: how a Rust process takes part, and what it was asked.
+//! The Rust side of a random load that Rust and Java processes run on a few shared names.
 //!
-//! Work under a lock is done in plain keys beside it, `inside:NAME` and `counter:NAME`, and what each process believed to hold is
-//! recorded. The Java driver does the very same.
+//! A holder updates the keys `inside:NAME` and `counter:NAME`, and records its hold in a history. The Java driver does
+//! the same.
 
 mod contended;
 mod section;
@@ -18,37 +18,36 @@ use section::Section;
 
 use crate::holding::Hold;
 
-/// Never runs out during the load: it is renewed. Well below [`PATIENCE`], since a Java waiter that a message passed by sleeps on
-/// until what it saw of the lease is over.
+/// A renewed lease well below [`PATIENCE`]. A Redisson waiter that misses a message sleeps for the remaining lease.
 const LEASE: Lease = Lease::renewed(Duration::from_secs(10));
 
-/// A wait that has to end in a grant: nothing is held for longer than a few milliseconds.
+/// A wait this long must succeed, because holds last only milliseconds.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What one process is to do.
+/// The parameters of one load process.
 #[derive(Debug, Clone)]
 pub struct Order {
     /// The server.
     pub url: String,
     /// The process's name in the history.
     pub process: String,
-    /// Where it records what it believes.
+    /// The history file.
     pub file: String,
-    /// For how long.
+    /// The duration of the load.
     pub time: Duration,
-    /// What it draws its choices from.
+    /// The random seed.
     pub seed: u64,
     /// How many tasks work at once.
     pub tasks: u64,
-    /// What is fought for, as [`Contended::read`] understands it.
+    /// The objects, in the format of [`Contended::read`].
     pub objects: Vec<String>,
 }
 
-/// Does it, and returns the number of grants.
+/// Runs the load and returns the number of grants.
 ///
 /// # Panics
 ///
-/// If somebody else was inside, anything changed under a reader, or a call ended in an error that is no refusal.
+/// If holders overlapped, data changed under a reader, or a call failed unexpectedly.
 pub async fn run(order: Order) -> u64 {
     let keeper = Keeper::connect(&order.url).await.expect("a server");
     let recorder = Recorder::open(Path::new(&order.file), &order.process).expect("a file for the history");
@@ -124,7 +123,7 @@ impl Worker {
                 }
                 return false;
             }
-            // No time even for an answer. What came of it is cleaned up in the background.
+            // The wait was too short for a reply. Any grant is released in the background.
             Err(Error::Unreachable { .. }) if !patient => {
                 for attempt in attempts {
                     attempt.refused("impatient");
@@ -151,7 +150,7 @@ impl Worker {
 }
 
 fn deadline(hold: &Hold) -> Option<u64> {
-    // Read first, so that the deadline is never told too late.
+    // Read the clock first, so that the recorded deadline is never too late.
     let now = boot_time_ns();
     let left = hold.remaining()?;
     Some(now + u64::try_from(left.as_nanos()).expect("a lease fits 64 bits"))

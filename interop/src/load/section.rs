@@ -7,7 +7,7 @@ use redis::{FromRedisValue, cmd};
 
 use super::{Contended, Limit};
 
-/// Does its work in plain keys beside the lock.
+/// The critical section, which works on ordinary Redis keys.
 #[derive(Debug)]
 pub(super) struct Section {
     connection: MultiplexedConnection,
@@ -29,7 +29,7 @@ impl Section {
         }
     }
 
-    /// Reads, thinks and writes: an update is lost if anybody else is inside.
+    /// Reads, pauses and writes, so that overlapping holders lose an update.
     async fn increment(&mut self, name: &str) {
         self.enter(name, 1).await;
         let seen = self.counter(name).await;

@@ -1,4 +1,4 @@
-//! The plain layout, shared with redis-py's `Lock`, which asks again and again and sends no message.
+//! The plain layout, shared with redis-py's `Lock`, which polls and publishes no messages.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use lockkeeper_interop::{Peer, redis_py};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use redis::cmd;
 
-/// Far below any lease here but those that are to end, far above the tenth of a second between two looks.
+/// Far below the long leases, and far above the 100 ms polling interval.
 const SOON: Duration = Duration::from_secs(10);
 const LONG: Duration = Duration::from_secs(60);
 
@@ -67,7 +67,7 @@ async fn rust_waits_for_python() {
     assert!(python.ask::<bool>("lock acquire waiting-rust 60000").await);
     let mutex = mutex("waiting-rust").await;
     let waiting = tokio::spawn(async move { mutex.lock().await });
-    // Ours listens all the same: others of ours do send messages in this layout.
+    // Our waiter subscribes anyway, because Lockkeeper holders do publish in this layout.
     wait_until("a waiter", SOON, async || {
         let channels = STAGE.server.pubsub_channels().await;
         channels.iter().any(|channel| channel.contains("waiting-rust"))
@@ -81,7 +81,7 @@ async fn rust_waits_for_python() {
 
 #[tokio::test]
 async fn python_waits_for_rust() {
-    // A server of its own, so that the looks counted are this waiter's.
+    // Use a separate server, so that only this waiter's polls are counted.
     let server = RedisServer::start();
     let python = redis_py::start(&server);
     let python = python.thread("waiting");
@@ -127,14 +127,14 @@ async fn both_extend_what_the_other_waits_for() {
 #[tokio::test]
 async fn neither_frees_the_others() {
     let python = STAGE.python.thread("foreign");
-    // Python's runs out, ours follows: what Python then does is refused.
+    // Python's lease expires and we acquire. Python's later calls are refused.
     assert!(python.ask::<bool>("lock acquire foreign 200").await);
     let mutex = mutex("foreign").await;
     let guard = soon("the end of Python's lifetime", mutex.lock()).await.unwrap();
     for method in ["release", "extend foreign 60000", "reacquire"] {
         let (method, rest) = method.split_once(' ').unwrap_or((method, "foreign"));
         let refused = python.attempt(format!("lock {method} {rest}")).await;
-        // A release forgets the token first, so what comes after it is an error of another class.
+        // redis-py's release clears its token first, so later calls raise another error class.
         let refused = refused.expect_err("a lock of ours").0;
         assert!(refused.contains("lock"), "{refused}");
     }
@@ -182,7 +182,7 @@ async fn we_report_pythons_holder() {
     assert!(!keeper.inspect("shown").await.unwrap().is_held());
 }
 
-/// A counter that both change by reading, and writing what they read plus one.
+/// Both sides increment a counter by read-modify-write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_update_is_lost() {
     const ROUNDS: u64 = 40;

@@ -1,4 +1,4 @@
-//! Processes that are killed while they hold or wait, of each kind at once.
+//! Processes that are killed while they hold or wait for every kind of object.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use lockkeeper_interop::holding::Kind;
 
 use super::stage::{LONG, Stage, soon};
 
-/// A word of Java's and one of ours that exclude each other.
+/// Pairs of a Redisson kind and a Lockkeeper kind that exclude each other.
 const PAIRS: [(&str, &str); 7] = [
     ("mutex", "mutex"),
     ("fenced", "fenced"),
@@ -99,7 +99,7 @@ async fn killed_java_waiters_are_survived() {
     let keeper = stage.keeper().await;
     let mut holds = Vec::new();
     for (theirs, _, kind, name) in pairs("java-waiter") {
-        // Short and renewed, as a place in a fair queue is kept for the rest of the lease and the waiter's own time.
+        // Use a short lease, because a fair queue keeps an entry for the remaining lease plus the waiter's timeout.
         let lease = Lease::renewed(Duration::from_secs(3));
         holds.push(kind.acquire(&keeper, &name, None, lease).await.unwrap());
         let _waiting = java.thread(&name).start(format!("{theirs} lock {name}"));

@@ -1,4 +1,4 @@
-//! What holds for everything that excludes: who is refused, who waits, and who is woken by whom.
+//! For each pair of conflicting objects, Java and Rust refuse and wake each other.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use lockkeeper_interop::holding::{Hold, Kind};
 
 use super::stage::{LONG, Stage, ms, soon, stage};
 
-/// What Java holds, and what we hold, that exclude each other.
+/// A Redisson kind and a Lockkeeper kind that exclude each other.
 #[derive(Clone, Copy)]
 struct Pair {
     theirs: &'static str,
@@ -99,7 +99,7 @@ async fn each_wakes_the_other(stage: &Stage, pair: Pair) {
     let (java, keeper) = (stage.thread(name), stage.keeper().await);
     let theirs = pair.theirs;
 
-    // No lease here ends before the test does, so only a message can be the cause of a grant (or, where there are none, a poll).
+    // No lease expires during the test, so only a message or a spin lock's poll can lead to a grant.
     java.tell(format!("{theirs} lock {name} 60000")).await;
     let waiter = keeper.clone();
     let waited = name.clone();

@@ -1,4 +1,4 @@
-//! The fair lock: one line on the server, in which Java and Rust stand behind each other.
+//! The fair lock: Java and Rust waiters share one queue on the server.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -23,7 +23,7 @@ async fn first_come_first_served_across_both() {
     for place in 0..6_u64 {
         let served = Arc::clone(&served);
         if place % 2 == 0 {
-            // Java: once granted it is recorded, and only then told to unlock.
+            // A Java waiter. The test records its grant before letting it unlock.
             let name = format!("fair-1-{place}");
             let waiting = stage().thread(&name).start("fair lock fair-1 60000");
             waiters.push(tokio::spawn(async move {
@@ -32,7 +32,7 @@ async fn first_come_first_served_across_both() {
                 stage().thread(&name).tell("fair unlock fair-1").await;
             }));
         } else {
-            // Each from a process of its own as far as the server can tell.
+            // Each Rust waiter has its own keeper.
             let mutex = stage().keeper().await.fair_mutex("fair-1").lease(Lease::fixed(LONG));
             waiters.push(tokio::spawn(async move {
                 let guard = mutex.lock().await.unwrap();
@@ -42,7 +42,7 @@ async fn first_come_first_served_across_both() {
         }
         stage().in_line("fair-1", place + 1).await;
     }
-    // Both read the same order, and who only tries overtakes nobody.
+    // Both sides see the same order, and a try overtakes no waiter.
     let found = keeper.inspect("fair-1").await.unwrap();
     assert_eq!(found.kind, Some(lockkeeper::ObjectKind::FairMutex));
     let shown: Vec<String> = found.waiting.into_iter().map(|waiter| waiter.owner).collect();
@@ -62,7 +62,7 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
     let keeper = stage().keeper().await;
     java.tell("fair lock fair-2 60000").await;
 
-    // Ours by its time, ours by being dropped, and Java's.
+    // One Rust waiter times out, one is dropped, and a Java waiter gives up.
     let refused = keeper.fair_mutex("fair-2").wait(ms(300)).lock().await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     stage().in_line("fair-2", 0).await;
@@ -74,7 +74,7 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
     assert!(!other.ask::<bool>("fair tryLock fair-2 300").await);
     stage().in_line("fair-2", 0).await;
 
-    // One in the middle goes, and the one behind it is served in its turn.
+    // A waiter in the middle leaves, and the next one is still served in order.
     let first = keeper.fair_mutex("fair-2").wait(Duration::from_secs(2));
     let first = tokio::spawn(async move { first.lock().await });
     stage().in_line("fair-2", 1).await;
@@ -88,7 +88,7 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
     other.tell("fair unlock fair-2").await;
 }
 
-/// Redisson's own waiters are stranded so: the lock ends without a message, and nobody tells the head.
+/// The lock ends without a message. With only Redisson waiters, the head would keep sleeping.
 #[tokio::test]
 async fn a_lock_that_ends_without_a_message_strands_nobody() {
     let (java, head) = (stage().thread("fair-3"), stage().thread("fair-3-head"));
@@ -100,14 +100,14 @@ async fn a_lock_that_ends_without_a_message_strands_nobody() {
     let second = tokio::spawn(async move { mutex.lock().await });
     stage().in_line("fair-3", 2).await;
     let () = stage().server.query(cmd("DEL").arg("fair-3")).await;
-    // Ours looks again behind a Java waiter, and tells it.
+    // Our waiter retries behind a Java head, and that request wakes the head.
     soon("a call to Java's head", first.value::<String>()).await;
     assert!(!second.is_finished());
     head.tell("fair unlock fair-3").await;
     soon("our turn", second).await.unwrap().unwrap().unlock().await.unwrap();
 }
 
-/// And where Java's head has given up before, which calls nobody, the one of ours behind it is served all the same.
+/// A Java head that gives up wakes no one. Our waiter behind it gets the lock anyway.
 #[tokio::test]
 async fn a_java_head_that_gave_up_strands_nobody_of_ours() {
     let (java, head) = (stage().thread("fair-7"), stage().thread("fair-7-head"));
@@ -125,7 +125,7 @@ async fn a_java_head_that_gave_up_strands_nobody_of_ours() {
     guard.unlock().await.unwrap();
 }
 
-/// The other way round we do tell: a head of ours that goes away calls a Java waiter behind it in the same step.
+/// When our head gives up, the same step wakes the Java waiter behind it.
 #[tokio::test]
 async fn a_head_of_ours_that_gives_up_on_a_free_lock_calls_javas() {
     let (java, behind) = (stage().thread("fair-4"), stage().thread("fair-4-behind"));
@@ -166,7 +166,7 @@ async fn a_try_overtakes_no_waiter() {
     java.tell("fair lock fair-6 60000").await;
     let _waiting = waiter.thread("waiter").start("fair lock fair-6 60000");
     stage().in_line("fair-6", 1).await;
-    // Free, while a waiter is at the head that does not come; for others it is alive until its time is over.
+    // The lock is free but the head is dead. Its entry counts until it expires.
     waiter.kill();
     let () = stage().server.query(cmd("DEL").arg("fair-6")).await;
     let refused = keeper.fair_mutex("fair-6").try_lock().await;

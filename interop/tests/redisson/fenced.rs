@@ -1,4 +1,4 @@
-//! `RFencedLock` and the fenced mutex: one row of tokens on Redisson's own key.
+//! `RFencedLock` and the fenced mutex share one token sequence in Redisson's key.
 
 use lockkeeper_interop::PeerThread;
 use redis::cmd;
@@ -85,7 +85,7 @@ async fn java_waits_for_its_token() {
     java.tell("fenced unlock fenced-4").await;
 }
 
-/// The plain mutex never makes Redisson's token key, but where there is one it stays above it and raises it.
+/// An ordinary mutex never creates Redisson's token key. If the key exists, the mutex exceeds and raises it.
 #[tokio::test]
 async fn the_plain_mutex_keeps_to_the_row_too() {
     let (java, keeper) = (stage().thread("fenced-5"), stage().keeper().await);

@@ -82,12 +82,12 @@ async fn we_open_and_java_continues() {
     }
 }
 
-/// An early `0` makes Java's waiters burn a processor: it is sent by the step that reaches zero, and by no other.
+/// An early `0` makes Redisson's waiters spin, so only the step that reaches zero may publish it.
 #[tokio::test]
 async fn zero_is_published_once_and_only_at_zero() {
     let (java, keeper) = (stage().thread("latch-4"), stage().keeper().await);
     let latch = keeper.latch("latch-4");
-    // What the channel carried is what a script of ours or Java's published: each of the two sides sets and counts once.
+    // Record what both sides publish while each sets and counts down once.
     let client = redis::Client::open(stage().server.url()).unwrap();
     let mut listener = client.get_async_pubsub().await.unwrap();
     listener.subscribe(channel("latch-4")).await.unwrap();
@@ -124,7 +124,7 @@ async fn a_latch_that_java_deletes_is_reported_as_removed() {
     assert!(!java.ask::<bool>("latch delete latch-5").await);
 }
 
-/// Java's waiters are not woken by a removal, whoever removes: a timed one ends with its time, and says that all is well.
+/// A removal by either side wakes no Redisson waiter. A timed wait runs to its limit and then reports success.
 #[tokio::test]
 async fn a_latch_that_we_remove_is_gone_for_java() {
     let (java, waiter) = (stage().thread("latch-6"), stage().thread("latch-6-waiter"));

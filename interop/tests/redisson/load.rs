@@ -1,4 +1,4 @@
-//! Everything at once: two Java processes and two Rust processes at random work on the same few names.
+//! Two Java and two Rust processes run a random load on the same few names.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,13 +15,13 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::stage::SOON;
 
-/// How long the load lasts, in seconds.
+/// The environment variable that sets the load's duration in seconds.
 const SECONDS: &str = "LOCKKEEPER_INTEROP_SECONDS";
 
-/// The seed of a run that is to be done again.
+/// The environment variable that replays a seed.
 const SEED: &str = "LOCKKEEPER_INTEROP_SEED";
 
-/// What they fight for: a kind and a name, and a number of permits where there are some.
+/// The contended objects, as `KIND:NAME` or `KIND:NAME:PERMITS`.
 const OBJECTS: [&str; 8] = [
     "mutex:hot",
     "mutex:{tag}warm",
@@ -37,10 +37,10 @@ const OBJECTS: [&str; 8] = [
 const PROCESSES: u64 = 2;
 const TASKS: u64 = 3;
 
-/// A patient wait is over after 30 seconds.
+/// Extra time for the last waits, which take at most 30 seconds.
 const END: Duration = Duration::from_secs(60);
 
-/// What Java's clock lacks to the one that histories are stamped with: the time that the machine slept.
+/// The offset from Java's clock to the history's clock: the time that the machine was suspended.
 fn clock_offset() -> i64 {
     let nanoseconds = |clock| {
         let now = clock_gettime(clock);
@@ -52,7 +52,7 @@ fn clock_offset() -> i64 {
     let before = nanoseconds(ClockId::Monotonic);
     let boot = nanoseconds(ClockId::Boottime);
     let offset = boot - before;
-    // Below a millisecond it is only the time between the two looks.
+    // Less than a millisecond is just the delay between the two readings.
     if offset < 1_000_000 { 0 } else { offset }
 }
 
@@ -83,7 +83,7 @@ async fn two_of_each() {
         };
         assert_eq!(set, Ok(true));
     }
-    // As our leases: a third of the longest wait.
+    // A third of the longest wait, like the Rust leases.
     let times = Times {
         watchdog: Duration::from_secs(10),
         ..Times::default()
@@ -194,9 +194,9 @@ async fn judge(server: &RedisServer, files: &[PathBuf]) {
     }
 }
 
-/// Nothing is left but what the work wrote, Java's tokens and latches, and records of ours that end by themselves.
+/// Asserts that only the load's data, Redisson's tokens and latches, and our expiring records remain.
 ///
-/// Subscriptions are not looked at: a Redisson that gives up while it subscribes may keep one.
+/// Subscriptions are not checked, because Redisson may leak one if it gives up while subscribing.
 async fn nothing_is_held(server: &RedisServer) {
     const LEFT: [&str; 4] = ["counter:", "inside:", "redisson_lock_token:", "redisson_unlock_latch:"];
     let objects = with_permits();
@@ -215,7 +215,7 @@ async fn nothing_is_held(server: &RedisServer) {
     .await;
     for key in ours {
         let left: i64 = server.query(cmd("PTTL").arg(&key)).await;
-        // It may have ended meanwhile.
+        // The key may have expired meanwhile.
         assert_ne!(left, -1, "{key} never ends");
     }
 }

@@ -1,4 +1,4 @@
-//! `RedissonMultiLock` and the multi mutex: each of their names is an `RLock`. For Java the names stand together as `a+b`.
+//! `RedissonMultiLock` and the multi mutex, whose names are each an `RLock`. The Java driver writes a set as `a+b`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -103,7 +103,8 @@ async fn what_we_hold_keeps_javas_locks_and_multi_locks_out() {
     java.tell(format!("multi unlock {one}")).await;
 }
 
-/// Java's unlock stops at the first name that is lost, and the rest stay locked. Ours frees whatever is left, and tells.
+/// Redisson's unlock stops at the first lost name and leaves the others locked. Ours releases them and reports the
+/// loss.
 #[tokio::test]
 async fn a_name_that_java_frees_by_force_is_the_loss_of_all() {
     let (java, keeper) = (stage().thread("multi-4"), stage().keeper().await);
@@ -120,7 +121,7 @@ async fn a_name_that_java_frees_by_force_is_the_loss_of_all() {
     }
 }
 
-/// Java takes the names one after the other and holds some while it waits, but never for ever; ours holds none.
+/// Redisson acquires names one by one and holds some for a while as it waits. Our waiter holds none.
 #[tokio::test]
 async fn sets_in_different_orders_never_wait_in_a_ring() {
     const ROUNDS: usize = 15;

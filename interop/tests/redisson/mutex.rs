@@ -71,7 +71,7 @@ async fn re_entry_counts_agree() {
     java.tell("mutex unlock mutex-5").await;
     assert!(!keeper.inspect("mutex-5").await.unwrap().is_held());
 
-    // Ours are counted in the process: for Java it is one hold, until the last guard is given up.
+    // Lockkeeper counts re-entry locally. Java sees one hold until the last guard is released.
     let guard = mutex.lock().await.unwrap();
     let again = guard.reenter().unwrap();
     let stored: Vec<(String, u64)> = stage().server.query(cmd("HGETALL").arg("mutex-5")).await;
@@ -86,7 +86,7 @@ async fn re_entry_counts_agree() {
 #[tokio::test]
 async fn remaining_times_agree() {
     let (java, keeper) = (stage().thread("mutex-6"), stage().keeper().await);
-    // Each look lies between the two beside it, so what it sees must too.
+    // Each reading must lie between the readings before and after it.
     let seen = async || -> u64 {
         let before: u64 = java.ask("mutex remainTimeToLive mutex-6").await;
         let found = keeper.inspect("mutex-6").await.unwrap();
@@ -128,7 +128,7 @@ async fn java_frees_ours_by_force() {
     assert!(matches!(guard.state(), HoldState::Lost(_)));
     assert!(matches!(guard.unlock().await, Err(Error::Lost(_))));
 
-    // A fixed lease learns of it when it asks; and a waiter of ours is woken by it.
+    // A holder with a fixed lease notices at its next request. Our waiter is woken.
     let fixed = keeper.mutex("mutex-7").lease(Lease::fixed(LONG));
     let guard = fixed.lock().await.unwrap();
     let other = stage().keeper().await;

@@ -70,7 +70,7 @@ async fn each_wakes_the_other() {
     let (java, keeper) = (stage().thread("permits-2"), stage().keeper().await);
     for name in ["permits-2", "{permits}-2"] {
         let semaphore = semaphore(&keeper, name, 1).await;
-        // One for ever, so that there is no timer at all.
+        // A permit without an expiry, so that no timer can wake the waiter.
         let id: String = java.ask(format!("permits acquire {name} 1")).await;
         let ours = semaphore.clone();
         let waiting = tokio::spawn(async move { ours.acquire().await });
@@ -160,7 +160,7 @@ async fn ids_and_leases_are_known_to_both() {
     );
     assert_eq!(found.holders.len(), 3);
 
-    // Java may give back what is ours; then ours tells that it is gone.
+    // Java can release our permit by its id. Our guard then reports it as gone.
     assert!(
         java.ask::<bool>(format!("permits tryRelease permits-4 {}", ids[0]))
             .await

@@ -73,7 +73,7 @@ async fn no_reader_shortens_anothers_lease() {
     assert!(time_left("rwlock-2").await > 60_000, "Java's lasts on");
     java.tell("read unlock rwlock-2").await;
 
-    // A short one of ours that goes leaves no more than what the other has.
+    // After our reader releases, the TTL is no longer than the remaining reader's lease.
     java.tell("read lock rwlock-2 20000").await;
     let guard = handle(&keeper, "rwlock-2").read().await.unwrap();
     guard.unlock().await.unwrap();
@@ -149,7 +149,7 @@ async fn our_downgrade_wakes_javas_readers() {
     other.tell("write unlock rwlock-5").await;
 }
 
-/// Java's publishes nothing, so a reader of ours comes in when it looks again.
+/// Redisson's downgrade publishes nothing, so our reader enters at its next re-check.
 #[tokio::test]
 async fn javas_downgrade_lets_our_readers_in() {
     let java = stage().thread("rwlock-6");
@@ -249,8 +249,8 @@ async fn a_dead_reader_is_forgotten_beside_a_live_one() {
     live.thread("live").tell("read lock rwlock-9").await;
     let mut dead = stage().another_rust(&["read:rwlock-9".to_owned()]).await;
     dead.kill().unwrap();
-    // For two of the dead one's leases the live one is renewed. Then it goes, and a writer need not wait for long: old
-    // Redissons keep the dead alive for one watchdog time of three seconds.
+    // The live reader holds for two of the dead reader's leases. After its release a writer enters soon. Old Redisson
+    // versions keep the dead reader for one more watchdog timeout of three seconds.
     let refused = handle(&keeper, "rwlock-9").wait(seconds(4)).write().await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     live.thread("live").tell("read unlock rwlock-9").await;
@@ -281,7 +281,7 @@ async fn locks_of_the_other_kind_are_reported_as_such() {
     java.tell("read unlock rwlock-10").await;
 }
 
-/// Many writers and readers of both, where our callers give way to each other by notices that Java knows nothing of.
+/// Readers and writers of both sides make progress, although Redisson ignores our registrations of waiters.
 #[tokio::test]
 async fn nobody_is_starved_by_the_other_side() {
     const ROUNDS: usize = 20;

@@ -28,7 +28,7 @@ async fn numbers_agree() {
     let waited = semaphore.clone().wait(ms(300)).acquire(2).await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
 
-    // What one took the other may give back: nobody remembers whose they are.
+    // Permits have no owner, so either side may release them.
     java.tell("semaphore release semaphore-1 2").await;
     assert_eq!(agreed().await, 3);
     semaphore.release(2).await.unwrap();
@@ -51,7 +51,7 @@ async fn each_wakes_the_other() {
     let (java, keeper) = (stage().thread("semaphore-2"), stage().keeper().await);
     for name in ["semaphore-2", "{semaphore}-2"] {
         let semaphore = keeper.counting_semaphore(name);
-        // Here nothing ever runs out: without a message Java would wait for ever, and ours for 30 seconds.
+        // Nothing expires here. Without a message Java would wait for ever, and we would wait for 30 seconds.
         let ours = semaphore.clone();
         let waiting = tokio::spawn(async move { ours.acquire(2).await });
         stage().waiting("semaphore", name, 1).await;
@@ -102,7 +102,8 @@ async fn a_release_of_many_wakes_every_eligible_waiter() {
     .await;
 }
 
-/// A number below zero ends a thread of Java's by an exception. Redisson sends such numbers itself; we do not.
+/// A negative number in a message kills a Java thread with an exception. Redisson publishes such numbers, but we do
+/// not.
 #[tokio::test]
 async fn we_publish_no_number_below_one() {
     let keeper = stage().keeper().await;

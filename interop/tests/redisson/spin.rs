@@ -1,4 +1,4 @@
-//! The spin lock and the spin mutex: nobody listens for a message.
+//! The spin lock and the spin mutex, which never subscribe.
 
 use super::stage::{LONG, Stage, soon};
 use lockkeeper::Lease;
@@ -25,7 +25,7 @@ async fn both_wait_without_any_message() {
     java.tell("spin unlock spin").await;
 }
 
-/// Other locks of the same name are excluded all the same, and their releases are seen by a waiter that polls.
+/// A spin lock excludes other lock kinds on its name, and finds their releases by polling.
 #[tokio::test]
 async fn a_lock_of_another_kind_is_kept_out() {
     let stage = Stage::new();

@@ -10,7 +10,7 @@ use lockkeeper_testkit::{Process, RedisServer, wait_until};
 use redis::aio::PubSub;
 use redis::cmd;
 
-/// Far below any lease here, so that only a message can have been the cause; far above what a message takes.
+/// Far below any lease and far above a message's latency, so a grant within it proves a wake-up.
 pub(crate) const SOON: Duration = Duration::from_secs(10);
 
 /// A lease that no test outlives.
@@ -36,7 +36,7 @@ pub(crate) struct Stage {
 
 static SHARED: LazyLock<Stage> = LazyLock::new(Stage::new);
 
-/// For all tests of this program, each with names and Java threads of its own.
+/// The stage that all tests share. Each test uses its own names and Java threads.
 pub(crate) fn stage() -> &'static Stage {
     &SHARED
 }
@@ -57,7 +57,7 @@ impl Stage {
         self.java.thread(name)
     }
 
-    /// A Java process apart, which can be killed, and whose two times are three seconds.
+    /// A separate Java process to kill. Its watchdog and fair queue timeouts are three seconds.
     pub(crate) fn another_java(&self) -> Peer {
         let times = Times {
             watchdog: Duration::from_secs(3),
@@ -66,7 +66,7 @@ impl Stage {
         redisson::start(&self.server, times)
     }
 
-    /// A Rust process apart, which holds objects by leases of two seconds until it is killed.
+    /// A separate Rust process that holds `objects` with two-second leases until it is killed.
     pub(crate) async fn another_rust(&self, objects: &[String]) -> Process {
         let mut process = self.start_rust(objects);
         process.line_starting_with("held", SOON).await.expect("a hold");
@@ -80,7 +80,7 @@ impl Stage {
         Process::start(env!("CARGO_BIN_EXE_lockkeeper-interop-worker"), arguments).unwrap()
     }
 
-    /// Waits until so many processes listen on a channel, and so wait for the lock.
+    /// Waits until `channel` has `count` subscribers.
     pub(crate) async fn listening(&self, channel: &str, count: u64) {
         wait_until(&format!("{count} on {channel}"), SOON, async || {
             let (_, listening): (String, u64) = self.server.query(cmd("PUBSUB").arg("NUMSUB").arg(channel)).await;
@@ -89,7 +89,7 @@ impl Stage {
         .await;
     }
 
-    /// Waits until so many processes wait for an object of this kind.
+    /// Waits until `count` processes wait for the object.
     pub(crate) async fn waiting(&self, kind: &str, name: &str, count: u64) {
         match kind {
             "mutex" | "fenced" => self.listening(&key("redisson_lock__channel", name), count).await,
@@ -101,7 +101,7 @@ impl Stage {
         }
     }
 
-    /// Waits until this Java thread sleeps until it is woken. One that is only subscribed may miss what comes just then.
+    /// Waits until this Java thread is parked. A thread that has only subscribed may still miss a message.
     pub(crate) async fn asleep(&self, thread: &str) {
         let observer = self.java.thread("observer");
         wait_until(&format!("{thread} to sleep"), SOON, async || {
@@ -110,7 +110,7 @@ impl Stage {
         .await;
     }
 
-    /// Waits until the line of a fair lock is so long.
+    /// Waits until a fair lock's queue has `count` entries.
     pub(crate) async fn in_line(&self, name: &str, count: u64) {
         let queue = key("redisson_lock_queue", name);
         wait_until(&format!("{count} in {queue}"), SOON, async || {
@@ -120,14 +120,14 @@ impl Stage {
         .await;
     }
 
-    /// Waits until nobody waits for it any more, so that the next one who does can be seen.
+    /// Waits until the object has no waiters, so that the next waiter can be detected.
     pub(crate) async fn waiting_is_over(&self, kind: &str, name: &str) {
         if kind != "spin" {
             self.waiting(kind, name, 0).await;
         }
     }
 
-    /// Waits until somebody has asked several times; so nobody else may be at work on this server.
+    /// Waits for several polls. No other client may be using this server.
     async fn asking_again(&self) {
         let before = self.server.calls("evalsha").await;
         wait_until("several attempts", SOON, async || {
@@ -137,7 +137,7 @@ impl Stage {
     }
 }
 
-/// Redisson's rule for the names of keys and channels beside an object.
+/// Redisson's naming rule for helper keys and channels.
 pub(crate) fn key(prefix: &str, name: &str) -> String {
     if name.contains('{') {
         format!("{prefix}:{name}")
@@ -146,7 +146,7 @@ pub(crate) fn key(prefix: &str, name: &str) -> String {
     }
 }
 
-/// What was published on the channels listened to, in order, before the last word.
+/// Collects the messages that arrive before the message `last`.
 pub(crate) async fn heard_until(listener: PubSub, last: &str) -> Vec<String> {
     let mut messages = listener.into_on_message();
     let mut heard = Vec::new();

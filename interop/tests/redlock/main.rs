@@ -1,5 +1,4 @@
-//! The quorum, shared with redsync and node-redlock on the same masters: the plain layout. Which of the two is told by
-//! `LOCKKEEPER_REDLOCK`.
+//! A quorum in the plain layout, shared with redsync or node-redlock. `LOCKKEEPER_REDLOCK` selects the peer.
 
 use std::env;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +12,7 @@ use lockkeeper_interop::{Peer, PeerThread};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use redis::cmd;
 
-/// Far below any lease here but those that are to end, far above the times between two looks.
+/// Far below the long leases, and far above the polling intervals.
 const SOON: Duration = Duration::from_secs(10);
 const LONG: Duration = Duration::from_secs(60);
 
@@ -35,7 +34,7 @@ impl Stage {
         Self { servers, peer }
     }
 
-    /// A process of its own. The servers have only just started, with nothing to forget.
+    /// A new keeper. The servers are new and have lost no data, so they may vote at once.
     async fn keeper(&self) -> Keeper {
         let hosts: Vec<_> = self.servers.iter().map(|server| server.address().to_string()).collect();
         Keeper::connect(&format!("quorum://{}?durable=true", hosts.join(",")))
@@ -48,7 +47,7 @@ impl Stage {
         mutex.lease(Lease::fixed(LONG))
     }
 
-    /// Waits until so many nodes that run have a record.
+    /// Waits until exactly `wanted` running nodes store the lock.
     async fn records(&self, name: &str, wanted: usize) {
         wait_until("a number of records", SOON, async || {
             let mut count = 0;
@@ -118,7 +117,7 @@ async fn each_waits_for_the_other() {
     guard.unlock().await.unwrap();
 }
 
-/// With a dead node, a majority is all that is left, and each must respect the other's.
+/// With one of three nodes dead, both sides need the same two nodes and still exclude each other.
 #[tokio::test]
 async fn two_of_three_keep_the_other_out() {
     let stage = Stage::new();
@@ -143,7 +142,7 @@ async fn a_killed_peer_is_survived_and_a_lost_hold_is_noticed() {
     stage.peer.kill();
     let mutex = stage.mutex("a").await.lease(Lease::renewed(Duration::from_millis(900)));
     let guard = soon("the end of their lease", mutex.lock()).await.unwrap();
-    // Somebody deletes it by hand on a majority, and a new peer takes it.
+    // Delete the lock on a majority, and let a new peer acquire it.
     let other = start(*MAKE, &stage.servers);
     let delete = cmd("DEL").arg("a").to_owned();
     join_all(stage.servers.iter().map(|server| server.query::<i64>(&delete))).await;
@@ -156,7 +155,7 @@ async fn a_killed_peer_is_survived_and_a_lost_hold_is_noticed() {
         "{lost:?}"
     );
     assert_ne!(guard.unlock().await, Ok(Unlocked::Freed));
-    // What they have is left alone.
+    // The peer's keys are left unchanged.
     let value: String = two.ask("lock value a").await;
     let mut theirs = 0;
     for server in &stage.servers {
@@ -179,7 +178,7 @@ async fn all_take_turns_and_lose_no_update() {
     let theirs = async |name: &str| {
         let peer = stage.peer.thread(name);
         for _ in 0..TURNS {
-            // One try at a time: node-redlock keeps what a try got of some nodes until its last one.
+            // Use single attempts, because node-redlock keeps minority grants until its last retry.
             while !acquires(&peer, "a", 0).await {
                 tokio::time::sleep(Duration::from_millis(fastrand::u64(1..20))).await;
             }

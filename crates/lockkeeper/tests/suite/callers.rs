@@ -1,5 +1,6 @@
-//! Callers of several processes who take turns on a few names while their servers are disturbed. Who believed to hold what is recorded, and what they
-//! write under their locks is checked by its tokens.
+//! A workload for failover tests: callers of several keepers contend for a few names.
+//!
+//! Their holds are recorded in a history, and their writes are checked by fencing tokens.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -17,22 +18,22 @@ const TASKS: usize = 2;
 pub(crate) const LEASE: Duration = Duration::from_secs(2);
 const WAIT: Duration = Duration::from_secs(4);
 
-/// What the locks protect. It takes no write whose token is lower than the highest that it has seen.
+/// The fenced resource. It refuses a write whose token is lower than the highest seen.
 #[derive(Debug, Default)]
 struct Resource {
-    /// By name: the highest token, and whose it was.
+    /// For each name, the highest token and the acquisition that used it.
     seen: Mutex<HashMap<String, (u64, u64)>>,
     turns: AtomicU64,
     refused: AtomicU64,
 }
 
 impl Resource {
-    /// Every turn under a lock is somebody else.
+    /// Returns a unique number for one acquisition.
     fn next_turn(&self) -> u64 {
         self.turns.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Whether the write was taken.
+    /// Returns whether the write was accepted.
     fn write(&self, name: &str, token: u64, turn: u64) -> bool {
         let mut seen = self.seen.lock().unwrap();
         let (highest, whose) = seen.entry(name.to_owned()).or_default();
@@ -57,7 +58,7 @@ pub(crate) struct Callers {
 }
 
 impl Callers {
-    /// Each keeper is a process of its own; their records are kept in the folder.
+    /// Starts the callers. Each keeper acts as one process and records its history in `folder`.
     pub(crate) fn start(keepers: Vec<Keeper>, names: &[String], folder: &Path) -> Self {
         let (over, resource) = (Arc::new(AtomicBool::new(false)), Arc::new(Resource::default()));
         let (mut files, mut callers) = (Vec::new(), JoinSet::new());
@@ -84,7 +85,7 @@ impl Callers {
         }
     }
 
-    /// Lets them finish, and tells what they believed.
+    /// Stops the callers and returns their history.
     pub(crate) async fn end(mut self) -> History {
         self.over.store(true, Ordering::Relaxed);
         while let Some(caller) = self.callers.join_next().await {
@@ -126,7 +127,7 @@ impl Caller {
             let turn = self.resource.next_turn();
             for _ in 0..fastrand::u32(0..20) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
-                // Without a look at the guard: late writes are the resource's to refuse.
+                // Write without checking the guard, because the resource must refuse late writes.
                 let was_taken = self.resource.write(name, token, turn);
                 if is_lost(&guard) || !was_taken {
                     break;
@@ -137,7 +138,7 @@ impl Caller {
                 hold.lost();
             }
             hold.release_called();
-            // Lost, or a server that is away: told, and seen in the history.
+            // A lost hold or an unreachable server is expected here, and shows in the history.
             let _ = guard.unlock().await;
         }
     }
@@ -148,7 +149,7 @@ fn is_lost(guard: &MutexGuard) -> bool {
 }
 
 fn deadline(guard: &MutexGuard) -> u64 {
-    // Read first, so that the deadline is never told too late.
+    // Read the clock first, so that the recorded deadline is never too late.
     let now = boot_time_ns();
     now + u64::try_from(guard.remaining().as_nanos()).unwrap()
 }

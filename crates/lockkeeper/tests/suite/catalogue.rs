@@ -1,10 +1,10 @@
-//! `tests/README.md` says which case is which test, and the guide which test shows which promise: each test that they name is there.
+//! Checks that the tests named in `tests/README.md` and in the failover guide exist.
 
 use std::collections::HashSet;
 use std::fs;
 use std::path::Path;
 
-/// The names of all functions in the sources below a folder.
+/// Collects the names of all functions and modules below `folder`.
 fn functions(folder: &Path, found: &mut HashSet<String>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -34,7 +34,7 @@ fn every_test_that_is_named_exists() {
     let (_, promises) = texts[1].split_once("| shown by |").expect("the guide's table of tests");
     let mut missing = Vec::new();
     let mut named = 0;
-    // What stands between back quotes, and is the path of a test or short for one.
+    // Check each code span that is a full or abbreviated test path.
     for word in texts[0]
         .lines()
         .chain(promises.lines())

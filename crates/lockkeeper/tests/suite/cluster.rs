@@ -1,4 +1,4 @@
-//! A real cluster: each name on its shard, slots that move, masters that go.
+//! Locks on a real cluster: sharding, slot migration and failover.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use lockkeeper_testkit::{RedisCluster, RedisServer, real_time, wait_until};
 use redis::cmd;
 use tokio::task::JoinSet;
 
-/// A failover takes seconds; a hung test fails all the same.
+/// The time limit for a hung test. It allows for a failover of several seconds.
 pub(super) const SOON: Duration = Duration::from_secs(30);
 
 pub(super) async fn keeper(cluster: &RedisCluster) -> Keeper {
@@ -40,7 +40,7 @@ pub(super) async fn exists(node: &RedisServer, key: &str) -> bool {
     node.query::<i64>(cmd("EXISTS").arg(key)).await == 1
 }
 
-/// By the address of a single server most names are refused; the way out is told.
+/// With a single-server URL, a cluster node refuses most names. The error suggests the cluster URL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_node_behind_a_single_server_url_is_reported() {
     let cluster = RedisCluster::start(2, false).await;
@@ -95,7 +95,7 @@ async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
         })
         .await;
         guard.unlock().await.unwrap();
-        // Without the message it would be the lease, which is far longer than this test waits.
+        // Only the message can wake the waiter in time, since the lease is far longer than this wait.
         soon("the waiter", waiting)
             .await
             .unwrap()
@@ -106,7 +106,7 @@ async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
     }
 }
 
-/// What Redisson's testInCluster does, and what a read-write lock does beside it, on names of all shards.
+/// Redisson's testInCluster and the other read-write lock operations, on every shard.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn read_write_locks_live_on_the_shard_of_their_name() {
     let cluster = RedisCluster::start(3, false).await;
@@ -142,7 +142,7 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
             renewed.push(lock.read().await.unwrap());
         }
     }
-    // Batches of several shards.
+    // Let renewal batches run on several shards.
     tokio::time::sleep(Duration::from_secs(5)).await;
     for reader in renewed {
         assert_eq!(reader.state(), HoldState::Held);
@@ -150,8 +150,9 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
     }
 }
 
-/// B33: semaphores and latches keep what belongs to a name in its slot, and their messages find the waiters of every shard. The
-/// one exception is Redisson's: a latch whose name has a tag of its own.
+/// B33: the helper keys of semaphores and latches share the name's slot, and messages wake waiters on every shard.
+///
+/// Redisson's layout has one exception: a latch whose name contains a hash tag.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
     let cluster = RedisCluster::start(3, false).await;
@@ -214,7 +215,7 @@ async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
     assert_eq!(split.count().await, Ok(0), "nothing was set");
 }
 
-/// Waits until somebody listens on the channel of a name, on whichever shard.
+/// Waits until the channel of `name` has a subscriber on any shard.
 pub(super) async fn listened(cluster: &RedisCluster, prefix: &str, name: &str) {
     wait_until("a subscription in a shard", SOON, async || {
         let mut all = Vec::new();
@@ -243,7 +244,7 @@ async fn a_slot_that_moves_takes_its_locks_along() {
         async move { mutex.lock().await }
     });
     cluster.begin_move(slot, from, to).await;
-    // The servers take no step about several keys of a slot on its way that are not all there: a new lock waits for the end.
+    // During a migration, multi-key requests fail if some keys are missing. So a new lock waits until it ends.
     let new = tokio::spawn({
         let mutex = first.mutex("{moving}:new");
         async move { mutex.lock().await }
@@ -312,7 +313,7 @@ async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-/// A shard without any node: its locks fail with the reason, all others go on.
+/// When a whole shard is down, its locks fail with the reason and all other locks keep working.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_that_is_down_fails_alone() {
     let cluster = RedisCluster::start(3, false).await;
@@ -364,7 +365,7 @@ async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {
         }
     }
     cluster.master(0).freeze();
-    // Meanwhile there are several renewals of each.
+    // Each healthy hold is renewed several times during this wait.
     wait_until("the end of all holds on the frozen shard", SOON, async || {
         let doubtful = healthy.iter().filter(|guard| guard.state() != HoldState::Held).count();
         assert_eq!(doubtful, 0, "of {} on the other shards", healthy.len());
@@ -388,7 +389,7 @@ async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
     const SLOTS: usize = 1_000;
     let cluster = RedisCluster::start(1, false).await;
     let keeper = keeper(&cluster).await;
-    // The connection for renewals is made by the first of them.
+    // The first renewal opens the renewal connection.
     let short = keeper.mutex("short").lease(Lease::renewed(Duration::from_secs(1)));
     let short = short.lock().await.unwrap();
     let mut last = short.remaining();
@@ -420,7 +421,7 @@ async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
     .await;
 }
 
-/// The shard of the line changes its master: what was copied of the line still serves, and nobody has the lock beside another.
+/// After a failover, the replicated queue is still served and holds do not overlap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queued_waiter_is_served_after_an_orderly_failover() {
     let cluster = RedisCluster::start(3, true).await;
@@ -434,7 +435,7 @@ async fn a_queued_waiter_is_served_after_an_orderly_failover() {
         waiting.spawn(async move {
             let guard = mutex.lock().await.unwrap();
             let before = holders.fetch_add(1, Ordering::SeqCst);
-            // Long enough to meet another holder.
+            // Hold long enough to detect an overlap.
             real_time::sleep(Duration::from_millis(100)).await;
             holders.fetch_sub(1, Ordering::SeqCst);
             guard.unlock().await.unwrap();
@@ -455,7 +456,7 @@ async fn a_queued_waiter_is_served_after_an_orderly_failover() {
     }
 }
 
-/// So many names, no two of them in one slot.
+/// Returns `count` names in distinct slots.
 async fn names_in_slots_of_their_own(cluster: &RedisCluster, count: usize) -> Vec<String> {
     let mut slots = HashSet::new();
     let mut names = Vec::new();
@@ -492,7 +493,7 @@ async fn one_seed_node_is_enough_and_none_is_an_error() {
     ] {
         assert!(matches!(Keeper::connect(bad).await, Err(Error::Url(_))), "{bad}");
     }
-    // One server that is no cluster says so.
+    // A server without cluster mode is refused.
     let alone = RedisServer::start();
     let url = format!("redis+cluster://{}", alone.address());
     assert!(matches!(Keeper::connect(&url).await, Err(Error::Refused { .. })));

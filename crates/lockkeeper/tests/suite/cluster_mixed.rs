@@ -1,4 +1,4 @@
-//! Several processes on a cluster whose slots move and whose masters change. Who believed to hold what is recorded and judged.
+//! Several keepers on a cluster with slot migrations and failovers, verified by the history checker.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use lockkeeper_testkit::{RedisCluster, boot_time_ns, wait_until};
 use super::callers::{Callers, LEASE};
 use super::cluster::{SOON, keeper, name_on};
 
-/// How long the cluster is left alone between two disturbances.
+/// The pause between two faults.
 const HEALTHY: Duration = Duration::from_millis(700);
 
-/// Slots that move and masters that hand over in good order lose nothing. A master that dies, or stands still until it was replaced, may take
-/// grants along that its replica had not heard of.
+/// Slot migrations and manual failovers lose no lock. A master that dies, or is frozen until it is replaced, may lose
+/// grants that were not yet replicated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_overlap_is_explained_by_a_master_that_was_lost() {
     let cluster = RedisCluster::start(3, true).await;
@@ -25,7 +25,7 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
     let callers = Callers::start(keepers, &names, cluster.master(0).folder());
 
     let mut losses = Vec::new();
-    // There and back again, with whatever is held there.
+    // Migrate the slot and its held locks away and back.
     let slot = cluster.slot(&names[0]).await;
     let (here, there) = (cluster.master(0), cluster.master(1));
     for (from, to) in [(here, there), (there, here)] {

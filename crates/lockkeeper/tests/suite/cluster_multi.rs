@@ -1,4 +1,4 @@
-//! What is about several names or several parties, on a real cluster: names of all shards taken together, and barriers.
+//! The multi mutex and the barrier on a real cluster.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     assert_eq!(all.unlock().await, Ok(Unlocked::Freed));
     assert_eq!(held(&cluster, &names).await, [false; 3]);
 
-    // One that is gone is the loss of all, and what is left is freed.
+    // Losing one name loses the whole hold, and the other names are released.
     let all = first.multi_mutex(&names).lease(lease).lock().await.unwrap();
     let _: i64 = cluster.master(1).query(cmd("DEL").arg(&names[1])).await;
     soon("the loss", all.lost()).await;
@@ -63,7 +63,7 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     all_become_free(&cluster, &names).await;
 }
 
-/// Names that share a slot are one request, whatever lies elsewhere.
+/// Names in the same slot are acquired by one request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_that_share_a_slot_are_taken_by_one_script() {
     let cluster = RedisCluster::start(3, false).await;
@@ -73,7 +73,7 @@ async fn names_that_share_a_slot_are_taken_by_one_script() {
         (vec!["{orders}:1".to_owned(), "{orders}:2".to_owned()], 1),
         (vec!["{orders}:1".to_owned(), "{orders}:2".to_owned(), other], 2),
     ] {
-        // The scripts are known and the connections stand after the first time.
+        // Load the scripts and open the connections.
         keeper.multi_mutex(&names).lock().await.unwrap().unlock().await.unwrap();
         let before = keeper.round_trips();
         let all = keeper.multi_mutex(&names).lock().await.unwrap();
@@ -100,7 +100,7 @@ async fn one_busy_name_on_any_shard_leaves_the_others_free() {
         );
         assert_eq!(held(&cluster, &names).await, only, "given back before the answer");
 
-        // Who waits has nothing in hand, and is woken by a message of that shard.
+        // A waiter holds no names, and a message from the busy name's shard wakes it.
         let waiting = tokio::spawn({
             let all = first.multi_mutex(&names);
             async move { all.lock().await }
@@ -136,7 +136,7 @@ async fn another_kind_on_any_shard_is_reported_by_its_name() {
     assert!(matches!(refused, Error::Name(NameError::NoNames)), "{refused:?}");
 }
 
-/// No ring and no livelock: sets of names of all shards, in whatever order they are given.
+/// Sets that span shards neither deadlock nor livelock, in any order of names.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overlapping_sets_of_all_shards_all_finish() {
     let cluster = RedisCluster::start(3, false).await;
@@ -149,7 +149,7 @@ async fn a_wait_that_is_dropped_anywhere_holds_nothing() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
     let names = names(&cluster).await;
-    // From before the first request to after the last answer.
+    // Drop the call at times from before its first request to after its last reply.
     for microseconds in (0..4_000).step_by(100) {
         let all = keeper.multi_mutex(&names).lease(Lease::fixed(SOON * 4));
         let limit = Duration::from_micros(microseconds);
@@ -160,7 +160,7 @@ async fn a_wait_that_is_dropped_anywhere_holds_nothing() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-/// What lies on other shards is not kept while one does not answer.
+/// While one shard is unreachable, the names on other shards are not kept.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_that_is_down_keeps_no_name_of_the_others() {
     let cluster = RedisCluster::start(3, false).await;
@@ -193,7 +193,7 @@ async fn waits_for(keeper: &Keeper, name: &str, waiting: u32) {
     .await;
 }
 
-/// B33: a barrier keeps what belongs to its name in its slot, and its messages find the parties of every shard.
+/// B33: a barrier's keys share the name's slot, and its messages wake participants on every shard.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn barriers_live_on_the_shards_of_their_names() {
     let cluster = RedisCluster::start(3, false).await;
@@ -210,7 +210,7 @@ async fn barriers_live_on_the_shards_of_their_names() {
             listened(&cluster, "lockkeeper_barrier_channel", &plain).await;
             assert!(exists(cluster.master(index), &name).await);
             let came = soon("the second party", second.barrier(&name, 2).wait()).await.unwrap();
-            // Without the message it would be a renewal of the lease, which is far longer than this test waits.
+            // Only the message can wake the participant in time, since its next heartbeat is much later.
             let waited = soon("the first party", waiting).await.unwrap().unwrap();
             assert_eq!(came.round, waited.round);
 

@@ -1,6 +1,6 @@
-//! The line of the fair mutex with the dead, the deaf and Java's waiters in it.
+//! The fair mutex's queue with dead, frozen and Redisson waiters.
 //!
-//! A waiter that died is what it leaves in Redis: its place. So the tests write that, as the dead process had.
+//! A dead waiter leaves only its queue entry, so the tests simulate one by writing that entry.
 
 use std::time::{Duration, Instant};
 
@@ -13,13 +13,13 @@ use crate::scripts::{is_acquire, is_release};
 
 const SOON: Duration = Duration::from_secs(15);
 
-/// The shortest that can be set.
+/// The shortest grace period allowed.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// A busy machine may add this to any wait.
 const SLACK: Duration = Duration::from_millis(1_500);
 
-/// An owner text of ours, and one of Java's.
+/// Owner ids in Lockkeeper's format and in Redisson's.
 const DEAD: &str = "0b1c2d3e-0000-4000-8000-00000000dead:5000000000000000001";
 const ALSO_DEAD: &str = "0b1c2d3e-0000-4000-8000-00000000dead:5000000000000000002";
 const JAVA: &str = "1b1c2d3e-0000-4000-8000-00000000cafe:47";
@@ -56,20 +56,20 @@ impl Stage {
         seconds * 1_000 + microseconds / 1_000
     }
 
-    /// Puts a waiter at the end of the line that counts as dead in `life`.
+    /// Appends a queue entry that expires after the given time.
     async fn put_in_line(&self, owner: &str, life: Duration) {
         let end = self.now().await + i64::try_from(life.as_millis()).unwrap();
         let _: i64 = self.server.query(cmd("RPUSH").arg(QUEUE).arg(owner)).await;
         let _: i64 = self.server.query(cmd("ZADD").arg(ENDS).arg(end).arg(owner)).await;
     }
 
-    /// What Java's waiter does when its time is over, without a word to anybody.
+    /// Removes an entry without publishing a message, as Redisson does on a timeout.
     async fn give_up_in_silence(&self, owner: &str) {
         let _: i64 = self.server.query(cmd("LREM").arg(QUEUE).arg(0).arg(owner)).await;
         let _: i64 = self.server.query(cmd("ZREM").arg(ENDS).arg(owner)).await;
     }
 
-    /// Somebody hears what is said to a waiter, and does nothing.
+    /// Subscribes to a waiter's channel and ignores its messages.
     async fn deaf_listener(&self, owner: &str) -> redis::aio::PubSub {
         let client = redis::Client::open(self.server.url()).unwrap();
         let mut listener = client.get_async_pubsub().await.unwrap();
@@ -92,7 +92,7 @@ impl Stage {
         .await;
     }
 
-    /// Nothing of a line is left.
+    /// Waits until the queue's keys are gone.
     async fn no_queue_is_left(&self) {
         wait_until("no line", SOON, async || {
             let keys = self.server.keys().await;
@@ -115,7 +115,7 @@ async fn soon<F: Future>(what: &str, future: F) -> F::Output {
     }
 }
 
-/// B14, B16: a head that died costs those behind it one grace, whatever its end was.
+/// B14, B16: a dead head delays the queue by one grace period, regardless of its entry's expiry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_head_costs_one_grace() {
     let stage = Stage::new();
@@ -132,7 +132,7 @@ async fn a_dead_head_costs_one_grace() {
     stage.no_queue_is_left().await;
 }
 
-/// A head whose process stands still: its connection is there and hears, and nothing comes of it.
+/// The head's process is frozen: it stays subscribed but never reacts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unresponsive_head_costs_one_grace() {
     let stage = Stage::new();
@@ -165,7 +165,7 @@ async fn each_dead_waiter_costs_one_grace() {
     assert!(since - freed < GRACE * 2 + SLACK, "{:?}", since - freed);
 }
 
-/// B16: holder and waiters are all gone; somebody new gets the lock a lease and a grace later at the latest.
+/// B16: the holder and all waiters died. A new caller gets the lock within a lease plus a grace period.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
     let stage = Stage::new();
@@ -180,7 +180,7 @@ async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
     assert!(since - begun < lease + GRACE + SLACK, "{:?}", since - begun);
 }
 
-/// Section 6 of the layout: Java's head gives up without a word while the lock is free. Java's own waiters would sleep on.
+/// A Redisson head times out silently while the lock is free. Redisson's own waiters would keep sleeping.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_gives_up_in_silence_strands_nobody() {
     let stage = Stage::new();
@@ -197,13 +197,13 @@ async fn a_peer_that_gives_up_in_silence_strands_nobody() {
     assert!(since - left < Duration::from_secs(1) + SLACK, "{:?}", since - left);
 }
 
-/// Java takes its five minutes off everybody's end when it is served: a place of ours behind it must survive that.
+/// On a grant, Redisson subtracts five minutes from every entry's expiry. Our entries must survive that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_behind_a_peer_survives_the_peers_grant() {
     let stage = Stage::new();
     let keeper = stage.keeper().await;
     let _guard = keeper.fair_mutex("f").lock().await.unwrap();
-    // Java's moment is near: it has waited for long, and moves nothing on.
+    // This Redisson entry expires soon, since Redisson does not extend it while waiting.
     stage.put_in_line(JAVA, Duration::from_secs(40)).await;
     let _behind = locking(&keeper);
     stage.in_line(&keeper, 2).await;
@@ -219,7 +219,7 @@ async fn an_entry_behind_a_peer_survives_the_peers_grant() {
     .await;
 }
 
-/// B17: a waiter gives up just when the server is slow, and its word is lost at first.
+/// B17: a waiter times out while the server is slow, and its first request to leave is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
     let stage = Stage::new();
@@ -237,7 +237,7 @@ async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
     stage.no_queue_is_left().await;
 }
 
-/// The request to join the line is answered too late, and its caller has gone: the place goes too.
+/// The caller gives up before its enqueue request is answered. Its entry must be removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_whose_reply_was_lost_is_removed() {
     let stage = Stage::new();
@@ -255,7 +255,7 @@ async fn an_entry_whose_reply_was_lost_is_removed() {
     stage.no_queue_is_left().await;
 }
 
-/// No state of the line makes anybody ask again and again.
+/// No state of the queue causes busy polling.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_polls_fast_in_any_state() {
     let stage = Stage::new();
@@ -273,7 +273,7 @@ async fn nobody_polls_fast_in_any_state() {
     let before = asked();
     let span = Duration::from_secs(2);
     tokio::time::sleep(span).await;
-    // Each of the three looks once a second behind Java's waiter.
+    // Behind a Redisson waiter, each of the three retries once a second.
     let held = asked() - before;
     assert!(held <= 3 * 4, "{held} attempts in {span:?} while it was held");
     guard.unlock().await.unwrap();
@@ -283,7 +283,7 @@ async fn nobody_polls_fast_in_any_state() {
         soon("a turn", caller).await.unwrap().unwrap();
     }
     let free = asked() - before;
-    // Hurrying the deaf head takes a few looks, and each turn a few more.
+    // Expiring the frozen head takes a few requests, and each grant a few more.
     assert!(
         free <= 40,
         "{free} attempts in {:?} until all were served",

@@ -1,4 +1,4 @@
-//! Listing on deployments: what Java alone wrote, other software's keys, every master of a cluster, a master that is replaced.
+//! Scans on real deployments: Redisson's keys, unrelated keys, clusters, failovers and quorums.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +33,7 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
     let server = RedisServer::start();
     let reader = format!("{{rw}}:{JAVA}:rwlock_timeout:1");
     for words in [
-        // What Redisson stores, by its layout.
+        // Redisson's keys.
         &["HSET", "lock", JAVA, "2"][..],
         &["PEXPIRE", "lock", "30000"],
         &["SET", "redisson_unlock_latch:{lock}:6f0a", "0", "PX", "20000"],
@@ -46,9 +46,9 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
         &["SET", "latch", "3"],
         &["SET", "permits", "2"],
         &["ZADD", "{permits}:timeout", "9000000000000", "0123456789abcdef"],
-        // What other libraries do.
+        // Other libraries' locks.
         &["SET", "redis-py", "b5d1c9c04c0f11efb0f80242ac120002", "PX", "30000"],
-        // And what is no lock.
+        // Keys that are not locks.
         &["HSET", "statistics", "views", "12"],
         &["HSET", "two", JAVA, "1", "8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:43", "1"],
         &["HSET", "user", "name", "Ann"],
@@ -92,7 +92,7 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
     );
 }
 
-/// Whoever lists a server with millions of other keys must not keep it from its work.
+/// A scan must stay cheap on a server with millions of unrelated keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unrelated_keys_are_not_inspected() {
     let server = RedisServer::start();
@@ -109,11 +109,11 @@ async fn unrelated_keys_are_not_inspected() {
     let _guard = keeper.mutex("order:7").lock().await.expect("it is free");
     let before = server.calls("evalsha").await;
     assert!(listed(&keeper, "*").await.expect("a list").keys().eq(["order:7"]));
-    // Twice for the lock: the server has to be told the script first.
+    // The lock may take two calls, because its script must be loaded first.
     assert!(server.calls("evalsha").await - before <= 2);
 }
 
-/// Cached data in hashes, however much it is, hides no lock and is not sent to whoever lists.
+/// Large hashes are not transferred, and do not keep the scan from finding locks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_larger_than_a_lock_are_not_read() {
     let server = RedisServer::start();
@@ -140,7 +140,7 @@ async fn values_larger_than_a_lock_are_not_read() {
     assert!(listed(&keeper, "*").await.unwrap().keys().eq(["order:7"]));
     let sent = sent().await - before;
     assert!(sent < 100_000, "{sent} bytes");
-    // Nor does what is no text, where one of ours would be.
+    // A helper key with invalid UTF-8 does not break the scan either.
     for (key, value) in [("stock", &b"5"[..]), ("lockkeeper_number:{stock}", b"\xff")] {
         let _: redis::Value = server.query(cmd("SET").arg(key).arg(value)).await;
     }
@@ -148,7 +148,7 @@ async fn values_larger_than_a_lock_are_not_read() {
         listed(&keeper, "*").await.unwrap()["stock"].kind,
         Some(ObjectKind::Number)
     );
-    // Asked by its name it is told for what it is.
+    // Inspecting the key by name reports its Redis type.
     let found = keeper.inspect("pages").await.unwrap();
     assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Other("hash")), 0));
 }

@@ -1,4 +1,4 @@
-//! The test suite of the library: one binary, one module a concern. `tests/README.md` tells which case is which test.
+//! The library's integration tests, in one binary. `tests/README.md` maps cases to tests.
 
 mod attacks;
 mod callers;

@@ -1,11 +1,11 @@
-//! What is told to metrics, and what `Debug` shows. (Logs: `tests/log_canary.rs`, since a log needs a program of its own.)
+//! Metrics and `Debug` output. Logs need a separate binary: see `tests/log_canary.rs`.
 
 use std::time::Duration;
 
 use lockkeeper::{Keeper, Lease};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshot};
 
-/// A bit of everything: a lock, a busy try, a wait that times out, a hand-over, a loss, a cancelled call.
+/// Produces a lock, a busy try, a timeout, a local hand-off, a loss and a cancelled call.
 async fn exercise_the_library(keeper: &Keeper, owners: &mut Vec<String>) {
     let mutex = keeper.mutex("seen\nFORGED");
     let guard = mutex.lock().await.unwrap();

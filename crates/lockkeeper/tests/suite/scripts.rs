@@ -1,4 +1,4 @@
-//! Which script a request runs, so that a fault can strike just that step.
+//! Recognises which script a request runs, so that a fault can target one step.
 
 use std::sync::LazyLock;
 
@@ -6,10 +6,10 @@ use lockkeeper::redis::scripts;
 use lockkeeper_testkit::Matcher;
 use lockkeeper_testkit::proxy::Request;
 
-/// The hashes of one step's scripts, one a layout or kind.
+/// The hashes of one step's scripts, one per layout or kind.
 type Hashes = LazyLock<Vec<String>>;
 
-/// The hashes that the library itself calls these scripts by.
+/// Finds the SHA-1 hashes of the library's scripts by name.
 fn hashes(names: &[&str]) -> Vec<String> {
     let known = scripts();
     let of = |name: &&str| {
@@ -76,27 +76,27 @@ pub(crate) fn is_read_renewal(request: &Request) -> bool {
     calls(request, &READ_RENEWAL)
 }
 
-/// Taking several names together.
+/// Whether the request acquires a multi mutex.
 pub(crate) fn is_several(request: &Request) -> bool {
     calls(request, &SEVERAL)
 }
 
-/// Writing the token of a quorum's hold back.
+/// Whether the request writes a quorum's token back to a node.
 pub(crate) fn is_write_back(request: &Request) -> bool {
     calls(request, &RAISE)
 }
 
-/// Requests that take the lock `name`.
+/// Requests that acquire the lock `name`.
 pub(crate) fn acquires(name: &str) -> Matcher {
     on_name(name, is_acquire)
 }
 
-/// Requests that free the lock `name`.
+/// Requests that release the lock `name`.
 pub(crate) fn releases(name: &str) -> Matcher {
     on_name(name, is_release)
 }
 
-/// Requests that lengthen the hold on the lock `name`.
+/// Requests that renew the lock `name`.
 pub(crate) fn renewals(name: &str) -> Matcher {
     on_name(name, is_renewal)
 }

@@ -49,7 +49,7 @@ async fn the_holder_stops_before_the_key_expires() {
     assert_eq!(lost.await, LossReason::DeadlinePassed);
     let stopped = started.elapsed();
     let taken = waiting.await.unwrap();
-    // A second of margin and 102 ms of drift lie between the two.
+    // The deadline is earlier by a 1 s margin and a 102 ms drift allowance.
     assert!(
         stopped >= Duration::from_millis(8897) && stopped <= Duration::from_millis(8900),
         "{stopped:?}"
@@ -121,7 +121,7 @@ async fn work_is_cancelled_at_the_deadline_and_its_value_kept_before() {
     assert_eq!((ran.value, ran.lost), (Some(()), None));
 }
 
-/// An inner guard that outlives its name's other users, local waiters, a lost holder: each ends at the right virtual moment.
+/// A local waiter gets the lock at the exact virtual time when the holder's lease expires.
 #[tokio::test(start_paused = true)]
 async fn local_waiters_take_over_when_the_holders_lease_ends() {
     let keeper = Keeper::embedded();
@@ -142,7 +142,7 @@ async fn local_waiters_take_over_when_the_holders_lease_ends() {
     assert_eq!(next.state(), HoldState::Held);
 }
 
-/// Three machines look every ten minutes whether the nightly job is to be done: it is done once a day, for ten days.
+/// Three machines try a nightly job every ten minutes for ten days. It runs once a day.
 #[tokio::test(start_paused = true)]
 async fn a_fleet_does_a_daily_job_once_a_day() {
     const MINUTE: Duration = Duration::from_secs(60);
@@ -157,7 +157,7 @@ async fn a_fleet_does_a_daily_job_once_a_day() {
                 .job_lock("nightly")
                 .at_least(24 * 60 * MINUTE)
                 .at_most(90 * MINUTE);
-            // Not in step, and not for the whole of the last day.
+            // Stagger the machines, and stop just before the eleventh day.
             tokio::time::sleep(machine * 3 * MINUTE).await;
             while began.elapsed() < 10 * 24 * 60 * MINUTE - 30 * MINUTE {
                 let ran = job.run(async |_| {
@@ -196,7 +196,7 @@ async fn a_run_that_dies_costs_its_most_time_and_no_more() {
             .at_most(3600 * SECOND)
     };
     let began = Instant::now();
-    // Nobody will ever say that it has ended.
+    // The run is never released.
     let _dead = std::mem::ManuallyDrop::new(job(&keeper).try_start().await.unwrap().unwrap());
     advance(3599 * SECOND).await;
     assert!(job(&other).try_start().await.unwrap().is_none());
@@ -235,7 +235,7 @@ async fn a_leader_leads_through_hours_and_its_successor_comes_with_the_end_of_it
             .await
             .is_err()
     );
-    // It dies without a word: its lease of 30 seconds is all that keeps others out.
+    // The leader dies without resigning, so its 30 s lease must expire first.
     let last = Instant::now();
     let fixed = keeper.election("fixed").lease(Lease::fixed(30 * SECOND));
     let _dead = std::mem::ManuallyDrop::new(fixed.campaign().await.unwrap());
@@ -287,7 +287,7 @@ async fn renewed_permits_live_through_hours_and_fixed_ones_come_back_on_time() {
         .await
         .unwrap();
     let started = Instant::now();
-    // Nobody says anything when a permit ends: the waiter was told when that is.
+    // An expiring permit sends no signal. The waiter's refusal included the expiry time.
     let got = other.semaphore("permits").acquire().await.unwrap();
     let waited = started.elapsed();
     assert!(

@@ -1,4 +1,4 @@
-//! Nodes that are away while the others decide: what they may still come to grant is taken back, and nobody waits for their word.
+//! Nodes that are unreachable while the majority decides. No caller waits for them, and their late grants are revoked.
 
 use std::time::{Duration, Instant};
 
@@ -16,16 +16,16 @@ on_quorums! {
 
 const LONG: Lease = Lease::fixed(Duration::from_secs(60));
 
-/// A request that waits for its node's connection has sent nothing, and goes on when the attempt is over.
+/// A request that waits for its node's connection may still be sent after the attempt has ended.
 async fn a_request_still_unsent_at_the_decision_is_revoked_too(bed: Bed) {
     let (first, second) = (bed.keeper().await, bed.keeper().await);
     let guard = bed.mutex(&first, "a").lease(LONG).lock().await.unwrap();
     bed.everywhere("a", bed.servers.len()).await;
-    // New connections to this node come to nothing for a while.
+    // Stall new connections to this node.
     let away = bed.proxies[0].on(Matcher::any()).hold_requests();
     bed.proxies[0].reset_all();
     for _ in 0..2 {
-        // The first may still meet the old connection.
+        // The first call may still use the old connection.
         let other = soon("another lock", bed.mutex(&second, "other").lock()).await.unwrap();
         other.unlock().await.unwrap();
     }
@@ -34,7 +34,7 @@ async fn a_request_still_unsent_at_the_decision_is_revoked_too(bed: Bed) {
     guard.unlock().await.unwrap();
     away.fired().await;
     away.release();
-    // What comes after it on the same connection has arrived.
+    // Once this later request has arrived on the same connection, the earlier ones have too.
     let marker = bed.mutex(&second, "marker").lease(LONG).lock().await.unwrap();
     bed.everywhere("marker", bed.servers.len()).await;
     bed.everywhere("a", 0).await;
@@ -44,7 +44,7 @@ async fn a_request_still_unsent_at_the_decision_is_revoked_too(bed: Bed) {
 async fn a_release_that_depends_on_a_silent_node_holds_up_nobody(bed: Bed) {
     let (_keeper, mutex, guard) = bare_majority(&bed).await;
     bed.proxies[0].on(Matcher::any()).hold_requests();
-    // Whether it was held until the end, only the node that is away could tell.
+    // Only the silent node could prove that the lock was held until the release.
     let outcome = soon("an outcome", guard.unlock()).await;
     assert_eq!(outcome, Ok(Unlocked::Ended));
     let again = soon("the next turn", mutex.lock()).await.unwrap();
@@ -59,7 +59,7 @@ async fn a_release_that_depends_on_a_dead_node_holds_up_nobody(bed: Bed) {
     again.unlock().await.unwrap();
 }
 
-/// No node has the time to answer. After a longer silence they are unreachable, also for short waits.
+/// A wait too short for any reply times out. After a longer silence, even short waits report the outage.
 async fn a_short_wait_on_slow_nodes_is_no_outage(bed: Bed) {
     let keeper = bed.keeper().await;
     let mutex = bed.mutex(&keeper, "a").wait(ms(10));
@@ -77,7 +77,9 @@ async fn a_short_wait_on_slow_nodes_is_no_outage(bed: Bed) {
     bed.servers.iter().for_each(lockkeeper_testkit::RedisServer::thaw);
 }
 
-/// A hold on a bare majority with the first node. Without that fewer than a majority can free it, and fewer never had it.
+/// Acquires on a bare majority that includes node 0.
+///
+/// Without that node, neither "freed" nor "not held" can reach a majority.
 async fn bare_majority(bed: &Bed) -> (Keeper, Mutex, MutexGuard) {
     let keeper = bed.keeper().await;
     let mutex = bed.mutex(&keeper, "a").lease(LONG);
@@ -93,7 +95,7 @@ async fn bare_majority(bed: &Bed) -> (Keeper, Mutex, MutexGuard) {
     (keeper, mutex, guard)
 }
 
-/// What was not sent to a node that is not reached needs no taking back, and the end of a program does not wait for it.
+/// A node that never received a request needs no clean-up, so `close` does not wait for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closing_does_not_wait_for_a_node_that_was_never_reached() {
     let bed = Bed::new(3, lockkeeper::Layout::Redisson);

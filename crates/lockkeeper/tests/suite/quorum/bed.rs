@@ -4,14 +4,14 @@ use lockkeeper::{Error, Keeper, KeeperBuilder, Layout, Mutex};
 use lockkeeper_testkit::{Proxy, RedisServer, real_time, wait_until};
 use redis::cmd;
 
-/// Long enough for anything that is to happen, short enough to fail a hung test.
+/// A generous time limit whose only purpose is to fail a hung test.
 pub(super) const SOON: Duration = Duration::from_secs(15);
 
 pub(super) const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }
 
-/// Several servers that know nothing of each other, each with a proxy in front.
+/// Independent servers, each behind a proxy.
 pub(super) struct Bed {
     pub(super) servers: Vec<RedisServer>,
     pub(super) proxies: Vec<Proxy>,
@@ -28,23 +28,23 @@ impl Bed {
         }
     }
 
-    /// Hosts with their ports, as clients of the proxies name them.
+    /// The proxies' addresses, separated by commas.
     fn hosts(&self) -> String {
         let hosts: Vec<String> = self.proxies.iter().map(|proxy| proxy.address().to_string()).collect();
         hosts.join(",")
     }
 
-    /// The servers have only just started: but for tests of just that, they count at once.
+    /// A URL with `durable=true`, so that the newly started servers vote at once.
     pub(super) fn url(&self) -> String {
         format!("quorum://{}?durable=true", self.hosts())
     }
 
-    /// A URL under which a node that restarted does not count for as long as the longest lease asked for.
+    /// A URL with which a restarted node does not vote until the longest requested lease has passed.
     pub(super) fn forgetful_url(&self) -> String {
         format!("quorum://{}?quarantine=1ms", self.hosts())
     }
 
-    /// A process of its own, with all its connections and scripts ready.
+    /// A new keeper with open connections and loaded scripts.
     pub(super) async fn keeper(&self) -> Keeper {
         self.keeper_with(Keeper::builder()).await
     }
@@ -55,7 +55,7 @@ impl Bed {
         keeper
     }
 
-    /// Until every node has taken part in every step.
+    /// Runs every step on every node once.
     pub(super) async fn warm(&self, keeper: &Keeper) {
         let name = format!("warm-{}", fastrand::u64(..));
         let guard = self.mutex(keeper, &name).lock().await.unwrap();
@@ -69,7 +69,7 @@ impl Bed {
         keeper.mutex(name).layout(self.layout)
     }
 
-    /// On how many nodes there is a record of the lock.
+    /// Counts the running nodes that store the lock.
     pub(super) async fn count(&self, name: &str) -> usize {
         let mut count = 0;
         for server in self.servers.iter().filter(|server| server.is_running()) {
@@ -78,7 +78,7 @@ impl Bed {
         count
     }
 
-    /// Waits until so many nodes have a record of the lock.
+    /// Waits until exactly `wanted` nodes store the lock.
     pub(super) async fn everywhere(&self, name: &str, wanted: usize) {
         wait_until("a number of records", SOON, async || {
             let count = self.count(name).await;
@@ -87,7 +87,7 @@ impl Bed {
         .await;
     }
 
-    /// Somebody else's lock on one node, without an expiry unless there is a life.
+    /// Writes another owner's lock on one node, optionally with a TTL in milliseconds.
     pub(super) async fn occupy(&self, node: usize, name: &str, life: Option<u64>) {
         let server = &self.servers[node];
         if self.layout == Layout::Plain {
@@ -119,7 +119,7 @@ pub(super) async fn soon<F: Future>(what: &str, future: F) -> F::Output {
     }
 }
 
-/// Too few nodes could be reached, and nobody says that somebody else has the lock.
+/// Asserts that the error reports unreachable nodes, and not contention.
 pub(super) fn assert_unreachable(error: &Error) {
     assert!(error.is_unreachable() && !error.is_contention(), "{error:?}");
 }

@@ -1,4 +1,4 @@
-//! Contenders that split the nodes among them: nobody is granted twice, and somebody is always granted.
+//! Contenders that split the nodes never hold the lock together, and always make progress.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ on_quorums! {
     a_minority_that_is_free_calls_nobody_while_the_lock_is_held,
 }
 
-/// Reads, gives others their chance, writes: an increment is lost if two are here at once.
+/// Reads, yields and writes, so that overlapping holders lose an increment.
 async fn increment(counter: &AtomicU64) {
     let seen = counter.load(Ordering::SeqCst);
     tokio::task::yield_now().await;
@@ -72,8 +72,8 @@ async fn tries_that_split_the_nodes_leave_them_free(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
-/// What a refused attempt got of the free node is taken back in silence: else each such release would call all waiters, who
-/// would each get that node, and so on for as long as the lock is held.
+/// A refused attempt releases its minority grant without a signal. Otherwise each such release would wake all waiters,
+/// which would repeat the cycle for as long as the lock is held.
 async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(bed: Bed) {
     let keeper = bed.keeper().await;
     let lease = Lease::fixed(ms(60_000));
@@ -95,7 +95,7 @@ async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(bed: Bed) {
         .iter()
         .filter(|request| is_acquire(request) && request.argument(2) == "a")
         .count();
-    // The pauses of each add up to the wait; the plain layout looks ten times a second anyway.
+    // Backoff bounds each waiter's attempts. The plain layout polls ten times a second anyway.
     assert!(asked < 4 * 60, "{asked} attempts");
     guard.unlock().await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! Slow nodes, dead nodes, late and lost answers: a minority of them costs nothing and changes nothing.
+//! Slow or dead nodes and late or lost replies have no effect while they are a minority.
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, NodeOutcome, Unlocked};
 use lockkeeper_testkit::{Proxy, RedisServer, Rule, wait_until};
@@ -31,7 +31,7 @@ fn majority(bed: &Bed) -> usize {
     bed.servers.len() / 2 + 1
 }
 
-/// B28. What is held back is still held back when the calls are over: nobody has waited for it.
+/// B28: the calls finish while the proxies still hold the minority's traffic.
 async fn a_silent_minority_costs_nothing(bed: Bed) {
     let keeper = bed.keeper().await;
     let held: Vec<Rule> = bed.proxies[..minority(&bed)]
@@ -145,7 +145,7 @@ async fn a_cancelled_attempt_is_revoked_everywhere(bed: Bed) {
             .collect();
         let mutex = bed.mutex(&keeper, "a");
         let attempt = tokio::spawn(async move { mutex.lock().await });
-        // Whichever nodes they are: who grants late is not written back to.
+        // The held nodes may be any, because a node that grants late gets no token write-back.
         wait_until("answers that are held back", SOON, async || {
             let struck = held.iter().filter(|rule| rule.times_fired() > 0).count();
             if struck >= minority(&bed) { Ok(()) } else { Err(struck) }
@@ -191,7 +191,7 @@ async fn a_hold_is_renewed_while_a_majority_answers_and_no_longer(bed: Bed) {
     assert!(!matches!(guard.state(), HoldState::Lost(_)), "{:?}", guard.state());
     bed.servers[minority(&bed)].kill();
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::DeadlinePassed);
-    // Its deadline came before the end of the record that is left.
+    // The deadline passed before the minority's keys expired.
     assert_eq!(bed.count("a").await, minority(&bed));
 }
 
@@ -237,7 +237,7 @@ async fn a_hold_is_gone_only_when_a_majority_reports_it(bed: Bed) {
     let error = soon("an extension", guard.extend(ms(20_000))).await.unwrap_err();
     assert_eq!(error, Error::Lost(LossReason::GoneOnServer));
     drop(guard);
-    // What the others still have is taken back.
+    // The lock is released on the remaining nodes.
     bed.everywhere("a", 0).await;
 }
 
@@ -286,7 +286,7 @@ async fn an_answer_that_took_longer_than_the_lease_is_worth_nothing(bed: Bed) {
     assert!(matches!(guard.state(), HoldState::Lost(_)));
 }
 
-/// The other nodes refuse, and the one that granted cannot be told so for a while.
+/// The majority refuses, and the node that granted is temporarily unreachable for the release.
 async fn a_failed_attempt_is_undone_on_a_node_that_was_away(bed: Bed) {
     let keeper = bed.keeper().await;
     for node in 1..=majority(&bed) {
@@ -301,7 +301,7 @@ async fn a_failed_attempt_is_undone_on_a_node_that_was_away(bed: Bed) {
     bed.everywhere("a", occupied).await;
 }
 
-/// Nodes that are reached but refuse, beside nodes that are not reached.
+/// Some nodes refuse while others are unreachable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_node_reports_its_own_outcome() {
     let bed = Bed::new(5, lockkeeper::Layout::Redisson);

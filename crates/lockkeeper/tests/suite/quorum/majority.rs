@@ -1,4 +1,4 @@
-//! What a majority decides: grants, refusals, releases, renewals, and what each node is told.
+//! Grants, refusals, releases and renewals by majority, and their effect on each node.
 
 use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, NodeOutcome, ObjectKind, Unlocked, UrlError};
@@ -50,7 +50,7 @@ async fn tokens_rise_whichever_majority_grants(bed: Bed) {
     let minority = nodes / 2;
     let mut last = 0;
     for round in 0..12 {
-        // One node is ahead of all others, and in turn a minority is away, so that majorities differ.
+        // One node's token is far ahead. A different minority is away each round, so the majorities differ.
         let record = format!("{} 1 1 somebody", last + 1_000_000_000 * u64::from(round % 4 == 0));
         if last > 0 && round % 4 == 0 {
             let key = "lockkeeper_token:{a}";
@@ -143,7 +143,7 @@ async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(bed: Be
     for (node, life) in lives.into_iter().enumerate().take(occupied.min(bed.servers.len())) {
         bed.occupy(node, "a", Some(life)).await;
     }
-    // Of three busy nodes two must be free; of five with four busy and one free, two more.
+    // Three busy nodes need two expiries for a majority. So do five nodes of which one is free.
     let expected = if bed.servers.len() == 3 { 40_000 } else { 20_000 };
     let Err(Error::Busy {
         time_left: Some(left), ..
@@ -164,7 +164,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(bed: Bed) {
     let busy = bed.mutex(&keeper, "held").wait(ms(200)).lock().await.unwrap_err();
     assert!(busy.is_contention() && !busy.is_unreachable(), "{busy:?}");
 
-    // An extension is tried again until the lease is over, so what is freed is another hold.
+    // `extend` retries until its lease expires, so the release is tested with a second hold.
     let lease = Lease::fixed(ms(6_000));
     let guard = bed.mutex(&keeper, "mine").lease(lease).lock().await.unwrap();
     let other = bed.mutex(&keeper, "other").lease(lease).lock().await.unwrap();
@@ -211,7 +211,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(bed: Bed) {
     drop(held);
 }
 
-/// B32, B30: a handle knows its own end, and a release of what is over is not repeated.
+/// B32, B30: a guard knows its own deadline, and the release of an expired hold is not retried.
 async fn a_release_of_an_expired_hold_reports_it_at_once(bed: Bed) {
     let (first, second) = (bed.keeper().await, bed.keeper().await);
     let mutex = bed.mutex(&first, "a").lease(Lease::fixed(ms(300)));
@@ -230,7 +230,7 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(bed: Bed) {
             assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
         }
     }
-    // The record is gone before the deadline: the nodes say so, and that is the end of it.
+    // The keys vanish before the deadline. The nodes' replies are final.
     let guard = bed.mutex(&first, "a").lock().await.unwrap();
     bed.everywhere("a", bed.servers.len()).await;
     for node in 0..bed.servers.len() {
@@ -281,7 +281,7 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(bed: Bed)
         .collect();
     assert_eq!(strange, [0]);
 
-    // What only a minority has is nobody's.
+    // A lock stored only on a minority has no holder.
     guard.unlock().await.unwrap();
     bed.everywhere("a", 1).await;
     let found = keeper.inspect("a").await.unwrap();
@@ -371,7 +371,7 @@ async fn another_kind_of_key_on_a_majority_is_reported(bed: Bed) {
         bed.mutex(&keeper, "a").force_unlock().await,
         Err(Error::WrongKind { .. })
     ));
-    // One alone is outvoted, and left alone.
+    // A single wrong key is outvoted and left unchanged.
     for server in &bed.servers[1..majority] {
         let _: i64 = server.query(cmd("DEL").arg("a")).await;
     }
@@ -398,7 +398,7 @@ async fn nodes_that_make_no_majority_are_refused() {
     keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
 }
 
-/// The same server by two addresses would be a majority by itself. It may be met only long after the start.
+/// One server with two addresses must not form a majority. The duplicate may be found long after connecting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_by_two_addresses_has_one_vote() {
     let bed = Bed::new(3, lockkeeper::Layout::Redisson);
@@ -495,7 +495,7 @@ async fn a_failed_write_is_reported_by_each_node() {
     let full = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(lockkeeper::Refusal::OutOfMemory, _));
     assert_eq!(nodes.iter().filter(|node| full(&node.outcome)).count(), 2, "{nodes:?}");
     bed.everywhere("a", 0).await;
-    // What is held stays held, and can be freed.
+    // Existing holds can still be extended and released.
     held.extend(ms(40_000)).await.unwrap();
     assert_eq!(held.unlock().await, Ok(Unlocked::Freed));
 }
@@ -504,12 +504,12 @@ async fn a_failed_write_is_reported_by_each_node() {
 async fn an_unlock_counts_what_earlier_requests_freed() {
     let bed = Bed::new(3, lockkeeper::Layout::Redisson);
     let keeper = bed.keeper_with(Keeper::builder().response_limit(ms(400))).await;
-    // Only two nodes have it; one of them frees it and its answer is lost.
+    // Only two nodes store the lock. One releases it, but its reply is lost.
     bed.occupy(2, "a", Some(60_000)).await;
     let guard = keeper.mutex("a").lock().await.unwrap();
     bed.proxies[0].on(releases("a")).swallow_reply_then_reset();
     let outcome = soon("the end of the release", guard.unlock()).await;
-    // Nobody can tell whether it was this call that freed it there.
+    // The client cannot know whether this call freed the lock on that node.
     assert!(matches!(outcome, Ok(Unlocked::Freed | Unlocked::Ended)), "{outcome:?}");
     bed.everywhere("a", 1).await;
 }

@@ -1,4 +1,4 @@
-//! Several names at once on several nodes: each node is asked for all of them in one step, and a majority decides.
+//! The multi mutex on a quorum. Each node gets all names in one step, and the majority decides.
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
@@ -42,7 +42,7 @@ async fn have(bed: &Bed, names: &[&str], wanted: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_names_are_one_step_a_node() {
     let (bed, keeper) = bed_with_keeper().await;
-    // The first call also brings the script to the server.
+    // The first call loads the script.
     keeper
         .multi_mutex(["c", "d"])
         .lock()
@@ -76,7 +76,7 @@ async fn the_token_of_each_name_rises_whichever_majority_grants() {
     let (bed, keeper) = bed_with_keeper().await;
     let mut last = [0, 0];
     for round in 0..9_usize {
-        // One name is far ahead on one node, and in turn a node is away.
+        // One name's token is far ahead on one node, and a different node is away each round.
         if round % 3 == 1 {
             let record = format!("{} 1 1 somebody", last[1] + 1_000_000_000);
             let mut set = cmd("SET");
@@ -111,7 +111,7 @@ async fn tokens_of_which_one_cannot_be_written_back_are_not_given_out() {
         set.arg("lockkeeper_token:{b}").arg(&ahead).arg("PX").arg(600_000);
         let _: () = server.query(&set).await;
     }
-    // The third node has no vote, so that the other two are the majority, and one is behind.
+    // Stall the third node, so that the majority must include the node whose token is behind.
     let away = bed.proxies[2].on(Matcher::scripts().containing("b")).hold_requests();
     let lost = bed.proxies[1]
         .on(Matcher::scripts().containing("{b}").when(is_write_back))
@@ -138,7 +138,7 @@ async fn a_renewal_restores_the_names_that_a_node_lost() {
         have(&bed, &["a", "b"], 2).await;
     }
     assert!(!matches!(guard.state(), HoldState::Lost(_)), "{:?}", guard.state());
-    // One name that is gone on a majority is the loss of all.
+    // Losing one name on a majority loses the whole hold.
     for node in 0..2 {
         bed.occupy(node, "b", None).await;
         let _: i64 = bed.servers[node].query(cmd("HDEL").arg("b").arg(guard.owner())).await;
@@ -185,7 +185,7 @@ async fn a_name_of_another_kind_is_reported_by_its_name() {
     have(&bed, &["a", "c"], 0).await;
 }
 
-/// What some nodes granted to a caller that has to wait must not stay: callers that each keep a part wait for each other.
+/// A waiter must release its minority grants. Callers that each kept some would deadlock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overlapping_sets_all_finish_and_lose_no_update() {
     let bed = Bed::new(3, lockkeeper::Layout::Redisson);

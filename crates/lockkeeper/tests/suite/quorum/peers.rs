@@ -1,4 +1,4 @@
-//! Redlock as others write it, by bare `SET NX PX` on each node and a compare-and-delete: the plain layout is the same lock.
+//! The plain layout is compatible with classic Redlock: `SET NX PX` and compare-and-delete on each node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use redis::{Script, cmd};
 
 use super::bed::{Bed, ms, soon};
 
-/// A peer of another make.
+/// A minimal Redlock client.
 struct Redlock {
     nodes: Vec<MultiplexedConnection>,
     value: String,

@@ -1,4 +1,4 @@
-//! Nodes that restart without their data (H22): with the rule on uptime they grant nothing that could be somebody's.
+//! H22: nodes that restart without data. The uptime rule keeps them from granting a lock that may still be held.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use super::bed::{Bed, SOON, assert_unreachable, ms, soon};
 
 const LEASE: Duration = Duration::from_millis(2_500);
 
-/// A holds two nodes of three, and one of them restarts empty.
+/// Acquires on two of three nodes, then restarts one of the two without data.
 async fn hold_two_of_three(bed: &Bed, first: &Keeper) -> MutexGuard {
     let mutex = bed.mutex(first, "a").lease(Lease::fixed(LEASE));
     let guard = soon("nodes that count", async {
         loop {
             match mutex.try_lock().await {
-                // Two may count a moment before the third, which then has nothing of it.
+                // Two nodes may start to vote just before the third, which then lacks the lock.
                 Ok(guard) if bed.count("a").await == 3 => return guard,
                 Ok(guard) => drop(guard.unlock().await.unwrap()),
                 Err(error) => assert_unreachable(&error),
@@ -46,7 +46,7 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
                         matches!(nodes[1].outcome, NodeOutcome::Restarted { counts_in } if counts_in <= LEASE),
                     );
                 }
-                // The node that is held and the one that is free: a majority answered.
+                // One busy node and one free node answered, which is a majority.
                 Err(error) => assert!(error.is_contention(), "{error:?}"),
             }
             tokio::time::sleep(ms(5)).await;
@@ -58,11 +58,11 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
     println!("the node abstained {abstained} times");
 }
 
-/// The same without the rule: that is why it is there.
+/// Shows why the uptime rule is needed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_the_rule_there_are_two_holders() {
     let bed = Bed::new(3, lockkeeper::Layout::Redisson);
-    // These nodes are said to keep every write, and do not.
+    // The URL declares these nodes durable, but they are not.
     let (first, second) = (bed.keeper().await, bed.keeper().await);
     let guard = hold_two_of_three(&bed, &first).await;
     let mutex = bed.mutex(&second, "a").lease(Lease::fixed(LEASE));
@@ -70,7 +70,7 @@ async fn without_the_rule_there_are_two_holders() {
     assert_eq!((guard.state(), next.state()), (HoldState::Held, HoldState::Held));
 }
 
-/// Five nodes without the rule: whoever is held by four is not overtaken because of one.
+/// Without the uptime rule, a holder of four out of five nodes survives one empty restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_five_that_forgets_does_no_harm_to_a_holder_of_four() {
     let bed = Bed::new(5, lockkeeper::Layout::Redisson);
@@ -81,7 +81,7 @@ async fn one_of_five_that_forgets_does_no_harm_to_a_holder_of_four() {
     bed.remove(4, "a").await;
     bed.servers[3].restart_empty();
     let mutex = bed.mutex(&second, "a").lease(lease);
-    // The node that restarted has to be connected to again, and then grants, as the one that never knew does.
+    // After the reconnect two nodes grant: the restarted one, and the one that never had the lock.
     wait_until("a refusal by three of five", SOON, async || {
         match mutex.try_lock().await {
             Err(Error::Busy { .. }) if bed.servers[3].is_running() => Ok(()),
@@ -91,13 +91,13 @@ async fn one_of_five_that_forgets_does_no_harm_to_a_holder_of_four() {
     })
     .await;
     assert_eq!(guard.state(), HoldState::Held);
-    // With a third that forgets there is a majority of those.
+    // A third node without the lock makes a majority.
     bed.remove(2, "a").await;
     let next = soon("a second holder", mutex.lock()).await.unwrap();
     assert_eq!((guard.state(), next.state()), (HoldState::Held, HoldState::Held));
 }
 
-/// H22 in a row: each node restarts empty once, and the hold outlives all of it.
+/// H22: the hold survives while each node in turn restarts without data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_hold_outlives_a_rolling_restart() {
     let bed = Bed::new(3, lockkeeper::Layout::Plain);
@@ -159,7 +159,7 @@ async fn servers_that_have_only_just_started_count_after_the_quarantine() {
         "{nodes:?}"
     );
     assert!(bed.servers[0].keys().await.is_empty());
-    // Who waits gets it when they count.
+    // A waiter gets the lock once the nodes may vote.
     let guard = soon("nodes that count", mutex.wait(ms(10_000)).lock()).await.unwrap();
     // A longer lease means a longer quarantine.
     let error = keeper
@@ -172,7 +172,7 @@ async fn servers_that_have_only_just_started_count_after_the_quarantine() {
     drop(guard);
 }
 
-/// A user who may not see whether a node restarted gets no vote of it; one of a durable node need not see that.
+/// A node does not vote if the user may not read its uptime, unless it is declared durable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_does_not_report_its_uptime_does_not_count() {
     let server = || {
@@ -198,7 +198,7 @@ async fn a_node_that_does_not_report_its_uptime_does_not_count() {
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
 }
 
-/// A hold that was there before is seen and freed on such nodes all the same.
+/// Nodes that may not vote still inspect and release existing holds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_does_not_count_still_frees_and_inspects() {
     let bed = Bed::new(3, lockkeeper::Layout::Redisson);
@@ -217,7 +217,7 @@ async fn a_node_that_does_not_count_still_frees_and_inspects() {
     bed.everywhere("a", 0).await;
 }
 
-/// What nobody granted is nowhere: the end of a program has nothing to wait for.
+/// No node granted anything, so `close` has no clean-up to wait for.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closing_does_not_wait_for_nodes_that_do_not_count() {
     let bed = Bed::new(3, lockkeeper::Layout::Redisson);

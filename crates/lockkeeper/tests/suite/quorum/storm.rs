@@ -1,5 +1,6 @@
-//! Everything at once on a quorum: nodes that are killed, frozen, cut off and restarted empty, while several processes take turns.
-//! Who believed to hold what is recorded and judged.
+//! A mixed run on a quorum whose nodes are killed, frozen, cut off and restarted without data.
+//!
+//! Several keepers contend, and the history checker verifies their holds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +16,7 @@ const LEASE: Duration = Duration::from_millis(800);
 const KEEPERS: usize = 4;
 const NAMES: [&str; 2] = ["hot", "warm"];
 
-/// How long the disturbances go on, in seconds; more than the default for a soak.
+/// The environment variable that sets the run's length in seconds.
 const SOAK: &str = "LOCKKEEPER_SOAK_SECONDS";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,7 +90,7 @@ async fn run(bed: Bed) {
     }
 }
 
-/// One disturbance, over when this returns but for what it left behind.
+/// Injects one fault and ends it. Its consequences may remain.
 async fn disturb(bed: &Bed, number: usize, random: &mut fastrand::Rng) {
     let node = random.usize(0..bed.servers.len());
     let (server, proxy) = (&bed.servers[node], &bed.proxies[node]);
@@ -112,7 +113,7 @@ async fn disturb(bed: &Bed, number: usize, random: &mut fastrand::Rng) {
             server.restart_empty();
         }
         _ => {
-            // A minority of them at the same time.
+            // Restart a whole minority at once.
             let nodes = bed.servers.len();
             for step in 0..nodes / 2 {
                 bed.servers[(node + step) % nodes].restart_empty();
@@ -131,11 +132,11 @@ async fn work(mutex: Mutex, name: &str, recorder: Recorder, over: Arc<AtomicBool
                 continue;
             }
         };
-        // The clock is read before the time that is left, so that the deadline is not told too late.
+        // Read the clock first, so that the recorded deadline is never too late.
         let now = boot_time_ns();
         let left = u64::try_from(guard.remaining().as_nanos()).unwrap_or(u64::MAX);
         let hold = attempt.granted(guard.owner(), Some(guard.token().get()), Some(now + left));
-        // A hold that the nodes lost is over when the guard says so, though this task may look later.
+        // This task may notice a loss late, so record the last time that the guard was held.
         let mut held = now;
         let mut is_lost = || {
             let now = boot_time_ns();
@@ -148,7 +149,7 @@ async fn work(mutex: Mutex, name: &str, recorder: Recorder, over: Arc<AtomicBool
         };
         tokio::time::sleep(ms(random.u64(0..30))).await;
         if random.u32(0..8) == 0 {
-            // Longer than a lease: a renewed hold goes on, a fixed one is lost.
+            // This may exceed the lease. A renewed hold survives that, and a fixed one is lost.
             let until = Instant::now() + ms(random.u64(200..1_200));
             while Instant::now() < until {
                 tokio::time::sleep(ms(20)).await;
@@ -165,7 +166,7 @@ async fn work(mutex: Mutex, name: &str, recorder: Recorder, over: Arc<AtomicBool
         if random.bool() {
             drop(guard);
         } else {
-            // Whatever becomes of it: it is given up.
+            // The hold has ended, whatever the result is.
             let _outcome = guard.unlock().await;
         }
     }

@@ -1,4 +1,4 @@
-//! What a user must be allowed on a cluster, beside what the objects need.
+//! The permissions that a cluster needs in addition to those of the objects.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use redis::cmd;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// In the place of `cluster`, `pubsub`, `publish`, `subscribe` and `unsubscribe`.
+/// These replace `cluster`, `pubsub`, `publish`, `subscribe` and `unsubscribe`.
 const NEEDED: [&str; 6] = [
     "cluster|slots",
     "pubsub|shardnumsub",
@@ -43,14 +43,14 @@ async fn refused(cluster: &RedisCluster) -> Vec<String> {
     refused
 }
 
-/// A lock that is waited for, then one whose slot is on its way to the other master.
+/// Waits for one lock, then acquires another during a slot migration.
 async fn everything(cluster: &RedisCluster) -> Result<(), Error> {
     let url = cluster.url().replace("://", "://app:hunter2@");
     let (holder, waiting) = (Keeper::connect(&url).await?, Keeper::connect(&url).await?);
     let wait = Duration::from_secs(3);
     let guard = holder.mutex("job").wait(wait).lock().await?;
     let next = tokio::spawn(async move { waiting.mutex("job").wait(wait).lock().await });
-    // Until somebody listens, or has gone without.
+    // Wait until the waiter has subscribed or finished.
     let channel = "redisson_lock__channel:{job}";
     let listens = wait_until("a listener", SOON, async || {
         let mut heard = next.is_finished();
@@ -69,7 +69,7 @@ async fn everything(cluster: &RedisCluster) -> Result<(), Error> {
     let from = cluster.first_master_of(slot);
     let (from, to) = (cluster.master(from), cluster.master(1 - from));
     cluster.begin_move(slot, from, to).await;
-    // Both may refuse it until the move has ended: a script has several keys, and some are not there yet.
+    // Both nodes may refuse the script until the migration ends, because some of its keys do not exist.
     let moved = holder.mutex("moving").wait(Duration::from_millis(300)).lock().await;
     drop(moved);
     for node in [from, to] {
@@ -86,7 +86,7 @@ async fn each_permission_for_a_cluster_is_needed() {
     assert_eq!(refused(&cluster).await, Vec::<String>::new());
     for missing in NEEDED {
         set_user(&cluster, Some(missing)).await;
-        // Some of them only cost speed.
+        // Without some of these permissions the calls succeed, only more slowly.
         let outcome = everything(&cluster).await;
         wait_until("a refusal", SOON, async || {
             let refused = refused(&cluster).await;

@@ -1,5 +1,6 @@
-//! Who may speak to whom: TLS, and servers without credentials. What a user of a server must be allowed is tested beside the
-//! scripts, in `src/engine/redis/tests/permissions/`.
+//! TLS, and servers without credentials.
+//!
+//! The ACL permissions of each object are tested in `src/engine/redis/tests/permissions/`.
 
 mod anonymous;
 mod cluster_user;
@@ -11,7 +12,7 @@ mod tls_sentinel;
 
 use lockkeeper_testkit::{Authority, Identity, RedisServer};
 
-/// The URL parameters by which a client trusts `authority` and shows `client`.
+/// URL parameters that trust `authority` and present the certificate `client`.
 pub(crate) fn tls_parameters(authority: &Authority, client: &Identity) -> String {
     format!(
         "tls-ca={}&tls-cert={}&tls-key={}",
@@ -21,7 +22,7 @@ pub(crate) fn tls_parameters(authority: &Authority, client: &Identity) -> String
     )
 }
 
-/// Every connection of ours came in by the port for TLS; there are some on each of these nodes.
+/// Asserts that the keeper is connected to each node, and only over TLS.
 async fn are_encrypted(nodes: impl Iterator<Item = &RedisServer>) {
     for node in nodes {
         let port = format!(":{}", node.tls_address().port());

@@ -8,7 +8,7 @@ use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A server with a user whose scripts are loaded by somebody else.
+/// A server with a user that relies on preloaded scripts.
 fn server() -> RedisServer {
     RedisServer::builder()
         .user(
@@ -117,7 +117,7 @@ async fn loading_without_permission_is_reported() {
     );
 }
 
-/// Whoever takes over must have them too: they are loaded into every server, by the address that services use.
+/// Any replica may become the master, so scripts are loaded into every server of the deployment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_are_loaded_into_replicas_too() {
     let group = ReplicatedGroup::builder().start().await;
@@ -138,7 +138,7 @@ async fn scripts_are_loaded_into_replicas_too() {
             assert!(there.into_iter().all(|there| there), "{}", server.address());
         }
     }
-    // A replica that is gone from the cluster's view or does not answer is told, and the others have them.
+    // An unreachable replica is reported, and the other servers still get the scripts.
     cluster.replica(0).freeze();
     let nodes = RedisConfig::all_from_url(&format!("{}?connect-limit=300ms", cluster.url())).unwrap();
     let loaded = load_scripts_everywhere(nodes).await.unwrap();

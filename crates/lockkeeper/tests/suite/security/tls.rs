@@ -1,4 +1,4 @@
-//! TLS against a real server: what is trusted, what is not, and that nothing falls back to plain text.
+//! TLS against a real server: certificate checks, and no fallback to plain text.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use lockkeeper_testkit::{Authority, Identity, RedisServer, wait_until};
 const SECRET: &str = "hunter2-canary";
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A server with a password and a port for TLS; `None` if there is no such server here.
+/// A server with a password and a TLS port. The constructors return `None` without TLS support.
 struct Bed {
     authority: Authority,
     client: Identity,
@@ -51,7 +51,7 @@ impl Bed {
         self.url("localhost", &[self.ca(), self.identity()])
     }
 
-    /// Connects, which must fail for this reason, and tells how.
+    /// Connects, expects a TLS error, and returns its fault and message.
     async fn fault(&self, url: &str) -> (TlsFault, String) {
         let error = Keeper::connect(url).await.unwrap_err();
         let shown = format!("{error} {error:?}");
@@ -90,7 +90,7 @@ async fn a_lock_is_held_and_waited_for_over_tls() {
     );
     assert!(ours.iter().any(|client| client.subscriptions() == 3));
 
-    // Renewed over its own connection: it outlives its first lease.
+    // The renewal connection works over TLS too.
     let mut last = guard.remaining();
     wait_until("a renewal", PATIENCE, async || {
         let before = std::mem::replace(&mut last, guard.remaining());
@@ -106,13 +106,13 @@ async fn an_untrusted_certificate_is_refused_with_advice() {
     let Some(bed) = Bed::showing(|_| Identity::self_signed(&["localhost"])) else {
         return;
     };
-    // Neither by the system's authorities nor by one of our own.
+    // Neither the system's authorities nor the private one signed it.
     for url in [bed.url("localhost", &[bed.identity()]), bed.good_url()] {
         let (fault, text) = bed.fault(&url).await;
         assert_eq!(fault, TlsFault::UnknownIssuer, "{text}");
         assert!(text.contains("tls-ca=FILE") && text.contains("localhost"), "{text}");
     }
-    // What is signed by a private authority is no better without it.
+    // A certificate from a private authority is refused unless that authority is configured.
     let bed = Bed::new().unwrap();
     let (fault, _) = bed.fault(&bed.url("localhost", &[bed.identity()])).await;
     assert_eq!(fault, TlsFault::UnknownIssuer);
@@ -160,7 +160,7 @@ async fn a_missing_or_untrusted_client_certificate_is_reported() {
         stranger.certificate().display(),
         stranger.key().display()
     );
-    // Again and again: the server's word must not be lost to the end of the connection.
+    // Repeat, because the server's TLS alert races with the closing connection.
     for _ in 0..20 {
         for parameters in [vec![bed.ca()], vec![bed.ca(), strange.clone()]] {
             let (fault, text) = bed.fault(&bed.url("localhost", &parameters)).await;
@@ -168,7 +168,7 @@ async fn a_missing_or_untrusted_client_certificate_is_reported() {
             assert!(text.contains("tls-cert=FILE"), "{text}");
         }
     }
-    // Files that are renewed are used without a new keeper.
+    // Rotated certificate files take effect without a new keeper.
     let keeper = Keeper::connect(&bed.good_url()).await.unwrap();
     keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
     bed.client.replace_by(&stranger);
@@ -229,7 +229,7 @@ async fn bad_files_and_bad_settings_are_reported_before_connecting() {
     let Some(bed) = Bed::new() else { return };
     for parameter in [
         "tls-ca=/no/such/file".to_owned(),
-        // A key where a certificate should be.
+        // A certificate in place of the key.
         format!("tls-cert={0}&tls-key={0}", bed.client.certificate().display()),
     ] {
         let error = Keeper::connect(&bed.url("localhost", &[parameter])).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! TLS on a real cluster: every node is reached by it, by whatever name the nodes announce, and by nothing else.
+//! TLS on a real cluster. Every node is reached only over TLS, under the name that it announces.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use redis::cmd;
 
 use super::{are_encrypted, tls_parameters};
 
-/// A failover takes seconds; a hung test fails all the same.
+/// The time limit for a hung test. It allows for a failover of several seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A cluster of three masters that speaks TLS and asks for certificates.
+/// A TLS cluster of three masters that requires client certificates.
 struct Bed {
     authority: Authority,
     client: Identity,
@@ -20,7 +20,7 @@ struct Bed {
 }
 
 impl Bed {
-    /// `None` if the server program knows no TLS. The nodes' certificate has this name.
+    /// Starts nodes with a certificate for `name`. Returns `None` without TLS support.
     async fn new(name: &str, with_replicas: bool, options: impl Fn(ServerBuilder) -> ServerBuilder) -> Option<Self> {
         RedisServer::builder().can_speak_tls().then_some(())?;
         let authority = Authority::new();
@@ -139,7 +139,7 @@ async fn nodes_are_verified_by_announced_or_configured_names() {
         node.config("cluster-announce-hostname", "localhost")
             .config("cluster-preferred-endpoint-type", "hostname")
     };
-    // Nobody may connect to 127.0.0.1 by this certificate: the map's names are what is used.
+    // The certificate is not valid for 127.0.0.1, so the client must use the names from the slot map.
     let Some(bed) = Bed::new("localhost", false, announced).await else {
         return;
     };
@@ -190,7 +190,7 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
         "{error}"
     );
 
-    // The same without a URL, and by one node of which the others are learned.
+    // The same through the builder, with one seed node.
     let node = RedisConfig::from_url(&format!("rediss://{}", bed.cluster.master(1).tls_address()))
         .and_then(|node| node.tls_ca(bed.authority.file()))
         .and_then(|node| node.tls_client_certificate(bed.client.certificate(), bed.client.key()))

@@ -15,7 +15,7 @@ fn url(masters: &[RedisServer], parameters: &str) -> String {
     format!("rediss+quorum://{}?durable=true&{parameters}", hosts.join(","))
 }
 
-/// Three masters that speak TLS, and ask for certificates; `None` if the server program knows no TLS.
+/// Three TLS masters that require client certificates. Returns `None` without TLS support.
 fn masters(authority: &Authority) -> Option<Vec<RedisServer>> {
     RedisServer::builder().can_speak_tls().then_some(())?;
     let identity: Identity = authority.issue(&["127.0.0.1"]);

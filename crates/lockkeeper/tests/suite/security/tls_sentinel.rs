@@ -7,7 +7,7 @@ use lockkeeper_testkit::{Authority, RedisServer, ReplicatedGroup, wait_until};
 
 use super::{are_encrypted, tls_parameters};
 
-/// A failover takes seconds; a hung test fails all the same.
+/// The time limit for a hung test. It allows for a failover of several seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -31,7 +31,7 @@ async fn the_master_is_found_and_followed_over_tls() {
     are_encrypted(group.nodes()[..1].iter()).await;
     for sentinel in group.sentinels() {
         let port = format!(":{}", sentinel.tls_address().port());
-        // All but the one that asks for this list: ours, which has subscribed, and those of the other sentinels.
+        // Ignore this query's connection. The keeper's subscription and the other sentinels remain.
         wait_until("our subscription, over TLS", PATIENCE, async || {
             let mut clients = sentinel.client_list().await;
             clients.retain(|client| !client.command().starts_with("client"));
@@ -42,7 +42,7 @@ async fn the_master_is_found_and_followed_over_tls() {
         .await;
     }
 
-    // What its replicas have heard of goes on after it.
+    // Wait for replication, so that the lock survives the failover.
     for replica in [1, 2] {
         wait_until("a copy", PATIENCE, async || {
             let found: u64 = group.nodes()[replica].query(redis::cmd("EXISTS").arg("name")).await;

@@ -1,4 +1,6 @@
-//! Servers whose clocks are set, and replicas that take over with another clock. No client can heal that; it is told, and tokens rise.
+//! Server clocks that jump, and new masters with a different clock.
+//!
+//! A client cannot prevent the damage. It reports lost holds, and tokens still rise.
 
 use std::time::Instant;
 
@@ -10,7 +12,7 @@ use super::stage::{SOON, is_copied, keeper, ms, soon};
 
 const MINUTE: i64 = 60_000;
 
-/// H04. Every lease on the server is over at once, and somebody else gets the lock. The holder learns of it with its next renewal.
+/// H04: all leases expire at once and another client gets the lock. The holder notices at its next renewal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
     let server = RedisServer::builder().own_clock().start();
@@ -35,7 +37,7 @@ async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
     next.unlock().await.unwrap();
 }
 
-/// H05. What is held lives on, no longer than it should; and tokens rise though the clock is behind them.
+/// H05: holds survive without getting longer, and tokens rise although the clock went back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_that_is_put_back_lengthens_nothing_that_is_held() {
     let server = RedisServer::builder().own_clock().start();
@@ -57,7 +59,8 @@ async fn a_clock_that_is_put_back_lengthens_nothing_that_is_held() {
     assert!(second.mutex("a").lock().await.unwrap().token() > token);
 }
 
-/// Waits until the replica has noticed that its clock was set, and heard of its master since: else sentinels take it for one that was cut off.
+/// Waits until the replica has had traffic from its master since its clock changed. Otherwise sentinels would consider
+/// it disconnected.
 async fn follows_its_clock(group: &ReplicatedGroup) {
     let [master, replica] = group.nodes() else {
         panic!("one replica")
@@ -107,7 +110,7 @@ async fn a_new_master_with_another_clock_is_no_silent_loss() {
     }
 }
 
-/// H23. Started again before anybody noticed, an empty master empties its replicas as well.
+/// H23: a master restarts without data before sentinels notice, and empties its replicas too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_master_that_is_back_at_once_without_its_data_is_reported_as_a_loss() {
     let group = ReplicatedGroup::builder().down_after(SOON).start().await;

@@ -1,4 +1,4 @@
-//! Grants and renewals that count only with the word of replicas (`replicas(n)`).
+//! Grants and renewals that replicas must confirm (`replicas(n)`).
 
 use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason};
@@ -11,7 +11,7 @@ async fn cuttable() -> ReplicatedGroup {
     ReplicatedGroup::builder().sentinels(0).proxied_links().start().await
 }
 
-/// A process on the first node for whose holds `replicas` must have them too.
+/// A keeper on node 0 that requires `replicas` confirmations.
 async fn confirmed_by(group: &ReplicatedGroup, replicas: u32) -> Keeper {
     let config = RedisConfig::from_url(&format!("{}?replicas={replicas}", group.nodes()[0].url())).unwrap();
     let config = config.replica_limit(ms(500)).unwrap();
@@ -37,7 +37,7 @@ async fn a_grant_reaches_the_replicas_before_the_caller() {
     }
 }
 
-/// The first call on a server loads its script, and the time that it waited for replicas until then is gone.
+/// The first call spends part of its time limit on loading the script. It must still report the missing replicas.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_call_reports_missing_replicas_too() {
     let server = lockkeeper_testkit::RedisServer::start();
@@ -46,7 +46,8 @@ async fn the_first_call_reports_missing_replicas_too() {
     assert!(is_unconfirmed(&error, (0, 2)), "{error:?}");
 }
 
-/// H14, H15, H16, B62, B63. One replica of two does not hear of it: it is refused and undone, and nobody is kept out later.
+/// H14, H15, H16, B62, B63: one of two replicas is cut off. The grant is refused and undone, so it blocks no later
+/// caller.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn too_few_confirmations_undo_the_grant() {
     let group = cuttable().await;
@@ -61,18 +62,18 @@ async fn too_few_confirmations_undo_the_grant() {
     assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
     assert!(error.is_retryable() && !error.is_contention());
     wait_until("the undoing", SOON, async || !has(&group, 0, "name").await).await;
-    // A waiting call is told at once: waiting for its turn is no waiting for replicas.
+    // A waiting call fails at once too. Its wait is for the lock, not for replicas.
     let error = soon("a refusal", strict.mutex("name").wait(SOON).lock())
         .await
         .unwrap_err();
     assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
     wait_until("the undoing", SOON, async || !has(&group, 0, "name").await).await;
-    // Who is content with one gets it, and whoever comes then is told that it is busy: a refusal needs no replica.
+    // A keeper that needs one replica succeeds. Later callers get "busy", which needs no confirmation.
     let guard = soon("the lock", lax.mutex("name").lock()).await.unwrap();
     let error = soon("a refusal", also.mutex("name").try_lock()).await.unwrap_err();
     assert!(matches!(error, Error::Busy { .. }), "{error:?}");
     guard.unlock().await.unwrap();
-    // What was held can be given up without anybody's confirmation.
+    // A release needs no confirmation.
     before.unlock().await.unwrap();
     group.mend_link(1).await;
     for keeper in [&strict, &also] {
@@ -81,7 +82,7 @@ async fn too_few_confirmations_undo_the_grant() {
     }
 }
 
-/// Several names are one grant: it is on the replicas as a whole before it is told, and without their word no name is kept.
+/// A multi mutex is one grant. Replicas confirm all its names before the call returns, or none is kept.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn several_names_are_confirmed_or_undone_together() {
     const NAMES: [&str; 3] = ["several:a", "several:b", "several:c"];
@@ -107,7 +108,7 @@ async fn several_names_are_confirmed_or_undone_together() {
     })
     .await;
     assert_eq!(guard.state(), HoldState::Doubtful);
-    // Giving up needs nobody's word.
+    // A release needs no confirmation.
     guard.unlock().await.unwrap();
     for waiting in [false, true] {
         let refused = if waiting {
@@ -127,7 +128,7 @@ async fn several_names_are_confirmed_or_undone_together() {
         })
         .await;
     }
-    // Busy stays busy, and tells the name; the others are left free.
+    // A busy name is still reported as busy, and the other names stay free.
     let held = soon("the lock", lax.mutex(NAMES[1]).lock()).await.unwrap();
     let error = soon("a refusal", all.try_lock()).await.unwrap_err();
     assert!(
@@ -144,7 +145,7 @@ async fn several_names_are_confirmed_or_undone_together() {
     guard.unlock().await.unwrap();
 }
 
-/// B63. The number is the configuration's: replicas that are gone do not lower it.
+/// B63: disconnected replicas do not lower the configured number of confirmations.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disconnected_replicas_count_as_missing() {
     let group = cuttable().await;
@@ -162,7 +163,7 @@ async fn disconnected_replicas_count_as_missing() {
     }
 }
 
-/// H15. Fewer than all is a matter of luck: the replica that did not confirm may be the one that takes over.
+/// H15: unless all replicas must confirm, one that lacks the lock may be promoted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_did_not_confirm_may_be_promoted() {
     let group = cuttable().await;
@@ -178,7 +179,7 @@ async fn a_replica_that_did_not_confirm_may_be_promoted() {
     let second = soon("the lock", other.mutex("name").lock()).await.unwrap();
     assert!(!matches!(guard.state(), HoldState::Lost(_)), "two holders");
     assert!(second.token() > guard.token(), "whom a resource can tell apart");
-    // The replica that had confirmed would have known.
+    // The replica that confirmed does have the lock.
     group.nodes()[2]
         .query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE"))
         .await;
@@ -186,8 +187,8 @@ async fn a_replica_that_did_not_confirm_may_be_promoted() {
     assert!(matches!(other.mutex("name").try_lock().await, Err(Error::Busy { .. })));
 }
 
-/// A renewal that replicas do not confirm is repeated, and counts when they do. Without it the hold ends by its deadline,
-/// although the master would have kept it.
+/// An unconfirmed renewal is retried and counts only once it is confirmed. Otherwise the hold is lost at its deadline,
+/// even though the master renewed it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_without_confirmation_does_not_count() {
     let group = cuttable().await;
@@ -222,7 +223,7 @@ async fn a_renewal_without_confirmation_does_not_count() {
     wait_until("the release", SOON, async || !has(&group, 0, "name").await).await;
 }
 
-/// H16, H31. Waiting for replicas holds up nothing else: not other calls of the same keeper, and not its renewals.
+/// H16, H31: `WAIT` delays neither the keeper's other calls nor its renewals.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_for_replicas_blocks_no_other_traffic() {
     let group = cuttable().await;
@@ -238,7 +239,7 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
         clients.iter().filter(|client| client.command() == "wait").count() == 2
     })
     .await;
-    // Done before the two are: else they would be behind them on one connection.
+    // These must finish first. On a shared connection they would queue behind the two `WAIT`s.
     let others = async {
         held.unlock().await.unwrap();
         keeper.inspect("first").await.unwrap();
@@ -253,8 +254,8 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
     assert!(is_unconfirmed(&second.unwrap_err(), (1, 2)));
 }
 
-/// H13. A grant that reached no replica is lost with its master. Without confirmation its holder learns of it at once after the
-/// switch; with confirmation it was never granted.
+/// H13: a grant that reached no replica is lost with its master. Without confirmation, the holder notices right after
+/// the failover. With confirmation, it never got the lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
     let group = ReplicatedGroup::builder().proxied_links().start().await;
@@ -275,19 +276,19 @@ async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
     let taken = soon("the lock", careless.mutex("careless").lock()).await.unwrap();
     assert!(taken.token() > guard.token());
     taken.unlock().await.unwrap();
-    // One replica of two is the master now: the other alone cannot confirm for both.
+    // One replica was promoted, so only one of the two confirmations is possible.
     soon("a refusal", async {
         loop {
             match careful.mutex("late").try_lock().await {
                 Err(Error::Unconfirmed { wanted: 2, .. }) => return,
-                // The way to the new master is being made.
+                // The keeper is still connecting to the new master.
                 Err(_) => tokio::time::sleep(ms(20)).await,
                 Ok(guard) => panic!("granted: {guard:?}"),
             }
         }
     })
     .await;
-    // The killed one comes back as a replica, and with it the second voice.
+    // The old master returns as the second replica.
     group.nodes()[0].restart_empty();
     let free = soon("the lock", async {
         loop {
@@ -302,7 +303,7 @@ async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
     drop(kept);
 }
 
-/// H24. What is known of a lock is asked of the master alone, whatever a replica believes.
+/// H24: inspection never reads from a replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspection_reads_from_the_master() {
     let group = ReplicatedGroup::builder().replicas(1).proxied_links().start().await;

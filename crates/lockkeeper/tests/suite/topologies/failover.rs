@@ -9,7 +9,7 @@ use redis::cmd;
 
 use super::stage::{SOON, has, is_copied, keeper, ms, soon};
 
-/// The master dies. What was copied is held on, doubtful until the new master has confirmed it; what was not is told lost.
+/// The master dies. A replicated hold is doubtful until the new master confirms it. Other holds are reported lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
     let group = ReplicatedGroup::builder().start().await;
@@ -34,7 +34,7 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
         }
     }
     let deadline = fixed.remaining();
-    // As if the copy had not come: nobody who holds it is told.
+    // Delete these keys on the replicas, as if replication had missed them.
     for replica in [1, 2] {
         let node = &group.nodes()[replica];
         node.query::<()>(cmd("CONFIG").arg("SET").arg("replica-read-only").arg("no"))
@@ -42,7 +42,7 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
         node.query::<()>(cmd("DEL").arg("gone").arg("gone-fixed")).await;
     }
     group.nodes()[0].kill();
-    // The leases are far longer than this: it is not their end that tells.
+    // The leases are far longer than this wait, so the loss is not due to expiry.
     for guard in [&gone, &gone_fixed] {
         assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     }
@@ -71,7 +71,7 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
     taken.unlock().await.unwrap();
 }
 
-/// Waiters hear of the switch, and look again on the new master.
+/// Waiters notice the failover and retry on the new master.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiters_retry_on_the_new_master() {
     let group = ReplicatedGroup::builder().start().await;
@@ -103,8 +103,8 @@ async fn waiters_retry_on_the_new_master() {
     taken.unlock().await.unwrap();
 }
 
-/// H17. A master that was frozen, replaced and comes back takes itself for a master for a while. It grants nothing to us: not
-/// to who was connected to it, and not to who connects anew.
+/// H17: a frozen master is replaced, resumes, and acts as a master for a while. Neither existing nor new keepers may
+/// get a lock from it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_master_that_comes_back_grants_nothing() {
     let group = ReplicatedGroup::builder().start().await;
@@ -115,7 +115,7 @@ async fn an_old_master_that_comes_back_grants_nothing() {
     }
     let before = granted(&group, 0).await;
     group.nodes()[0].freeze();
-    // Sent to the frozen one, where it lies until it comes back.
+    // This request stays in the frozen master's buffer until it resumes.
     let free = second.mutex("free");
     let under_way = tokio::spawn(async move { free.lock().await });
     let promoted = group.master_other_than(0).await;
@@ -125,7 +125,7 @@ async fn an_old_master_that_comes_back_grants_nothing() {
     let returned = Instant::now();
     let mut looks = 0;
     let third = keeper(&group).await;
-    // For about ten seconds the sentinels let it be.
+    // Sentinels demote the old master only after about ten seconds.
     while group.masters_by_role().await.contains(&0) && returned.elapsed() < SOON {
         looks += 1;
         for keeper in [&first, &second, &third] {
@@ -138,7 +138,7 @@ async fn an_old_master_that_comes_back_grants_nothing() {
     }
     assert!(looks > 0, "it never took itself for a master");
     assert!(returned.elapsed() < SOON, "it stays a master for ever");
-    // What lay in its buffers came after its use-by, or nobody waited for its answer; then its data was replaced.
+    // Buffered requests ran after their use-by time, or their replies were ignored. The resync then erased the data.
     assert!(granted(&group, 0).await <= before + 2, "{before}");
     assert_eq!(guard.state(), HoldState::Held);
     guard.unlock().await.unwrap();
@@ -159,8 +159,8 @@ async fn granted(group: &ReplicatedGroup, node: usize) -> u64 {
     calls.map_or(0, |calls| calls.parse().expect("a number"))
 }
 
-/// H35. READONLY on a connection that stays open: the master was made a replica by hand, and no sentinel tells of it. The
-/// sentinels still lead there, and its role keeps us off until it is a master again.
+/// H35: the master is demoted by hand, so open connections get READONLY while sentinels still name it. The keeper
+/// avoids it until it is a master again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_demotion_by_hand_is_noticed_on_open_connections() {
     let group = ReplicatedGroup::builder().replicas(1).start().await;
@@ -194,7 +194,7 @@ async fn a_demotion_by_hand_is_noticed_on_open_connections() {
     guard.unlock().await.unwrap();
 }
 
-/// H35. The same without sentinels, behind an address that moves along with the master: the next connection goes there.
+/// H35: the same without sentinels, behind an address that moves to the new master. A reconnect finds it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_address_that_moves_to_the_new_master_is_followed() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
@@ -214,8 +214,8 @@ async fn an_address_that_moves_to_the_new_master_is_followed() {
     assert!(!has(&group, 1, "kept").await);
 }
 
-/// Who waits moves along too: an old master that is a replica now goes on answering, but the new one takes whom it does not reach for
-/// gone, and passes them over.
+/// Waiters must resubscribe too. The old master keeps their connections, but the new master skips waiters that are not
+/// subscribed to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_resubscribes_at_the_new_master_behind_the_same_address() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
@@ -246,7 +246,7 @@ async fn make_replica(group: &ReplicatedGroup, node: usize, of: SocketAddr) {
     group.nodes()[node].query::<()>(&command).await;
 }
 
-/// H17, H18. A master that was cut off from its replicas may have been replaced. With these settings it ends its grants by itself.
+/// H17, H18: a master that lost its replicas may have been replaced. These settings make it stop granting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_master_without_its_replicas_stops_granting() {
     let group = ReplicatedGroup::builder()
@@ -256,7 +256,7 @@ async fn a_master_without_its_replicas_stops_granting() {
         .config("min-replicas-max-lag", "1")
         .start()
         .await;
-    // Somebody who has not heard of any failover.
+    // A keeper that would not notice a failover.
     let keeper = Keeper::connect(&group.nodes()[0].url()).await.unwrap();
     keeper.mutex("before").lock().await.unwrap().unlock().await.unwrap();
     group.cut_link(1);
@@ -274,7 +274,7 @@ async fn a_master_without_its_replicas_stops_granting() {
         }
     })
     .await;
-    // The lag counts in whole seconds, and is looked at once a second.
+    // The server measures the lag in whole seconds, once a second.
     assert!(cut.elapsed() < ms(5_000), "{:?}", cut.elapsed());
     let error = keeper.mutex("late").try_lock().await.unwrap_err();
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");

@@ -1,4 +1,4 @@
-//! Several processes' keepers under failovers of all kinds. Who believed to hold what is recorded and judged.
+//! Several keepers under every kind of failover, verified by the history checker.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use crate::callers::{Callers, LEASE};
 
 const KEEPERS: usize = 3;
 
-/// How long the group is left alone between two failovers.
+/// The pause between two failovers.
 const HEALTHY: Duration = Duration::from_millis(1200);
 
-/// How many rounds of disturbances: more for a soak.
+/// The environment variable that sets the number of failover rounds.
 const ROUNDS: &str = "LOCKKEEPER_SOAK_FAILOVERS";
 
 /// Without confirmation there may be two holders at once, but only around a failover, and never with one token.
@@ -33,7 +33,7 @@ async fn every_overlap_is_explained_by_a_failover() {
     run.came_back_to_work(&history);
 }
 
-/// With the confirmation of all replicas there never are, whatever fails over.
+/// If all replicas must confirm, no failover causes two holders.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_all_replicas_confirming_nothing_overlaps() {
     let (run, history) = Run::disturbed(Some(2)).await;
@@ -43,7 +43,7 @@ async fn with_all_replicas_confirming_nothing_overlaps() {
 
 struct Run {
     group: ReplicatedGroup,
-    /// From when to when each failover lasted: until all sentinels agreed and the group was whole again.
+    /// The times of each failover: its start, the sentinels' agreement, and the group's full recovery.
     failovers: Vec<(u64, u64, u64)>,
 }
 
@@ -112,8 +112,10 @@ impl Run {
         self.failovers.push((began, switched, boot_time_ns()));
     }
 
-    /// Whether a fault can come from a failover: the first was granted before the switch was over, by the old master, and
-    /// the second after the failover had begun, within a lease of its end.
+    /// Whether a failover explains an overlap.
+    ///
+    /// The first hold must be granted before the failover ended. The second must be granted after it began, and within
+    /// a lease of its end.
     fn explains(&self, fault: &Fault) -> bool {
         // Tokens rise over a failover too, as long as the clocks agree.
         let Fault::Overlap(pair) = fault else { return false };
@@ -127,7 +129,7 @@ impl Run {
             .any(|(began, switched, _)| first <= *switched && second >= *began && second <= switched + lease)
     }
 
-    /// After each disturbance somebody got a lock again.
+    /// Asserts that locks were granted again after each failover.
     fn came_back_to_work(&self, history: &History) {
         assert!(self.failovers.len() >= 3, "{:?}", self.failovers);
         assert!(history.grants() > 50, "{} grants prove little", history.grants());

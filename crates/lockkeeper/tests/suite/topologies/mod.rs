@@ -1,5 +1,4 @@
-//! More than one server: a master with replicas, watched by sentinels. What is promised, what is not, and by whom a grant can
-//! be given after a failover.
+//! A master with replicas and sentinels: which guarantees hold across a failover, and which do not.
 
 #[cfg(target_os = "linux")]
 mod clocks;

@@ -1,4 +1,4 @@
-//! What users of the master and of the sentinels must be allowed beside what the objects need.
+//! The permissions that a master and its sentinels need in addition to those of the objects.
 
 use lockkeeper::{Error, Keeper, Lease, Refusal};
 use lockkeeper_testkit::{RedisServer, ReplicatedGroup};
@@ -30,7 +30,7 @@ async fn try_it(group: &ReplicatedGroup) -> Result<(), Error> {
     guard.unlock().await.map(drop)
 }
 
-/// Everything that is granted is needed, and nothing else is.
+/// The listed permissions are sufficient, and each is necessary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_permission_for_a_replicated_group_is_needed() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(1).start().await;

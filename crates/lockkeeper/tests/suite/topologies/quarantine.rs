@@ -1,4 +1,4 @@
-//! Holding grants off after a loss of data (`KeeperBuilder::quarantine`).
+//! Suspending grants after a data loss (`KeeperBuilder::quarantine`).
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ async fn on(server: &RedisServer) -> Keeper {
     guarded().connect(&server.url()).await.unwrap()
 }
 
-/// A server whose first quarantine is over.
+/// Connects and waits until the server's initial quarantine has ended.
 async fn trusted(server: &RedisServer) -> Keeper {
     let keeper = on(server).await;
     let first = keeper.mutex("first").lease(Lease::fixed(LONGEST)).wait(SOON);
@@ -58,7 +58,7 @@ async fn an_unknown_server_is_held_off_once_and_for_all_clients() {
     );
     let guard = soon("the lock", first.wait(SOON).lock()).await.unwrap();
     guard.unlock().await.unwrap();
-    // It is known by now, to who comes anew as well.
+    // The quarantine has ended for new clients too.
     let third = on(&server).await;
     let guard = soon(
         "the lock",
@@ -89,7 +89,7 @@ async fn a_lease_that_is_too_long_is_refused() {
     guard.unlock().await.unwrap();
 }
 
-/// H21. Flushed under open connections, or started again without its data: nobody gets in while the old holder believes.
+/// H21: after a flush or an empty restart, no lock is granted before the old holder's deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_without_its_data_grants_nothing_until_old_holds_expire() {
     let server = RedisServer::start();
@@ -124,15 +124,15 @@ async fn a_server_without_its_data_grants_nothing_until_old_holds_expire() {
     }
 }
 
-/// H13, H17, H23. The grant was not copied, its master died, and its holder hears of nothing: the new master grants nothing until
-/// that hold is over.
+/// H13, H17, H23: the master dies before replicating a grant, and the holder misses the failover. The new master grants
+/// nothing until that hold has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_failover_nothing_is_granted_until_old_holds_expire() {
     let group = ReplicatedGroup::builder().proxied_links().start().await;
     let keeper = keeper_with(&group, guarded()).await;
     let first = keeper.mutex("first").lease(Lease::fixed(LONGEST)).wait(SOON);
     soon("the lock", first.lock()).await.unwrap().unlock().await.unwrap();
-    // Its address never leads elsewhere.
+    // This keeper has a fixed address and never finds the new master.
     let deaf = on(&group.nodes()[0]).await;
     group.cut_link(1);
     group.cut_link(2);

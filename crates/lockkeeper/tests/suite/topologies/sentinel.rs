@@ -1,4 +1,4 @@
-//! Finding the master, and believing nobody but a majority about it.
+//! Finding the master through a majority of the sentinels.
 
 use std::net::TcpListener;
 
@@ -10,7 +10,7 @@ use redis::cmd;
 
 use super::stage::{SOON, keeper, ms, soon};
 
-/// The master is found by a URL with credentials for both, or by the builder, in the database that was asked for.
+/// The URL and the builder both support a database and separate credentials for master and sentinels.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_master_is_found_by_url_and_by_builder() {
     let group = ReplicatedGroup::builder()
@@ -76,14 +76,14 @@ async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
         !error.is_retryable() && error.to_string().contains("redis+sentinel://"),
         "{error}"
     );
-    // Nobody listens on a port that was ours a moment ago.
+    // Bind and drop a listener to get a closed port.
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let nowhere = format!("redis+sentinel://127.0.0.1:{port}/{MASTER_NAME}");
     let error = soon("an answer", Keeper::connect(&nowhere)).await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
 }
 
-/// A majority of the configured sentinels is needed to find the master. Who has found it goes on without them.
+/// Finding the master needs a majority of the configured sentinels. A connected keeper works without them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_minority_leads_nobody_to_a_master() {
     let group = ReplicatedGroup::builder().replicas(1).start().await;
@@ -101,7 +101,7 @@ async fn a_minority_leads_nobody_to_a_master() {
         error.is_unreachable() && error.to_string().contains("majority"),
         "{error:?}"
     );
-    // The connection that is there needs nobody's word.
+    // The existing connection needs no sentinel.
     let other = before.mutex("other").lock().await.unwrap();
     other.unlock().await.unwrap();
     assert_ne!(guard.remaining(), ms(0));
@@ -114,7 +114,7 @@ async fn a_minority_leads_nobody_to_a_master() {
     assert!(!matches!(guard.state(), HoldState::Lost(_)));
 }
 
-/// One sentinel that leads elsewhere is not followed, whatever it publishes and however often it is asked.
+/// A single sentinel that names another master is ignored, in its messages and in its replies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_that_only_one_sentinel_knows_is_ignored() {
     let group = ReplicatedGroup::builder().replicas(1).start().await;
@@ -122,12 +122,11 @@ async fn a_failover_that_only_one_sentinel_knows_is_ignored() {
     let guard = holder.mutex("kept").lock().await.unwrap();
     group.sentinels()[1].freeze();
     group.sentinels()[2].freeze();
-    // Alone it may do this: a forced failover asks nobody.
+    // A forced failover needs no agreement from other sentinels.
     let mut forced = cmd("SENTINEL");
     forced.arg("FAILOVER").arg(MASTER_NAME);
     let () = group.sentinels()[0].query(&forced).await;
-    // The old master is made a replica by that sentinel, which ends our connections: there is no master any more that a
-    // majority names.
+    // That sentinel demotes the old master, which closes our connections. Now no master has a majority.
     wait_until("two opinions", SOON, async || {
         let named = group.sentinels()[0]
             .query::<(String, u16)>(cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(MASTER_NAME))
@@ -152,7 +151,7 @@ async fn a_failover_that_only_one_sentinel_knows_is_ignored() {
         taken,
         "nothing was asked of it"
     );
-    // With a majority the same keeper goes on.
+    // The same keeper recovers once a majority agrees.
     group.sentinels()[1].thaw();
     group.sentinels()[2].thaw();
     let free = soon("the lock", holder.mutex("free").lock()).await.unwrap();

@@ -51,8 +51,8 @@ fn is_unconfirmed(outcome: &Result<Acquired, StepError>) -> bool {
     )
 }
 
-/// H14. `WAIT` on a connection that has not written says nothing of what another one wrote. A repeat of the same owner comes on
-/// whatever connection is free, changes nothing, and must not count for that.
+/// H14: `WAIT` covers only the writes of its own connection. A retry on another connection writes nothing new, so its
+/// `WAIT` must not count as a confirmation.
 #[tokio::test]
 async fn a_repeat_on_another_connection_is_no_confirmation() {
     for layout in BOTH {
@@ -70,7 +70,7 @@ async fn a_repeat_on_another_connection_is_no_confirmation() {
         stage.group.mend_link(1).await;
         let confirmed = stage.acquire(&acquire).await;
         assert!(matches!(confirmed, Ok(Acquired::Granted { .. })), "{confirmed:?}");
-        // Refusals need nobody's word.
+        // A refusal needs no confirmation.
         stage.group.cut_link(1);
         let other = stage.acquire(&asking(&target, &owner())).await;
         assert!(matches!(other, Ok(Acquired::Busy(_))), "{other:?}");

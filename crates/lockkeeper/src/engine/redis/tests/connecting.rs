@@ -1,4 +1,4 @@
-//! What is told when no connection can be had.
+//! Connecting, and the errors when it fails.
 
 use std::net::TcpListener;
 
@@ -12,7 +12,7 @@ fn shown(error: &Error) -> String {
 #[tokio::test]
 async fn a_server_that_is_down_is_unreachable_at_once() {
     let keeper = Keeper::start();
-    // A port that nobody listens on: it was ours a moment ago.
+    // Bind and drop a listener to get a closed port.
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let error = connecting(&format!("redis://:hunter2@127.0.0.1:{port}"), &keeper)
         .await
@@ -42,7 +42,7 @@ async fn a_server_that_is_down_is_unreachable_at_once() {
 #[tokio::test]
 async fn a_server_that_is_silent_is_unreachable_within_the_limit() {
     let keeper = Keeper::start();
-    // The system accepts the connection, nobody answers.
+    // The kernel accepts the connection, but no reply follows.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let config = RedisConfig::from_url(&format!("redis://{}", silent.local_addr().unwrap()))
         .unwrap()
@@ -99,7 +99,7 @@ async fn a_database_that_is_not_there_is_refused() {
 async fn a_server_with_too_many_clients_reports_it() {
     let server = RedisServer::start();
     let keeper = Keeper::start();
-    // Set on the one connection that there may be: others, which have just ended, may still count.
+    // Set the limit from the one allowed connection. Connections that have just closed may still count.
     let mut full = server.connection().await;
     let mut limit = redis::cmd("CONFIG");
     let () = limit

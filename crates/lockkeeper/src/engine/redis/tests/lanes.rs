@@ -1,4 +1,4 @@
-//! Which connection a call takes, on whatever runtime it is made, or on none.
+//! Which connection a call uses, depending on the caller's runtime.
 
 use std::sync::mpsc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -6,7 +6,7 @@ use std::thread;
 
 use super::*;
 
-/// Connections of the engine's on the server.
+/// Counts the engine's connections to the server.
 async fn ours(stage: &Stage) -> usize {
     let clients = stage.server.client_list().await;
     clients.iter().filter(|client| client.name() == "lockkeeper").count()
@@ -71,7 +71,7 @@ async fn runtimes_that_ended_leave_nothing_behind() {
     stage.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
 }
 
-/// A future of the engine's may be driven by anything: here by nothing but a thread that parks.
+/// Engine futures work on any executor, here a thread that parks.
 #[tokio::test]
 async fn without_a_runtime_the_keepers_does_the_work() {
     struct Unpark(thread::Thread);

@@ -1,4 +1,4 @@
-//! Copies that arrive when nobody waits for them any more, and copies whose clock cannot be right.
+//! Requests that arrive outside their time window, and wrong estimates of the server's clock.
 
 use std::sync::atomic::AtomicU64 as Nanos;
 
@@ -11,7 +11,7 @@ use crate::engine::redis::renewal::first_renew_call;
 use crate::engine::redis::reply::{Status, told};
 use crate::engine::{Cause, ForceRelease, Inspect, Release};
 
-/// A clock that jumps when it is told to.
+/// A clock that the test can advance.
 #[derive(Debug, Default)]
 struct Jumping(Nanos);
 
@@ -71,7 +71,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
     }
 }
 
-/// The estimate of the server's time is off by an hour, whichever way: one refusal tells, and the next copy is in time.
+/// The estimate of the server's time is an hour off. One refusal corrects it, and the retry succeeds.
 #[tokio::test]
 async fn one_refusal_corrects_a_wrong_estimate() {
     let keeper = Keeper::start();
@@ -86,7 +86,7 @@ async fn one_refusal_corrects_a_wrong_estimate() {
 
     let ask = || stage.acquire_on(Lane::Background, asking(&target, &owner));
     ask().await.unwrap();
-    // The machine slept while the server's stood still.
+    // Only the client's clock advances.
     clock.0.fetch_add(3_600_000_000_000, Ordering::Relaxed);
     let late = asking(&target, &owner);
     assert_eq!(
@@ -96,7 +96,7 @@ async fn one_refusal_corrects_a_wrong_estimate() {
     assert_eq!(late.requests.open_until(), 0, "a refused copy can do nothing more");
     ask().await.unwrap();
 
-    // A renewal does the same by itself.
+    // A renewal corrects the estimate and retries by itself.
     clock.0.fetch_add(3_600_000_000_000, Ordering::Relaxed);
     let renewal = renewing(&target, &owner);
     let answer = stage.perform_on(Lane::Background, renewal, LIMIT).await.unwrap();

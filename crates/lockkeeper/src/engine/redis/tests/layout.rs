@@ -1,4 +1,4 @@
-//! What is stored and signalled: for Redisson's layout, what Redisson itself would leave.
+//! Stored keys and published messages. In Redisson's layout they must match Redisson's.
 
 use std::collections::BTreeMap;
 
@@ -86,7 +86,7 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
                 );
                 assert_eq!(stage.release(&target, &owner).await, Ok(Released::NotThere));
             }
-            // Everything is published in order: what comes first is what was said first.
+            // Messages arrive in order, so an unwanted one would arrive first.
             let message = tokio::time::timeout(PATIENCE, messages.next()).await.unwrap().unwrap();
             assert_eq!(
                 (message.get_channel_name(), message.get_payload_bytes()),

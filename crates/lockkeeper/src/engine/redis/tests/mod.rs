@@ -43,7 +43,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// The response limit, unless a test is about it.
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// What a keeper has: a thread of its own.
+/// A background runtime on its own thread, like a keeper's.
 struct Keeper(Option<Runtime>);
 
 impl Keeper {
@@ -121,7 +121,7 @@ impl Stage {
         }
     }
 
-    /// How long somebody else would be told to wait.
+    /// Expects a refusal for a new owner, and returns the time left.
     async fn busy(&self, target: &Arc<Target>) -> Option<u64> {
         match self.acquire(&asking(target, &owner())).await {
             Ok(Acquired::Busy(busy)) => busy.time_left,
@@ -129,7 +129,7 @@ impl Stage {
         }
     }
 
-    /// The same for a caller with an owner text of its own.
+    /// Like `busy`, for a given owner id.
     async fn busy_as(&self, target: &Arc<Target>, owner: &Owner) -> Option<u64> {
         match self.acquire(&asking(target, owner)).await {
             Ok(Acquired::Busy(busy)) => busy.time_left,

@@ -9,7 +9,7 @@ use crate::base::kind::ObjectKind;
 use crate::engine::redis::optimistic::{Change, Decision};
 use crate::error::{Effect, Refusal};
 
-/// A connection on which a decision can act at once, being no async code itself.
+/// A blocking connection, for use inside the synchronous decision closure.
 fn meddler(stage: &Stage) -> Connection {
     redis::Client::open(stage.server.url())
         .unwrap()
@@ -179,7 +179,7 @@ async fn a_full_server_refuses_the_whole() {
     assert!(stage.ask::<bool>(&["EXISTS", "gone"]).await);
 }
 
-/// A future dropped while it watches: its connection is closed, so that no later update fails for its sake.
+/// Dropping an update closes its connection, so that its `WATCH` cannot fail a later update.
 #[tokio::test]
 async fn a_dropped_update_leaves_nothing_watched() {
     let stage = Stage::new().await;
@@ -193,7 +193,7 @@ async fn a_dropped_update_leaves_nothing_watched() {
         let mut meddler = meddler(&stage);
         let update = updates.update(&["watched"], move |_| {
             seen.fetch_add(1, Ordering::Relaxed);
-            // The attempt will fail, and the update rest before the next one: there it is dropped.
+            // Force a conflict. The update is dropped during the pause before its retry.
             let _: () = meddler.incr("watched", 1).unwrap();
             Decision::write([Change::set("watched", "x")], ())
         });
@@ -206,7 +206,7 @@ async fn a_dropped_update_leaves_nothing_watched() {
                 }
             } => {}
         }
-        // A watched key that changed would make this fail on such a connection.
+        // This would fail if the old `WATCH` were still active.
         stage.ask::<u64>(&["INCR", "watched"]).await;
         let once = updates.clone().attempts(1);
         assert_eq!(once.update(&["mine"], write).await, Ok(()));

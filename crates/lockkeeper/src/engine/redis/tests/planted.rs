@@ -1,4 +1,4 @@
-//! Keys that somebody planted to keep the server busy. Whatever one key holds, no script runs for long.
+//! No script runs long, even on a key that an attacker planted to keep the server busy.
 
 use redis::Value;
 use redis::aio::MultiplexedConnection;
@@ -10,11 +10,12 @@ use crate::engine::object::{OBJECTS, samples};
 use crate::engine::redis::loading::all;
 use crate::engine::{Busy, FAIR_MUTEX, ObjectSpec, SEMAPHORE, Waiting};
 
-/// A script may take so much of the server's processor time, which does not grow with what else a machine does. To read one of the values
-/// below as a whole, or to ask for each of its members, takes more than twice that.
+/// The server CPU time allowed per script. Unlike elapsed time, it does not depend on the machine's load.
+///
+/// Reading one of the values below in full takes more than twice as long.
 const MOST_WORK: Duration = Duration::from_millis(250);
 
-/// Before each of the scripts below: what makes a large value, unless it is there already.
+/// The prelude of the scripts below, which builds a large value unless it exists.
 const MAKING: &str = "
 local key, asker = KEYS[1], ARGV[1]
 local function is_smaller(size, command, ...)
@@ -34,12 +35,12 @@ local function fill(count, command, member)
 end
 ";
 
-/// A value of a size that none of ours has.
+/// A value far larger than any that the library writes.
 struct Planted {
     what: &'static str,
-    /// Writes it under a key. Whoever asks is in it, if it has members.
+    /// A script that writes the value. Collections include the requesting owner.
     make: &'static str,
-    /// Under which keys of an object something may read it.
+    /// The keys of an object at which a script might read the value.
     under: fn(&Target) -> Vec<String>,
 }
 
@@ -133,7 +134,7 @@ fn texts(target: &Target) -> Vec<String> {
     ]
 }
 
-/// Writes what is planted, unless it is there.
+/// Writes the planted value unless it exists.
 async fn plant(connection: &mut MultiplexedConnection, make: &str, key: &str, kind: &'static ObjectSpec) {
     let owner = match kind {
         spec if spec == &SEMAPHORE => "a".repeat(16),
@@ -149,7 +150,7 @@ async fn plant(connection: &mut MultiplexedConnection, make: &str, key: &str, ki
         .unwrap();
 }
 
-/// How much processor time the server's own thread has taken.
+/// The CPU time that the server's main thread has used.
 async fn work(connection: &mut MultiplexedConnection) -> Duration {
     let told: String = redis::cmd("INFO").arg("cpu").query_async(connection).await.unwrap();
     let of = |name: &str| -> Option<f64> { told.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()) };
@@ -160,7 +161,7 @@ async fn work(connection: &mut MultiplexedConnection) -> Duration {
     Duration::from_secs_f64(user + system)
 }
 
-/// The last script that the server noted as slow.
+/// The last script in the server's slow log.
 async fn slow_script(connection: &mut MultiplexedConnection) -> Option<&'static str> {
     let mut log = redis::cmd("SLOWLOG");
     let log: Vec<Vec<Value>> = log.arg("GET").arg(128).query_async(connection).await.unwrap();
@@ -179,7 +180,7 @@ async fn no_planted_key_makes_a_script_run_long() {
     let stage = Stage::new().await;
     let mut connection = stage.server.connection().await;
     let limit = MOST_WORK.as_micros().to_string();
-    // One that runs for long is to be told with its name, and not by the server's refusals.
+    // Identify a slow script through the slow log, instead of failing on BUSY replies.
     for (setting, value) in [("slowlog-log-slower-than", &*limit), ("lua-time-limit", "0")] {
         let () = stage.ask(&["CONFIG", "SET", setting, value]).await;
     }
@@ -195,7 +196,7 @@ async fn no_planted_key_makes_a_script_run_long() {
                     continue;
                 }
                 if let Some(last) = &last {
-                    // To make it anew takes longer. It may be gone.
+                    // Renaming is faster than rebuilding the value, if it still exists.
                     let mut rename = redis::cmd("RENAME");
                     let moved: redis::RedisResult<()> = rename.arg(last).arg(&key).query_async(&mut connection).await;
                     drop(moved);
@@ -222,7 +223,7 @@ async fn no_planted_key_makes_a_script_run_long() {
     assert!(found.is_empty(), "{} runs:\n{}", found.len(), found.join("\n"));
 }
 
-/// Where two keys make up a line, whoever comes drops a part of the dead, and the next goes on.
+/// In a queue stored in two keys, each request removes one batch of dead entries.
 #[tokio::test]
 async fn a_queue_of_dead_waiters_is_dropped_in_batches() {
     let stage = Stage::new().await;
@@ -240,7 +241,7 @@ async fn a_queue_of_dead_waiters_is_dropped_in_batches() {
     stage.granted(&asking(&target, &owner())).await;
 }
 
-/// Whoever comes to the longest line waits without a place, and looks again.
+/// When the queue is full, a new caller gets no entry and retries.
 #[tokio::test]
 async fn the_queue_length_is_limited() {
     let stage = Stage::new().await;

@@ -1,4 +1,4 @@
-//! What the server refuses, and what that leaves.
+//! Server errors, and the state that they leave.
 
 use super::*;
 use crate::engine::Cause;
@@ -8,7 +8,7 @@ fn wrong_kind(found: &str) -> StepError {
     StepError::none(Cause::WrongKind(found.to_owned()))
 }
 
-/// Waits until an acquire of a free name is refused, and tells how.
+/// Waits until acquiring a free name is refused, and returns the refusal.
 async fn refusal(stage: &Stage, name: &str) -> (Refusal, Effect, String) {
     lockkeeper_testkit::wait_until("a refusal", PATIENCE, async || {
         match stage.acquire(&asking(&target(Layout::Redisson, name), &owner())).await {
@@ -112,7 +112,7 @@ async fn server_states_have_distinct_errors() {
     assert_eq!((class, effect), (Refusal::Durability, Effect::None));
     stage.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await;
 
-    // A replica of nobody that answers.
+    // Make the server a replica of an unreachable master.
     stage.ask::<()>(&["REPLICAOF", "127.0.0.1", "1"]).await;
     let (class, effect, _) = refusal(&stage, "a").await;
     assert_eq!((class, effect), (Refusal::ReadOnly, Effect::None));
@@ -142,7 +142,7 @@ async fn a_server_busy_with_somebodys_script_is_not_ready() {
     stage.granted(&asking(&target(Layout::Redisson, "c"), &owner())).await;
 }
 
-/// What every user of the scripts needs, but for one command and the channels.
+/// ACL rules with the commands that the scripts need, except one. The caller adds the channel rules.
 fn user(without: &str, rest: &str) -> String {
     let needed = [
         "evalsha",
@@ -201,7 +201,7 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
     assert!(!text.contains("hunter2") && !text.contains("noset"), "{text}");
     assert!(!stage.server.keys().await.contains(&"a".to_owned()));
 
-    // A denial is no loss: the hold is still there, it only cannot be seen.
+    // A permission error is not a loss. The hold still exists.
     as_user(&mut stage, "noread").await;
     let results = stage.renew(vec![renewing(&held, &owner)]).await.unwrap();
     assert!(
@@ -215,7 +215,7 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
         "{results:?}"
     );
 
-    // Who may not publish still frees.
+    // A release works without permission to publish.
     as_user(&mut stage, "nochannel").await;
     assert_eq!(stage.release(&held, &owner).await, Ok(Released::Freed { receivers: 0 }));
 

@@ -47,7 +47,7 @@ async fn a_ttl_beyond_the_longest_lease_is_capped() {
         for (lease, longest) in [(1000, 5000), (5000, 5000)] {
             stage.granted(&asking(&target, &owner)).await;
             let name = target.name.as_str();
-            // What a server clock that stepped back leaves, and what a foreign program might.
+            // Simulate a backward step of the server's clock, and a `PERSIST` by another program.
             for words in [vec!["PEXPIRE", name, "3600000"], vec!["PERSIST", name]] {
                 stage.ask::<bool>(&words).await;
                 let entry = Renew {
@@ -80,7 +80,7 @@ async fn a_late_renewal_takes_nothing_again() {
     }
 }
 
-/// More entries than one script takes, of both layouts and several leases, in no order: each gets its own result.
+/// A batch too large for one script, with mixed layouts and leases. Each entry gets its own result.
 #[tokio::test]
 async fn a_big_batch_is_split_and_its_results_are_in_order() {
     let stage = Stage::new().await;
@@ -111,8 +111,8 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
         let wanted = if *gone { Renewed::Gone } else { Renewed::Held };
         assert_eq!(*result, Ok(wanted), "{}", target.name);
     }
-    // Each layout has 125 entries with the short lease and 100 with the long one: three scripts. Each script may find that
-    // the server does not know it yet, and is loaded and run again.
+    // Each layout needs three calls, for 125 short and 100 long leases. Each call may also need a script load and a
+    // retry.
     assert!(stage.engine.round_trips() - before <= 6 * 3);
     let before = stage.engine.round_trips();
     stage.renew(entries.clone()).await.unwrap();
@@ -150,7 +150,7 @@ async fn an_empty_batch_is_answered() {
     assert_eq!(stage.renew(Vec::new()).await.unwrap(), []);
 }
 
-/// Redisson's readers and writers come in beside a mutex of theirs or ours. Its holder is not alone any more, and is told so.
+/// Redisson's read-write lock can enter a held mutex. The mutex's holder has then lost exclusivity and must learn that.
 #[tokio::test]
 async fn a_lock_that_turned_into_another_kind_is_not_renewed() {
     let stage = Stage::new().await;

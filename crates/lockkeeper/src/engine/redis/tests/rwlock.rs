@@ -1,5 +1,6 @@
-//! The read-write lock as Redisson lays it out: the vectors of its layout, with re-entry of Java's written by hand, and what
-//! clusters, full servers and late copies ask for.
+//! The read-write lock against test vectors of Redisson's layout, with Redisson's re-entry written by hand.
+//!
+//! Also covers cluster slots, out-of-memory servers and late requests.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ impl Stage {
         self.ask(&["HGETALL", key]).await
     }
 
-    /// Redisson's second read hold of one owner: its own count, and a key of its own.
+    /// Writes a re-entrant read hold as Redisson does: a higher count and one more key.
     async fn read_again(&self, name: &str, owner: &Owner, number: u32, seconds: u64) {
         let holds: u32 = self.ask(&["HINCRBY", name, owner.as_str(), "1"]).await;
         assert_eq!(holds, number);
@@ -75,7 +76,7 @@ async fn the_vectors_of_reading() {
 
     assert_eq!(stage.release(&read, &b).await, FREED);
     stage.left_about("rw", 10).await;
-    // As Redisson ends the second hold of the two; the first is ours.
+    // Release the second hold as Redisson would. The engine releases the first.
     stage.ask::<u64>(&["HINCRBY", "rw", a.as_str(), "-1"]).await;
     stage.ask::<u64>(&["DEL", &key(&a, 2)]).await;
     assert_eq!(stage.release(&read, &a).await, FREED);
@@ -104,7 +105,7 @@ async fn the_vectors_of_writing() {
     assert_eq!(stage.release(&read, &a).await, FREED);
     stage.left_about("rw", 60).await;
     stage.read_again("rw", &a, 1, 5).await;
-    // Readers are let in, which Redisson forgets; the hash lives as long as the read hold, which Redisson forgets too.
+    // Unlike Redisson, the release wakes readers and cuts the hash's TTL to the read hold's.
     let mut heard = listening(&stage).await;
     assert_eq!(
         stage.release(&write, &a.writing()).await,
@@ -139,7 +140,7 @@ async fn the_vectors_of_dead_readers() {
     assert_eq!(stage.release(&read, &c).await, FREED);
     assert!(stage.server.keys().await.is_empty(), "gone with the dead one's field");
 
-    // Redisson's writers wait for the end of the hash; ours for the end of the last hold.
+    // Redisson's writers wait until the hash expires. Ours wait only for the last live hold.
     stage.granted(&for_seconds(&read, &zombie, 40)).await;
     stage.ask::<u64>(&["DEL", &read.hold_key(&zombie)]).await;
     stage.granted(&asking(&write, &b.writing())).await;
@@ -161,7 +162,7 @@ async fn next_of(messages: &mut (impl futures_util::Stream<Item = redis::Msg> + 
     )
 }
 
-/// 0 wakes one of Java's waiters in a process, and is for the last reader; 1 wakes all.
+/// The last reader publishes `0`, which wakes one Redisson waiter per process. `1` wakes all of them.
 #[tokio::test]
 async fn messages_are_redissons_and_no_others() {
     let stage = Stage::new().await;
@@ -250,13 +251,13 @@ async fn every_key_has_a_ttl_and_one_slot() {
     }
 }
 
-/// What of a key decides its slot in a cluster: the part in braces, if there is one.
+/// The part of a key that determines its cluster slot: the hash tag, if there is one.
 fn hashed_part(key: &str) -> &str {
     let inside = key.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
     inside.map_or(key, |(tag, _)| tag)
 }
 
-/// What a server that is full refuses, and what it does not.
+/// An out-of-memory server refuses new holds, but still renews and releases.
 #[tokio::test]
 async fn a_full_server_renews_and_frees() {
     let stage = Stage::new().await;
@@ -283,7 +284,7 @@ async fn a_full_server_renews_and_frees() {
         will_queue: false,
         ..asking(&write, &owner().writing())
     };
-    // Busy is busy, also where no notice can be left.
+    // The reply is "busy" even if the writer cannot register as waiting.
     assert!(matches!(stage.acquire(&patient).await, Ok(Acquired::Busy(_))));
     assert_eq!(
         stage
@@ -304,7 +305,7 @@ async fn a_full_server_renews_and_frees() {
     assert!(stage.server.keys().await.is_empty());
 }
 
-/// Sides and leases in one batch: each gets its own answer, and the keys of others stay as they are.
+/// A batch mixes readers, writers and leases. Each gets its own result, and other holders' keys are unchanged.
 #[tokio::test]
 async fn a_batch_renews_readers_by_their_own_keys() {
     let stage = Stage::new().await;

@@ -1,4 +1,4 @@
-//! The scripts on a server: their hashes, and servers that do not know them.
+//! Script hashes, and servers that lack the scripts.
 
 use super::*;
 use crate::engine::redis::loading::all;

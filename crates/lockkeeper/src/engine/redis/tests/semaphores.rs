@@ -1,4 +1,4 @@
-//! Latch and semaphores as Redisson stores and signals them, step by step; and what a server without memory refuses.
+//! Latch and semaphores in Redisson's layout, step by step, and on an out-of-memory server.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::base::lease::whole_milliseconds;
 use crate::engine::{Action, Busy, COUNTING_SEMAPHORE, Cause, LATCH, NEVER, ObjectSpec, Operation, Outcome, SEMAPHORE};
 use crate::error::Refusal;
 
-/// The messages of every channel, heard by a client of its own.
+/// A separate client that subscribes to every channel.
 struct Ear(PubSub);
 
 impl Ear {
@@ -23,7 +23,7 @@ impl Ear {
         Self(subscriber)
     }
 
-    /// Everything that was said since the last time, in order. A mark of our own comes last.
+    /// Returns the messages since the last call, in order. Publishes a marker to find their end.
     async fn heard(&mut self, stage: &Stage) -> Vec<(String, String)> {
         let _: u64 = stage.ask(&["PUBLISH", "mark", "mark"]).await;
         let mut heard = Vec::new();
@@ -51,7 +51,7 @@ async fn operate_as(stage: &Stage, target: &Arc<Target>, action: Action, mark: O
     stage.perform(operation).await.unwrap().reply
 }
 
-/// So many ids that nobody else has.
+/// Creates `count` unique permit ids.
 fn ids(count: u32) -> Owner {
     crate::base::owner::OwnerSource::new().next_permits(count)
 }
@@ -124,7 +124,7 @@ async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
     }
 }
 
-/// The layout's example.
+/// The test vector for Redisson's `RSemaphore`.
 #[tokio::test]
 async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     let stage = Stage::new().await;
@@ -155,12 +155,12 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     assert_eq!(ear.heard(&stage).await, [said(channel, "4")]);
     assert_eq!(operate(&stage, &target, Action::DrainPermits).await, Outcome::Number(4));
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "0");
-    // Below one nothing is told: Java's listener stumbles over it.
+    // Values below one are not published, because Redisson's listener cannot handle them.
     operate(&stage, &target, add(-3)).await;
     operate(&stage, &target, add(2)).await;
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "-1");
     assert_eq!(ear.heard(&stage).await, []);
-    // What its caller never took comes back once, and a late copy takes nothing.
+    // Revoking an acquire returns its permits once, and a late request acquires nothing.
     for _ in 0..2 {
         let given_back = stage.release(&target, &taker).await.unwrap();
         let first = stage.ask::<String>(&["GET", "x"]).await == "1" && given_back != Released::NotThere;
@@ -196,8 +196,8 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     );
 }
 
-/// The layout's test vector for the expirable semaphore. Where Redisson publishes how many were released, we publish how many
-/// are available then.
+/// The test vector for Redisson's expirable semaphore. Redisson publishes the number of released permits, and we
+/// publish the number available.
 #[tokio::test]
 async fn leased_permits_are_kept_as_redisson_keeps_them() {
     let stage = Stage::new().await;
@@ -211,7 +211,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     let short = ids(1);
     stage.granted(&leased(&target, &short, 200)).await;
     assert_eq!(value().await, "2");
-    // Two of Java's, which never end.
+    // Two Redisson permits without an expiry.
     let java = ids(2);
     for id in bytes(&java) {
         let mut command = redis::cmd("ZADD");
@@ -244,7 +244,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
         "as long as the number"
     );
 
-    // Of those that are left one ends in half a minute, and Java's never.
+    // Only one of the remaining permits expires, in 30 seconds.
     let left = stage.busy_as(&target, &ids(1)).await;
     assert!(left.is_some_and(|left| left > 25_000 && left <= 30_000), "{left:?}");
     assert_eq!(stage.release(&target, &short).await, Ok(Released::NotThere));
@@ -348,7 +348,7 @@ async fn renewal_moves_ends_on_and_takes_nothing_again() {
             .unwrap()
     };
     assert!(left().await > 25_000);
-    // A shorter wish shortens nothing, unless more is left than was ever asked for.
+    // A shorter lease does not shorten the expiry, unless that exceeds the longest lease ever requested.
     stage
         .renew(vec![renew(&held, 1_000, 30_000)])
         .await

@@ -1,4 +1,4 @@
-//! The connection that listens.
+//! The signal connection.
 
 use std::time::Instant;
 
@@ -25,7 +25,7 @@ async fn changed(channel: &Channel, seen: u64) {
         .expect("a signal");
 }
 
-/// Publishes and waits until it is heard; the caller knows that the channel is subscribed.
+/// Publishes on a subscribed channel and waits for the signal.
 async fn is_heard(stage: &Stage, channel: &Channel) {
     let seen = channel.count();
     stage.ask::<u64>(&["PUBLISH", channel.name(), "0"]).await;
@@ -88,14 +88,14 @@ async fn probes_are_sent_only_while_a_caller_waits() {
     drop(subscription);
     channels_become(&stage, &[]).await;
     let before = stage.server.calls("ping").await;
-    // Longer than a dozen probes would take: there is nothing to see that comes after "nothing".
+    // An absence cannot be awaited, so sleep for more than a dozen heartbeats.
     tokio::time::sleep(Duration::from_millis(250)).await;
     assert_eq!(stage.server.calls("ping").await, before);
     let subscription = subscribed(&stage, "b").await;
     is_heard(&stage, subscription.channel()).await;
 }
 
-/// Half-dead: the link swallows everything and is never closed.
+/// The connection is half-open: it discards all traffic and is never closed.
 #[tokio::test]
 async fn a_half_dead_link_is_noticed_and_replaced() {
     let server = RedisServer::start();
@@ -154,7 +154,7 @@ async fn a_server_that_was_away_is_listened_to_again() {
     stage.server.kill();
     changed(subscription.channel(), seen).await;
     assert!(!subscription.channel().is_live());
-    // In use while there is no server at all.
+    // Subscribe while the server is down.
     let later = stage.engine.listen(&"b".into());
     stage.server.restart_empty();
     for subscription in [&subscription, &later] {
@@ -163,7 +163,7 @@ async fn a_server_that_was_away_is_listened_to_again() {
     }
 }
 
-/// A user may lack one channel: it stays silent, and the others do not suffer.
+/// A channel that the user may not access stays silent, without affecting other channels.
 #[tokio::test]
 async fn a_refused_subscription_does_not_spoil_the_next() {
     let server = RedisServer::builder()
@@ -177,14 +177,13 @@ async fn a_refused_subscription_does_not_spoil_the_next() {
     let next = subscribed(&stage, "allowed2").await;
     is_heard(&stage, next.channel()).await;
     assert!(!refused.channel().is_live());
-    // Allowed by and by: it is tried again. A change of the channels of a user cuts his subscribers, so this is a
-    // new line, too.
+    // The subscription is retried. Changing a user's channels disconnects its subscribers, so this also reconnects.
     stage.ask::<()>(&["ACL", "SETUSER", "bob", "&forbidden"]).await;
     live(refused.channel()).await;
     is_heard(&stage, refused.channel()).await;
 }
 
-/// Used, given up and used again without a pause: what counts in the end is the last use.
+/// After rapid subscribes and unsubscribes, the last one decides the channel's state.
 #[tokio::test]
 async fn channels_that_come_and_go_quickly_end_as_wanted() {
     let stage = Stage::new().await;

@@ -57,7 +57,7 @@ async fn tokens_follow_the_servers_time_and_rise_through_blocks() {
     let (first, block) = stage.granted(&acquire).await;
     assert!((before..=time().await).contains(&first), "{first}");
     stage.release(&target, &acquire.owner).await.unwrap();
-    // The block is longer than the time since: the next one begins right behind it.
+    // The block reaches beyond the server's time, so the next block starts right after it.
     let (next, _) = stage.granted(&asking(&target, &owner())).await;
     assert_eq!(next, first + u64::from(block));
 }
@@ -85,7 +85,7 @@ async fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
         let (again, _) = stage.granted(&asking(&target, &owner)).await;
         assert!(again > first);
         assert_eq!(stage.granted(&asking(&target, &owner)).await.0, again);
-        // A record of somebody else's is no record of ours, but its last token is a floor.
+        // Another owner's record is not reused, but its last token is a lower bound.
         let ahead = again + 50_000_000;
         let other = format!("{ahead} {ahead} 1 other:1");
         stage.ask::<()>(&["SET", &target.token_key, &other]).await;
@@ -127,7 +127,7 @@ async fn redissons_token_is_a_floor_raised_where_it_exists_and_never_made() {
     assert_eq!(stage.granted(&acquire).await, (ahead + 1, 10));
     assert_eq!(stage.ask::<u64>(&["GET", "redisson_lock_token:{a}"]).await, ahead + 10);
     assert_eq!(life(&stage, "redisson_lock_token:{a}").await, -1);
-    // What a fenced lock of Redisson's does next stays above ours.
+    // Redisson's next fenced token is above ours.
     assert_eq!(stage.ask::<u64>(&["INCR", "redisson_lock_token:{a}"]).await, ahead + 11);
 
     stage.ask::<u64>(&["PEXPIRE", "redisson_lock_token:{a}", "50000"]).await;

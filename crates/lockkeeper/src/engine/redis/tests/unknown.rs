@@ -1,4 +1,4 @@
-//! Requests whose outcome is not known, and the ways back.
+//! Requests with an unknown outcome, and the recovery from them.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -16,7 +16,7 @@ async fn acquire_within(stage: &Stage, acquire: &Acquire, limit: Duration) -> Re
     Ok(stage.perform_on(Lane::Foreground, acquire.clone(), limit).await?.reply)
 }
 
-/// The server stands still, the caller gives up, the server goes on: what it finds in its queue must do nothing.
+/// The caller gives up on a frozen server. The request must have no effect when the server resumes.
 #[tokio::test]
 async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
     let stage = Stage::new().await;
@@ -36,7 +36,7 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
         assert!(is_unreachable(&outcome, Effect::Possible), "{outcome:?}");
         let use_by = acquire.requests.open_until();
         assert!(use_by > 0, "the copy is still on its way");
-        // The wider the server's time was known, the later the copy is too late. It is this machine's time.
+        // A rougher estimate of the server's clock makes the use-by time later. The server shares this machine's clock.
         wait_until("its use-by to pass", PATIENCE, async || {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             if now.as_micros() > use_by.into() {
@@ -90,7 +90,7 @@ async fn a_lost_reply_is_unknown_and_the_same_owner_gets_the_same_tokens() {
     }
 }
 
-/// The driver's queue sends a request twice: the second copy changes nothing.
+/// A request that the driver sends twice takes effect once.
 #[tokio::test]
 async fn a_repeated_request_changes_nothing() {
     let server = RedisServer::start();
@@ -120,7 +120,7 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
     stage.granted(&asking(&target, &owner)).await;
     stage.server.kill();
     let began = Instant::now();
-    // The first call may still meet the connection that has just been cut.
+    // The first call may still use the connection that was just closed.
     wait_until("a refusal that surely did nothing", PATIENCE, async || {
         let outcome = stage.acquire(&asking(&target, &owner)).await;
         if is_unreachable(&outcome, Effect::None) {
@@ -131,7 +131,7 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
     })
     .await;
     assert!(began.elapsed() < Duration::from_secs(2), "at once, not after the limit");
-    // A short limit is kept also while attempts are spaced out.
+    // A short limit also holds during the reconnect backoff.
     for _ in 0..20 {
         let began = Instant::now();
         let outcome = acquire_within(&stage, &asking(&target, &owner), Duration::from_millis(50)).await;
@@ -165,7 +165,7 @@ async fn many_callers_share_one_attempt_to_connect() {
     assert!(made < 5, "{made}: more than one only if it takes long");
 }
 
-/// Bytes vanish, nothing is closed: the driver would use such a connection for ever.
+/// The driver alone would use a black-holed connection for ever.
 #[tokio::test]
 async fn a_connection_that_is_silent_for_too_long_is_replaced() {
     let server = RedisServer::start();
@@ -182,7 +182,7 @@ async fn a_connection_that_is_silent_for_too_long_is_replaced() {
         .is_err()
     {
         unanswered += 1;
-        // Only what runs through a hole already must fail from here on.
+        // From now on, only connections that are already black-holed fail.
         hole.remove();
         assert!(began.elapsed() < PATIENCE, "the connection is never replaced");
     }
@@ -194,7 +194,7 @@ async fn the_limit_covers_connecting_too() {
     let stage = Stage::new().await;
     stage.server.freeze();
     let limit = Duration::from_millis(100);
-    // The foreground connection does not exist yet: the system accepts it, and nobody answers.
+    // The foreground connection does not exist yet. The kernel accepts it, but no reply follows.
     for _ in 0..3 {
         let began = Instant::now();
         let outcome = acquire_within(&stage, &asking(&target(Layout::Redisson, "a"), &owner()), limit).await;
@@ -208,7 +208,7 @@ async fn the_limit_covers_connecting_too() {
     .await;
 }
 
-/// Callers that go away at any moment: those that stay get their own answers.
+/// Callers are cancelled at any moment. The remaining callers still get their own replies.
 #[tokio::test]
 async fn dropped_calls_do_not_disturb_the_others() {
     let stage = Stage::new().await;

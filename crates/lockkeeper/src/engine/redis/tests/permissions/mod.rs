@@ -1,5 +1,4 @@
-//! What the guide says that a user needs, tried on a real server: with exactly that everything works, and without any part of it
-//! something is refused.
+//! Checks on a real server that the guide's permissions are sufficient, and that each is necessary.
 
 mod patterns;
 mod trial;
@@ -31,7 +30,7 @@ async fn each_object_works_with_these_commands_and_with_none_less() {
         let refused = trial.everything().await;
         assert!(refused.is_empty(), "{}: {refused:?}", needs.object);
     }
-    // A step that is the same for both semaphores looks for permits that have ended, which only one of them has.
+    // The two semaphores share a step that checks for expired permits, which only one of them has.
     assert_eq!(
         idle,
         [("counting semaphore", "zremrangebyscore")],
@@ -112,7 +111,7 @@ fn the_guide_has_the_same_tables() {
     );
 }
 
-/// A user of the whole text in the guide runs a mutex.
+/// The guide's complete example user can use a mutex.
 #[tokio::test]
 async fn the_guides_whole_user_works() {
     let guide = include_str!("../../../../guide/security.md");

@@ -1,4 +1,4 @@
-//! What the keys and channels of each object begin with, as its scripts are sent them.
+//! The key and channel prefixes that each object's scripts receive.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ fn starts(keys: impl IntoIterator<Item = String>) -> BTreeSet<String> {
     keys.into_iter().filter_map(start).collect()
 }
 
-/// What the keys begin with, before the name. Channels are sent as keys too.
+/// The prefixes of an object's keys. Channels are passed as keys too.
 pub(super) fn keys(object: &str) -> BTreeSet<String> {
     let name = Name::new(NAME).unwrap();
     let specs = specs(object);
@@ -25,7 +25,7 @@ pub(super) fn keys(object: &str) -> BTreeSet<String> {
     starts(specs.into_iter().flat_map(keys))
 }
 
-/// What the channels begin with, before the name: the object's own, and those of processes in the queue of a mutex.
+/// The prefixes of an object's channels, including the process channels of a mutex's queue.
 pub(super) fn channels(object: &str) -> BTreeSet<String> {
     let channels = specs(object).into_iter().flat_map(|spec| {
         let target = samples::target(spec, Name::new(NAME).unwrap());
@@ -37,7 +37,7 @@ pub(super) fn channels(object: &str) -> BTreeSet<String> {
     starts(channels.flatten())
 }
 
-/// The specs of one row.
+/// The specs for one row of the permissions table.
 pub(super) fn specs(object: &str) -> Vec<&'static ObjectSpec> {
     let specs = OBJECTS.iter().copied();
     let row = |spec: &ObjectSpec| spec.to_string().replace("job lock", "mutex");

@@ -1,4 +1,4 @@
-//! A server with a user who may do certain things, and every step of every kind of object on it.
+//! Runs every step of an object as a user with limited permissions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +17,10 @@ use crate::engine::{
 };
 use crate::error::Refusal;
 
-/// What names begin with that the user may use.
+/// The prefix of the names that the user may access.
 pub(super) const PREFIX: &str = "shop:";
 
-/// What was refused: the kind of refusal, and the command, key or channel.
+/// ACL denials: the reason, and the command, key or channel.
 pub(super) type Refused = BTreeSet<(String, String)>;
 
 pub(super) struct Trial {
@@ -29,7 +29,7 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    /// A server with a user who has what the object needs, and no more.
+    /// Starts a server whose user has exactly the object's permissions.
     pub(super) async fn of(needs: &'static Needs) -> Self {
         let server = RedisServer::builder().user("u", &rules(needs)).start();
         let url = format!("redis://u:hunter2@{}", server.address());
@@ -43,7 +43,7 @@ impl Trial {
         self.stage.ask(words).await
     }
 
-    /// Changes what the user may do.
+    /// Changes the user's ACL rules.
     pub(super) async fn set_user(&self, rules: &[&str]) {
         let rules = rules.iter().filter(|rule| !rule.is_empty());
         let words: Vec<_> = ["ACL", "SETUSER", "u"].iter().chain(rules).copied().collect();
@@ -54,7 +54,7 @@ impl Trial {
         samples::target(kind, Name::new(&format!("{PREFIX}{name}")).unwrap())
     }
 
-    /// Performs a step whatever comes of it.
+    /// Performs a step and tolerates its failure.
     pub(super) async fn step(&self, step: Step) -> bool {
         match self.stage.perform(step).await {
             Err(StepError {
@@ -68,7 +68,7 @@ impl Trial {
         }
     }
 
-    /// Every step of every kind of this object, in every situation in which it calls other commands. Tells what was refused.
+    /// Runs the object's steps through every branch that uses another command. Returns the denials.
     pub(super) async fn everything(&self) -> Refused {
         self.admin(&["FLUSHALL"]).await;
         self.admin(&["ACL", "LOG", "RESET"]).await;
@@ -80,7 +80,7 @@ impl Trial {
                 kind if !kind.kind.has_holders() => {
                     let target = self.target(kind, "sample");
                     for _ in 0..2 {
-                        // The first is an inspection, which needs more.
+                        // Skip the inspection, which needs more permissions.
                         for step in samples::steps(&target, &owner()).split_off(1) {
                             self.step(step).await;
                         }
@@ -113,17 +113,17 @@ impl Trial {
         log.iter()
             .filter(|entry| field(entry, "username") == "u")
             .map(|entry| (field(entry, "reason"), field(entry, "object")))
-            // Servers from 7.2 know it, and users of older ones cannot be allowed it.
+            // This command exists since 7.2, and cannot be allowed on older servers.
             .filter(|(_, object)| object != "client|setinfo")
             .collect()
     }
 
-    /// Somebody who hears a channel: to nobody nothing is said.
+    /// Subscribes to `channel`, because scripts skip some messages that have no subscriber.
     async fn listener(&self, channel: &str) -> TcpStream {
         let mut listener = TcpStream::connect(self.stage.server.address()).await.unwrap();
         let subscribe = format!("SUBSCRIBE {channel}\r\n");
         listener.write_all(subscribe.as_bytes()).await.unwrap();
-        // The beginning of the confirmation.
+        // Wait for the first byte of the confirmation.
         listener.read_u8().await.unwrap();
         listener
     }
@@ -165,14 +165,14 @@ impl Trial {
 
     async fn force(&self, target: &Arc<Target>) {
         if target.spec == &MULTI_MUTEX {
-            // Each name is freed by force as the mutex that it is.
+            // A multi mutex is force-released name by name, as single mutexes.
             return;
         }
         let target = Arc::clone(target);
         self.step(Step::ForceRelease(ForceRelease(target))).await;
     }
 
-    /// The life of what is held: taken, asked for again, waited for, renewed, freed; and peers' keys beside it.
+    /// Acquires, retries, waits, renews and releases, also with other clients' keys present.
     async fn held(&self, kind: &'static ObjectSpec, name: &str) {
         let target = self.target(kind, name);
         let (first, second, third) = (owner(), owner(), owner());
@@ -183,14 +183,14 @@ impl Trial {
             self.acquire(&target, &second, 5_000, waited).await;
             self.acquire(&target, &third, 5_000, waited).await;
         }
-        // Lengthened, cut to what was ever asked for, and lengthened where the longest is another.
+        // Cover extending the TTL, capping it at the longest lease, and extending with another longest lease.
         self.renew(&target, &first, 30_000, 30_000).await;
         self.renew(&target, &first, 1_000, 2_000).await;
         self.renew(&target, &first, 30_000, 60_000).await;
         self.renew(&target, &second, 30_000, 30_000).await;
         self.release(&target, &owner()).await;
         self.release(&target, &third).await;
-        // A fenced mutex passes on to those that wait for a plain one.
+        // A fenced mutex hands off to waiters of an ordinary mutex.
         let next = owner();
         let queue_entry = format!("1000 1 0 {}", next.as_str());
         self.admin(&["ZADD", &target.queue_key, "1", &queue_entry]).await;
@@ -204,7 +204,7 @@ impl Trial {
         self.force(&target).await;
         self.admin(&["DEL", target.name.as_str()]).await;
 
-        // What is no lock of this kind.
+        // Keys of other kinds.
         for words in [
             ["RPUSH", "x"].as_slice(),
             &["HSET", "mode", "other"],
@@ -223,7 +223,7 @@ impl Trial {
         self.admin(&["DEL", target.name.as_str()]).await;
     }
 
-    /// What only one kind does.
+    /// Runs the steps that are specific to one kind.
     async fn special(&self, kind: &'static ObjectSpec) {
         let target = self.target(kind, "special");
         let (first, second) = (owner(), owner());
@@ -253,7 +253,7 @@ impl Trial {
                 self.acquire(&target, &first, 5_000, Some(0)).await;
             }
             spec if spec == &MULTI_MUTEX => {
-                // Refused while it has a part.
+                // An acquire that is refused while the owner holds some of the names.
                 let other = self.target(kind, "other");
                 let both = Arc::new(Target::of_members(
                     &MULTI_MUTEX,
@@ -362,7 +362,7 @@ impl Trial {
                 })
                 .await;
             }
-            // One permit whose life is over, and one that never ends.
+            // One expired permit, and one without an expiry.
             let ends = target.permits_key();
             self.admin(&["ZADD", &ends, "1", "dead", "922337203685477", "java"])
                 .await;
@@ -405,7 +405,7 @@ impl Trial {
     }
 }
 
-/// The user's rules as the guide tells them, without one pattern for keys and without one for channels.
+/// The guide's ACL rules, optionally without one key pattern or channel pattern.
 pub(super) fn rules_without(needs: &Needs, key: Option<&str>, channel: Option<&str>) -> String {
     let base = BASE.iter().flat_map(|base| base.commands);
     let commands: Vec<_> = base
