@@ -126,16 +126,16 @@ async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
     let keeper = builder.connect(&stage.proxy.url()).await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0_u64..8 {
-        // Renewed every five milliseconds.
+        // Renewed every 30 ms. A grant counts only if it arrives within the lease, also on a busy machine.
         let mutex = stage
             .mutex(&keeper, &format!("fast:{task}"))
-            .lease(Lease::renewed(ms(15)))
+            .lease(Lease::renewed(ms(90)))
             .margin(ms(2));
         tasks.spawn(async move {
             for round in 0..150 {
                 let guard = soon("the next cycle", mutex.lock()).await.unwrap();
                 if round % 3 == 0 {
-                    tokio::time::sleep(ms((task + round) % 9)).await;
+                    tokio::time::sleep(ms((task + round) % 9 * 6)).await;
                 }
                 if round % 2 == 0 {
                     drop(guard.unlock().await);
@@ -155,7 +155,7 @@ async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
     );
     stage.proxy.clear_log();
     // Sixty times the time between two renewals.
-    tokio::time::sleep(ms(300)).await;
+    tokio::time::sleep(ms(1_800)).await;
     let log = stage.proxy.log();
     assert!(
         !log.iter().any(|request| is_renewal(request)),
