@@ -4,6 +4,7 @@ use std::env;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use lockkeeper_testkit::RedisServer;
@@ -52,9 +53,40 @@ impl Default for Times {
 #[must_use]
 #[track_caller]
 pub fn start(server: &RedisServer, times: Times) -> Peer {
-    let version = version();
-    let built = [env!("CARGO_MANIFEST_DIR"), "java", "target", &version];
-    let built: PathBuf = built.iter().collect();
+    Peer::start(java(
+        server,
+        times,
+        &format!("-XX:SharedArchiveFile={}", CLASS_ARCHIVE.display()),
+    ))
+}
+
+/// The driver's classes, parsed and verified once. Each test starts a JVM, and loading classes is most of that cost.
+///
+/// A JVM that cannot use the archive loads its classes as usual.
+static CLASS_ARCHIVE: LazyLock<PathBuf> = LazyLock::new(|| {
+    let archive = build_folder().join("classes.jsa");
+    let server = RedisServer::start();
+    // The driver connects, finds its input closed and exits.
+    java(
+        &server,
+        Times::default(),
+        &format!("-XX:ArchiveClassesAtExit={}", archive.display()),
+    )
+    .output()
+    .expect("a JVM that starts");
+    archive
+});
+
+fn build_folder() -> PathBuf {
+    [env!("CARGO_MANIFEST_DIR"), "java", "target", &version()]
+        .iter()
+        .collect()
+}
+
+/// The command that runs the driver.
+#[track_caller]
+fn java(server: &RedisServer, times: Times, archive_option: &str) -> Command {
+    let (version, built) = (version(), build_folder());
     let driver = built.join("driver.jar");
     assert!(
         driver.is_file(),
@@ -71,6 +103,9 @@ pub fn start(server: &RedisServer, times: Times) -> Peer {
             "-XX:+UseSerialGC",
             "-Xshare:auto",
             "-Xmx256m",
+            // The JVM logs to standard output, where the driver's replies are.
+            "-Xlog:disable",
+            archive_option,
         ])
         .arg("-cp")
         .arg(path)
@@ -78,5 +113,5 @@ pub fn start(server: &RedisServer, times: Times) -> Peer {
         .arg(format!("redis://{}", server.address()))
         .arg(times.watchdog.as_millis().to_string())
         .arg(times.fair_wait.as_millis().to_string());
-    Peer::start(command)
+    command
 }
