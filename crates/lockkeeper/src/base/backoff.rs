@@ -3,18 +3,14 @@ use std::time::Duration;
 /// Pauses that double up to a cap, each cut short by a random part, so that clients do not come back in step.
 #[derive(Debug)]
 pub(crate) struct Backoff {
-    shortest: Duration,
-    longest: Duration,
+    min: Duration,
+    max: Duration,
     next: Duration,
 }
 
 impl Backoff {
-    pub(crate) const fn new(shortest: Duration, longest: Duration) -> Self {
-        Self {
-            shortest,
-            longest,
-            next: shortest,
-        }
+    pub(crate) const fn new(min: Duration, max: Duration) -> Self {
+        Self { min, max, next: min }
     }
 
     /// For making a connection again.
@@ -25,12 +21,12 @@ impl Backoff {
     /// The next pause: between half of the present step and the whole of it.
     pub(crate) fn next(&mut self) -> Duration {
         let pause = self.next.mul_f64(0.5 + fastrand::f64() / 2.0);
-        self.next = (self.next * 2).min(self.longest);
+        self.next = (self.next * 2).min(self.max);
         pause
     }
 
     pub(crate) fn reset(&mut self) {
-        self.next = self.shortest;
+        self.next = self.min;
     }
 }
 

@@ -3,10 +3,10 @@ use std::time::Duration;
 use crate::error::LeaseError;
 
 /// The shortest lease accepted, before the rule on drift and margin is applied.
-const SHORTEST: Duration = Duration::from_millis(10);
+const MIN_LEASE: Duration = Duration::from_millis(10);
 
 /// The longest lease accepted: beyond it a forgotten lock is an incident, not a lock.
-const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How long a hold lives on the server unless it is renewed.
 ///
@@ -65,30 +65,30 @@ impl Lease {
 
     /// Checks the lease and works out the times that follow from it.
     pub(crate) fn terms(self, margin: Option<Duration>) -> Result<Terms, LeaseError> {
-        if self.duration < SHORTEST {
+        if self.duration < MIN_LEASE {
             return Err(LeaseError::TooShort {
                 lease: self.duration,
-                shortest: SHORTEST,
+                min: MIN_LEASE,
             });
         }
-        if self.duration > LONGEST {
+        if self.duration > MAX_LEASE {
             return Err(LeaseError::TooLong {
                 lease: self.duration,
-                longest: LONGEST,
+                max: MAX_LEASE,
             });
         }
-        let kept_back = drift(self.duration).saturating_add(margin.unwrap_or_else(|| default_margin(self.duration)));
-        if self.duration <= kept_back.saturating_mul(2) {
+        let reserved = drift(self.duration).saturating_add(margin.unwrap_or_else(|| default_margin(self.duration)));
+        if self.duration <= reserved.saturating_mul(2) {
             return Err(LeaseError::ConsumedByMargin {
                 lease: self.duration,
-                kept_back,
+                reserved,
             });
         }
         Ok(Terms {
             lease: self,
             milliseconds: whole_milliseconds(self.duration),
             margin,
-            kept_back,
+            reserved,
         })
     }
 }
@@ -108,18 +108,18 @@ pub(crate) struct Terms {
     /// The margin that was set, if one was.
     pub(crate) margin: Option<Duration>,
     /// Drift and margin: what the holder must not use.
-    pub(crate) kept_back: Duration,
+    pub(crate) reserved: Duration,
 }
 
 impl Terms {
     /// How long after the request was sent the hold may be believed.
     pub(crate) fn trusted(&self) -> Duration {
-        self.lease.duration.saturating_sub(self.kept_back)
+        self.lease.duration.saturating_sub(self.reserved)
     }
 
     /// The time kept back at the end of the lease so that work which is being stopped can end.
     pub(crate) fn effective_margin(&self) -> Duration {
-        self.kept_back.saturating_sub(drift(self.lease.duration))
+        self.reserved.saturating_sub(drift(self.lease.duration))
     }
 
     /// The time between two renewals.
@@ -167,16 +167,16 @@ mod tests {
     }
 
     #[test]
-    fn the_default_keeps_back_a_second_and_the_drift() {
+    fn the_default_reserves_a_second_and_the_drift() {
         let terms = Lease::default().terms(None).unwrap();
-        assert_eq!(terms.kept_back, Duration::from_millis(1302));
+        assert_eq!(terms.reserved, Duration::from_millis(1302));
         assert_eq!(terms.milliseconds, 30_000);
         assert_eq!(terms.renewal_period(), Duration::from_secs(10));
     }
 
     proptest! {
         #[test]
-        fn the_server_is_told_at_least_the_lease_and_the_holder_less(nanos in 0_u64..100_000_000_000_000) {
+        fn the_key_lives_at_least_the_lease_and_the_holder_trusts_less(nanos in 0_u64..100_000_000_000_000) {
             let lease = Lease::renewed(Duration::from_nanos(nanos));
             if let Ok(terms) = lease.terms(None) {
                 prop_assert!(Duration::from_millis(terms.milliseconds) >= lease.duration());

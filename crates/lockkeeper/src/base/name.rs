@@ -4,7 +4,7 @@ use std::sync::Arc;
 use crate::error::NameError;
 
 /// The longest name accepted, in bytes.
-pub(crate) const LONGEST_NAME: usize = 512;
+pub(crate) const MAX_NAME_BYTES: usize = 512;
 
 /// A validated object name, and the rule by which keys and channels are derived from it.
 ///
@@ -18,10 +18,10 @@ impl Name {
         if text.is_empty() {
             return Err(NameError::Empty);
         }
-        if text.len() > LONGEST_NAME {
+        if text.len() > MAX_NAME_BYTES {
             return Err(NameError::TooLong {
                 length: text.len(),
-                longest: LONGEST_NAME,
+                max: MAX_NAME_BYTES,
             });
         }
         if !braces_keep_one_slot(text) {
@@ -111,9 +111,9 @@ mod tests {
 
     #[test]
     fn keys_follow_redissons_rule() {
-        let plain = Name::new("order:1").unwrap();
+        let literal = Name::new("order:1").unwrap();
         assert_eq!(
-            plain.prefixed("redisson_lock__channel"),
+            literal.prefixed("redisson_lock__channel"),
             "redisson_lock__channel:{order:1}"
         );
         let tagged = Name::new("{orders}:42").unwrap();

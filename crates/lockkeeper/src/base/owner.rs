@@ -25,7 +25,7 @@ impl Owner {
     pub(crate) fn permits(&self) -> impl Iterator<Item = &str> {
         let text = &*self.0;
         (0..text.len() / PERMIT_DIGITS)
-            .filter_map(move |place| text.get(place * PERMIT_DIGITS..(place + 1) * PERMIT_DIGITS))
+            .filter_map(move |index| text.get(index * PERMIT_DIGITS..(index + 1) * PERMIT_DIGITS))
     }
 
     pub(crate) fn as_str(&self) -> &str {
@@ -39,18 +39,18 @@ impl Owner {
 
     /// The text with which the same caller writes under a read-write lock.
     pub(crate) fn writing(&self) -> Self {
-        Self(format!("{}{WRITING}", self.0).into())
+        Self(format!("{}{WRITER_SUFFIX}", self.0).into())
     }
 
     /// The text with which a writer of a read-write lock reads.
     pub(crate) fn reading(&self) -> Self {
-        Self(self.0.strip_suffix(WRITING).unwrap_or(&self.0).into())
+        Self(self.0.strip_suffix(WRITER_SUFFIX).unwrap_or(&self.0).into())
     }
 }
 
 /// Whether a text is that of a writer, of whichever peer; one in a transaction has more behind it.
 pub(crate) fn is_writing(text: &str) -> bool {
-    text.ends_with(WRITING) || text.contains(":write:")
+    text.ends_with(WRITER_SUFFIX) || text.contains(":write:")
 }
 
 /// Whether a text is of the form in which Redisson and we write owners: a UUID, a colon, and more.
@@ -67,12 +67,12 @@ pub(crate) fn has_owner_shape(text: &str) -> bool {
 pub(crate) const LONGEST_PLAIN: usize = 128;
 
 /// Whether a text cannot be told from that of a plain lock.
-pub(crate) fn may_be_plain(text: &str, ends: bool) -> bool {
-    has_owner_shape(text) || (ends && text.len() <= LONGEST_PLAIN && !text.contains(char::is_whitespace))
+pub(crate) fn may_be_plain(text: &str, has_expiry: bool) -> bool {
+    has_owner_shape(text) || (has_expiry && text.len() <= LONGEST_PLAIN && !text.contains(char::is_whitespace))
 }
 
 /// What Redisson adds to the text of a writer.
-const WRITING: &str = ":write";
+const WRITER_SUFFIX: &str = ":write";
 
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -93,10 +93,10 @@ pub(crate) const PERMIT_DIGITS: usize = 32;
 
 /// Makes the owner texts of one keeper. A forked child gets a UUID of its own, so that parent and child never share one.
 pub(crate) struct OwnerSource {
-    identity: Mutex<Identity>,
+    identity: Mutex<ProcessIdentity>,
 }
 
-struct Identity {
+struct ProcessIdentity {
     process: u32,
     uuid: Arc<str>,
 }
@@ -104,34 +104,32 @@ struct Identity {
 impl OwnerSource {
     pub(crate) fn new() -> Self {
         Self {
-            identity: Mutex::new(Identity::new(std::process::id())),
+            identity: Mutex::new(ProcessIdentity::new(std::process::id())),
         }
     }
 
     /// What all owner texts of this process begin with.
     pub(crate) fn process(&self) -> Arc<str> {
-        Arc::clone(&self.present().uuid)
+        Arc::clone(&self.current().uuid)
     }
 
-    fn present(&self) -> MutexGuard<'_, Identity> {
+    fn current(&self) -> MutexGuard<'_, ProcessIdentity> {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         let process = std::process::id();
         if identity.process != process {
-            *identity = Identity::new(process);
+            *identity = ProcessIdentity::new(process);
         }
         identity
     }
 
     /// A new owner text; the number is random bits of the system, since a counter would repeat in a clone.
     pub(crate) fn next(&self) -> Owner {
-        let identity = self.present();
+        let identity = self.current();
         // Of the 63 bits the highest is set: so each number has 19 digits, and in a line it shows whose waiter is a peer's.
         let number = u64::from_le_bytes(random_bytes()) >> 1 | 1 << 62;
         Owner(format!("{}:{number}", identity.uuid).into())
     }
-}
 
-impl OwnerSource {
     /// The owner text of a hold of so many permits: their ids, one behind the other.
     pub(crate) fn next_permits(&self, permits: u32) -> Owner {
         let mut text = String::with_capacity(PERMIT_DIGITS * permits as usize);
@@ -148,7 +146,7 @@ impl fmt::Debug for OwnerSource {
     }
 }
 
-impl Identity {
+impl ProcessIdentity {
     fn new(process: u32) -> Self {
         Self {
             process,
@@ -160,12 +158,9 @@ impl Identity {
 fn uuid_version_4(mut bytes: [u8; 16]) -> String {
     bytes[6] = (bytes[6] & 0x0f) | 0x40;
     bytes[8] = (bytes[8] & 0x3f) | 0x80;
-    let mut text = String::with_capacity(36);
-    for (index, byte) in bytes.iter().enumerate() {
-        if matches!(index, 4 | 6 | 8 | 10) {
-            text.push('-');
-        }
-        text.push_str(&format!("{byte:02x}"));
+    let mut text = format!("{:032x}", u128::from_be_bytes(bytes));
+    for index in [20, 16, 12, 8] {
+        text.insert(index, '-');
     }
     text
 }
@@ -204,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn debug_and_display_hide_the_text() {
+    fn debug_and_display_hide_the_owner_id() {
         let owner = OwnerSource::new().next();
         let number = owner.as_str().split_once(':').unwrap().1;
         for shown in [format!("{owner:?}"), owner.to_string()] {

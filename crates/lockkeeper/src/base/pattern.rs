@@ -1,6 +1,6 @@
 use crate::error::NameError;
 
-use super::name::LONGEST_NAME;
+use super::name::MAX_NAME_BYTES;
 
 /// A glob pattern as servers understand it: `*`, `?`, `[abc]`, `[^a-z]`, and a backslash before what is meant as it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,9 +11,9 @@ impl Pattern {
         match text.len() {
             0 => Err(NameError::Empty),
             // Each byte of a name may be escaped.
-            length if length > 2 * LONGEST_NAME => Err(NameError::TooLong {
+            length if length > 2 * MAX_NAME_BYTES => Err(NameError::TooLong {
                 length,
-                longest: 2 * LONGEST_NAME,
+                max: 2 * MAX_NAME_BYTES,
             }),
             _ => Ok(Self(text.to_owned())),
         }
@@ -39,7 +39,7 @@ impl Pattern {
                 pattern = rest;
                 continue;
             }
-            match (one(pattern, text.first().copied()), text) {
+            match (match_byte(pattern, text.first().copied()), text) {
                 (Some(rest), [_, later @ ..]) => (pattern, text) = (rest, later),
                 _ if pattern.is_empty() && text.is_empty() => return true,
                 _ => match star {
@@ -55,17 +55,17 @@ impl Pattern {
 }
 
 /// What is left of the pattern after the element at its beginning, if that fits the byte.
-fn one(pattern: &[u8], byte: Option<u8>) -> Option<&[u8]> {
+fn match_byte(pattern: &[u8], byte: Option<u8>) -> Option<&[u8]> {
     let byte = byte?;
     match pattern {
         [] => None,
         [b'?', rest @ ..] => Some(rest),
-        [b'\\', plain, rest @ ..] => (*plain == byte).then_some(rest),
+        [b'\\', literal, rest @ ..] => (*literal == byte).then_some(rest),
         [b'[', class @ ..] => {
             let (fits, rest) = in_class(class, byte);
             fits.then_some(rest)
         }
-        [plain, rest @ ..] => (*plain == byte).then_some(rest),
+        [literal, rest @ ..] => (*literal == byte).then_some(rest),
     }
 }
 
@@ -80,16 +80,16 @@ fn in_class(class: &[u8], byte: u8) -> (bool, &[u8]) {
         rest = match rest {
             [] => return (fits != negated, rest),
             [b']', rest @ ..] => return (fits != negated, rest),
-            [b'\\', plain, rest @ ..] => {
-                fits |= *plain == byte;
+            [b'\\', literal, rest @ ..] => {
+                fits |= *literal == byte;
                 rest
             }
             [first, b'-', last, rest @ ..] => {
                 fits |= (*first.min(last)..=*first.max(last)).contains(&byte);
                 rest
             }
-            [plain, rest @ ..] => {
-                fits |= *plain == byte;
+            [literal, rest @ ..] => {
+                fits |= *literal == byte;
                 rest
             }
         }

@@ -23,19 +23,19 @@ pub(super) fn held_by_this_thread(queue: &WaitQueue) -> Option<Arc<GuardInner>> 
     HELD.with_borrow(|held| {
         held.iter()
             .filter_map(Weak::upgrade)
-            .find(|turn| turn.queue.is_for_same(queue))
+            .find(|inner| inner.queue.is_for_same(queue))
     })
 }
 
-fn remember(turn: &Arc<GuardInner>) {
+fn remember(inner: &Arc<GuardInner>) {
     HELD.with_borrow_mut(|held| {
-        held.retain(|turn| turn.strong_count() > 0);
-        held.push(Arc::downgrade(turn));
+        held.retain(|inner| inner.strong_count() > 0);
+        held.push(Arc::downgrade(inner));
     });
 }
 
-fn forget(turn: &Arc<GuardInner>) {
-    HELD.with_borrow_mut(|held| held.retain(|known| !std::ptr::eq(known.as_ptr(), Arc::as_ptr(turn))));
+fn forget(inner: &Arc<GuardInner>) {
+    HELD.with_borrow_mut(|held| held.retain(|known| !std::ptr::eq(known.as_ptr(), Arc::as_ptr(inner))));
 }
 
 macro_rules! guards {
@@ -48,7 +48,7 @@ macro_rules! guards {
         }
 
         impl $guard {
-            pub(super) const fn new(guard: crate::$guard) -> Self {
+            const fn new(guard: crate::$guard) -> Self {
                 Self {
                     guard,
                     _of_this_thread: PhantomData,
@@ -56,9 +56,21 @@ macro_rules! guards {
             }
 
             /// The guard of a new hold, which becomes this thread's.
-            pub(super) fn remembered(guard: crate::$guard) -> Self {
-                remember(&guard.turn);
+            fn remembered(guard: crate::$guard) -> Self {
+                remember(&guard.0);
                 Self::new(guard)
+            }
+
+            /// Shares the `existing` hold of this thread, or else blocks on `acquire`.
+            pub(super) fn enter(
+                existing: Option<Arc<GuardInner>>,
+                queue: &WaitQueue,
+                acquire: impl Future<Output = Result<crate::$guard, Error>>,
+            ) -> Result<Self, Error> {
+                match existing {
+                    Some(inner) => Ok(Self::new(crate::$guard(inner))),
+                    None => block_on(&queue.core, acquire)?.map(Self::remembered),
+                }
             }
 
             /// The name of the lock.
@@ -96,7 +108,7 @@ macro_rules! guards {
             /// # Errors
             /// Those of the async form, and [`Error::BlockingInAsync`].
             pub fn extend(&self, duration: Duration) -> Result<(), Error> {
-                block_on(self.guard.turn.core(), self.guard.extend(duration))?
+                block_on(self.guard.0.core(), self.guard.extend(duration))?
             }
 
             /// Gives the hold up; see [`lockkeeper::MutexGuard::unlock`](crate::MutexGuard::unlock).
@@ -104,13 +116,13 @@ macro_rules! guards {
             /// # Errors
             /// Those of the async form. Inside async code [`Error::BlockingInAsync`], and it is given up in the background.
             pub fn unlock(self) -> Result<Unlocked, Error> {
-                let core = Arc::clone(self.guard.turn.core());
+                let core = Arc::clone(self.guard.0.core());
                 block_on(&core, self.guard.unlock())?
             }
 
             /// The same guard for async code and other threads. This thread no longer re-enters the lock: it waits for it as others do.
             pub fn into_async(self) -> crate::$guard {
-                forget(&self.guard.turn);
+                forget(&self.guard.0);
                 self.guard
             }
         }
@@ -153,7 +165,7 @@ impl RwLockReadGuard {
     /// # Errors
     /// Those of the async form. Inside async code [`Error::BlockingInAsync`], and the guard still reads.
     pub fn try_upgrade(self) -> Result<RwLockWriteGuard, (Self, Error)> {
-        let core = Arc::clone(self.guard.turn.core());
+        let core = Arc::clone(self.guard.0.core());
         match block_on_with(&core, self.guard, crate::RwLockReadGuard::try_upgrade) {
             Ok(Ok(guard)) => Ok(RwLockWriteGuard::remembered(guard)),
             Ok(Err((guard, error))) | Err((guard, error)) => Err((Self::new(guard), error)),
@@ -173,7 +185,7 @@ impl RwLockWriteGuard {
     /// # Errors
     /// Those of the async form. Inside async code [`Error::BlockingInAsync`], and the lock is freed in the background.
     pub fn downgrade(self) -> Result<RwLockReadGuard, Error> {
-        let core = Arc::clone(self.guard.turn.core());
+        let core = Arc::clone(self.guard.0.core());
         block_on(&core, self.guard.downgrade())?.map(RwLockReadGuard::remembered)
     }
 }

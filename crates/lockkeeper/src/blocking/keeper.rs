@@ -37,27 +37,27 @@ impl Keeper {
 
     /// The lock of this name.
     pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
-        Mutex::new(self.inner.mutex(name))
+        Mutex(self.inner.mutex(name))
     }
 
     /// The fenced lock of this name; see [`lockkeeper::Keeper::fenced_mutex`](crate::Keeper::fenced_mutex).
     pub fn fenced_mutex(&self, name: impl AsRef<str>) -> Mutex {
-        Mutex::new(self.inner.fenced_mutex(name))
+        Mutex(self.inner.fenced_mutex(name))
     }
 
     /// The fair lock of this name; see [`lockkeeper::Keeper::fair_mutex`](crate::Keeper::fair_mutex).
     pub fn fair_mutex(&self, name: impl AsRef<str>) -> Mutex {
-        Mutex::new(self.inner.fair_mutex(name))
+        Mutex(self.inner.fair_mutex(name))
     }
 
     /// The spin lock of this name; see [`lockkeeper::Keeper::spin_mutex`](crate::Keeper::spin_mutex).
     pub fn spin_mutex(&self, name: impl AsRef<str>) -> Mutex {
-        Mutex::new(self.inner.spin_mutex(name))
+        Mutex(self.inner.spin_mutex(name))
     }
 
     /// The read-write lock of this name; see [`lockkeeper::Keeper::rwlock`](crate::Keeper::rwlock).
     pub fn rwlock(&self, name: impl AsRef<str>) -> RwLock {
-        RwLock::new(self.inner.rwlock(name))
+        RwLock(self.inner.rwlock(name))
     }
 
     /// Frees everything that is held, within `limit`; see [`lockkeeper::Keeper::close_within`](crate::Keeper::close_within).

@@ -1,41 +1,31 @@
-/// The settings of a handle for threads. It needs a field `inner`, the handle for async code, and `new`.
+//! The options of the blocking locks.
+
+/// Defines setters that forward to the wrapped async handle.
 macro_rules! blocking_options {
-    ($object:ident) => {
-        #[doc = concat!("Sets the lease; see [`lockkeeper::", stringify!($object), "::lease`](crate::", stringify!($object), "::lease).")]
-        pub fn lease(self, lease: Lease) -> Self {
-            Self::new(self.inner.lease(lease))
+    () => {
+        /// Sets the lease, like [`lockkeeper::Mutex::lease`](crate::Mutex::lease).
+        pub fn lease(self, lease: $crate::Lease) -> Self {
+            Self(self.0.lease(lease))
         }
 
-        #[doc = concat!(
-            "Sets the time kept back at the end of a lease; see [`lockkeeper::", stringify!($object), "::margin`](crate::",
-            stringify!($object), "::margin)."
-        )]
-        pub fn margin(self, margin: Duration) -> Self {
-            Self::new(self.inner.margin(margin))
+        /// Sets the safety margin at the end of the lease, like [`lockkeeper::Mutex::margin`](crate::Mutex::margin).
+        pub fn margin(self, margin: std::time::Duration) -> Self {
+            Self(self.0.margin(margin))
         }
 
-        #[doc = concat!(
-            "Sets the longest total time of a hold; see [`lockkeeper::", stringify!($object), "::max_hold`](crate::",
-            stringify!($object), "::max_hold)."
-        )]
-        pub fn max_hold(self, longest: Duration) -> Self {
-            Self::new(self.inner.max_hold(longest))
+        /// Sets the maximum hold time, like [`lockkeeper::Mutex::max_hold`](crate::Mutex::max_hold).
+        pub fn max_hold(self, max_hold: std::time::Duration) -> Self {
+            Self(self.0.max_hold(max_hold))
         }
 
-        #[doc = concat!(
-            "Sets how long a call that waits may take; see [`lockkeeper::", stringify!($object), "::wait`](crate::",
-            stringify!($object), "::wait)."
-        )]
-        pub fn wait(self, wait: Duration) -> Self {
-            Self::new(self.inner.wait(wait))
+        /// Sets the time limit for acquiring, like [`lockkeeper::Mutex::wait`](crate::Mutex::wait).
+        pub fn wait(self, wait: std::time::Duration) -> Self {
+            Self(self.0.wait(wait))
         }
 
-        #[doc = concat!(
-            "Waits by asking again and again; see [`lockkeeper::", stringify!($object), "::polling`](crate::", stringify!($object),
-            "::polling)."
-        )]
-        pub fn polling(self, polling: Polling) -> Self {
-            Self::new(self.inner.polling(polling))
+        /// Waits by polling instead of pub/sub, like [`lockkeeper::Mutex::polling`](crate::Mutex::polling).
+        pub fn polling(self, polling: $crate::Polling) -> Self {
+            Self(self.0.polling(polling))
         }
     };
 }

@@ -1,12 +1,7 @@
-use std::time::Duration;
-
 use super::guard::{RwLockReadGuard, RwLockWriteGuard, held_by_this_thread};
 use super::options::blocking_options;
-use crate::base::lease::Lease;
 use crate::error::Error;
-use crate::object::rwlock::{read_inside, write_inside};
-use crate::service::parking::block_on;
-use crate::service::waiting::Polling;
+use crate::object::reentry;
 
 /// A read-write lock by name, for threads; see [`lockkeeper::RwLock`](crate::RwLock). Re-entrant: a thread that writes may read and
 /// write again, and one that reads may read again, at no cost.
@@ -25,16 +20,10 @@ use crate::service::waiting::Polling;
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until it is locked"]
-pub struct RwLock {
-    inner: crate::RwLock,
-}
+pub struct RwLock(pub(super) crate::RwLock);
 
 impl RwLock {
-    pub(super) const fn new(inner: crate::RwLock) -> Self {
-        Self { inner }
-    }
-
-    blocking_options!(RwLock);
+    blocking_options!();
 
     /// Comes in as a reader, or shares the hold if this thread reads or writes already; a writer that waits does not stop it.
     ///
@@ -44,10 +33,8 @@ impl RwLock {
     /// Those of [`lockkeeper::RwLock::read`](crate::RwLock::read); [`Error::BlockingInAsync`]; on re-entry [`Error::Lost`] if the outer
     /// hold is lost and [`Error::InnerLease`] if the lease asked for is more than the outer one.
     pub fn read(&self) -> Result<RwLockReadGuard, Error> {
-        match read_inside(&self.inner, held_by_this_thread)? {
-            Some(turn) => Ok(RwLockReadGuard::new(crate::RwLockReadGuard::new(turn))),
-            None => block_on(self.inner.core(), self.inner.read())?.map(RwLockReadGuard::remembered),
-        }
+        let existing = reentry::read(&self.0, &held_by_this_thread)?;
+        RwLockReadGuard::enter(existing, self.0.readers.get()?, self.0.read())
     }
 
     /// As [`read`](Self::read), without waiting.
@@ -55,10 +42,8 @@ impl RwLock {
     /// # Errors
     /// Those of [`lockkeeper::RwLock::try_read`](crate::RwLock::try_read), and of [`read`](Self::read).
     pub fn try_read(&self) -> Result<RwLockReadGuard, Error> {
-        match read_inside(&self.inner, held_by_this_thread)? {
-            Some(turn) => Ok(RwLockReadGuard::new(crate::RwLockReadGuard::new(turn))),
-            None => block_on(self.inner.core(), self.inner.try_read())?.map(RwLockReadGuard::remembered),
-        }
+        let existing = reentry::read(&self.0, &held_by_this_thread)?;
+        RwLockReadGuard::enter(existing, self.0.readers.get()?, self.0.try_read())
     }
 
     /// Comes in as the writer, or shares the hold if this thread writes already.
@@ -68,10 +53,8 @@ impl RwLock {
     /// [`Error::WouldDeadlock`], at once, if this thread reads: [`RwLockReadGuard::try_upgrade`] is the way from reading to
     /// writing.
     pub fn write(&self) -> Result<RwLockWriteGuard, Error> {
-        match write_inside(&self.inner, held_by_this_thread)? {
-            Some(turn) => Ok(RwLockWriteGuard::new(crate::RwLockWriteGuard::new(turn))),
-            None => block_on(self.inner.core(), self.inner.write())?.map(RwLockWriteGuard::remembered),
-        }
+        let existing = reentry::write(&self.0, &held_by_this_thread)?;
+        RwLockWriteGuard::enter(existing, self.0.writers.get()?, self.0.write())
     }
 
     /// As [`write`](Self::write), without waiting.
@@ -79,9 +62,7 @@ impl RwLock {
     /// # Errors
     /// Those of [`lockkeeper::RwLock::try_write`](crate::RwLock::try_write), and of [`write`](Self::write).
     pub fn try_write(&self) -> Result<RwLockWriteGuard, Error> {
-        match write_inside(&self.inner, held_by_this_thread)? {
-            Some(turn) => Ok(RwLockWriteGuard::new(crate::RwLockWriteGuard::new(turn))),
-            None => block_on(self.inner.core(), self.inner.try_write())?.map(RwLockWriteGuard::remembered),
-        }
+        let existing = reentry::write(&self.0, &held_by_this_thread)?;
+        RwLockWriteGuard::enter(existing, self.0.writers.get()?, self.0.try_write())
     }
 }

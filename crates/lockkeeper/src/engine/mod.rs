@@ -318,7 +318,7 @@ impl StepError {
             },
             Cause::Unconfirmed { confirmed, wanted } => Error::Unconfirmed { confirmed, wanted },
             Cause::Quarantined { left } => Error::Quarantined { left, effect },
-            Cause::LeaseTooLong { lease, longest } => Error::Lease(LeaseError::TooLong { lease, longest }),
+            Cause::LeaseTooLong { lease, longest } => Error::Lease(LeaseError::TooLong { lease, max: longest }),
             Cause::NotHeld => Error::NotHeld,
         }
     }

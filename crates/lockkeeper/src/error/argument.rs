@@ -8,12 +8,12 @@ pub enum NameError {
     #[error("it is empty")]
     Empty,
     /// The name has too many bytes.
-    #[error("it has {length} bytes, and at most {longest} are allowed")]
+    #[error("it has {length} bytes, and at most {max} are allowed")]
     TooLong {
         /// Its length in bytes.
         length: usize,
         /// The limit in bytes.
-        longest: usize,
+        max: usize,
     },
     /// The name's braces are no proper hash tag.
     #[error(
@@ -25,12 +25,12 @@ pub enum NameError {
     #[error("a multi mutex needs at least one name")]
     NoNames,
     /// Too many names were to be taken together.
-    #[error("a multi mutex takes at most {most} names, not {count}; use one name for a group of resources")]
+    #[error("a multi mutex takes at most {max} names, not {count}; use one name for a group of resources")]
     TooMany {
         /// How many different names there are.
         count: usize,
         /// The limit.
-        most: usize,
+        max: usize,
     },
 }
 
@@ -39,12 +39,12 @@ pub enum NameError {
 #[non_exhaustive]
 pub enum CandidateError {
     /// The text has too many bytes.
-    #[error("it has {length} bytes, and at most {longest} are allowed")]
+    #[error("it has {length} bytes, and at most {max} are allowed")]
     TooLong {
         /// Its length in bytes.
         length: usize,
         /// The limit in bytes.
-        longest: usize,
+        max: usize,
     },
 }
 
@@ -53,31 +53,31 @@ pub enum CandidateError {
 #[non_exhaustive]
 pub enum LeaseError {
     /// The lease is too short (zero included).
-    #[error("{lease:?} is too short, the minimum is {shortest:?}")]
+    #[error("{lease:?} is too short, the minimum is {min:?}")]
     TooShort {
         /// What was asked for.
         lease: Duration,
         /// The limit.
-        shortest: Duration,
+        min: Duration,
     },
     /// The lease is too long.
-    #[error("{lease:?} is too long, the maximum is {longest:?}")]
+    #[error("{lease:?} is too long, the maximum is {max:?}")]
     TooLong {
         /// What was asked for.
         lease: Duration,
         /// The limit.
-        longest: Duration,
+        max: Duration,
     },
     /// Half the lease or more would be kept back as drift and margin.
     #[error(
-        "drift and margin reserve {kept_back:?} of {lease:?}, which is half or more; use a longer lease or a smaller \
+        "drift and margin reserve {reserved:?} of {lease:?}, which is half or more; use a longer lease or a smaller \
          margin"
     )]
     ConsumedByMargin {
         /// What was asked for.
         lease: Duration,
         /// What would be kept back.
-        kept_back: Duration,
+        reserved: Duration,
     },
 }
 
@@ -89,12 +89,12 @@ pub enum PartiesError {
     #[error("a barrier needs at least one participant")]
     None,
     /// There are too many.
-    #[error("a barrier takes at most {most} participants, not {wanted}")]
+    #[error("a barrier takes at most {max} participants, not {wanted}")]
     TooMany {
         /// What was asked for.
         wanted: u32,
         /// The limit.
-        most: u32,
+        max: u32,
     },
     /// The barrier was begun by others with another number.
     #[error(
@@ -117,16 +117,16 @@ pub enum PermitsError {
     #[error("at least one permit must be requested")]
     None,
     /// There are too many.
-    #[error("{wanted} permits are too many, at most {most} are allowed")]
+    #[error("{wanted} permits are too many, at most {max} are allowed")]
     TooMany {
         /// What was asked for.
         wanted: u32,
         /// The limit.
-        most: u32,
+        max: u32,
     },
     /// The life of the semaphore is too short or too long.
     #[error("the time to live must be between a millisecond and a year")]
-    Life,
+    Ttl,
     /// The id of a permit is not one that any permit can have.
     #[error("a permit id is 32 lowercase hexadecimal digits, as shown by inspecting the semaphore")]
     Id,

@@ -1,23 +1,23 @@
 //! Typed errors. Each says whether the effect may have happened, and none stands for two things.
 
 mod argument;
+mod format;
 mod loss;
 mod node;
 mod refusal;
 mod tls;
-mod words;
 
 use std::time::Duration;
 
 pub use argument::{CandidateError, LeaseError, NameError, PartiesError, PermitsError, UrlError};
+pub(crate) use format::rounded;
+use format::with_article;
 pub use loss::LossReason;
 pub(crate) use node::may_find_a_quorum;
 pub use node::{NodeOutcome, NodeReport};
-use node::{are_out_of_reach, joined};
+use node::{is_quorum_unreachable, joined};
 pub use refusal::Refusal;
 pub use tls::TlsFault;
-pub(crate) use words::rounded;
-use words::with_article;
 
 use crate::base::kind::ObjectKind;
 
@@ -311,7 +311,7 @@ impl Error {
     pub const fn is_unreachable(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
-            Self::NoQuorum { needed, nodes, .. } => are_out_of_reach(nodes.as_slice(), *needed),
+            Self::NoQuorum { needed, nodes, .. } => is_quorum_unreachable(nodes.as_slice(), *needed),
             _ => false,
         }
     }

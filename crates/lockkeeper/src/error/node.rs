@@ -10,12 +10,12 @@ use crate::base::kind::ObjectKind;
 /// use lockkeeper::{Error, NodeOutcome};
 ///
 /// /// The nodes that an operator should look at.
-/// fn ill(error: &Error) -> Vec<&str> {
+/// fn unreachable(error: &Error) -> Vec<&str> {
 ///     let Error::NoQuorum { nodes, .. } = error else { return Vec::new() };
-///     let ill = nodes.iter().filter(|node| matches!(node.outcome, NodeOutcome::Unreachable(_)));
-///     ill.map(|node| node.node.as_str()).collect()
+///     let unreachable = nodes.iter().filter(|node| matches!(node.outcome, NodeOutcome::Unreachable(_)));
+///     unreachable.map(|node| node.node.as_str()).collect()
 /// }
-/// # assert!(ill(&Error::Closed).is_empty());
+/// # assert!(unreachable(&Error::Closed).is_empty());
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -60,7 +60,7 @@ pub enum NodeOutcome {
 
 impl NodeOutcome {
     /// Whether another answer may come without anybody changing the deployment.
-    pub(super) const fn is_passing(&self) -> bool {
+    pub(super) const fn is_transient(&self) -> bool {
         match self {
             Self::Refused(refusal, _) => refusal.is_transient(),
             Self::WrongKind(_) => false,
@@ -103,18 +103,18 @@ pub(super) fn joined(nodes: &[NodeReport]) -> String {
 
 /// Whether so many may agree when they are asked again.
 pub(crate) const fn may_find_a_quorum(nodes: &[NodeReport], needed: usize) -> bool {
-    let (mut passing, mut at) = (0, 0);
+    let (mut usable, mut at) = (0, 0);
     while at < nodes.len() {
-        if nodes[at].outcome.is_passing() {
-            passing += 1;
+        if nodes[at].outcome.is_transient() {
+            usable += 1;
         }
         at += 1;
     }
-    passing >= needed
+    usable >= needed
 }
 
 /// Whether those that said nothing that counts are enough to prevent a quorum.
-pub(super) const fn are_out_of_reach(nodes: &[NodeReport], needed: usize) -> bool {
+pub(super) const fn is_quorum_unreachable(nodes: &[NodeReport], needed: usize) -> bool {
     let (mut silent, mut at) = (0, 0);
     while at < nodes.len() {
         if nodes[at].outcome.is_silent() {
@@ -146,19 +146,19 @@ mod tests {
     }
 
     #[test]
-    fn two_of_three_that_are_silent_are_an_outage_and_one_is_not() {
-        assert!(are_out_of_reach(
+    fn two_silent_nodes_of_three_are_an_outage() {
+        assert!(is_quorum_unreachable(
             &reports([NodeOutcome::Done, unreachable(), NodeOutcome::Pending]),
             2
         ));
-        assert!(!are_out_of_reach(
+        assert!(!is_quorum_unreachable(
             &reports([NodeOutcome::Done, unreachable(), full()]),
             2
         ));
     }
 
     #[test]
-    fn what_a_majority_refuses_for_good_is_not_tried_again() {
+    fn a_permanent_refusal_by_a_majority_is_not_retryable() {
         assert!(may_find_a_quorum(
             &reports([NodeOutcome::Done, unreachable(), full()]),
             2

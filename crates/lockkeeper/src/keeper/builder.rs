@@ -1,14 +1,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use super::Keeper;
 use crate::base::clock::{Clock, SystemClock};
+use crate::engine::Engine;
 use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::quorum::QuorumEngine;
 use crate::engine::redis::cluster::ClusterEngine;
 use crate::engine::redis::{Deployment, QuorumConfig, RedisConfig, RedisEngine};
 use crate::error::Error;
-use crate::service::core::{HandoffBudget, Settings};
+use crate::service::core::{Core, HandoffBudget, Settings};
 use crate::service::executor::Executor;
 
 /// The settings of a [`Keeper`].
@@ -22,41 +25,36 @@ use crate::service::executor::Executor;
 ///     .embedded();
 /// # let _ = keeper;
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 #[must_use = "a builder does nothing until it builds"]
 pub struct KeeperBuilder {
     settings: Settings,
     clock: Option<Arc<dyn Clock>>,
     flush: Option<Duration>,
-    password: Option<Secret>,
+    password: Option<RedactedPassword>,
     response_limit: Option<Duration>,
     replicas: Option<u32>,
     quarantine: Option<Duration>,
 }
 
+/// The servers to connect to.
+enum ServerConfigs {
+    One(Box<RedisConfig>),
+    Cluster(Vec<RedisConfig>),
+    Quorum(QuorumConfig),
+}
+
 /// Keeps a secret out of every log.
 #[derive(Clone)]
-struct Secret(String);
+struct RedactedPassword(String);
 
-impl std::fmt::Debug for Secret {
+impl std::fmt::Debug for RedactedPassword {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("***")
     }
 }
 
 impl KeeperBuilder {
-    pub(super) fn new() -> Self {
-        Self {
-            settings: Settings::default(),
-            clock: None,
-            flush: None,
-            password: None,
-            response_limit: None,
-            replicas: None,
-            quarantine: None,
-        }
-    }
-
     /// How long one request may take until its outcome counts as unknown and it is repeated; at most, and by default, 2
     /// seconds. A request also carries this limit to the server, which refuses a copy that arrives later.
     ///
@@ -100,18 +98,18 @@ impl KeeperBuilder {
 
     /// The longest sleep of a waiter between two looks at the lock while its subscription works; by default 30 seconds. While it
     /// does not, a waiter looks every second.
-    pub const fn recheck(mut self, longest: Duration) -> Self {
-        self.settings.recheck = longest;
+    pub const fn recheck(mut self, interval: Duration) -> Self {
+        self.settings.recheck = interval;
         self
     }
 
     /// How long a [fair mutex](crate::Keeper::fair_mutex) keeps the place of a waiter that is not heard of; by default 5 seconds,
     /// at least 2 and at most a day. A waiter that died holds up those behind it for no longer than this.
     pub const fn fair_grace(mut self, grace: Duration) -> Self {
-        const LONGEST: u64 = 24 * 60 * 60;
+        const MAX_GRACE_SECS: u64 = 24 * 60 * 60;
         self.settings.fair_grace = match grace.as_secs() {
             0..2 => Duration::from_secs(2),
-            LONGEST.. => Duration::from_secs(LONGEST),
+            MAX_GRACE_SECS.. => Duration::from_secs(MAX_GRACE_SECS),
             _ => grace,
         };
         self
@@ -132,7 +130,7 @@ impl KeeperBuilder {
 
     /// The password, instead of one in the URL, which may be seen where URLs are logged.
     pub fn password(mut self, password: impl Into<String>) -> Self {
-        self.password = Some(Secret(password.into()));
+        self.password = Some(RedactedPassword(password.into()));
         self
     }
 
@@ -185,11 +183,12 @@ impl KeeperBuilder {
     /// # Cancelling
     /// Nothing is left behind.
     pub async fn connect(self, url: &str) -> Result<Keeper, Error> {
-        match Deployment::of(url) {
-            Deployment::Cluster => self.connect_cluster(RedisConfig::from_cluster_url(url)?).await,
-            Deployment::Quorum => self.open_quorum(QuorumConfig::from_url(url)?).await,
-            Deployment::One => self.connect_with(RedisConfig::from_url(url)?).await,
-        }
+        let servers = match Deployment::of(url) {
+            Deployment::Cluster => ServerConfigs::Cluster(RedisConfig::from_cluster_url(url)?),
+            Deployment::Quorum => ServerConfigs::Quorum(QuorumConfig::from_url(url)?),
+            Deployment::One => ServerConfigs::One(Box::new(RedisConfig::from_url(url)?)),
+        };
+        self.open(servers).await
     }
 
     /// Connects to a cluster by some of its nodes, which tell of the others. All of them are used with the same credentials
@@ -201,14 +200,7 @@ impl KeeperBuilder {
     /// # Cancelling
     /// Nothing is left behind.
     pub async fn connect_cluster(self, nodes: Vec<RedisConfig>) -> Result<Keeper, Error> {
-        let nodes = nodes.into_iter().map(|node| self.with_settings(node));
-        let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
-        nodes.iter().try_for_each(RedisConfig::check_for_cluster)?;
-        let settings = self.settings_for(nodes.first());
-        let executor = keeper_thread()?;
-        let clock = self.clock.unwrap_or_else(|| Arc::new(SystemClock));
-        let engine = ClusterEngine::connect(nodes, clock, executor.handle().clone()).await?;
-        Ok(Keeper::on_servers(engine, executor, settings, None, self.flush))
+        self.open(ServerConfigs::Cluster(nodes)).await
     }
 
     /// Connects to several independent masters, an odd number of them and at least three, of which a majority decides; see the
@@ -237,27 +229,12 @@ impl KeeperBuilder {
     /// # Cancelling
     /// Nothing is left behind.
     pub async fn connect_quorum(self, nodes: Vec<RedisConfig>) -> Result<Keeper, Error> {
-        self.open_quorum(QuorumConfig::new(nodes)?).await
-    }
-
-    async fn open_quorum(mut self, mut config: QuorumConfig) -> Result<Keeper, Error> {
-        if let Some(least) = self.quarantine.take() {
-            config.quarantine = least;
-        }
-        for node in &mut config.nodes {
-            *node = self.with_settings(node.clone())?;
-        }
-        let slowest = config.nodes.iter().max_by_key(|node| node.response_limit);
-        let settings = self.settings_for(slowest);
-        let executor = keeper_thread()?;
-        let clock = self.clock.unwrap_or_else(|| Arc::new(SystemClock));
-        let engine = QuorumEngine::connect(config, clock, executor.handle().clone()).await?;
-        Ok(Keeper::on_servers(engine, executor, settings, None, self.flush))
+        self.open(ServerConfigs::Quorum(QuorumConfig::new(nodes)?)).await
     }
 
     /// A node's configuration with what was set here.
     fn with_settings(&self, mut config: RedisConfig) -> Result<RedisConfig, Error> {
-        if let Some(Secret(password)) = &self.password {
+        if let Some(RedactedPassword(password)) = &self.password {
             config = config.password(password);
         }
         if let Some(replicas) = self.replicas {
@@ -270,15 +247,6 @@ impl KeeperBuilder {
         }
     }
 
-    /// The settings of a keeper on servers of this configuration.
-    fn settings_for(&self, config: Option<&RedisConfig>) -> Settings {
-        let mut settings = self.settings.clone();
-        if let Some(config) = config {
-            settings.response_limit = config.response_limit;
-        }
-        settings
-    }
-
     /// Connects with settings that are Redis' own: heartbeat, connect limit, client name.
     ///
     /// # Errors
@@ -287,8 +255,7 @@ impl KeeperBuilder {
     /// # Cancelling
     /// Nothing is left behind.
     pub async fn connect_with(self, config: RedisConfig) -> Result<Keeper, Error> {
-        let config = self.with_settings(config)?;
-        self.open(config).await
+        self.open(ServerConfigs::One(Box::new(config))).await
     }
 
     /// Connects with the address and the credentials of a client of your own.
@@ -301,19 +268,44 @@ impl KeeperBuilder {
         self.connect_with(config).await
     }
 
-    async fn open(self, config: RedisConfig) -> Result<Keeper, Error> {
-        let settings = self.settings_for(Some(&config));
-        let executor = keeper_thread()?;
-        let clock = self.clock.unwrap_or_else(|| Arc::new(SystemClock));
-        let engine = RedisEngine::connect(config, clock, executor.handle().clone()).await?;
-        let optimistic = engine.updates().clone();
-        Ok(Keeper::on_servers(
-            engine,
-            executor,
-            settings,
-            Some(optimistic),
-            self.flush,
-        ))
+    fn open(mut self, servers: ServerConfigs) -> BoxFuture<'static, Result<Keeper, Error>> {
+        Box::pin(async move {
+            let executor = keeper_thread()?;
+            let runtime = executor.handle().clone();
+            let clock = self.clock.take().unwrap_or_else(|| Arc::new(SystemClock));
+            let mut optimistic = None;
+            let (response_limit, engine): (_, Arc<dyn Engine>) = match servers {
+                ServerConfigs::One(config) => {
+                    let config = self.with_settings(*config)?;
+                    let limit = config.response_limit;
+                    let engine = RedisEngine::connect(config, clock, runtime).await?;
+                    optimistic = Some(engine.updates().clone());
+                    (Some(limit), engine)
+                }
+                ServerConfigs::Cluster(mut nodes) => {
+                    for node in &mut nodes {
+                        *node = self.with_settings(node.clone())?;
+                        node.check_for_cluster()?;
+                    }
+                    let limit = nodes.first().map(|node| node.response_limit);
+                    (limit, ClusterEngine::connect(nodes, clock, runtime).await?)
+                }
+                ServerConfigs::Quorum(mut config) => {
+                    if let Some(quarantine) = self.quarantine.take() {
+                        config.quarantine = quarantine;
+                    }
+                    for node in &mut config.nodes {
+                        *node = self.with_settings(node.clone())?;
+                    }
+                    let limit = config.nodes.iter().map(|node| node.response_limit).max();
+                    (limit, QuorumEngine::connect(config, clock, runtime).await?)
+                }
+            };
+            self.settings.response_limit = response_limit.unwrap_or(self.settings.response_limit);
+            let core = Core::new(engine, executor, self.settings);
+            core.executor.spawn(Arc::clone(&core.renewal).drive());
+            Ok(Keeper::new(core, None, optimistic, self.flush))
+        })
     }
 }
 
@@ -337,7 +329,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_builder_goes_before_the_url_and_the_url_before_what_is_usual() {
+    async fn the_builder_overrides_the_url_and_the_url_overrides_the_default() {
         let server = RedisServer::start();
         let url = format!("{}?response-limit=700ms&client-name=from%20url", server.url());
         for (builder, url, limit) in [

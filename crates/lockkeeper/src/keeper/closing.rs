@@ -1,6 +1,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use super::Keeper;
 use crate::error::LossReason;
 use crate::service::core::Core;
@@ -57,44 +59,50 @@ impl Keeper {
     /// # });
     /// ```
     pub async fn close_within(&self, limit: Duration) -> CloseReport {
-        let core = &self.core;
-        core.mark_closed();
-        let mut closing = Vec::new();
-        let queues = core.queues.all();
-        // All waits end first: what is freed must not go to somebody who is closed too.
-        queues.iter().for_each(|queue| queue.dismiss());
-        for queue in queues {
-            let (attempting, releasing) = queue.release_all(LossReason::KeeperClosed);
-            if attempting || releasing {
-                closing.push(ClosingQueue { queue, releasing });
+        self.shut_down(limit).await
+    }
+
+    fn shut_down(&self, limit: Duration) -> BoxFuture<'_, CloseReport> {
+        Box::pin(async move {
+            let core = &self.core;
+            core.mark_closed();
+            let mut closing = Vec::new();
+            let queues = core.queues.all();
+            // All waits end first: what is freed must not go to somebody who is closed too.
+            queues.iter().for_each(|queue| queue.dismiss());
+            for queue in queues {
+                let (attempting, releasing) = queue.release_all(LossReason::KeeperClosed);
+                if attempting || releasing {
+                    closing.push(ClosingQueue { queue, releasing });
+                }
             }
-        }
-        let over = core.clock_now().plus(limit);
-        let timed_out = tokio::select! {
-            biased;
-            () = settled(core, &mut closing) => false,
-            () = sleep_until(core, over) => true,
-        };
-        let mut report = CloseReport {
-            timed_out,
-            ..CloseReport::default()
-        };
-        for ClosingQueue { queue, releasing } in closing {
-            let names = if queue.is_in_flight() || queue.is_unconfirmed() {
-                &mut report.unconfirmed
-            } else if releasing && !queue.had_nothing() {
-                &mut report.freed
-            } else {
-                continue;
+            let deadline = core.clock_now().plus(limit);
+            let timed_out = tokio::select! {
+                biased;
+                () = settled(core, &mut closing) => false,
+                () = sleep_until(core, deadline) => true,
             };
-            let name = queue.target.name.as_str();
-            if !names.iter().any(|known| known == name) {
-                names.push(name.to_owned());
+            let mut report = CloseReport {
+                timed_out,
+                ..CloseReport::default()
+            };
+            for ClosingQueue { queue, releasing } in closing {
+                let names = if queue.is_in_flight() || queue.is_unconfirmed() {
+                    &mut report.unconfirmed
+                } else if releasing && !queue.had_nothing() {
+                    &mut report.freed
+                } else {
+                    continue;
+                };
+                let name = queue.target.name.as_str();
+                if !names.iter().any(|known| known == name) {
+                    names.push(name.to_owned());
+                }
             }
-        }
-        let CloseReport { freed, unconfirmed, .. } = &mut report;
-        freed.retain(|name| !unconfirmed.contains(name));
-        report
+            let CloseReport { freed, unconfirmed, .. } = &mut report;
+            freed.retain(|name| !unconfirmed.contains(name));
+            report
+        })
     }
 }
 
@@ -108,7 +116,7 @@ struct ClosingQueue {
 /// Ends when nothing is on its way any more: no attempt that may yet be granted, and no release.
 async fn settled(core: &Core, closing: &mut [ClosingQueue]) {
     /// Attempts tell nobody of their end, so that they cost nothing; closing looks again.
-    const LOOK: Duration = Duration::from_millis(5);
+    const POLL_INTERVAL: Duration = Duration::from_millis(5);
     for ClosingQueue { queue, releasing } in closing {
         loop {
             let (is_attempting, is_releasing) = queue.release_all(LossReason::KeeperClosed);
@@ -116,7 +124,7 @@ async fn settled(core: &Core, closing: &mut [ClosingQueue]) {
             if !is_attempting && !is_releasing {
                 break;
             }
-            sleep_until(core, core.clock_now().plus(LOOK)).await;
+            sleep_until(core, core.clock_now().plus(POLL_INTERVAL)).await;
         }
     }
     core.barrier_waits.settled().await;

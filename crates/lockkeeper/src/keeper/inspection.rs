@@ -1,8 +1,9 @@
+use futures_util::future::BoxFuture;
+
 use super::Keeper;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
-use crate::base::pattern::Pattern;
-use crate::engine::{Cursor, Inspect, Inspection, Page};
+use crate::engine::{Inspect, Inspection};
 use crate::error::Error;
 use crate::service::operation::ask_once;
 
@@ -22,20 +23,15 @@ impl Keeper {
     /// ```
     pub async fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
         let name = Name::new(name.as_ref())?;
-        let wanted = ObjectKind::Other("name");
-        let found = ask_once(&self.core, Inspect(name.clone()), "inspecting", &name, wanted).await?;
-        let name = name.as_str().to_owned();
-        Ok(Inspection { name, ..found })
+        self.inspect_name(name).await
     }
 
-    /// One step through the keys.
-    pub(super) async fn list(&self, cursor: Cursor, pattern: &Pattern) -> Result<Page, Error> {
-        self.core.check_open()?;
-        self.core.engine.settle();
-        let limit = self.core.settings.response_limit;
-        match self.core.engine.list(cursor, pattern.as_str(), limit).await {
-            Ok(page) => Ok(page),
-            Err(error) => Err(error.into_nameless_error("listing")),
-        }
+    pub(super) fn inspect_name(&self, name: Name) -> BoxFuture<'_, Result<Inspection, Error>> {
+        Box::pin(async move {
+            let wanted = ObjectKind::Other("name");
+            let found = ask_once(&self.core, Inspect(name.clone()), "inspecting", &name, wanted).await?;
+            let name = name.as_str().to_owned();
+            Ok(Inspection { name, ..found })
+        })
     }
 }

@@ -4,10 +4,10 @@ mod inspection;
 mod scan;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use closing::FlushOnDrop;
 
-use crate::engine::Engine;
 use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::redis::optimistic::Updates;
 use crate::error::Error;
@@ -32,12 +32,12 @@ pub use scan::Scan;
 #[derive(Clone, Debug)]
 pub struct Keeper {
     pub(crate) core: Arc<Core>,
-    extras: Arc<Extras>,
+    extras: Arc<KeeperExtras>,
 }
 
 /// What a keeper offers by the kind of its engine.
-#[derive(Debug, Default)]
-struct Extras {
+#[derive(Debug)]
+struct KeeperExtras {
     /// The embedded engine, which other keepers may share.
     embedded: Option<Arc<EmbeddedEngine>>,
     /// Updates without a lock, on one Redis server.
@@ -84,7 +84,7 @@ impl Keeper {
 
     /// Settings first.
     pub fn builder() -> KeeperBuilder {
-        KeeperBuilder::new()
+        KeeperBuilder::default()
     }
 
     /// Another keeper on the same embedded engine, as a second process would be on the same server; `None` if this
@@ -104,47 +104,28 @@ impl Keeper {
         Some(Self::on_embedded(engine, self.core.settings.clone(), None))
     }
 
-    pub(crate) fn on_embedded(
-        engine: Arc<EmbeddedEngine>,
-        settings: Settings,
-        flush: Option<std::time::Duration>,
-    ) -> Self {
+    pub(crate) fn on_embedded(engine: Arc<EmbeddedEngine>, settings: Settings, flush: Option<Duration>) -> Self {
         let executor = match tokio::runtime::Handle::try_current() {
             Ok(handle) => Executor::shared(handle),
             Err(_) => Executor::thread_or_panic(),
         };
         let core = Core::new(Arc::<EmbeddedEngine>::clone(&engine), executor, settings);
         core.renewal.join(&engine);
-        let extras = Extras {
-            embedded: Some(engine),
-            _flush: flush.map(|limit| FlushOnDrop::new(&core, limit)),
-            ..Extras::default()
-        };
-        Self {
-            core,
-            extras: Arc::new(extras),
-        }
+        Self::new(core, Some(engine), None, flush)
     }
 
-    /// A keeper on servers, whose holds are renewed by its own thread.
-    fn on_servers(
-        engine: Arc<dyn Engine>,
-        executor: Executor,
-        settings: Settings,
+    fn new(
+        core: Arc<Core>,
+        embedded: Option<Arc<EmbeddedEngine>>,
         optimistic: Option<Updates>,
-        flush: Option<std::time::Duration>,
+        flush: Option<Duration>,
     ) -> Self {
-        let core = Core::new(engine, executor, settings);
-        core.executor.spawn(Arc::clone(&core.renewal).drive());
-        let extras = Extras {
+        let extras = Arc::new(KeeperExtras {
+            embedded,
             optimistic,
             _flush: flush.map(|limit| FlushOnDrop::new(&core, limit)),
-            ..Extras::default()
-        };
-        Self {
-            core,
-            extras: Arc::new(extras),
-        }
+        });
+        Self { core, extras }
     }
 
     /// Runs a future on the calling thread, which sleeps until it is done: for programs without async code.

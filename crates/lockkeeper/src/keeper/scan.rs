@@ -2,7 +2,7 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 
 use super::Keeper;
 use crate::base::kind::ObjectKind;
@@ -13,13 +13,13 @@ use crate::engine::{Cursor, Inspection, Layout};
 use crate::error::Error;
 
 /// How many names are asked about at the same time.
-const TOGETHER: usize = 16;
+const MAX_CONCURRENT_INSPECTIONS: usize = 16;
 
 /// What the keys begin with that tell of a fair mutex while nobody holds it.
-const LINE: &str = "redisson_lock_queue:";
+const FAIR_QUEUE_PREFIX: &str = "redisson_lock_queue:";
 
 /// What Redisson's other keys begin with that belong to an object and are none themselves.
-const HELPERS: [&str; 3] = [
+const HELPER_PREFIXES: [&str; 3] = [
     "redisson_lock_token:",
     "redisson_lock_timeout:",
     "redisson_unlock_latch:",
@@ -31,10 +31,10 @@ pub struct Scan {
     keeper: Keeper,
     pattern: Pattern,
     /// Which patterns are still to be walked through, the present one first, and how far that one is.
-    walks: VecDeque<(Pattern, Cursor)>,
+    passes: VecDeque<(Pattern, Cursor)>,
     names: VecDeque<Name>,
     found: VecDeque<Inspection>,
-    met: HashSet<Name>,
+    seen: HashSet<Name>,
 }
 
 impl Keeper {
@@ -82,17 +82,17 @@ impl Keeper {
     /// ```
     pub fn scan(&self, pattern: impl AsRef<str>) -> Result<Scan, Error> {
         let pattern = Pattern::new(pattern.as_ref())?;
-        let mut walks = VecDeque::from([(pattern.clone(), Cursor::default())]);
+        let mut passes = VecDeque::from([(pattern.clone(), Cursor::default())]);
         if !pattern.is_everything() {
-            walks.push_back((Pattern::new(&format!("{LINE}*"))?, Cursor::default()));
+            passes.push_back((Pattern::new(&format!("{FAIR_QUEUE_PREFIX}*"))?, Cursor::default()));
         }
         Ok(Scan {
             keeper: self.clone(),
             pattern,
-            walks,
+            passes,
             names: VecDeque::new(),
             found: VecDeque::new(),
-            met: HashSet::new(),
+            seen: HashSet::new(),
         })
     }
 }
@@ -112,9 +112,9 @@ impl Scan {
                 return Ok(Some(found));
             }
             if !self.names.is_empty() {
-                self.look().await?;
-            } else if !self.walks.is_empty() {
-                self.step().await?;
+                self.inspect_batch().await?;
+            } else if !self.passes.is_empty() {
+                self.list_page().await?;
             } else {
                 return Ok(None);
             }
@@ -122,47 +122,56 @@ impl Scan {
     }
 
     /// Asks about the names that were met.
-    async fn look(&mut self) -> Result<(), Error> {
-        let together = self.names.len().min(TOGETHER);
-        let asked = self.names.iter().take(together);
-        let found = join_all(asked.map(|name| self.keeper.inspect(name.as_str()))).await;
-        let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
-        self.names.drain(..together);
-        self.found.extend(found.into_iter().filter(is_recognised));
-        Ok(())
+    fn inspect_batch(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let count = self.names.len().min(MAX_CONCURRENT_INSPECTIONS);
+            let batch = self.names.iter().take(count);
+            let found = join_all(batch.map(|name| self.keeper.inspect_name(name.clone()))).await;
+            let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
+            self.names.drain(..count);
+            self.found.extend(found.into_iter().filter(is_recognised));
+            Ok(())
+        })
     }
 
     /// Takes one step through the keys.
-    async fn step(&mut self) -> Result<(), Error> {
-        let Some((pattern, cursor)) = self.walks.front() else {
-            return Ok(());
-        };
-        let (keys, next) = self.keeper.list(cursor.clone(), pattern).await?;
-        match next {
-            Some(next) => self.walks[0].1 = next,
-            None => drop(self.walks.pop_front()),
-        }
-        for key in keys {
-            let Some(name) = name_of(&key) else { continue };
-            if self.pattern.matches(name)
-                && let Ok(name) = Name::new(name)
-                && self.met.insert(name.clone())
-            {
-                self.names.push_back(name);
+    fn list_page(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let Some((pattern, cursor)) = self.passes.front() else {
+                return Ok(());
+            };
+            let core = &self.keeper.core;
+            core.check_open()?;
+            core.engine.settle();
+            let limit = core.settings.response_limit;
+            let page = core.engine.list(cursor.clone(), pattern.as_str(), limit).await;
+            let (keys, next) = page.map_err(|error| error.into_nameless_error("listing"))?;
+            match next {
+                Some(next) => self.passes[0].1 = next,
+                None => drop(self.passes.pop_front()),
             }
-        }
-        Ok(())
+            for key in keys {
+                let Some(name) = name_of(&key) else { continue };
+                if self.pattern.matches(name)
+                    && let Ok(name) = Name::new(name)
+                    && self.seen.insert(name.clone())
+                {
+                    self.names.push_back(name);
+                }
+            }
+            Ok(())
+        })
     }
 }
 
 /// Which object a key tells of; `None` if it is a helper, which tells of one that has a key of its own.
 fn name_of(key: &str) -> Option<&str> {
-    if let Some(name) = key.strip_prefix(LINE) {
+    if let Some(name) = key.strip_prefix(FAIR_QUEUE_PREFIX) {
         let bare = name.strip_prefix('{').and_then(|name| name.strip_suffix('}'));
         return Some(bare.filter(|bare| !bare.contains(['{', '}'])).unwrap_or(name));
     }
     let is_ours = key == "lockkeeper_quarantine" || key.starts_with("lockkeeper_") && key.contains(':');
-    let is_helper = is_ours || HELPERS.iter().any(|prefix| key.starts_with(prefix));
+    let is_helper = is_ours || HELPER_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
     (!is_helper && !is_read_hold(key)).then_some(key)
 }
 
@@ -193,7 +202,7 @@ mod tests {
     use super::name_of;
 
     #[test]
-    fn helpers_are_no_names_and_lines_tell_of_one() {
+    fn helper_keys_are_skipped_and_fair_queues_yield_their_name() {
         for helper in [
             "lockkeeper_token:{x}",
             "lockkeeper_result:{x}:6f0a:1",

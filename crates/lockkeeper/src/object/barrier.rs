@@ -2,6 +2,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use crate::base::lease::Lease;
 use crate::base::name::Name;
 use crate::engine::{Action, BARRIER, BarrierAction, BarrierSeat, BarrierState, Outcome, Target};
@@ -12,7 +14,7 @@ use crate::service::core::Core;
 use crate::service::operation::operate;
 
 /// The most parties of one barrier.
-const MOST_PARTIES: u32 = 10_000;
+const MAX_PARTIES: u32 = 10_000;
 
 /// A barrier by name, at which a number of parties meet, any number of times: nobody goes on before all have come. As Java's
 /// `CyclicBarrier`, across processes. Redisson has none, so this one is shared by Lockkeeper's own processes alone.
@@ -79,7 +81,13 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn barrier(&self, name: impl AsRef<str>, parties: u32) -> Barrier {
-        Barrier::new(&self.core, name.as_ref(), parties)
+        Barrier {
+            core: Arc::clone(&self.core),
+            target: target(name.as_ref(), parties),
+            parties,
+            lease: Lease::default().duration(),
+            limit: None,
+        }
     }
 }
 
@@ -92,16 +100,6 @@ impl BarrierRound {
 }
 
 impl Barrier {
-    pub(crate) fn new(core: &Arc<Core>, name: &str, parties: u32) -> Self {
-        Self {
-            core: Arc::clone(core),
-            target: target(name, parties),
-            parties,
-            lease: Lease::default().duration(),
-            limit: None,
-        }
-    }
-
     /// Sets for how long a party counts as alive after the last that was heard of it; by default 30 seconds. So long, at most,
     /// the others wait for one whose process died. Living ones are heard of three times in it.
     pub const fn lease(mut self, lease: Duration) -> Self {
@@ -130,10 +128,16 @@ impl Barrier {
     /// # Cancelling
     /// The party leaves, which breaks the barrier for the others unless all had come.
     pub async fn wait(&self) -> Result<BarrierRound, Error> {
-        let place = match self.arrive(false)?.turn(self.limit).await? {
-            BarrierEvent::Over(place) | BarrierEvent::Acting(place) => place,
-        };
-        Ok(self.round(place))
+        self.wait_without_action().await
+    }
+
+    fn wait_without_action(&self) -> BoxFuture<'_, Result<BarrierRound, Error>> {
+        Box::pin(async move {
+            let seat = match self.arrive(false)?.turn(self.limit).await? {
+                BarrierEvent::Over(seat) | BarrierEvent::Acting(seat) => seat,
+            };
+            Ok(self.round(seat))
+        })
     }
 
     /// As [`wait`](Self::wait), for no longer than `limit`.
@@ -171,22 +175,22 @@ impl Barrier {
         &self,
         action: impl AsyncFnOnce() -> Result<(), E>,
     ) -> Result<Result<BarrierRound, E>, Error> {
-        let mut party = self.arrive(true)?;
-        let place = match party.turn(self.limit).await? {
-            BarrierEvent::Over(place) => place,
+        let mut participant = self.arrive(true)?;
+        let seat = match participant.turn(self.limit).await? {
+            BarrierEvent::Over(seat) => seat,
             BarrierEvent::Acting(_) => {
                 let acted = tokio::select! {
                     acted = action() => acted,
-                    end = party.end() => return end.map(|place| Ok(self.round(place))),
+                    end = participant.end() => return end.map(|seat| Ok(self.round(seat))),
                 };
                 if let Err(error) = acted {
                     return Ok(Err(error));
                 }
-                party.open();
-                party.end().await?
+                participant.open();
+                participant.end().await?
             }
         };
-        Ok(Ok(self.round(place)))
+        Ok(Ok(self.round(seat)))
     }
 
     /// Tells all who wait that the round is broken, and begins a new one, for as many parties as this handle says.
@@ -227,10 +231,13 @@ impl Barrier {
     /// # Cancelling
     /// Nothing changes.
     pub async fn state(&self) -> Result<BarrierState, Error> {
-        match self.operate(BarrierAction::Tell, "looking at a barrier").await? {
+        match self
+            .operate(BarrierAction::Tell, "reading the state of a barrier")
+            .await?
+        {
             Outcome::Barrier(found) => Ok(found),
             _ => Err(Error::OutcomeUnknown {
-                detail: "an answer of another kind".to_owned(),
+                detail: "unexpected type of reply".to_owned(),
             }),
         }
     }
@@ -246,27 +253,27 @@ impl Barrier {
         let lease = Lease::renewed(self.lease).terms(None)?;
         self.core.check(target)?;
         self.core.now();
-        let patient = self.limit.is_some();
+        let has_limit = self.limit.is_some();
         Ok(Participant::arrive(
             &self.core,
             target,
             self.parties,
             lease,
             acts,
-            patient,
+            has_limit,
         ))
     }
 
-    fn round(&self, place: BarrierSeat) -> BarrierRound {
+    fn round(&self, seat: BarrierSeat) -> BarrierRound {
         BarrierRound {
-            round: place.round,
-            index: small(place.index),
+            round: seat.round,
+            index: seat.index.try_into().unwrap_or(u32::MAX),
             parties: self.parties,
         }
     }
 
-    async fn operate(&self, action: BarrierAction, doing: &'static str) -> Result<Outcome, Error> {
-        operate(&self.core, self.target()?, Action::Barrier(action), doing).await
+    fn operate(&self, action: BarrierAction, doing: &'static str) -> BoxFuture<'_, Result<Outcome, Error>> {
+        Box::pin(async move { operate(&self.core, self.target()?, Action::Barrier(action), doing).await })
     }
 
     fn target(&self) -> Result<&Arc<Target>, Error> {
@@ -279,17 +286,12 @@ fn target(name: &str, parties: u32) -> Result<Arc<Target>, Error> {
     let name = Name::new(name)?;
     match parties {
         0 => Err(PartiesError::None.into()),
-        1..=MOST_PARTIES => Ok(Arc::new(Target::new(&BARRIER, name))),
+        1..=MAX_PARTIES => Ok(Arc::new(Target::new(&BARRIER, name))),
         wanted => {
-            let most = MOST_PARTIES;
-            Err(PartiesError::TooMany { wanted, most }.into())
+            let max = MAX_PARTIES;
+            Err(PartiesError::TooMany { wanted, max }.into())
         }
     }
-}
-
-/// What the server tells of parties fits, since no more of them can come.
-fn small(number: u64) -> u32 {
-    u32::try_from(number).unwrap_or(u32::MAX)
 }
 
 impl fmt::Debug for Barrier {

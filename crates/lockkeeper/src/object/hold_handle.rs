@@ -17,29 +17,29 @@ use crate::service::waiting::sleep_until;
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// let keeper = lockkeeper::Keeper::embedded();
-/// let ran = keeper
+/// let outcome = keeper
 ///     .mutex("report")
 ///     .run(|hold| async move { (hold.token(), hold.remaining()) })
 ///     .await?;
-/// assert!(ran.value.is_some());
+/// assert!(outcome.value.is_some());
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
 #[derive(Clone)]
 pub struct HoldHandle {
-    turn: Weak<GuardInner>,
+    inner: Weak<GuardInner>,
     hold: Arc<Hold>,
     core: Arc<Core>,
     token: Token,
 }
 
 impl HoldHandle {
-    pub(crate) fn new(turn: &Arc<GuardInner>) -> Self {
+    pub(crate) fn new(inner: &Arc<GuardInner>) -> Self {
         Self {
-            turn: Arc::downgrade(turn),
-            hold: Arc::clone(&turn.hold),
-            core: Arc::clone(turn.core()),
-            token: turn.token,
+            inner: Arc::downgrade(inner),
+            hold: Arc::clone(&inner.hold),
+            core: Arc::clone(inner.core()),
+            token: inner.token,
         }
     }
 
@@ -59,7 +59,7 @@ impl HoldHandle {
     /// How long the hold may still be believed; zero once it is lost or given up.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        if self.is_given_up() {
+        if self.is_released() {
             return Duration::ZERO;
         }
         remaining(&self.hold, &self.core)
@@ -70,13 +70,13 @@ impl HoldHandle {
     pub fn state(&self) -> HoldState {
         match self.hold.state_here(self.core.now()) {
             // Passed on to the next local caller: for whoever has this view it is as lost as if it had been freed.
-            HoldState::Held | HoldState::Doubtful if self.is_given_up() => HoldState::Lost(LossReason::DeadlinePassed),
+            HoldState::Held | HoldState::Doubtful if self.is_released() => HoldState::Lost(LossReason::DeadlinePassed),
             state => state,
         }
     }
 
-    fn is_given_up(&self) -> bool {
-        self.turn.strong_count() == 0 || self.hold.is_released()
+    fn is_released(&self) -> bool {
+        self.inner.strong_count() == 0 || self.hold.is_released()
     }
 
     /// How long after the deadline the key stays on the server at least: the time in which work that is being stopped must
@@ -108,11 +108,11 @@ impl HoldHandle {
         loop {
             let mut changed = pin!(self.hold.changes().notified());
             changed.as_mut().enable();
-            if self.is_given_up() {
+            if self.is_released() {
                 return None;
             }
             if let HoldState::Lost(reason) = self.hold.state_here(self.core.now()) {
-                return (!self.is_given_up()).then_some(reason);
+                return (!self.is_released()).then_some(reason);
             }
             tokio::select! {
                 () = changed => {}

@@ -2,6 +2,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use crate::base::name::Name;
 use crate::engine::{Action, Busy, LATCH, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Outcome, Target};
 use crate::error::Error;
@@ -74,20 +76,15 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn latch(&self, name: impl AsRef<str>) -> CountDownLatch {
-        CountDownLatch::new(&self.core, name.as_ref())
+        let name = Name::new(name.as_ref()).map_err(Error::from);
+        CountDownLatch {
+            core: Arc::clone(&self.core),
+            target: name.map(|name| Arc::new(Target::new(&LATCH, name))),
+        }
     }
 }
 
 impl CountDownLatch {
-    pub(crate) fn new(core: &Arc<Core>, name: &str) -> Self {
-        Self {
-            core: Arc::clone(core),
-            target: Name::new(name)
-                .map(|name| Arc::new(Target::new(&LATCH, name)))
-                .map_err(Error::from),
-        }
-    }
-
     /// Sets the count, if the latch has none; tells whether it did. A count of zero sets nothing.
     ///
     /// # Errors
@@ -96,10 +93,8 @@ impl CountDownLatch {
     /// # Cancelling
     /// The count may or may not have been set.
     pub async fn try_set_count(&self, count: u32) -> Result<bool, Error> {
-        let number = self
-            .operate(Action::SetCount(count.into()), "setting the count of a latch")
-            .await?;
-        Ok(number == 1)
+        let action = Action::SetCount(count.into());
+        Ok(self.operate(action, "setting the count of a latch").await? == 1)
     }
 
     /// Takes one off the count, and tells what is left; 0 also if the latch was open already. Whoever reaches zero wakes all who
@@ -125,7 +120,7 @@ impl CountDownLatch {
     /// # Cancelling
     /// Nothing changes.
     pub async fn count(&self) -> Result<u64, Error> {
-        let count = self.operate(Action::Count, "looking at a latch").await?;
+        let count = self.operate(Action::Count, "reading the count of a latch").await?;
         Ok(u64::try_from(count).unwrap_or(0))
     }
 
@@ -171,39 +166,39 @@ impl CountDownLatch {
         self.wait_within(Some(limit)).await
     }
 
-    async fn wait_within(&self, limit: Option<Duration>) -> Result<LatchEnd, Error> {
-        let mut watch = Watch::new(&self.core, self.target()?, limit);
-        // When the latch was last seen closed, in server time, and what had been heard by then, once there were ears.
-        let mut since = 0;
-        let mut closed: Option<Heard> = None;
-        loop {
-            let heard = watch.heard();
-            let answer = watch.look(Action::AwaitLatch { since }).await?;
-            let seen = answer.reply;
-            let time_left = match seen {
-                Outcome::Latch { time_left, .. } => time_left,
-                _ => None,
-            };
-            match (seen.number(), closed) {
-                (LATCH_OPENED, _) | (LATCH_GONE, None) => return Ok(LatchEnd::Open),
-                (LATCH_REMOVED, _) => return Ok(LatchEnd::Removed),
-                (LATCH_GONE, Some(closed)) => return self.told(&watch, closed).await,
-                _ => {
-                    since = answer.server_time;
-                    closed = heard;
+    fn wait_within(&self, limit: Option<Duration>) -> BoxFuture<'_, Result<LatchEnd, Error>> {
+        Box::pin(async move {
+            let mut watch = Watch::new(&self.core, self.target()?, limit);
+            // When the latch was last seen closed, in server time, and what had been heard by then, once there were ears.
+            let mut since = 0;
+            let mut closed: Option<Heard> = None;
+            loop {
+                let heard = watch.heard();
+                let answer = watch.look(Action::AwaitLatch { since }).await?;
+                let seen = answer.reply;
+                let time_left = match seen {
+                    Outcome::Latch { time_left, .. } => time_left,
+                    _ => None,
+                };
+                match (seen.number(), closed) {
+                    (LATCH_OPENED, _) | (LATCH_GONE, None) => return Ok(LatchEnd::Open),
+                    (LATCH_REMOVED, _) => return Ok(LatchEnd::Removed),
+                    (LATCH_GONE, Some(closed)) => return self.end_from_messages(&watch, closed).await,
+                    _ => {
+                        since = answer.server_time;
+                        closed = heard;
+                    }
                 }
+                watch.pause(heard, Busy::until(time_left)).await?;
             }
-            watch.pause(heard, Busy::until(time_left)).await?;
-        }
+        })
     }
 
     /// How a latch ended that a peer ended: by its messages, of which the last may still be on its way. Only 0 says for sure what
     /// it says. 1 stands for a removal, and for a count that was set, of which a waiter may hear late.
-    async fn told(&self, watch: &Watch, closed: Heard) -> Result<LatchEnd, Error> {
-        if watch
-            .hears_zero(closed, self.core.settings.recheck_unsubscribed)
-            .await?
-        {
+    async fn end_from_messages(&self, watch: &Watch, closed: Heard) -> Result<LatchEnd, Error> {
+        let limit = self.core.settings.recheck_unsubscribed;
+        if watch.hears_zero(closed, limit).await? {
             return Ok(LatchEnd::Open);
         }
         Ok(match watch.message_since(closed) {
@@ -212,9 +207,11 @@ impl CountDownLatch {
         })
     }
 
-    async fn operate(&self, action: Action, doing: &'static str) -> Result<i64, Error> {
-        let outcome = operate(&self.core, self.target()?, action, doing).await?;
-        Ok(outcome.number())
+    fn operate(&self, action: Action, doing: &'static str) -> BoxFuture<'_, Result<i64, Error>> {
+        Box::pin(async move {
+            let outcome = operate(&self.core, self.target()?, action, doing).await?;
+            Ok(outcome.number())
+        })
     }
 
     fn target(&self) -> Result<&Arc<Target>, Error> {

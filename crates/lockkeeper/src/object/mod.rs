@@ -2,25 +2,28 @@
 
 mod barrier;
 mod election;
+mod guard;
 mod hold_handle;
-mod holding;
 mod job_lock;
 mod latch;
 mod multi;
 mod mutex;
+mod queue_ref;
+mod rwlock;
+mod scope;
 mod semaphore;
 
 pub(crate) mod options;
-pub(crate) mod rwlock;
-pub(crate) mod scope;
+pub(crate) mod reentry;
 
 pub use barrier::{Barrier, BarrierRound};
 pub use election::{Election, Leader, Leadership, Observation};
+pub use guard::RunOutcome;
 pub use hold_handle::HoldHandle;
 pub use job_lock::{JobLock, JobLockGuard};
 pub use latch::{CountDownLatch, LatchEnd};
 pub use multi::{MultiMutex, MultiMutexGuard};
-pub use mutex::{Mutex, MutexGuard, RunOutcome};
+pub use mutex::{Mutex, MutexGuard};
 pub use rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 pub use scope::{Scope, ScopedGuard};
 pub use semaphore::{CountingSemaphore, Semaphore, SemaphorePermit};

@@ -51,22 +51,22 @@ impl Options {
 macro_rules! lease_options {
     () => {
         /// Sets the lease; by default 30 seconds, renewed every ten.
-        pub const fn lease(mut self, lease: Lease) -> Self {
+        pub const fn lease(mut self, lease: $crate::Lease) -> Self {
             self.options.lease = lease;
             self
         }
 
         /// Sets the time kept back at the end of a lease, in which work that is being stopped can end before the key expires; by
         /// default a tenth of the lease, at least 20 ms and at most a second.
-        pub const fn margin(mut self, margin: Duration) -> Self {
+        pub const fn margin(mut self, margin: std::time::Duration) -> Self {
             self.options.margin = Some(margin);
             self
         }
 
         /// Sets the longest total time of a renewed hold, so that hung work does not keep the lock for ever; by default there is
         /// no limit.
-        pub const fn max_hold(mut self, longest: Duration) -> Self {
-            self.options.max_hold = Some(longest);
+        pub const fn max_hold(mut self, max_hold: std::time::Duration) -> Self {
+            self.options.max_hold = Some(max_hold);
             self
         }
     };
@@ -82,13 +82,13 @@ macro_rules! hold_options {
         ///
         /// The time covers everything, a frozen or dead server included: the call ends on time, with an error that tells
         /// *held by somebody else* from *unreachable*.
-        pub const fn wait(mut self, wait: Duration) -> Self {
+        pub const fn wait(mut self, wait: std::time::Duration) -> Self {
             self.options.wait = Some(wait);
             self
         }
 
         /// Waits by asking again and again instead of by signals.
-        pub const fn polling(mut self, polling: Polling) -> Self {
+        pub const fn polling(mut self, polling: $crate::Polling) -> Self {
             self.options.polling = Some(polling);
             self
         }

@@ -2,14 +2,13 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex as StdMutex, PoisonError, Weak};
 
-use super::holding::unlock;
+use super::guard::unlock;
 use super::mutex::{Mutex, MutexGuard};
-use super::options::Options;
-use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard, read_inside, write_inside};
+use super::reentry;
+use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::service::guard::GuardInner;
-use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
 use crate::service::wait_queue::WaitQueue;
 
@@ -42,17 +41,12 @@ impl Keeper {
     /// # }).unwrap();
     /// ```
     pub async fn scope<T>(&self, work: impl AsyncFnOnce(&Scope) -> T) -> T {
-        work(&Scope::new()).await
+        let held = StdMutex::default();
+        work(&Scope { held }).await
     }
 }
 
 impl Scope {
-    pub(crate) fn new() -> Self {
-        Self {
-            held: StdMutex::default(),
-        }
-    }
-
     /// Acquires the lock, or enters it again if this scope holds it.
     ///
     /// An inner guard shares hold, deadline and token with the outer one.
@@ -64,9 +58,9 @@ impl Scope {
     /// # Cancelling
     /// As [`Mutex::lock`]; re-entry itself never waits.
     pub async fn lock(&self, mutex: &Mutex) -> Result<ScopedGuard<'_>, Error> {
-        match self.inner(mutex)? {
-            Some(guard) => Ok(guard),
-            None => Ok(self.keep(mutex.lock().await?.turn, MutexGuard::new)),
+        match reentry::lock(mutex, &|queue| self.held(queue))? {
+            Some(inner) => Ok(self.share(inner, MutexGuard)),
+            None => Ok(self.keep(mutex.lock().await?.0, MutexGuard)),
         }
     }
 
@@ -75,9 +69,9 @@ impl Scope {
     /// # Errors
     /// Those of [`Mutex::try_lock`], and of [`lock`](Self::lock) on re-entry.
     pub async fn try_lock(&self, mutex: &Mutex) -> Result<ScopedGuard<'_>, Error> {
-        match self.inner(mutex)? {
-            Some(guard) => Ok(guard),
-            None => Ok(self.keep(mutex.try_lock().await?.turn, MutexGuard::new)),
+        match reentry::lock(mutex, &|queue| self.held(queue))? {
+            Some(inner) => Ok(self.share(inner, MutexGuard)),
+            None => Ok(self.keep(mutex.try_lock().await?.0, MutexGuard)),
         }
     }
 
@@ -91,9 +85,9 @@ impl Scope {
     /// # Cancelling
     /// As [`RwLock::read`]; re-entry itself never waits.
     pub async fn read(&self, rwlock: &RwLock) -> Result<ScopedGuard<'_, RwLockReadGuard>, Error> {
-        match read_inside(rwlock, |queue| self.held(queue))? {
-            Some(turn) => Ok(self.share(turn, RwLockReadGuard::new)),
-            None => Ok(self.keep(rwlock.read().await?.turn, RwLockReadGuard::new)),
+        match reentry::read(rwlock, &|queue| self.held(queue))? {
+            Some(inner) => Ok(self.share(inner, RwLockReadGuard)),
+            None => Ok(self.keep(rwlock.read().await?.0, RwLockReadGuard)),
         }
     }
 
@@ -106,49 +100,43 @@ impl Scope {
     /// # Cancelling
     /// As [`RwLock::write`]; re-entry itself never waits.
     pub async fn write(&self, rwlock: &RwLock) -> Result<ScopedGuard<'_, RwLockWriteGuard>, Error> {
-        match write_inside(rwlock, |queue| self.held(queue))? {
-            Some(turn) => Ok(self.share(turn, RwLockWriteGuard::new)),
-            None => Ok(self.keep(rwlock.write().await?.turn, RwLockWriteGuard::new)),
+        match reentry::write(rwlock, &|queue| self.held(queue))? {
+            Some(inner) => Ok(self.share(inner, RwLockWriteGuard)),
+            None => Ok(self.keep(rwlock.write().await?.0, RwLockWriteGuard)),
         }
-    }
-
-    fn inner(&self, mutex: &Mutex) -> Result<Option<ScopedGuard<'_>>, Error> {
-        let turn = self.held(mutex.queue()?);
-        let turn = turn.map(|turn| check_reentry(turn, mutex.options())).transpose()?;
-        Ok(turn.map(|turn| self.share(turn, MutexGuard::new)))
     }
 
     /// The turn that this scope has there, if any.
     fn held(&self, queue: &WaitQueue) -> Option<Arc<GuardInner>> {
         // All are taken out first: the last use of a turn must not end under the lock.
-        let turns: Vec<_> = {
+        let guards: Vec<_> = {
             let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
             held.iter().filter_map(Weak::upgrade).collect()
         };
-        turns.into_iter().find(|turn| turn.queue.is_for_same(queue))
+        guards.into_iter().find(|inner| inner.queue.is_for_same(queue))
     }
 
     /// A guard of a new hold, which becomes this scope's.
-    fn keep<G>(&self, turn: Arc<GuardInner>, guard: impl FnOnce(Arc<GuardInner>) -> G) -> ScopedGuard<'_, G> {
+    fn keep<G>(&self, inner: Arc<GuardInner>, guard: impl FnOnce(Arc<GuardInner>) -> G) -> ScopedGuard<'_, G> {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        held.retain(|turn| turn.strong_count() > 0);
-        held.push(Arc::downgrade(&turn));
+        held.retain(|inner| inner.strong_count() > 0);
+        held.push(Arc::downgrade(&inner));
         drop(held);
-        self.share(turn, guard)
+        self.share(inner, guard)
     }
 
     /// One more guard of a hold that is this scope's.
-    fn share<G>(&self, turn: Arc<GuardInner>, guard: impl FnOnce(Arc<GuardInner>) -> G) -> ScopedGuard<'_, G> {
+    fn share<G>(&self, inner: Arc<GuardInner>, guard: impl FnOnce(Arc<GuardInner>) -> G) -> ScopedGuard<'_, G> {
         ScopedGuard {
             scope: self,
-            turn: Arc::downgrade(&turn),
-            guard: guard(turn),
+            inner: Arc::downgrade(&inner),
+            guard: guard(inner),
         }
     }
 
-    fn forget(&self, turn: &Weak<GuardInner>) {
+    fn forget(&self, inner: &Weak<GuardInner>) {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        held.retain(|known| !known.ptr_eq(turn));
+        held.retain(|known| !known.ptr_eq(inner));
     }
 }
 
@@ -158,36 +146,20 @@ impl fmt::Debug for Scope {
     }
 }
 
-/// The same turn, if its hold can give what is asked for.
-pub(crate) fn check_reentry(turn: Arc<GuardInner>, options: &Options) -> Result<Arc<GuardInner>, Error> {
-    if let HoldState::Lost(reason) = turn.state() {
-        return Err(Error::Lost(reason));
-    }
-    let (outer, inner) = (turn.hold.spec.terms.lease, options.lease);
-    let satisfied = outer.is_renewed() || (!inner.is_renewed() && inner.duration() <= outer.duration());
-    if !satisfied {
-        return Err(Error::InnerLease {
-            inner: inner.duration(),
-            outer: outer.duration(),
-        });
-    }
-    Ok(turn)
-}
-
 /// A guard that belongs to its scope and cannot leave it. It offers all that the guard inside does.
 #[must_use = "a guard that is not kept frees the lock at once"]
 pub struct ScopedGuard<'scope, G = MutexGuard> {
     scope: &'scope Scope,
     guard: G,
     /// The guard's own.
-    turn: Weak<GuardInner>,
+    inner: Weak<GuardInner>,
 }
 
 impl<G> ScopedGuard<'_, G> {
     /// Makes the guard movable, and takes the hold out of the scope's re-entry: from now on this scope waits for it as
     /// others do.
     pub fn into_owned(self) -> G {
-        self.scope.forget(&self.turn);
+        self.scope.forget(&self.inner);
         self.guard
     }
 
@@ -196,10 +168,10 @@ impl<G> ScopedGuard<'_, G> {
     /// # Errors
     /// Those of [`MutexGuard::unlock`].
     pub async fn unlock(self) -> Result<Unlocked, Error> {
-        let turn = self.turn.upgrade();
+        let inner = self.inner.upgrade();
         drop(self.guard);
-        match turn {
-            Some(turn) => unlock(turn).await,
+        match inner {
+            Some(inner) => unlock(inner).await,
             None => Err(Error::NotHeld),
         }
     }

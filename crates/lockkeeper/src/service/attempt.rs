@@ -170,7 +170,7 @@ impl Attempt {
     fn handed_off_life(&self) -> Duration {
         let terms = &self.spec.terms;
         let lease = terms.lease.duration();
-        lease / 3 + terms.kept_back + FIRST_RENEWAL
+        lease / 3 + terms.reserved + FIRST_RENEWAL
     }
 
     /// Whether it is what a caller wants, with at least so many tokens.

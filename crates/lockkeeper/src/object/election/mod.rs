@@ -1,25 +1,20 @@
 mod leadership;
 mod observation;
 
-use std::sync::Arc;
-use std::time::Duration;
-
 pub use leadership::Leadership;
 pub use observation::{Leader, Observation};
 
+use futures_util::future::BoxFuture;
+
 use super::options::{Options, hold_options};
-use crate::base::lease::Lease;
-use crate::base::name::Name;
-use crate::engine::{ELECTION, Target};
+use super::queue_ref::QueueRef;
+use crate::engine::ELECTION;
 use crate::error::{CandidateError, Error};
 use crate::keeper::Keeper;
-use crate::service::core::Core;
-use crate::service::force::force_release;
-use crate::service::wait_queue::WaitQueue;
-use crate::service::waiting::Polling;
+use crate::service::request::Request;
 
 /// The longest text of a candidate, in bytes.
-const LONGEST_CANDIDATE: usize = 1024;
+const MAX_CANDIDATE_BYTES: usize = 1024;
 
 /// The election of one leader among the processes of a fleet.
 ///
@@ -56,10 +51,8 @@ const LONGEST_CANDIDATE: usize = 1024;
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until it is used"]
 pub struct Election {
-    core: Arc<Core>,
     options: Options,
-    /// Where callers of this process meet, or why the name cannot be used: told by the first call.
-    queue: Result<Arc<WaitQueue>, Error>,
+    queue: QueueRef,
 }
 
 impl Keeper {
@@ -75,21 +68,14 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn election(&self, name: impl AsRef<str>) -> Election {
-        Election::new(&self.core, name.as_ref())
+        Election {
+            options: Options::default(),
+            queue: QueueRef::new(self, &ELECTION, name.as_ref()),
+        }
     }
 }
 
 impl Election {
-    pub(crate) fn new(core: &Arc<Core>, name: &str) -> Self {
-        Self {
-            core: Arc::clone(core),
-            options: Options::default(),
-            queue: Name::new(name)
-                .map(|name| core.queue(&ELECTION, name))
-                .map_err(Error::from),
-        }
-    }
-
     /// Sets the text that is told of this candidate while it leads, such as the name of its machine; by default it is empty. At
     /// most 1024 bytes; a longer one is told by the first call. Everybody who may read the server's keys can read it.
     pub fn candidate(mut self, text: impl AsRef<str>) -> Self {
@@ -113,8 +99,7 @@ impl Election {
     /// # Failover
     /// Waiting goes on by looking again; see the type's promise for what a failover does to a term.
     pub async fn campaign(&self) -> Result<Leadership, Error> {
-        let request = self.options.waiting()?;
-        Ok(Leadership::new(self.checked_queue()?.acquire(&request).await?))
+        self.acquire(self.options.waiting()?).await
     }
 
     /// Leads if nobody does now: exactly one full attempt.
@@ -125,8 +110,7 @@ impl Election {
     /// # Cancelling
     /// A term that begins all the same is ended in the background.
     pub async fn try_campaign(&self) -> Result<Leadership, Error> {
-        let request = self.options.trying()?;
-        Ok(Leadership::new(self.checked_queue()?.acquire(&request).await?))
+        self.acquire(self.options.trying()?).await
     }
 
     /// Asks the server who leads; `None` if nobody does.
@@ -137,14 +121,14 @@ impl Election {
     /// # Cancelling
     /// Changes nothing.
     pub async fn leader(&self) -> Result<Option<Leader>, Error> {
-        let seen = observation::look(&self.core, self.target()?).await?;
+        let seen = observation::current_term(self.queue.get()?).await?;
         Ok(seen.map(|seen| seen.leader))
     }
 
     /// Follows who leads: the present state first, and then each change. It costs nothing until the first
     /// [`changed`](Observation::changed); a bad name is told there.
     pub fn observe(&self) -> Observation {
-        Observation::new(&self.core, self.target().cloned())
+        Observation::new(&self.queue)
     }
 
     /// Ends the present term whoever leads; tells whether there was one.
@@ -155,22 +139,19 @@ impl Election {
     /// # Errors
     /// Those of [`leader`](Self::leader).
     pub async fn depose(&self) -> Result<bool, Error> {
-        let target = Arc::clone(self.target()?);
-        force_release(&self.core, &target).await
+        self.queue.force_release(None).await
     }
 
-    fn target(&self) -> Result<&Arc<Target>, Error> {
-        self.queue.as_ref().map(|queue| &queue.target).map_err(Clone::clone)
-    }
-
-    fn checked_queue(&self) -> Result<&Arc<WaitQueue>, Error> {
-        let length = self.options.candidate.as_ref().map_or(0, |text| text.len());
-        if length > LONGEST_CANDIDATE {
-            return Err(Error::Candidate(CandidateError::TooLong {
-                length,
-                longest: LONGEST_CANDIDATE,
-            }));
-        }
-        self.queue.as_ref().map_err(Clone::clone)
+    fn acquire(&self, request: Request) -> BoxFuture<'_, Result<Leadership, Error>> {
+        Box::pin(async move {
+            let length = self.options.candidate.as_ref().map_or(0, |text| text.len());
+            if length > MAX_CANDIDATE_BYTES {
+                return Err(Error::Candidate(CandidateError::TooLong {
+                    length,
+                    max: MAX_CANDIDATE_BYTES,
+                }));
+            }
+            Ok(Leadership(self.queue.get()?.acquire(&request).await?))
+        })
     }
 }

@@ -2,12 +2,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use crate::base::kind::ObjectKind;
+use crate::base::lease::whole_milliseconds;
 use crate::base::token::Token;
-use crate::engine::{Busy, Inspect, Lane, Target};
+use crate::engine::{Busy, Inspect, Lane};
 use crate::error::Error;
-use crate::service::core::Core;
+use crate::object::queue_ref::QueueRef;
 use crate::service::retry::ask_until;
+use crate::service::wait_queue::WaitQueue;
 use crate::service::watch::Watch;
 
 /// Who leads, as the server told it.
@@ -24,49 +28,43 @@ pub struct Leader {
 
 /// A term as it was seen. Terms are told apart by their owner texts.
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct ObservedTerm {
     pub(super) leader: Leader,
     owner: String,
 }
 
 /// Looks once, and repeats that while the server does not answer, as long as the keeper puts up with it.
-pub(super) async fn look(core: &Core, target: &Arc<Target>) -> Result<Option<Seen>, Error> {
-    core.check_open()?;
-    core.engine.settle();
-    let until = core.clock_now().plus(core.settings.unreachable_after);
-    let inspect = || Inspect(target.name.clone());
-    let answer = tokio::select! {
-        answer = ask_until(core, Lane::Foreground, &target.name, until, |_| false, inspect) => answer,
-        () = core.closes() => return Err(Error::Closed),
-    };
-    match answer {
-        Ok(answer) => seen(target, answer.reply),
-        Err(error) => Err(error.into_error("asking who leads", target)),
-    }
-}
-
-fn seen(target: &Target, found: crate::engine::Inspection) -> Result<Option<Seen>, Error> {
-    match (
-        found.kind,
-        found.candidate,
-        found.token,
-        found.holders.into_iter().next(),
-    ) {
-        (None, ..) => Ok(None),
-        (Some(ObjectKind::Election), Some(candidate), Some(term), Some(holder)) => Ok(Some(Seen {
-            leader: Leader {
-                candidate,
-                term,
-                time_left: holder.time_left,
-            },
-            owner: holder.owner,
-        })),
-        (Some(found), ..) => Err(Error::WrongKind {
-            name: target.name.to_string(),
-            wanted: ObjectKind::Election,
-            found,
-        }),
-    }
+pub(super) fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>, Error>> {
+    Box::pin(async move {
+        let (core, target) = (&queue.core, &queue.target);
+        core.check_open()?;
+        core.engine.settle();
+        let until = core.clock_now().plus(core.settings.unreachable_after);
+        let inspect = || Inspect(target.name.clone());
+        let answer = tokio::select! {
+            answer = ask_until(core, Lane::Foreground, &target.name, until, |_| false, inspect) => answer,
+            () = core.closes() => return Err(Error::Closed),
+        };
+        let answer = answer.map_err(|error| error.into_error("reading the leader", target))?;
+        let found = answer.reply;
+        let holder = found.holders.into_iter().next();
+        match (found.kind, found.candidate, found.token, holder) {
+            (None, ..) => Ok(None),
+            (Some(ObjectKind::Election), Some(candidate), Some(term), Some(holder)) => Ok(Some(ObservedTerm {
+                leader: Leader {
+                    candidate,
+                    term,
+                    time_left: holder.time_left,
+                },
+                owner: holder.owner,
+            })),
+            (Some(found), ..) => Err(Error::WrongKind {
+                name: target.name.to_string(),
+                wanted: ObjectKind::Election,
+                found,
+            }),
+        }
+    })
 }
 
 /// Follows who leads an [`Election`](crate::Election), in the way of a watch: what it tells is always the newest.
@@ -89,18 +87,17 @@ fn seen(target: &Target, found: crate::engine::Inspection) -> Result<Option<Seen
 /// ```
 #[must_use = "an observation does nothing until it is asked for a change"]
 pub struct Observation {
-    core: Arc<Core>,
-    watch: Result<(Watch, Arc<Target>), Error>,
+    watch: Result<(Watch, Arc<WaitQueue>), Error>,
     /// The owner text of the leader that was told last, if one leads; `None` before the first look.
-    told: Option<Option<String>>,
+    last_owner: Option<Option<String>>,
 }
 
 impl Observation {
-    pub(super) fn new(core: &Arc<Core>, target: Result<Arc<Target>, Error>) -> Self {
+    pub(super) fn new(queue: &QueueRef) -> Self {
+        let queue = queue.get().cloned();
         Self {
-            core: Arc::clone(core),
-            watch: target.map(|target| (Watch::new(core, &target, None), target)),
-            told: None,
+            watch: queue.map(|queue| (Watch::new(&queue.core, &queue.target, None), queue)),
+            last_owner: None,
         }
     }
 
@@ -116,20 +113,25 @@ impl Observation {
     /// # Cancelling
     /// Nothing is missed: the next call tells what this one would have.
     pub async fn changed(&mut self) -> Result<Option<Leader>, Error> {
-        let (watch, target) = self.watch.as_mut().map_err(|error| error.clone())?;
-        loop {
-            // Read before the look is sent, so that a message that overtakes its answer counts.
-            let heard = watch.heard();
-            let seen = look(&self.core, target).await?;
-            let owner = seen.as_ref().map(|seen| seen.owner.clone());
-            if self.told.as_ref() != Some(&owner) {
-                self.told = Some(owner);
-                return Ok(seen.map(|seen| seen.leader));
+        self.next_change().await
+    }
+
+    fn next_change(&mut self) -> BoxFuture<'_, Result<Option<Leader>, Error>> {
+        Box::pin(async move {
+            let (watch, queue) = self.watch.as_mut().map_err(|error| error.clone())?;
+            loop {
+                // Read before the look is sent, so that a message that overtakes its answer counts.
+                let heard = watch.heard();
+                let seen = current_term(queue).await?;
+                let owner = seen.as_ref().map(|seen| seen.owner.clone());
+                if self.last_owner.as_ref() != Some(&owner) {
+                    self.last_owner = Some(owner);
+                    return Ok(seen.map(|seen| seen.leader));
+                }
+                let left = seen.and_then(|seen| seen.leader.time_left);
+                watch.pause(heard, Busy::until(left.map(whole_milliseconds))).await?;
             }
-            let left = seen.and_then(|seen| seen.leader.time_left);
-            let left = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
-            watch.pause(heard, Busy::until(left)).await?;
-        }
+        })
     }
 }
 

@@ -1,13 +1,9 @@
-use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::base::token::Token;
-use crate::error::{Error, LossReason};
-use crate::object::hold_handle::{HoldHandle, remaining};
-use crate::object::holding::hold_methods;
+use crate::error::Error;
+use crate::object::guard::hold_methods;
 use crate::service::guard::GuardInner;
-use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
 
 /// A run of a [`JobLock`](crate::JobLock) that has begun. It ends when this value is given up.
@@ -29,13 +25,11 @@ use crate::service::release::Unlocked;
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
 #[must_use = "a guard that is not kept ends the run at once"]
-pub struct JobLockGuard {
-    pub(crate) turn: Arc<GuardInner>,
-}
+pub struct JobLockGuard(pub(crate) Arc<GuardInner>);
+
+hold_methods!(JobLockGuard);
 
 impl JobLockGuard {
-    hold_methods!();
-
     /// Takes the run back, as if it had not begun: the name is free at once, and somebody else may begin in this period. For work
     /// that turned out not to be possible here.
     ///
@@ -45,23 +39,13 @@ impl JobLockGuard {
     /// # Cancelling
     /// The release goes on in the background.
     pub async fn abandon(self) -> Result<Unlocked, Error> {
-        self.turn.hold.skip_cooldown();
+        self.0.hold.skip_cooldown();
         self.unlock().await
     }
 
     /// The fencing token of this run: send it along with every write.
     #[must_use]
     pub fn token(&self) -> Token {
-        self.turn.token
-    }
-}
-
-impl fmt::Debug for JobLockGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JobLockGuard")
-            .field("name", &self.turn.hold.target.name)
-            .field("token", &self.turn.token)
-            .field("state", &self.state())
-            .finish_non_exhaustive()
+        self.0.token
     }
 }

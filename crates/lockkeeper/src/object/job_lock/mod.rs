@@ -1,23 +1,22 @@
 mod guard;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 pub use guard::JobLockGuard;
 
-use super::mutex::{RunOutcome, run_under};
+use futures_util::future::BoxFuture;
+
+use super::guard::{RunOutcome, run_under};
 use super::options::{Options, lease_options};
+use super::queue_ref::QueueRef;
 use crate::base::lease::Lease;
-use crate::base::name::Name;
 use crate::engine::{JOB_LOCK, Layout, job_lock_in};
 use crate::error::{Error, LeaseError};
 use crate::keeper::Keeper;
 use crate::object::hold_handle::HoldHandle;
-use crate::service::core::Core;
-use crate::service::wait_queue::WaitQueue;
 
 /// The longest least time: beyond it a name that rests is forgotten.
-const LONGEST_REST: Duration = Duration::from_secs(400 * 24 * 60 * 60);
+const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
 /// Work that is done at most once in a period, however many processes try: a scheduled job of a fleet.
 ///
@@ -50,7 +49,7 @@ const LONGEST_REST: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 ///     .at_least(Duration::from_secs(55 * 60))
 ///     .at_most(Duration::from_secs(10 * 60));
 /// match hourly.run(|_| async { /* send them */ }).await? {
-///     Some(ran) => assert!(ran.lost.is_none()),
+///     Some(outcome) => assert!(outcome.lost.is_none()),
 ///     None => println!("somebody else does it this hour"),
 /// }
 /// # Ok(()) }
@@ -59,11 +58,9 @@ const LONGEST_REST: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until a run is started"]
 pub struct JobLock {
-    core: Arc<Core>,
     options: Options,
-    least: Duration,
-    /// Where callers of this process meet, or why the name cannot be used: told by the first call.
-    queue: Result<Arc<WaitQueue>, Error>,
+    min_interval: Duration,
+    queue: QueueRef,
 }
 
 impl Keeper {
@@ -80,32 +77,25 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn job_lock(&self, name: impl AsRef<str>) -> JobLock {
-        JobLock::new(&self.core, name.as_ref())
+        JobLock {
+            options: Options::default(),
+            min_interval: Duration::ZERO,
+            queue: QueueRef::new(self, &JOB_LOCK, name.as_ref()),
+        }
     }
 }
 
 impl JobLock {
-    pub(crate) fn new(core: &Arc<Core>, name: &str) -> Self {
-        Self {
-            core: Arc::clone(core),
-            options: Options::default(),
-            least: Duration::ZERO,
-            queue: Name::new(name)
-                .map(|name| core.queue(&JOB_LOCK, name))
-                .map_err(Error::from),
-        }
-    }
-
     /// Sets how long after a run has begun nobody else may begin; by default not longer than the run itself. At most 400 days.
-    pub const fn at_least(mut self, least: Duration) -> Self {
-        self.least = least;
+    pub const fn at_least(mut self, min_interval: Duration) -> Self {
+        self.min_interval = min_interval;
         self
     }
 
     /// Sets how long a run may take, and so how long one that dies keeps others out: short for a fixed
     /// [`lease`](Self::lease). A run that is still at work then is told, before the lease ends, that it has lost its hold.
-    pub const fn at_most(self, most: Duration) -> Self {
-        self.lease(Lease::fixed(most))
+    pub const fn at_most(self, max_duration: Duration) -> Self {
+        self.lease(Lease::fixed(max_duration))
     }
 
     lease_options!();
@@ -118,9 +108,7 @@ impl JobLock {
 
     /// Sets the layout on the server, as [`Mutex::layout`](crate::Mutex::layout) does.
     pub fn layout(mut self, layout: Layout) -> Self {
-        self.queue = self
-            .queue
-            .map(|known| self.core.queue(job_lock_in(layout), known.target.name.clone()));
+        self.queue = self.queue.with_spec(job_lock_in(layout));
         self
     }
 
@@ -134,25 +122,30 @@ impl JobLock {
     /// # Cancelling
     /// A grant that comes all the same is given back in the background, and counts as no run.
     pub async fn try_start(&self) -> Result<Option<JobLockGuard>, Error> {
-        if self.least > LONGEST_REST {
-            return Err(Error::Lease(LeaseError::TooLong {
-                lease: self.least,
-                longest: LONGEST_REST,
-            }));
-        }
-        let request = match self.options.wait {
-            Some(_) => self.options.waiting()?,
-            None => self.options.trying()?,
-        };
-        let queue = self.queue.as_ref().map_err(Clone::clone)?;
-        match queue.acquire(&request).await {
-            Ok(turn) => {
-                turn.hold.set_cooldown(self.least);
-                Ok(Some(JobLockGuard { turn }))
+        self.acquire().await
+    }
+
+    fn acquire(&self) -> BoxFuture<'_, Result<Option<JobLockGuard>, Error>> {
+        Box::pin(async move {
+            if self.min_interval > MAX_COOLDOWN {
+                return Err(Error::Lease(LeaseError::TooLong {
+                    lease: self.min_interval,
+                    max: MAX_COOLDOWN,
+                }));
             }
-            Err(error) if error.is_contention() => Ok(None),
-            Err(error) => Err(error),
-        }
+            let request = match self.options.wait {
+                Some(_) => self.options.waiting()?,
+                None => self.options.trying()?,
+            };
+            match self.queue.get()?.acquire(&request).await {
+                Ok(inner) => {
+                    inner.hold.set_cooldown(self.min_interval);
+                    Ok(Some(JobLockGuard(inner)))
+                }
+                Err(error) if error.is_contention() => Ok(None),
+                Err(error) => Err(error),
+            }
+        })
     }
 
     /// Runs `work`, unless somebody else is at work or has been in this period: then it is `None`, and the work was not started.
@@ -164,13 +157,12 @@ impl JobLock {
     ///
     /// # Cancelling
     /// Dropping the future drops the work. The rest of the least time is kept all the same.
-    pub async fn run<W, F>(&self, work: W) -> Result<Option<RunOutcome<F::Output>>, Error>
-    where
-        W: FnOnce(HoldHandle) -> F,
-        F: Future,
-    {
+    pub async fn run<F: Future>(
+        &self,
+        work: impl FnOnce(HoldHandle) -> F,
+    ) -> Result<Option<RunOutcome<F::Output>>, Error> {
         match self.try_start().await? {
-            Some(guard) => Ok(Some(run_under(guard.turn, work).await)),
+            Some(guard) => Ok(Some(run_under(guard.0, work).await)),
             None => Ok(None),
         }
     }

@@ -1,13 +1,10 @@
-use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::base::token::Token;
-use crate::error::{Error, LossReason};
-use crate::object::hold_handle::{HoldHandle, remaining, token_of};
-use crate::object::holding::hold_methods;
+use crate::error::Error;
+use crate::object::guard::hold_methods;
+use crate::object::hold_handle::token_of;
 use crate::service::guard::GuardInner;
-use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
 
 /// The value that the holder of a [`MultiMutex`](crate::MultiMutex) has in hand. Giving it up frees all names, each with a
@@ -27,40 +24,25 @@ use crate::service::release::Unlocked;
 /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
 /// ```
 #[must_use = "a guard that is not kept frees the locks at once"]
-pub struct MultiMutexGuard {
-    pub(crate) turn: Arc<GuardInner>,
-}
+pub struct MultiMutexGuard(pub(crate) Arc<GuardInner>);
+
+hold_methods!(MultiMutexGuard without name);
 
 impl MultiMutexGuard {
-    pub(crate) fn new(turn: Arc<GuardInner>) -> Self {
-        Self { turn }
-    }
-
     /// The names, sorted, none of them twice.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.turn.hold.members().map(|(name, _)| name)
+        self.0.hold.members().map(|(name, _)| name)
     }
 
     /// The fencing token of one name: send it along with every write to what that name protects. `None` for a name that is
     /// not among those held.
     #[must_use]
     pub fn token(&self, name: impl AsRef<str>) -> Option<Token> {
-        token_of(&self.turn.hold, name.as_ref())
+        token_of(&self.0.hold, name.as_ref())
     }
 
     /// Every name with its fencing token.
     pub fn tokens(&self) -> impl Iterator<Item = (&str, Token)> {
-        self.turn.hold.members()
-    }
-
-    hold_methods!(without name);
-}
-
-impl fmt::Debug for MultiMutexGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MultiMutexGuard")
-            .field("names", &self.turn.hold.target.name)
-            .field("state", &self.state())
-            .finish_non_exhaustive()
+        self.0.hold.members()
     }
 }

@@ -1,24 +1,19 @@
 mod guard;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
 
 pub use guard::MultiMutexGuard;
 
+use super::guard::{RunOutcome, run_under};
 use super::hold_handle::HoldHandle;
-use super::mutex::{RunOutcome, run_under};
 use super::options::{Options, hold_options};
-use crate::base::lease::Lease;
+use super::queue_ref::QueueRef;
 use crate::base::name::Name;
 use crate::error::{Error, NameError};
 use crate::keeper::Keeper;
-use crate::service::core::Core;
-use crate::service::wait_queue::WaitQueue;
-use crate::service::waiting::Polling;
 
 /// The most names in one script, so that it does not keep the server from others for long.
-const MOST_NAMES: usize = 100;
+const MAX_NAMES: usize = 100;
 
 /// Several locks by name, taken together or not at all.
 ///
@@ -54,8 +49,7 @@ const MOST_NAMES: usize = 100;
 #[must_use = "a handle does nothing until it is locked"]
 pub struct MultiMutex {
     options: Options,
-    /// Where callers of this process meet, or why the names cannot be used: told by the first call.
-    queue: Result<Arc<WaitQueue>, Error>,
+    queue: QueueRef,
 }
 
 impl Keeper {
@@ -72,20 +66,15 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn multi_mutex(&self, names: impl IntoIterator<Item: AsRef<str>>) -> MultiMutex {
-        MultiMutex::new(&self.core, names)
+        let names = checked(names).map_err(Error::from);
+        MultiMutex {
+            options: Options::default(),
+            queue: QueueRef(names.map(|names| self.core.queue_of_all(names))),
+        }
     }
 }
 
 impl MultiMutex {
-    pub(crate) fn new(core: &Arc<Core>, names: impl IntoIterator<Item: AsRef<str>>) -> Self {
-        Self {
-            options: Options::default(),
-            queue: checked(names)
-                .map(|names| core.queue_of_all(names))
-                .map_err(Error::from),
-        }
-    }
-
     hold_options!();
 
     /// Acquires all names, waiting for them if need be.
@@ -101,7 +90,7 @@ impl MultiMutex {
     /// Waiting goes on by looking again; as with a single lock, a server that had not heard of the grant can grant it twice.
     pub async fn lock(&self) -> Result<MultiMutexGuard, Error> {
         let request = self.options.waiting()?;
-        Ok(MultiMutexGuard::new(self.queue()?.acquire(&request).await?))
+        Ok(MultiMutexGuard(self.queue.get()?.acquire(&request).await?))
     }
 
     /// Acquires all names if they are all free now: exactly one full attempt.
@@ -113,7 +102,7 @@ impl MultiMutex {
     /// A grant that comes all the same is given back in the background.
     pub async fn try_lock(&self) -> Result<MultiMutexGuard, Error> {
         let request = self.options.trying()?;
-        Ok(MultiMutexGuard::new(self.queue()?.acquire(&request).await?))
+        Ok(MultiMutexGuard(self.queue.get()?.acquire(&request).await?))
     }
 
     /// Runs `work` while all names are held and cancels it when the hold is lost; see [`Mutex::run`](crate::Mutex::run).
@@ -128,35 +117,22 @@ impl MultiMutex {
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
     /// let both = keeper.multi_mutex(["a", "b"]);
-    /// let ran = both.run(|hold| async move { hold.token_of("a") < hold.token_of("b") }).await?;
-    /// assert!(ran.value.is_some() && ran.lost.is_none());
+    /// let outcome = both.run(|hold| async move { hold.token_of("a") < hold.token_of("b") }).await?;
+    /// assert!(outcome.value.is_some() && outcome.lost.is_none());
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
-    pub async fn run<W, F>(&self, work: W) -> Result<RunOutcome<F::Output>, Error>
-    where
-        W: FnOnce(HoldHandle) -> F,
-        F: Future,
-    {
-        Ok(run_under(self.lock().await?.turn, work).await)
-    }
-
-    fn queue(&self) -> Result<&Arc<WaitQueue>, Error> {
-        self.queue.as_ref().map_err(Clone::clone)
+    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<RunOutcome<F::Output>, Error> {
+        Ok(run_under(self.lock().await?.0, work).await)
     }
 }
 
 /// The names, each once and in order, if they can be taken together.
 fn checked(names: impl IntoIterator<Item: AsRef<str>>) -> Result<BTreeSet<Name>, NameError> {
-    let names: BTreeSet<Name> = names
-        .into_iter()
-        .map(|name| Name::new(name.as_ref()))
-        .collect::<Result<_, _>>()?;
+    let names = names.into_iter().map(|name| Name::new(name.as_ref()));
+    let names: BTreeSet<Name> = names.collect::<Result<_, _>>()?;
     match names.len() {
         0 => Err(NameError::NoNames),
-        count if count > MOST_NAMES => Err(NameError::TooMany {
-            count,
-            most: MOST_NAMES,
-        }),
+        count if count > MAX_NAMES => Err(NameError::TooMany { count, max: MAX_NAMES }),
         _ => Ok(names),
     }
 }

@@ -1,11 +1,8 @@
-use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::base::token::Token;
-use crate::error::{Error, LossReason};
-use crate::object::hold_handle::{HoldHandle, remaining};
-use crate::object::holding::hold_methods;
+use crate::error::Error;
+use crate::object::guard::hold_methods;
 use crate::service::guard::GuardInner;
 use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
@@ -30,21 +27,15 @@ use crate::service::release::Unlocked;
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
 #[must_use = "a guard that is not kept frees the lock at once"]
-pub struct MutexGuard {
-    pub(crate) turn: Arc<GuardInner>,
-}
+pub struct MutexGuard(pub(crate) Arc<GuardInner>);
+
+hold_methods!(MutexGuard);
 
 impl MutexGuard {
-    pub(crate) fn new(turn: Arc<GuardInner>) -> Self {
-        Self { turn }
-    }
-
-    hold_methods!();
-
     /// The fencing token of this turn: send it along with every write to what the lock protects.
     #[must_use]
     pub fn token(&self) -> Token {
-        self.turn.token
+        self.0.token
     }
 
     /// Another guard of the same hold, at no cost: the lock is freed when the last of them is given up.
@@ -54,17 +45,7 @@ impl MutexGuard {
     pub fn reenter(&self) -> Result<Self, Error> {
         match self.state() {
             HoldState::Lost(reason) => Err(Error::Lost(reason)),
-            _ => Ok(Self::new(Arc::clone(&self.turn))),
+            _ => Ok(Self(Arc::clone(&self.0))),
         }
-    }
-}
-
-impl fmt::Debug for MutexGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MutexGuard")
-            .field("name", &self.turn.hold.target.name)
-            .field("token", &self.turn.token)
-            .field("state", &self.state())
-            .finish_non_exhaustive()
     }
 }

@@ -1,23 +1,16 @@
-mod force;
 mod guard;
-mod run;
 
-use std::sync::Arc;
-use std::time::Duration;
-
+use super::guard::{RunOutcome, run_under};
+use super::hold_handle::HoldHandle;
 use super::options::{Options, hold_options};
+use super::queue_ref::QueueRef;
 use crate::base::kind::ObjectKind;
-use crate::base::lease::Lease;
-use crate::base::name::Name;
+use crate::base::owner::Owner;
 use crate::engine::{FAIR_MUTEX, FENCED_MUTEX, Layout, MUTEX, ObjectSpec, mutex_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::service::core::Core;
-use crate::service::wait_queue::WaitQueue;
-use crate::service::waiting::{Polling, SPINNING};
+use crate::service::waiting::SPINNING;
 pub use guard::MutexGuard;
-pub use run::RunOutcome;
-pub(crate) use run::run_under;
 
 /// A lock by name, shared by every process that uses the same deployment and layout.
 ///
@@ -46,19 +39,15 @@ pub(crate) use run::run_under;
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until it is locked"]
 pub struct Mutex {
-    core: Arc<Core>,
-    spec: &'static ObjectSpec,
-    options: Options,
-    /// Where callers of this process meet, or why the name cannot be used: told by the first call, so that making a handle
-    /// never fails.
-    queue: Result<Arc<WaitQueue>, Error>,
+    pub(crate) options: Options,
+    pub(crate) queue: QueueRef,
 }
 
 impl Keeper {
     /// The lock of this name. Making the handle costs nothing and asks nobody; a name that cannot be used is told by the
     /// first call on it.
     pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
-        Mutex::new(&self.core, &MUTEX, name.as_ref())
+        Mutex::new(self, &MUTEX, name.as_ref())
     }
 
     /// The lock of this name whose fencing tokens are on Redisson's own token key: Java's fenced lock reads them, and we read
@@ -75,7 +64,7 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn fenced_mutex(&self, name: impl AsRef<str>) -> Mutex {
-        Mutex::new(&self.core, &FENCED_MUTEX, name.as_ref())
+        Mutex::new(self, &FENCED_MUTEX, name.as_ref())
     }
 
     /// The lock of this name that serves callers of all processes in the order in which they came, Java's fair lock included.
@@ -93,7 +82,7 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn fair_mutex(&self, name: impl AsRef<str>) -> Mutex {
-        Mutex::new(&self.core, &FAIR_MUTEX, name.as_ref())
+        Mutex::new(self, &FAIR_MUTEX, name.as_ref())
     }
 
     /// The lock of this name that is waited for by asking again, with pauses that grow from 1 ms to 128 ms, a little of them at
@@ -114,12 +103,10 @@ impl Keeper {
 }
 
 impl Mutex {
-    pub(crate) fn new(core: &Arc<Core>, spec: &'static ObjectSpec, name: &str) -> Self {
+    fn new(keeper: &Keeper, spec: &'static ObjectSpec, name: &str) -> Self {
         Self {
-            core: Arc::clone(core),
-            spec,
             options: Options::default(),
-            queue: Name::new(name).map(|name| core.queue(spec, name)).map_err(Error::from),
+            queue: QueueRef::new(keeper, spec, name),
         }
     }
 
@@ -129,17 +116,13 @@ impl Mutex {
     ///
     /// Only the plain mutex has a layout beside Redisson's: of another kind the first call tells [`Error::NoSuchLayout`].
     pub fn layout(mut self, layout: Layout) -> Self {
-        if self.spec.layout == layout {
-            return self;
-        }
-        if self.spec.kind == ObjectKind::Mutex {
-            self.spec = mutex_in(layout);
-            self.queue = self
-                .queue
-                .map(|known| self.core.queue(self.spec, known.target.name.clone()));
-        } else {
-            let kind = self.spec.kind;
-            self.queue = self.queue.and(Err(Error::NoSuchLayout { kind }));
+        if let Ok(queue) = self.queue.get()
+            && queue.target.spec.layout != layout
+        {
+            self.queue = match queue.target.spec.kind {
+                ObjectKind::Mutex => self.queue.with_spec(mutex_in(layout)),
+                kind => QueueRef(Err(Error::NoSuchLayout { kind })),
+            };
         }
         self
     }
@@ -159,7 +142,7 @@ impl Mutex {
     /// Waiting goes on by looking again; see the type's promise for what a failover does to a hold.
     pub async fn lock(&self) -> Result<MutexGuard, Error> {
         let request = self.options.waiting()?;
-        Ok(MutexGuard::new(self.queue()?.acquire(&request).await?))
+        Ok(MutexGuard(self.queue.get()?.acquire(&request).await?))
     }
 
     /// Acquires the lock if it is free now: exactly one full attempt.
@@ -171,18 +154,75 @@ impl Mutex {
     /// A grant that comes all the same is given back in the background.
     pub async fn try_lock(&self) -> Result<MutexGuard, Error> {
         let request = self.options.trying()?;
-        Ok(MutexGuard::new(self.queue()?.acquire(&request).await?))
+        Ok(MutexGuard(self.queue.get()?.acquire(&request).await?))
     }
 
-    pub(crate) fn queue(&self) -> Result<&Arc<WaitQueue>, Error> {
-        self.queue.as_ref().map_err(Clone::clone)
+    /// Runs `work` under the lock and cancels it when the hold is lost.
+    ///
+    /// The work gets a view of the hold, for its token and its remaining time. Its own value always comes back, beside the
+    /// hold's fate and the outcome of the release. The lock is released only after the work's future is destroyed.
+    ///
+    /// Work that blocks its thread cannot be cancelled: it must look at [`HoldHandle::state`] itself.
+    ///
+    /// # Errors
+    /// Those of [`lock`](Self::lock), if the lock was not acquired: the work was not started then.
+    ///
+    /// # Cancelling
+    /// Dropping the future drops the work, then frees the lock in the background.
+    ///
+    /// ```
+    /// # async fn example() -> Result<(), lockkeeper::Error> {
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// let outcome = keeper.mutex("report").run(|hold| async move { hold.token().get() }).await?;
+    /// assert!(outcome.value.is_some() && outcome.lost.is_none());
+    /// # Ok(()) }
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
+    /// ```
+    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<RunOutcome<F::Output>, Error> {
+        Ok(run_under(self.lock().await?.0, work).await)
     }
 
-    pub(crate) fn core(&self) -> &Arc<Core> {
-        &self.core
+    /// Frees the lock whoever holds it, and wakes who waits for it. Tells whether it was held.
+    ///
+    /// The holder learns of it at its next renewal, at the latest at its deadline; until then two may act at once, and only
+    /// the [fencing token](crate::Token) tells them apart. For an operator, not for a program.
+    ///
+    /// # Errors
+    /// [`Error::WrongKind`] if the key is something else, which is left alone; [`Error::Name`], [`Error::Unreachable`],
+    /// [`Error::Refused`].
+    pub async fn force_unlock(&self) -> Result<bool, Error> {
+        self.queue.force_release(None).await
     }
 
-    pub(crate) fn options(&self) -> &Options {
-        &self.options
+    /// Frees the lock if this owner still has it, as [`Keeper::inspect`](crate::Keeper::inspect) told it, and leaves it to anybody else. Tells whether it was
+    /// so: what an operator saw may be over by the time that it is acted on.
+    ///
+    /// What [`force_unlock`](Self::force_unlock) says of the holder holds here too. For an operator, not for a program.
+    ///
+    /// # Errors
+    /// Those of [`force_unlock`](Self::force_unlock); [`Error::OutcomeUnknown`] if the hold has ended and a reply was lost, so that it is
+    /// not known whether this call ended it.
+    ///
+    /// # Cancelling
+    /// It may or may not have been freed.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// let mutex = keeper.mutex("job");
+    /// let stuck = mutex.lock().await?;
+    /// let seen = &keeper.inspect("job").await?.holders[0].owner;
+    /// assert!(mutex.force_unlock_from(seen).await?);
+    /// let next = mutex.lock().await?;
+    /// assert!(!mutex.force_unlock_from(seen).await?);
+    /// # drop((stuck, next));
+    /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    pub async fn force_unlock_from(&self, owner: &str) -> Result<bool, Error> {
+        if self.queue.get()?.target.spec.layout == Layout::Redisson && !owner.contains(':') {
+            // Nobody's: other objects keep something else under such a field.
+            return Ok(false);
+        }
+        self.queue.force_release(Some(Owner::from_text(owner))).await
     }
 }

@@ -1,16 +1,14 @@
-use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+
+use futures_util::future::BoxFuture;
 
 use crate::base::token::Token;
-use crate::engine::{ObjectSpec, READER, WRITER};
-use crate::error::{Error, LossReason};
-use crate::object::hold_handle::{HoldHandle, remaining};
-use crate::object::holding::hold_methods;
+use crate::engine::{READER, WRITER};
+use crate::error::Error;
+use crate::object::guard::hold_methods;
+use crate::object::queue_ref::sibling;
 use crate::service::guard::GuardInner;
-use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
-use crate::service::wait_queue::WaitQueue;
 
 /// The value that a reader of a [`RwLock`](crate::RwLock) has in hand. Giving it up ends the read hold.
 ///
@@ -27,17 +25,11 @@ use crate::service::wait_queue::WaitQueue;
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
 #[must_use = "a guard that is not kept frees the lock at once"]
-pub struct RwLockReadGuard {
-    pub(crate) turn: Arc<GuardInner>,
-}
+pub struct RwLockReadGuard(pub(crate) Arc<GuardInner>);
+
+hold_methods!(RwLockReadGuard);
 
 impl RwLockReadGuard {
-    pub(crate) fn new(turn: Arc<GuardInner>) -> Self {
-        Self { turn }
-    }
-
-    hold_methods!();
-
     /// Makes the only reader the writer, in one step: nobody else wrote since the read lock was taken. It never waits, so that
     /// two readers who both try cannot block each other; both are refused. The write hold begins with the whole lease again, and with a
     /// fencing token of its own.
@@ -69,15 +61,21 @@ impl RwLockReadGuard {
     /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
     /// ```
     pub async fn try_upgrade(self) -> Result<RwLockWriteGuard, (Self, Error)> {
-        let queue = Arc::clone(&self.turn.queue);
-        if queue.target.spec == &WRITER {
-            return Ok(RwLockWriteGuard::new(self.turn));
-        }
-        let writing = other_side(&queue, &WRITER);
-        match queue.upgrade(self.turn, &writing).await {
-            Ok(turn) => Ok(RwLockWriteGuard::new(turn)),
-            Err((turn, error)) => Err((Self::new(turn), error)),
-        }
+        self.into_writer().await
+    }
+
+    fn into_writer(self) -> BoxFuture<'static, Result<RwLockWriteGuard, (Self, Error)>> {
+        Box::pin(async move {
+            let queue = Arc::clone(&self.0.queue);
+            if queue.target.spec == &WRITER {
+                return Ok(RwLockWriteGuard(self.0));
+            }
+            let writing = sibling(&queue, &WRITER);
+            match queue.upgrade(self.0, &writing).await {
+                Ok(inner) => Ok(RwLockWriteGuard(inner)),
+                Err((inner, error)) => Err((Self(inner), error)),
+            }
+        })
     }
 }
 
@@ -96,21 +94,15 @@ impl RwLockReadGuard {
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
 #[must_use = "a guard that is not kept frees the lock at once"]
-pub struct RwLockWriteGuard {
-    pub(crate) turn: Arc<GuardInner>,
-}
+pub struct RwLockWriteGuard(pub(crate) Arc<GuardInner>);
+
+hold_methods!(RwLockWriteGuard);
 
 impl RwLockWriteGuard {
-    pub(crate) fn new(turn: Arc<GuardInner>) -> Self {
-        Self { turn }
-    }
-
-    hold_methods!();
-
     /// The fencing token: send it along with every write to what the lock protects.
     #[must_use]
     pub fn token(&self) -> Token {
-        self.turn.token
+        self.0.token
     }
 
     /// Makes the writer a reader, in one step: nobody else writes in between, and readers who wait are woken.
@@ -129,31 +121,14 @@ impl RwLockWriteGuard {
     /// # Failover
     /// As for any hold: see [`RwLock`](crate::RwLock).
     pub async fn downgrade(self) -> Result<RwLockReadGuard, Error> {
-        let queue = Arc::clone(&self.turn.queue);
-        let reading = other_side(&queue, &READER);
-        queue.downgrade(self.turn, &reading).await.map(RwLockReadGuard::new)
+        self.into_reader().await
     }
-}
 
-fn other_side(queue: &WaitQueue, kind: &'static ObjectSpec) -> Arc<WaitQueue> {
-    queue.core.queue(kind, queue.target.name.clone())
-}
-
-impl fmt::Debug for RwLockReadGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RwLockReadGuard")
-            .field("name", &self.turn.hold.target.name)
-            .field("state", &self.state())
-            .finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for RwLockWriteGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RwLockWriteGuard")
-            .field("name", &self.turn.hold.target.name)
-            .field("token", &self.turn.token)
-            .field("state", &self.state())
-            .finish_non_exhaustive()
+    fn into_reader(self) -> BoxFuture<'static, Result<RwLockReadGuard, Error>> {
+        Box::pin(async move {
+            let queue = Arc::clone(&self.0.queue);
+            let reading = sibling(&queue, &READER);
+            queue.downgrade(self.0, &reading).await.map(RwLockReadGuard)
+        })
     }
 }

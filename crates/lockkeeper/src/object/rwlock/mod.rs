@@ -1,22 +1,12 @@
-mod force;
 mod guard;
-mod reentry;
-
-use std::sync::Arc;
-use std::time::Duration;
 
 pub use guard::{RwLockReadGuard, RwLockWriteGuard};
-pub(crate) use reentry::{read_inside, write_inside};
 
 use super::options::{Options, hold_options};
-use crate::base::lease::Lease;
-use crate::base::name::Name;
+use super::queue_ref::QueueRef;
 use crate::engine::{READER, WRITER};
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::service::core::Core;
-use crate::service::wait_queue::WaitQueue;
-use crate::service::waiting::Polling;
 
 /// A read-write lock by name, shared by every process that uses the same deployment, and with Java's `RReadWriteLock`: any
 /// number of readers, or one writer.
@@ -62,17 +52,9 @@ use crate::service::waiting::Polling;
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until it is locked"]
 pub struct RwLock {
-    core: Arc<Core>,
-    options: Options,
-    /// Where callers of this process meet, or why the name cannot be used.
-    sides: Result<Sides, Error>,
-}
-
-/// Where readers and writers of this process meet.
-#[derive(Clone, Debug)]
-pub(crate) struct Sides {
-    pub(crate) reading: Arc<WaitQueue>,
-    pub(crate) writing: Arc<WaitQueue>,
+    pub(crate) options: Options,
+    pub(crate) readers: QueueRef,
+    pub(crate) writers: QueueRef,
 }
 
 impl Keeper {
@@ -86,23 +68,16 @@ impl Keeper {
     /// # drop(reader); Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn rwlock(&self, name: impl AsRef<str>) -> RwLock {
-        RwLock::new(&self.core, name.as_ref())
+        let readers = QueueRef::new(self, &READER, name.as_ref());
+        RwLock {
+            options: Options::default(),
+            writers: readers.with_spec(&WRITER),
+            readers,
+        }
     }
 }
 
 impl RwLock {
-    pub(crate) fn new(core: &Arc<Core>, name: &str) -> Self {
-        let sides = |name: Name| Sides {
-            reading: core.queue(&READER, name.clone()),
-            writing: core.queue(&WRITER, name),
-        };
-        Self {
-            core: Arc::clone(core),
-            options: Options::default(),
-            sides: Name::new(name).map(sides).map_err(Error::from),
-        }
-    }
-
     hold_options!();
 
     /// Comes in as a reader, waiting while a writer is in or waits.
@@ -123,7 +98,7 @@ impl RwLock {
     /// Waiting goes on by looking again; see the type's promise for what a failover does to a hold.
     pub async fn read(&self) -> Result<RwLockReadGuard, Error> {
         let request = self.options.waiting()?;
-        Ok(RwLockReadGuard::new(self.sides()?.reading.acquire(&request).await?))
+        Ok(RwLockReadGuard(self.readers.get()?.acquire(&request).await?))
     }
 
     /// Comes in as a reader if that is possible now: exactly one full attempt.
@@ -135,7 +110,7 @@ impl RwLock {
     /// A grant that comes all the same is given back in the background.
     pub async fn try_read(&self) -> Result<RwLockReadGuard, Error> {
         let request = self.options.trying()?;
-        Ok(RwLockReadGuard::new(self.sides()?.reading.acquire(&request).await?))
+        Ok(RwLockReadGuard(self.readers.get()?.acquire(&request).await?))
     }
 
     /// Comes in as the writer, waiting for all others to go.
@@ -153,7 +128,7 @@ impl RwLock {
     /// Waiting goes on by looking again; see the type's promise for what a failover does to a hold.
     pub async fn write(&self) -> Result<RwLockWriteGuard, Error> {
         let request = self.options.waiting()?;
-        Ok(RwLockWriteGuard::new(self.sides()?.writing.acquire(&request).await?))
+        Ok(RwLockWriteGuard(self.writers.get()?.acquire(&request).await?))
     }
 
     /// Comes in as the writer if nobody else is in: exactly one full attempt.
@@ -166,18 +141,27 @@ impl RwLock {
     /// A grant that comes all the same is given back in the background.
     pub async fn try_write(&self) -> Result<RwLockWriteGuard, Error> {
         let request = self.options.trying()?;
-        Ok(RwLockWriteGuard::new(self.sides()?.writing.acquire(&request).await?))
+        Ok(RwLockWriteGuard(self.writers.get()?.acquire(&request).await?))
     }
 
-    pub(crate) fn sides(&self) -> Result<&Sides, Error> {
-        self.sides.as_ref().map_err(Clone::clone)
+    /// Frees the lock of all its readers, whoever they are, and wakes who waits. Tells whether there were any; a writer is left
+    /// alone.
+    ///
+    /// What [`Mutex::force_unlock`](crate::Mutex::force_unlock) says of holders holds here too. For an operator, not for a program.
+    ///
+    /// # Errors
+    /// Those of [`Mutex::force_unlock`](crate::Mutex::force_unlock).
+    pub async fn force_unlock_read(&self) -> Result<bool, Error> {
+        self.readers.force_release(None).await
     }
 
-    pub(crate) fn core(&self) -> &Arc<Core> {
-        &self.core
-    }
-
-    pub(crate) fn options(&self) -> &Options {
-        &self.options
+    /// Frees the lock of its writer, whoever that is, and wakes who waits. Tells whether there was one; readers are left alone.
+    ///
+    /// What [`Mutex::force_unlock`](crate::Mutex::force_unlock) says of holders holds here too. For an operator, not for a program.
+    ///
+    /// # Errors
+    /// Those of [`Mutex::force_unlock`](crate::Mutex::force_unlock).
+    pub async fn force_unlock_write(&self) -> Result<bool, Error> {
+        self.writers.force_release(None).await
     }
 }

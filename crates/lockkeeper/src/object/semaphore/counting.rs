@@ -1,13 +1,12 @@
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Place, checked};
+use super::operations::{self, checked};
 use crate::base::lease::Lease;
 use crate::engine::{Action, COUNTING_SEMAPHORE, IDEMPOTENCY_TTL};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::object::options::Options;
-use crate::service::core::Core;
+use crate::object::queue_ref::QueueRef;
 use crate::service::request::Request;
 use crate::service::waiting::Polling;
 
@@ -42,7 +41,7 @@ use crate::service::waiting::Polling;
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until a permit is acquired"]
 pub struct CountingSemaphore {
-    place: Place,
+    queue: QueueRef,
     options: Options,
 }
 
@@ -60,14 +59,8 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn counting_semaphore(&self, name: impl AsRef<str>) -> CountingSemaphore {
-        CountingSemaphore::new(&self.core, name.as_ref())
-    }
-}
-
-impl CountingSemaphore {
-    pub(crate) fn new(core: &Arc<Core>, name: &str) -> Self {
-        Self {
-            place: Place::new(core, &COUNTING_SEMAPHORE, name),
+        CountingSemaphore {
+            queue: QueueRef::new(self, &COUNTING_SEMAPHORE, name.as_ref()),
             options: Options {
                 // A grant is nobody's until its caller has taken it: for so long the server remembers whom it was for.
                 lease: Lease::fixed(Duration::from_millis(IDEMPOTENCY_TTL)),
@@ -75,7 +68,9 @@ impl CountingSemaphore {
             },
         }
     }
+}
 
+impl CountingSemaphore {
     /// Sets how long a call that waits may take; by default for ever. Zero means exactly one full attempt.
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
@@ -115,13 +110,13 @@ impl CountingSemaphore {
 
     async fn take(&self, permits: u32, request: Request) -> Result<(), Error> {
         checked(permits)?;
-        let queue = self.place.queue()?;
+        let queue = self.queue.get()?;
         if permits == 0 {
             return Ok(());
         }
-        let turn = queue.acquire(&request.of(permits)).await?;
+        let inner = queue.acquire(&request.of(permits)).await?;
         // From here on they are the caller's own.
-        queue.forget(&turn)
+        queue.forget(&inner)
     }
 
     /// Gives so many permits back, and wakes who waits for them. Nobody checks that they were taken: what is given back too often
@@ -134,11 +129,11 @@ impl CountingSemaphore {
     /// They may or may not have been given back.
     pub async fn release(&self, permits: u32) -> Result<(), Error> {
         checked(permits)?;
-        self.place.target()?;
+        self.queue.get()?;
         if permits == 0 {
             return Ok(());
         }
-        self.place.add(permits.into()).await
+        operations::add(&self.queue, permits.into()).await
     }
 
     /// As [`release`](Self::release), but does nothing if the semaphore was never set or was removed; tells whether it was there.
@@ -150,7 +145,7 @@ impl CountingSemaphore {
     /// As [`release`](Self::release).
     pub async fn release_if_exists(&self, permits: u32) -> Result<bool, Error> {
         checked(permits)?;
-        self.place.target()?;
+        self.queue.get()?;
         if permits == 0 {
             return Ok(false);
         }
@@ -158,7 +153,8 @@ impl CountingSemaphore {
             permits: permits.into(),
             if_there: true,
         };
-        Ok(self.place.change(action, "giving permits back").await? == 1)
+        let released = operations::perform(&self.queue, action, "releasing permits").await?;
+        Ok(released.number() == 1)
     }
 
     /// Sets the number of permits if it was never set; tells whether it did.
@@ -170,10 +166,10 @@ impl CountingSemaphore {
     /// # Cancelling
     /// The number may or may not have been set.
     pub async fn try_set_permits(&self, permits: u32) -> Result<bool, Error> {
-        self.place.try_set(permits, None).await
+        operations::try_set(&self.queue, permits, None).await
     }
 
-    /// As [`try_set_permits`](Self::try_set_permits), for a semaphore that ends by itself after `life`.
+    /// As [`try_set_permits`](Self::try_set_permits), for a semaphore that ends by itself after `ttl`.
     ///
     /// # Errors
     /// [`Error::Permits`] for a life below a millisecond or beyond a year; else those of
@@ -181,8 +177,8 @@ impl CountingSemaphore {
     ///
     /// # Cancelling
     /// As [`try_set_permits`](Self::try_set_permits).
-    pub async fn try_set_permits_for(&self, permits: u32, life: Duration) -> Result<bool, Error> {
-        self.place.try_set(permits, Some(life)).await
+    pub async fn try_set_permits_for(&self, permits: u32, ttl: Duration) -> Result<bool, Error> {
+        operations::try_set(&self.queue, permits, Some(ttl)).await
     }
 
     /// Adds permits, or takes some away if the number is negative: the number may fall below zero. A semaphore that was never set
@@ -194,7 +190,7 @@ impl CountingSemaphore {
     /// # Cancelling
     /// As [`release`](Self::release).
     pub async fn add_permits(&self, permits: i32) -> Result<(), Error> {
-        self.place.add(permits.into()).await
+        operations::add(&self.queue, permits.into()).await
     }
 
     /// Takes all permits that are available now, and tells how many.
@@ -205,7 +201,7 @@ impl CountingSemaphore {
     /// # Cancelling
     /// They may or may not have been taken.
     pub async fn drain_permits(&self) -> Result<u32, Error> {
-        self.place.drain().await
+        operations::drain(&self.queue).await
     }
 
     /// How many permits are available; may be below zero.
@@ -216,7 +212,7 @@ impl CountingSemaphore {
     /// # Cancelling
     /// Nothing changes.
     pub async fn available_permits(&self) -> Result<i64, Error> {
-        Ok(self.place.count().await?.0)
+        Ok(operations::count(&self.queue).await?.0)
     }
 
     /// Removes the semaphore; tells whether there was one. Who waits goes on waiting, until permits are set again.
@@ -227,6 +223,6 @@ impl CountingSemaphore {
     /// # Cancelling
     /// It may or may not have been removed.
     pub async fn remove(&self) -> Result<bool, Error> {
-        self.place.remove().await
+        operations::remove(&self.queue).await
     }
 }

@@ -1,14 +1,14 @@
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 
 use super::Semaphore;
 use crate::base::owner::Owner;
 use crate::engine::Inspect;
 use crate::error::{Error, PermitsError};
-use crate::service::force::{end_hold, force_release_from, log_all_ended};
+use crate::service::force::{end_hold, log_all_ended};
 use crate::service::operation::ask_once;
 
 /// How many permits are given back at once: each by a step of its own.
-const AT_ONCE: usize = 100;
+const MAX_CONCURRENT_RELEASES: usize = 100;
 
 impl Semaphore {
     /// Gives one permit back whoever holds it, by its id as [`Keeper::inspect`](crate::Keeper::inspect) tells it, and wakes who can go now. Tells whether
@@ -39,8 +39,7 @@ impl Semaphore {
     /// ```
     pub async fn force_release(&self, id: &str) -> Result<bool, Error> {
         let id = Owner::of_permit(id).ok_or(PermitsError::Id)?;
-        let target = self.target()?;
-        force_release_from(self.core(), target, &id).await
+        self.queue.force_release(Some(id)).await
     }
 
     /// Gives all permits back that are held now, whoever holds them, and tells how many. What
@@ -52,28 +51,27 @@ impl Semaphore {
     /// # Cancelling
     /// Some may have been given back.
     pub async fn force_release_all(&self) -> Result<u64, Error> {
-        let target = self.target()?;
-        log_all_ended(target);
-        // Also where nobody holds any: what is no such semaphore is told as such.
-        self.available_permits().await?;
-        let found = ask_once(
-            self.core(),
-            Inspect(target.name.clone()),
-            "inspecting",
-            &target.name,
-            target.spec.kind,
-        );
-        let held = found.await?.holders;
-        let mut given_back = 0;
-        for some in held.chunks(AT_ONCE) {
-            let ids: Vec<Owner> = some
-                .iter()
-                .filter_map(|holder| Owner::of_permit(&holder.owner))
-                .collect();
-            let steps = ids.iter().map(|id| end_hold(self.core(), target, id));
-            let freed = try_join_all(steps).await?;
-            given_back += freed.into_iter().filter(|freed| *freed).count() as u64;
-        }
-        Ok(given_back)
+        self.end_all_holds().await
+    }
+
+    fn end_all_holds(&self) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            let queue = self.queue.get()?;
+            let (core, target) = (&queue.core, &queue.target);
+            log_all_ended(target);
+            // Also where nobody holds any: what is no such semaphore is told as such.
+            self.available_permits().await?;
+            let inspect = Inspect(target.name.clone());
+            let found = ask_once(core, inspect, "inspecting", &target.name, target.spec.kind).await?;
+            let holders = found.holders.iter();
+            let ids: Vec<Owner> = holders.filter_map(|holder| Owner::of_permit(&holder.owner)).collect();
+            let mut released = 0;
+            for batch in ids.chunks(MAX_CONCURRENT_RELEASES) {
+                let steps = batch.iter().map(|id| end_hold(core, target, id));
+                let freed = try_join_all(steps).await?;
+                released += freed.into_iter().filter(|freed| *freed).count() as u64;
+            }
+            Ok(released)
+        })
     }
 }

@@ -1,30 +1,22 @@
 mod counting;
 mod force;
+mod operations;
 mod permit;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 pub use counting::CountingSemaphore;
 pub use permit::SemaphorePermit;
 
 use super::options::{Options, hold_options};
-use crate::base::lease::Lease;
-use crate::base::name::Name;
-use crate::engine::{Action, ObjectSpec, Outcome, SEMAPHORE, Target};
+use super::queue_ref::QueueRef;
+use crate::engine::{Action, SEMAPHORE};
 use crate::error::{Error, PermitsError};
 use crate::keeper::Keeper;
-use crate::service::core::Core;
-use crate::service::operation::operate;
 use crate::service::request::Request;
-use crate::service::wait_queue::WaitQueue;
-use crate::service::waiting::Polling;
 
 /// The most permits in one hold: each has an id of its own, and one step takes or renews them all.
-const MOST_HELD: u32 = 1_000;
-
-/// The largest number of permits: Java counts them in 32 bits.
-const MOST_PERMITS: u32 = i32::MAX.cast_unsigned();
+const MAX_HELD: u32 = 1_000;
 
 /// A number of permits by name, shared by every process: at most that many are held at a time. Each is leased.
 ///
@@ -61,7 +53,7 @@ const MOST_PERMITS: u32 = i32::MAX.cast_unsigned();
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until a permit is acquired"]
 pub struct Semaphore {
-    place: Place,
+    queue: QueueRef,
     options: Options,
 }
 
@@ -78,18 +70,14 @@ impl Keeper {
     /// # drop(permit); Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn semaphore(&self, name: impl AsRef<str>) -> Semaphore {
-        Semaphore::new(&self.core, name.as_ref())
+        Semaphore {
+            options: Options::default(),
+            queue: QueueRef::new(self, &SEMAPHORE, name.as_ref()),
+        }
     }
 }
 
 impl Semaphore {
-    pub(crate) fn new(core: &Arc<Core>, name: &str) -> Self {
-        Self {
-            place: Place::new(core, &SEMAPHORE, name),
-            options: Options::default(),
-        }
-    }
-
     hold_options!();
 
     /// Acquires one permit, waiting for it if need be.
@@ -142,14 +130,11 @@ impl Semaphore {
     async fn take(&self, permits: u32, request: Request) -> Result<SemaphorePermit, Error> {
         match permits {
             0 => return Err(PermitsError::None.into()),
-            1..=MOST_HELD => {}
-            wanted => {
-                let most = MOST_HELD;
-                return Err(PermitsError::TooMany { wanted, most }.into());
-            }
+            1..=MAX_HELD => {}
+            wanted => return Err(PermitsError::TooMany { wanted, max: MAX_HELD }.into()),
         }
-        let turn = self.place.queue()?.acquire(&request.of(permits)).await?;
-        Ok(SemaphorePermit::new(turn))
+        let inner = self.queue.get()?.acquire(&request.of(permits)).await?;
+        Ok(SemaphorePermit(inner))
     }
 
     /// Sets the number of permits if it was never set; tells whether it did. What is set stays until it is
@@ -162,10 +147,10 @@ impl Semaphore {
     /// # Cancelling
     /// The number may or may not have been set.
     pub async fn try_set_permits(&self, permits: u32) -> Result<bool, Error> {
-        self.place.try_set(permits, None).await
+        operations::try_set(&self.queue, permits, None).await
     }
 
-    /// As [`try_set_permits`](Self::try_set_permits), for a semaphore that ends by itself after `life`, whoever holds permits of
+    /// As [`try_set_permits`](Self::try_set_permits), for a semaphore that ends by itself after `ttl`, whoever holds permits of
     /// it: for names that are used once.
     ///
     /// # Errors
@@ -173,8 +158,8 @@ impl Semaphore {
     ///
     /// # Cancelling
     /// As [`try_set_permits`](Self::try_set_permits).
-    pub async fn try_set_permits_for(&self, permits: u32, life: Duration) -> Result<bool, Error> {
-        self.place.try_set(permits, Some(life)).await
+    pub async fn try_set_permits_for(&self, permits: u32, ttl: Duration) -> Result<bool, Error> {
+        operations::try_set(&self.queue, permits, Some(ttl)).await
     }
 
     /// Sets the number of permits, those that are held counted in. If more are held than that, the number that is available is
@@ -186,8 +171,8 @@ impl Semaphore {
     /// # Cancelling
     /// The number may or may not have been set.
     pub async fn set_permits(&self, permits: u32) -> Result<(), Error> {
-        let action = Action::SetPermits(checked(permits)?);
-        self.place.change(action, "setting permits").await?;
+        let action = Action::SetPermits(operations::checked(permits)?);
+        operations::perform(&self.queue, action, "setting permits").await?;
         Ok(())
     }
 
@@ -199,7 +184,7 @@ impl Semaphore {
     /// # Cancelling
     /// They may or may not have been added.
     pub async fn add_permits(&self, permits: i32) -> Result<(), Error> {
-        self.place.add(permits.into()).await
+        operations::add(&self.queue, permits.into()).await
     }
 
     /// Takes away all permits that are available now, and tells how many. They are nobody's: the semaphore has so many less,
@@ -211,7 +196,7 @@ impl Semaphore {
     /// # Cancelling
     /// They may or may not have been taken away.
     pub async fn drain_permits(&self) -> Result<u32, Error> {
-        self.place.drain().await
+        operations::drain(&self.queue).await
     }
 
     /// How many permits are available; below zero if the number was lowered by more than were available.
@@ -222,7 +207,7 @@ impl Semaphore {
     /// # Cancelling
     /// Nothing changes.
     pub async fn available_permits(&self) -> Result<i64, Error> {
-        Ok(self.place.count().await?.0)
+        Ok(operations::count(&self.queue).await?.0)
     }
 
     /// How many permits are held, by whichever process.
@@ -233,7 +218,7 @@ impl Semaphore {
     /// # Cancelling
     /// Nothing changes.
     pub async fn acquired_permits(&self) -> Result<i64, Error> {
-        Ok(self.place.count().await?.1)
+        Ok(operations::count(&self.queue).await?.1)
     }
 
     /// How many permits there are, available and held together.
@@ -244,7 +229,7 @@ impl Semaphore {
     /// # Cancelling
     /// Nothing changes.
     pub async fn permits(&self) -> Result<i64, Error> {
-        let (available, acquired) = self.place.count().await?;
+        let (available, acquired) = operations::count(&self.queue).await?;
         Ok(available + acquired)
     }
 
@@ -257,95 +242,6 @@ impl Semaphore {
     /// # Cancelling
     /// It may or may not have been removed.
     pub async fn remove(&self) -> Result<bool, Error> {
-        self.place.remove().await
+        operations::remove(&self.queue).await
     }
-
-    pub(crate) const fn core(&self) -> &Arc<Core> {
-        &self.place.core
-    }
-
-    pub(crate) fn target(&self) -> Result<&Arc<Target>, Error> {
-        self.place.target()
-    }
-}
-
-/// Where callers of this process meet for a semaphore of either kind, and what both can do beside being acquired.
-#[derive(Clone, Debug)]
-struct Place {
-    core: Arc<Core>,
-    /// Or why the name cannot be used: told by the first call, so that making a handle never fails.
-    queue: Result<Arc<WaitQueue>, Error>,
-}
-
-impl Place {
-    fn new(core: &Arc<Core>, kind: &'static ObjectSpec, name: &str) -> Self {
-        Self {
-            core: Arc::clone(core),
-            queue: Name::new(name).map(|name| core.queue(kind, name)).map_err(Error::from),
-        }
-    }
-
-    fn queue(&self) -> Result<&Arc<WaitQueue>, Error> {
-        self.queue.as_ref().map_err(Clone::clone)
-    }
-
-    fn target(&self) -> Result<&Arc<Target>, Error> {
-        Ok(&self.queue()?.target)
-    }
-
-    async fn change(&self, action: Action, doing: &'static str) -> Result<i64, Error> {
-        let outcome = operate(&self.core, self.target()?, action, doing).await?;
-        Ok(outcome.number())
-    }
-
-    async fn try_set(&self, permits: u32, life: Option<Duration>) -> Result<bool, Error> {
-        let permits = checked(permits)?;
-        let life = match life.map(|life| u64::try_from(life.as_millis()).unwrap_or(u64::MAX)) {
-            Some(life) if !(1..=LONGEST_LIFE).contains(&life) => return Err(PermitsError::Life.into()),
-            life => life,
-        };
-        let set = self
-            .change(Action::TrySetPermits { permits, life }, "setting permits")
-            .await?;
-        Ok(set == 1)
-    }
-
-    async fn add(&self, permits: i64) -> Result<(), Error> {
-        let if_there = false;
-        self.change(Action::AddPermits { permits, if_there }, "adding permits")
-            .await?;
-        Ok(())
-    }
-
-    async fn drain(&self) -> Result<u32, Error> {
-        let taken = self.change(Action::DrainPermits, "draining permits").await?;
-        Ok(u32::try_from(taken).unwrap_or(u32::MAX))
-    }
-
-    /// What is available, and what is held.
-    async fn count(&self) -> Result<(i64, i64), Error> {
-        match operate(&self.core, self.target()?, Action::CountPermits, "counting permits").await? {
-            Outcome::Permits { available, acquired } => Ok((available, acquired)),
-            other => Ok((other.number(), 0)),
-        }
-    }
-
-    async fn remove(&self) -> Result<bool, Error> {
-        let removed = self.change(Action::RemovePermits, "removing a semaphore").await?;
-        Ok(removed == 1)
-    }
-}
-
-/// The longest life of a semaphore in milliseconds: a year.
-const LONGEST_LIFE: u64 = 365 * 24 * 60 * 60 * 1000;
-
-/// A number of permits that Java can count too.
-fn checked(permits: u32) -> Result<u64, PermitsError> {
-    if permits > MOST_PERMITS {
-        return Err(PermitsError::TooMany {
-            wanted: permits,
-            most: MOST_PERMITS,
-        });
-    }
-    Ok(permits.into())
 }

@@ -1,12 +1,8 @@
-use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
-use crate::error::{Error, LossReason};
-use crate::object::hold_handle::{HoldHandle, remaining};
-use crate::object::holding::hold_methods;
+use crate::error::Error;
+use crate::object::guard::hold_methods;
 use crate::service::guard::GuardInner;
-use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
 
 /// One or more permits of a [`Semaphore`](crate::Semaphore), held together. Giving it up makes them available again.
@@ -30,17 +26,11 @@ use crate::service::release::Unlocked;
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
 #[must_use = "a permit that is not kept is given back at once"]
-pub struct SemaphorePermit {
-    pub(crate) turn: Arc<GuardInner>,
-}
+pub struct SemaphorePermit(pub(crate) Arc<GuardInner>);
+
+hold_methods!(SemaphorePermit);
 
 impl SemaphorePermit {
-    pub(crate) fn new(turn: Arc<GuardInner>) -> Self {
-        Self { turn }
-    }
-
-    hold_methods!();
-
     /// How many permits are held.
     #[must_use]
     pub fn permits(&self) -> usize {
@@ -50,16 +40,6 @@ impl SemaphorePermit {
     /// The ids of the permits, as Redisson shows them: 32 hex digits each. Whoever knows one can give the permit back: keep them
     /// out of logs.
     pub fn ids(&self) -> impl Iterator<Item = &str> {
-        self.turn.hold.owner.permits()
-    }
-}
-
-impl fmt::Debug for SemaphorePermit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SemaphorePermit")
-            .field("name", &self.turn.hold.target.name)
-            .field("permits", &self.permits())
-            .field("state", &self.state())
-            .finish_non_exhaustive()
+        self.0.hold.owner.permits()
     }
 }

@@ -492,7 +492,7 @@ async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
     let before = keeper.round_trips();
     let many = PartiesError::TooMany {
         wanted: 10_001,
-        most: 10_000,
+        max: 10_000,
     };
     assert_eq!(
         keeper.barrier("x", 0).wait().await,

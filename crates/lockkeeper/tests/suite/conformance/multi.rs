@@ -450,7 +450,7 @@ async fn names_are_checked_before_anything_is_sent(stage: Stage) {
     let many: Vec<String> = (0..101).map(|number| number.to_string()).collect();
     for (names, expected) in [
         (Vec::from(none.map(String::from)), NameError::NoNames),
-        (many.clone(), NameError::TooMany { count: 101, most: 100 }),
+        (many.clone(), NameError::TooMany { count: 101, max: 100 }),
         (vec!["a".to_owned(), String::new()], NameError::Empty),
         (vec!["a{b".to_owned()], NameError::Braces),
     ] {

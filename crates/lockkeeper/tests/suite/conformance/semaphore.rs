@@ -172,7 +172,7 @@ async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
         semaphore.try_acquire_many(1001).await,
         Err(Error::Permits(PermitsError::TooMany {
             wanted: 1001,
-            most: 1000
+            max: 1000
         }))
     ));
     assert!(matches!(
@@ -182,7 +182,7 @@ async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
     for life in [Duration::ZERO, Duration::from_micros(900), Duration::MAX] {
         assert!(matches!(
             semaphore.try_set_permits_for(1, life).await,
-            Err(Error::Permits(PermitsError::Life))
+            Err(Error::Permits(PermitsError::Ttl))
         ));
     }
     assert!(matches!(

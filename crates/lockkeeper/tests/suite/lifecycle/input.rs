@@ -263,10 +263,7 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
     }
     assert_eq!(
         keeper.mutex(&too_long).try_lock().await.unwrap_err(),
-        Error::Name(NameError::TooLong {
-            length: 513,
-            longest: 512
-        })
+        Error::Name(NameError::TooLong { length: 513, max: 512 })
     );
     assert_eq!(keeper.round_trips(), sent, "nothing was sent");
 }

@@ -31,8 +31,8 @@ mod tests {
     use crate::error::Error;
 
     #[test]
-    fn times_are_told_to_the_millisecond() {
-        for (nanos, told) in [
+    fn durations_are_rounded_up_to_milliseconds() {
+        for (nanos, expected) in [
             (303_013_198, "304ms"),
             (303_000_000, "303ms"),
             (999_999_999, "1s"),
@@ -42,7 +42,10 @@ mod tests {
                 name: "job".to_owned(),
                 waited: Duration::from_nanos(nanos),
             };
-            assert_eq!(error.to_string(), format!("timed out after {told} waiting for \"job\""));
+            assert_eq!(
+                error.to_string(),
+                format!("timed out after {expected} waiting for \"job\"")
+            );
         }
     }
 
