@@ -1,6 +1,8 @@
+//! Pauses between retries.
+
 use std::time::Duration;
 
-/// Pauses that double up to a cap, each cut short by a random part, so that clients do not come back in step.
+/// Exponential backoff with a cap. Jitter keeps clients from retrying at the same moment.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     min: Duration,
@@ -13,12 +15,12 @@ impl Backoff {
         Self { min, max, next: min }
     }
 
-    /// For making a connection again.
+    /// The backoff for reconnecting.
     pub(crate) const fn reconnecting() -> Self {
         Self::new(Duration::from_millis(10), Duration::from_secs(1))
     }
 
-    /// The next pause: between half of the present step and the whole of it.
+    /// Returns a random pause between half and all of the current step, then doubles the step.
     pub(crate) fn next(&mut self) -> Duration {
         let pause = self.next.mul_f64(0.5 + fastrand::f64() / 2.0);
         self.next = (self.next * 2).min(self.max);

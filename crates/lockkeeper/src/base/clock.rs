@@ -1,11 +1,12 @@
+//! The clock on which deadlines are measured.
+
 use std::fmt;
 use std::time::Duration;
 
-/// A clock for deadlines: it never steps back, and it keeps counting while the machine sleeps.
+/// A monotonic clock for deadlines that keeps running during system suspend.
 ///
-/// Lockkeeper decides by this clock alone whether a hold may still be believed; timers only wake it up to look. Give a
-/// keeper one of your own (see [`KeeperBuilder::clock`](crate::KeeperBuilder::clock)) to test how your code meets a
-/// pause:
+/// This clock alone decides whether a hold is still valid. Timers only trigger the check. To test how your code handles
+/// a pause, pass your own clock to [`KeeperBuilder::clock`](crate::KeeperBuilder::clock):
 ///
 /// ```
 /// use std::time::Duration;
@@ -22,7 +23,7 @@ use std::time::Duration;
 /// # lockkeeper::Clock::now(&AfterSleep(std::time::Instant::now()));
 /// ```
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
-    /// Time passed since an origin of the clock's choice.
+    /// The time elapsed since an arbitrary, fixed origin.
     fn now(&self) -> Duration;
 }
 
@@ -49,7 +50,7 @@ impl Moment {
         Self(self.0.saturating_add(nanos(span)))
     }
 
-    /// How long after `earlier` this moment is; zero if it is not.
+    /// The time from `earlier` to this moment, or zero if `earlier` is later.
     pub(crate) const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }

@@ -1,6 +1,8 @@
+//! The kinds of objects.
+
 use std::fmt;
 
-/// What a name on the server is.
+/// The kind of object stored under a name.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -38,14 +40,14 @@ pub enum ObjectKind {
     Barrier,
     /// [`Keeper::election`](crate::Keeper::election).
     Election,
-    /// A number: a semaphore or a latch that somebody else made, or neither.
+    /// An integer of unknown purpose: another client's semaphore or latch, or an unrelated counter.
     Number,
-    /// Nothing that Lockkeeper makes: the type of the key, such as `hash` or `string`.
+    /// A key that is not a Lockkeeper object. Contains the Redis type, such as `hash` or `string`.
     Other(&'static str),
 }
 
 impl ObjectKind {
-    /// Whether the server knows who holds an object of this kind. Only then can an operator free it by force.
+    /// Whether the server records the holders of this kind of object. Only such objects can be released by force.
     #[must_use]
     pub const fn has_holders(self) -> bool {
         match self {
@@ -61,7 +63,7 @@ impl ObjectKind {
         }
     }
 
-    /// The name in messages, by which records on the server tell objects apart too.
+    /// The name used in messages. Records on the server also identify the kind by it.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Mutex => "mutex",

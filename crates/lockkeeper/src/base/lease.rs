@@ -1,3 +1,5 @@
+//! Leases, and the time limits derived from them.
+
 use std::time::Duration;
 
 use crate::error::LeaseError;
@@ -5,14 +7,14 @@ use crate::error::LeaseError;
 /// The shortest lease accepted, before the rule on drift and margin is applied.
 const MIN_LEASE: Duration = Duration::from_millis(10);
 
-/// The longest lease accepted: beyond it a forgotten lock is an incident, not a lock.
+/// The longest lease accepted. It bounds how long a crashed holder can block a name.
 const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How long a hold lives on the server unless it is renewed.
 ///
-/// A *renewed* lease is lengthened in the background, every third of it, for as long as the guard lives: it is short, so
-/// that a crash frees the lock soon, and yet the work may take as long as it needs. A *fixed* lease is never renewed: the
-/// work must be done within it.
+/// A *renewed* lease is extended in the background for as long as the guard lives, each time a third of it has passed.
+/// The lease can thus be short, so that a crash frees the lock soon, while the work takes as long as it needs. A
+/// *fixed* lease is never renewed, so the work must finish within it.
 ///
 /// ```
 /// use lockkeeper::Lease;
@@ -23,9 +25,9 @@ const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 /// assert_eq!(job.duration(), Duration::from_secs(10));
 /// ```
 ///
-/// A lease must be between 10 milliseconds and 24 hours and longer than twice the time that is kept back from it (drift
-/// and margin); anything else is a [`LeaseError`] before a single byte is sent. Fractions of a millisecond count as a
-/// whole one on the server and as nothing on the holder's side.
+/// A lease must be between 10 milliseconds and 24 hours. It must also be more than twice the time reserved for clock
+/// drift and the [margin](crate::Mutex::margin). Otherwise the call fails with a [`LeaseError`] before any request is
+/// sent. The key's expiry is rounded up to whole milliseconds, but the holder's deadline is not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease {
     duration: Duration,
@@ -33,7 +35,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// A lease that ends after `duration`, whatever happens.
+    /// A lease that expires after `duration` and is not renewed.
     #[must_use]
     pub const fn fixed(duration: Duration) -> Self {
         Self {
@@ -42,7 +44,7 @@ impl Lease {
         }
     }
 
-    /// A lease of `duration` that is renewed every third of it while the guard lives.
+    /// A lease of `duration`, renewed every `duration / 3` while the guard lives.
     #[must_use]
     pub const fn renewed(duration: Duration) -> Self {
         Self {
@@ -51,19 +53,19 @@ impl Lease {
         }
     }
 
-    /// Its length.
+    /// The length of the lease.
     #[must_use]
     pub const fn duration(self) -> Duration {
         self.duration
     }
 
-    /// Whether the background renewal lengthens it.
+    /// Whether the lease is renewed in the background.
     #[must_use]
     pub const fn is_renewed(self) -> bool {
         self.renewed
     }
 
-    /// Checks the lease and works out the times that follow from it.
+    /// Validates the lease and computes its time limits.
     pub(crate) fn terms(self, margin: Option<Duration>) -> Result<Terms, LeaseError> {
         if self.duration < MIN_LEASE {
             return Err(LeaseError::TooShort {
@@ -99,25 +101,25 @@ impl Default for Lease {
     }
 }
 
-/// A checked lease.
+/// A validated lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Terms {
     pub(crate) lease: Lease,
-    /// What the server is told: rounded up.
+    /// The lease as sent to the server, rounded up.
     pub(crate) milliseconds: u64,
-    /// The margin that was set, if one was.
+    /// The margin, if the user set one.
     pub(crate) margin: Option<Duration>,
-    /// Drift and margin: what the holder must not use.
+    /// Drift allowance plus margin: the end of the lease, which the holder must not use.
     pub(crate) reserved: Duration,
 }
 
 impl Terms {
-    /// How long after the request was sent the hold may be believed.
+    /// How long the hold is valid, counted from when the request was sent.
     pub(crate) fn trusted(&self) -> Duration {
         self.lease.duration.saturating_sub(self.reserved)
     }
 
-    /// The time kept back at the end of the lease so that work which is being stopped can end.
+    /// The time reserved at the end of the lease for cancelled work to stop.
     pub(crate) fn effective_margin(&self) -> Duration {
         self.reserved.saturating_sub(drift(self.lease.duration))
     }
@@ -128,7 +130,7 @@ impl Terms {
     }
 }
 
-/// Clocks of two machines may run apart by a hundredth; 2 ms cover the server's rounding.
+/// The drift allowance: 1% for different clock rates, plus 2 ms for the server's rounding.
 fn drift(lease: Duration) -> Duration {
     lease / 100 + Duration::from_millis(2)
 }

@@ -1,4 +1,4 @@
-//! The ground layer: names, owners, leases, time and tokens. It knows of no server and no lock.
+//! The lowest layer: names, owner ids, leases, time and tokens. It is independent of servers and locks.
 
 pub(crate) mod backoff;
 pub(crate) mod clock;

@@ -1,3 +1,5 @@
+//! Object names, and the keys and channels derived from them.
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -6,10 +8,10 @@ use crate::error::NameError;
 /// The longest name accepted, in bytes.
 pub(crate) const MAX_NAME_BYTES: usize = 512;
 
-/// A validated object name, and the rule by which keys and channels are derived from it.
+/// A validated object name.
 ///
-/// Helper keys carry the name in braces (Redisson's rule), so that a cluster puts them into the slot of the name. A
-/// name whose own braces would break that is refused here, on every topology: the same service may move to a cluster.
+/// Helper keys contain the name in braces (Redisson's rule), so a cluster puts them in the name's slot. A name whose
+/// own braces would break this is rejected on every deployment, because the service may later move to a cluster.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Name(Arc<str>);
 
@@ -30,7 +32,7 @@ impl Name {
         Ok(Self(text.into()))
     }
 
-    /// The text by which people know several names together, told apart from every other set of names. It is no key.
+    /// A display name for a set of names. It is unique to the set, and never used as a key.
     pub(crate) fn joined(names: &[Self]) -> Self {
         let text = |name: &Self| name.as_str().replace('\\', "\\\\").replace(',', "\\,");
         Self(names.iter().map(text).collect::<Vec<_>>().join(", ").into())
@@ -44,7 +46,7 @@ impl Name {
         &self.0
     }
 
-    /// `prefix:{name}`, or `prefix:name` where the name brings a hash tag of its own.
+    /// `prefix:{name}`, or `prefix:name` if the name has its own hash tag.
     pub(crate) fn prefixed(&self, prefix: &str) -> String {
         if self.has_tag() {
             format!("{prefix}:{}", self.0)
@@ -53,7 +55,7 @@ impl Name {
         }
     }
 
-    /// `{name}:suffix`, or `name:suffix` where the name brings a hash tag of its own.
+    /// `{name}:suffix`, or `name:suffix` if the name has its own hash tag.
     pub(crate) fn suffixed(&self, suffix: &str) -> String {
         if self.has_tag() {
             format!("{}:{suffix}", self.0)
@@ -67,7 +69,7 @@ impl Name {
     }
 }
 
-/// Whether the name's hash slot and that of its helper keys agree: either no brace at all, or a proper tag.
+/// Whether the name and its helper keys share a slot. That requires a valid hash tag or no braces at all.
 fn braces_keep_one_slot(text: &str) -> bool {
     match text.split_once('{') {
         None => !text.contains('}'),
@@ -75,7 +77,7 @@ fn braces_keep_one_slot(text: &str) -> bool {
     }
 }
 
-/// Names come from users and may hold anything: control characters are escaped, so that no log line can be forged.
+/// Escapes control characters, so that an untrusted name cannot forge a log line.
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for character in self.0.chars() {
@@ -100,7 +102,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Redis' own rule: what lies between the first `{` and the first `}` behind it, if not empty, else the whole key.
+    /// The hashed part of a key: the text between the first `{` and the next `}` if not empty, else the whole key.
     fn slot_text(key: &str) -> &str {
         key.split_once('{')
             .and_then(|(_, rest)| rest.split_once('}'))

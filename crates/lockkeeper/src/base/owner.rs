@@ -1,27 +1,29 @@
+//! Owner ids: their format, and how they are generated.
+
 use std::collections::hash_map::DefaultHasher;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The text that marks one hold on the server: `uuid:number`.
+/// An owner id, `uuid:number`. It identifies one acquisition on the server.
 ///
-/// Whoever knows it can free the lock, so `Debug` and `Display` show a short hash, never the text.
+/// The id is enough to release the lock, so `Debug` and `Display` show only a short hash of it.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Owner(Arc<str>);
 
 impl Owner {
-    /// An owner as it was found on the server.
+    /// Wraps an owner id that was read from the server.
     pub(crate) fn from_text(text: &str) -> Self {
         Self(text.into())
     }
 
-    /// The text of a hold of one permit with this id; `None` if it is no id.
+    /// The owner id for a single permit. `None` if `id` is malformed.
     pub(crate) fn of_permit(id: &str) -> Option<Self> {
         let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         (id.len() == PERMIT_DIGITS && id.bytes().all(is_digit)).then(|| Self(id.into()))
     }
 
-    /// The ids of a hold of permits.
+    /// Splits the owner id of a semaphore hold into its permit ids.
     pub(crate) fn permits(&self) -> impl Iterator<Item = &str> {
         let text = &*self.0;
         (0..text.len() / PERMIT_DIGITS)
@@ -32,28 +34,28 @@ impl Owner {
         &self.0
     }
 
-    /// The part that all owners of one keeper in one process share.
+    /// The UUID, which all owner ids of one keeper in one process share.
     pub(crate) fn process(&self) -> &str {
         self.0.split(':').next().unwrap_or_default()
     }
 
-    /// The text with which the same caller writes under a read-write lock.
+    /// The writer's id that corresponds to this reader's id.
     pub(crate) fn writing(&self) -> Self {
         Self(format!("{}{WRITER_SUFFIX}", self.0).into())
     }
 
-    /// The text with which a writer of a read-write lock reads.
+    /// The reader's id that corresponds to this writer's id.
     pub(crate) fn reading(&self) -> Self {
         Self(self.0.strip_suffix(WRITER_SUFFIX).unwrap_or(&self.0).into())
     }
 }
 
-/// Whether a text is that of a writer, of whichever peer; one in a transaction has more behind it.
+/// Whether `text` is a writer's owner id. In a Redisson transaction, more follows the suffix.
 pub(crate) fn is_writing(text: &str) -> bool {
     text.ends_with(WRITER_SUFFIX) || text.contains(":write:")
 }
 
-/// Whether a text is of the form in which Redisson and we write owners: a UUID, a colon, and more.
+/// Whether `text` has the format of Redisson's and Lockkeeper's owner ids: a UUID, a colon and a suffix.
 pub(crate) fn has_owner_shape(text: &str) -> bool {
     let Some((uuid, rest)) = text.split_once(':') else {
         return false;
@@ -63,15 +65,15 @@ pub(crate) fn has_owner_shape(text: &str) -> bool {
     is_hex && !rest.is_empty() && parts.map(str::len).eq([8, 4, 4, 4, 12])
 }
 
-/// The longest text of a peer's plain lock: they write short ones, and other software keeps longer texts that end.
+/// The longest string value that is taken for a plain lock, in bytes. Longer values are unrelated data.
 pub(crate) const LONGEST_PLAIN: usize = 128;
 
-/// Whether a text cannot be told from that of a plain lock.
+/// Whether a string value could be a lock in the plain layout.
 pub(crate) fn may_be_plain(text: &str, has_expiry: bool) -> bool {
     has_owner_shape(text) || (has_expiry && text.len() <= LONGEST_PLAIN && !text.contains(char::is_whitespace))
 }
 
-/// What Redisson adds to the text of a writer.
+/// The suffix that Redisson appends to a writer's owner id.
 const WRITER_SUFFIX: &str = ":write";
 
 impl fmt::Display for Owner {
@@ -88,10 +90,10 @@ impl fmt::Debug for Owner {
     }
 }
 
-/// The id of a permit is 16 random bytes, told as hex digits.
+/// The length of a permit id: 16 random bytes in hexadecimal.
 pub(crate) const PERMIT_DIGITS: usize = 32;
 
-/// Makes the owner texts of one keeper. A forked child gets a UUID of its own, so that parent and child never share one.
+/// Generates a keeper's owner ids. A forked child gets a new UUID, so it never shares an id with its parent.
 pub(crate) struct OwnerSource {
     identity: Mutex<ProcessIdentity>,
 }
@@ -108,7 +110,7 @@ impl OwnerSource {
         }
     }
 
-    /// What all owner texts of this process begin with.
+    /// The UUID that starts every owner id of this process.
     pub(crate) fn process(&self) -> Arc<str> {
         Arc::clone(&self.current().uuid)
     }
@@ -122,15 +124,16 @@ impl OwnerSource {
         identity
     }
 
-    /// A new owner text; the number is random bits of the system, since a counter would repeat in a clone.
+    /// A new owner id. Its number is random, because a counter would repeat in a cloned process or VM.
     pub(crate) fn next(&self) -> Owner {
         let identity = self.current();
-        // Of the 63 bits the highest is set: so each number has 19 digits, and in a line it shows whose waiter is a peer's.
+        // Setting the highest of the 63 bits gives every number 19 digits. That distinguishes Lockkeeper's waiters from
+        // Redisson's in a shared queue.
         let number = u64::from_le_bytes(random_bytes()) >> 1 | 1 << 62;
         Owner(format!("{}:{number}", identity.uuid).into())
     }
 
-    /// The owner text of a hold of so many permits: their ids, one behind the other.
+    /// A new owner id for a semaphore hold: one random id per permit, concatenated.
     pub(crate) fn next_permits(&self, permits: u32) -> Owner {
         let mut text = String::with_capacity(PERMIT_DIGITS * permits as usize);
         for _ in 0..permits {
@@ -167,7 +170,7 @@ fn uuid_version_4(mut bytes: [u8; 16]) -> String {
 
 fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    // Without the system's randomness two processes could share an owner text: stopping is the only safe answer.
+    // Without randomness two processes could share an owner id, so a panic is the only safe option.
     getrandom::fill(&mut bytes).expect("the operating system must provide random bytes");
     bytes
 }
@@ -192,7 +195,7 @@ mod tests {
     fn a_forked_child_takes_a_new_uuid() {
         let source = OwnerSource::new();
         let parent = source.next();
-        // What the child of a fork sees: the parent's memory under another process number.
+        // Simulates a fork: the same memory under another process id.
         source.identity.lock().unwrap().process ^= 1;
         let child = source.next();
         assert_ne!(parent.as_str().split(':').next(), child.as_str().split(':').next());

@@ -1,8 +1,10 @@
+//! Glob matching that agrees with Redis' `SCAN MATCH`.
+
 use crate::error::NameError;
 
 use super::name::MAX_NAME_BYTES;
 
-/// A glob pattern as servers understand it: `*`, `?`, `[abc]`, `[^a-z]`, and a backslash before what is meant as it is.
+/// A Redis glob pattern: `*`, `?`, `[abc]`, `[^a-z]`, and backslash escapes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pattern(String);
 
@@ -23,15 +25,15 @@ impl Pattern {
         &self.0
     }
 
-    /// Whether every text matches.
+    /// Whether the pattern matches every string.
     pub(crate) fn is_everything(&self) -> bool {
         self.0.bytes().all(|byte| byte == b'*')
     }
 
-    /// Whether a text matches, byte for byte as on the server.
+    /// Whether `text` matches. Like the server, this compares bytes and not characters.
     pub(crate) fn matches(&self, text: &str) -> bool {
         let (mut pattern, mut text) = (self.0.as_bytes(), text.as_bytes());
-        // Where to go on if what follows the last star does not fit: the star takes one byte more.
+        // The backtracking point: after a mismatch, the last star consumes one more byte.
         let mut star: Option<(&[u8], &[u8])> = None;
         loop {
             if let [b'*', rest @ ..] = pattern {
@@ -54,7 +56,7 @@ impl Pattern {
     }
 }
 
-/// What is left of the pattern after the element at its beginning, if that fits the byte.
+/// Matches `byte` against the first element of the pattern, and returns the rest of the pattern.
 fn match_byte(pattern: &[u8], byte: Option<u8>) -> Option<&[u8]> {
     let byte = byte?;
     match pattern {
@@ -69,7 +71,7 @@ fn match_byte(pattern: &[u8], byte: Option<u8>) -> Option<&[u8]> {
     }
 }
 
-/// Whether the byte is one of a class, and what follows the class. One that is not closed ends with the pattern.
+/// Returns whether the class contains `byte`, and the rest of the pattern. An unclosed class ends with the pattern.
 fn in_class(class: &[u8], byte: u8) -> (bool, &[u8]) {
     let (negated, mut rest) = match class {
         [b'^', rest @ ..] => (true, rest),

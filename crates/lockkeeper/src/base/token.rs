@@ -1,10 +1,12 @@
+//! Fencing tokens.
+
 use std::fmt;
 
-/// A fencing token: the number that a protected resource compares, so that a late write of a former holder is refused.
+/// A fencing token, with which a resource rejects late writes of former holders.
 ///
-/// Tokens of one name strictly rise in the order of grants, whichever process is granted. They follow the server's time
-/// in microseconds, so they keep rising when the counter is lost. Store the highest token seen beside the data and accept
-/// a write only if its token is not lower.
+/// The tokens of a name strictly increase from grant to grant, across all processes. They are based on the server's
+/// time in microseconds, so they keep increasing even if the counter is lost. Store the highest token seen with your
+/// data, and reject any write with a lower token.
 ///
 /// ```
 /// # tokio_test_like(async {
@@ -25,7 +27,7 @@ impl Token {
         Self(value)
     }
 
-    /// The number itself, below 2^53, so that it is exact in every language and database.
+    /// The token's value. It is below 2^53, so a 64-bit float represents it exactly.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0

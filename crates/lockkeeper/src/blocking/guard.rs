@@ -1,3 +1,5 @@
+//! Guards that are bound to a thread, and the thread's list of holds.
+
 use std::cell::RefCell;
 use std::fmt;
 use std::marker::PhantomData;
@@ -14,11 +16,11 @@ use crate::service::release::Unlocked;
 use crate::service::wait_queue::WaitQueue;
 
 thread_local! {
-    /// What this thread holds, for re-entry.
+    /// The holds of this thread, for re-entry.
     static HELD: RefCell<Vec<Weak<GuardInner>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The turn that this thread has, if any.
+/// This thread's hold on the object of `queue`, if any.
 pub(super) fn held_by_this_thread(queue: &WaitQueue) -> Option<Arc<GuardInner>> {
     HELD.with_borrow(|held| {
         held.iter()
@@ -41,7 +43,7 @@ fn forget(inner: &Arc<GuardInner>) {
 macro_rules! guards {
     ($($(#[$attribute:meta])* $guard:ident;)+) => { $(
         $(#[$attribute])*
-        #[must_use = "a guard that is not kept frees the lock at once"]
+        #[must_use = "the lock is released at once if the guard is unused"]
         pub struct $guard {
             guard: crate::$guard,
             _of_this_thread: PhantomData<*const ()>,
@@ -55,7 +57,7 @@ macro_rules! guards {
                 }
             }
 
-            /// The guard of a new hold, which becomes this thread's.
+            /// Wraps a new guard and registers it for re-entry by this thread.
             fn remembered(guard: crate::$guard) -> Self {
                 remember(&guard.0);
                 Self::new(guard)
@@ -79,48 +81,51 @@ macro_rules! guards {
                 self.guard.name()
             }
 
-            /// The text that marks the hold on the server; keep it out of logs.
+            /// The owner id. It is enough to release the lock, so keep it out of logs.
             #[must_use]
             pub fn owner(&self) -> &str {
                 self.guard.owner()
             }
 
-            /// How long the hold may still be believed.
+            /// The time until the deadline, or zero if the hold is lost.
             #[must_use]
             pub fn remaining(&self) -> Duration {
                 self.guard.remaining()
             }
 
-            /// Held, doubtful or lost, without asking the server.
+            /// Whether the hold is held, doubtful or lost. This sends no request.
             #[must_use]
             pub fn state(&self) -> HoldState {
                 self.guard.state()
             }
 
-            /// A view of the hold for others, which does not keep it.
+            /// Returns a read-only view of the hold that does not keep it alive.
             #[must_use]
             pub fn handle(&self) -> HoldHandle {
                 self.guard.handle()
             }
 
-            /// Lengthens the hold; see [`lockkeeper::MutexGuard::extend`](crate::MutexGuard::extend).
+            /// Extends the lease. See [`lockkeeper::MutexGuard::extend`](crate::MutexGuard::extend).
             ///
             /// # Errors
-            /// Those of the async form, and [`Error::BlockingInAsync`].
+            /// The errors of the async method, and [`Error::BlockingInAsync`].
             pub fn extend(&self, duration: Duration) -> Result<(), Error> {
                 block_on(self.guard.0.core(), self.guard.extend(duration))?
             }
 
-            /// Gives the hold up; see [`lockkeeper::MutexGuard::unlock`](crate::MutexGuard::unlock).
+            /// Releases the lock. See [`lockkeeper::MutexGuard::unlock`](crate::MutexGuard::unlock).
             ///
             /// # Errors
-            /// Those of the async form. Inside async code [`Error::BlockingInAsync`], and it is given up in the background.
+            /// The errors of the async method. Inside async code it returns [`Error::BlockingInAsync`] and releases the
+            /// lock in the background.
             pub fn unlock(self) -> Result<Unlocked, Error> {
                 let core = Arc::clone(self.guard.0.core());
                 block_on(&core, self.guard.unlock())?
             }
 
-            /// The same guard for async code and other threads. This thread no longer re-enters the lock: it waits for it as others do.
+            /// Converts this into an async guard, which can move to other threads.
+            ///
+            /// This thread can then no longer re-enter the lock, and waits for it like any other caller.
             pub fn into_async(self) -> crate::$guard {
                 forget(&self.guard.0);
                 self.guard
@@ -136,18 +141,18 @@ macro_rules! guards {
 }
 
 guards! {
-    /// Proof that this thread holds a [`Mutex`](super::Mutex); see [`lockkeeper::MutexGuard`](crate::MutexGuard).
+    /// The guard of a blocking [`Mutex`](super::Mutex). See [`lockkeeper::MutexGuard`](crate::MutexGuard).
     ///
-    /// It belongs to its thread:
+    /// It cannot be sent to another thread:
     ///
     /// ```compile_fail
     /// let guard = lockkeeper::blocking::Keeper::embedded().mutex("a").lock().unwrap();
     /// std::thread::spawn(move || drop(guard));
     /// ```
     MutexGuard;
-    /// Proof that this thread reads; see [`lockkeeper::RwLockReadGuard`](crate::RwLockReadGuard). It belongs to its thread.
+    /// A read guard that is bound to its thread. See [`lockkeeper::RwLockReadGuard`](crate::RwLockReadGuard).
     RwLockReadGuard;
-    /// Proof that this thread writes; see [`lockkeeper::RwLockWriteGuard`](crate::RwLockWriteGuard). It belongs to its thread.
+    /// A write guard that is bound to its thread. See [`lockkeeper::RwLockWriteGuard`](crate::RwLockWriteGuard).
     RwLockWriteGuard;
 }
 
@@ -160,10 +165,11 @@ impl MutexGuard {
 }
 
 impl RwLockReadGuard {
-    /// Makes the only reader the writer; see [`lockkeeper::RwLockReadGuard::try_upgrade`](crate::RwLockReadGuard::try_upgrade).
+    /// Upgrades to the write lock if there is no other reader. See
+    /// [`lockkeeper::RwLockReadGuard::try_upgrade`](crate::RwLockReadGuard::try_upgrade).
     ///
     /// # Errors
-    /// Those of the async form. Inside async code [`Error::BlockingInAsync`], and the guard still reads.
+    /// The errors of the async method. Inside async code it returns [`Error::BlockingInAsync`] and keeps the read lock.
     pub fn try_upgrade(self) -> Result<RwLockWriteGuard, (Self, Error)> {
         let core = Arc::clone(self.guard.0.core());
         match block_on_with(&core, self.guard, crate::RwLockReadGuard::try_upgrade) {
@@ -180,10 +186,11 @@ impl RwLockWriteGuard {
         self.guard.token()
     }
 
-    /// Makes the writer a reader; see [`lockkeeper::RwLockWriteGuard::downgrade`](crate::RwLockWriteGuard::downgrade).
+    /// Downgrades to a read lock. See [`lockkeeper::RwLockWriteGuard::downgrade`](crate::RwLockWriteGuard::downgrade).
     ///
     /// # Errors
-    /// Those of the async form. Inside async code [`Error::BlockingInAsync`], and the lock is freed in the background.
+    /// The errors of the async method. Inside async code it returns [`Error::BlockingInAsync`] and releases the lock in
+    /// the background.
     pub fn downgrade(self) -> Result<RwLockReadGuard, Error> {
         let core = Arc::clone(self.guard.0.core());
         block_on(&core, self.guard.downgrade())?.map(RwLockReadGuard::remembered)

@@ -1,8 +1,8 @@
-//! Locks for threads: the same names without `.await`, and re-entry by thread.
+//! Locks for synchronous code, re-entrant per thread.
 //!
-//! A thread that holds a lock may lock it again; other threads wait. A guard stays on its thread, unless `into_async` makes it
-//! movable. There is no `run` and no `lost()`, since a thread cannot be cancelled: let the work look at the state of the guard's
-//! [`handle`](MutexGuard::handle).
+//! A thread that holds a lock may lock it again, while other threads wait. A guard stays on its thread unless you
+//! convert it with `into_async`. There is no `run` or `lost()`, because a thread cannot be cancelled. Long work should
+//! check the state of the guard or of its [`handle`](MutexGuard::handle).
 //!
 //! ```
 //! use lockkeeper::blocking::Keeper;
@@ -15,8 +15,8 @@
 //! # Ok::<(), lockkeeper::Error>(())
 //! ```
 //!
-//! Mutexes and read-write locks have a form for threads, because re-entry by thread means something there. A thread uses all other
-//! objects by [`Keeper::block_on`](crate::Keeper::block_on):
+//! Only mutexes and read-write locks have blocking types, because only they support re-entry. For all other objects,
+//! use [`Keeper::block_on`](crate::Keeper::block_on):
 //!
 //! ```
 //! let keeper = lockkeeper::blocking::Keeper::embedded().to_async();
@@ -26,8 +26,8 @@
 //! # drop(permit); Ok::<(), lockkeeper::Error>(())
 //! ```
 //!
-//! On a thread that drives async tasks these calls return [`Error::BlockingInAsync`](crate::Error::BlockingInAsync); use tokio's
-//! `spawn_blocking` there.
+//! On a thread that runs async tasks, these calls return [`Error::BlockingInAsync`](crate::Error::BlockingInAsync).
+//! Move them into tokio's `spawn_blocking`.
 
 mod guard;
 mod keeper;

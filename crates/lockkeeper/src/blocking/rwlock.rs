@@ -1,10 +1,14 @@
+//! The blocking read-write lock.
+
 use super::guard::{RwLockReadGuard, RwLockWriteGuard, held_by_this_thread};
 use super::options::blocking_options;
 use crate::error::Error;
 use crate::object::reentry;
 
-/// A read-write lock by name, for threads; see [`lockkeeper::RwLock`](crate::RwLock). Re-entrant: a thread that writes may read and
-/// write again, and one that reads may read again, at no cost.
+/// A blocking [`lockkeeper::RwLock`](crate::RwLock).
+///
+/// It is re-entrant, without a request. A thread with the write lock may acquire either lock again, and a thread with a
+/// read lock may acquire the read lock again.
 ///
 /// ```
 /// # use lockkeeper::{Error, blocking::Keeper};
@@ -25,42 +29,44 @@ pub struct RwLock(pub(super) crate::RwLock);
 impl RwLock {
     blocking_options!();
 
-    /// Comes in as a reader, or shares the hold if this thread reads or writes already; a writer that waits does not stop it.
+    /// Acquires a read lock, or re-enters this thread's read or write lock.
     ///
-    /// A guard that shares a write hold keeps that hold, and so keeps others out, for as long as it lives.
+    /// A waiting writer does not block re-entry.
+    ///
+    /// A read guard that re-enters a write lock keeps that write lock held for as long as it lives.
     ///
     /// # Errors
-    /// Those of [`lockkeeper::RwLock::read`](crate::RwLock::read); [`Error::BlockingInAsync`]; on re-entry [`Error::Lost`] if the outer
-    /// hold is lost and [`Error::InnerLease`] if the lease asked for is more than the outer one.
+    /// - The errors of [`lockkeeper::RwLock::read`](crate::RwLock::read), and [`Error::BlockingInAsync`].
+    /// - [`Error::Lost`] on re-entry if the outer hold is lost. It is never acquired again implicitly.
+    /// - [`Error::InnerLease`] on re-entry if the requested lease could outlast the outer one.
     pub fn read(&self) -> Result<RwLockReadGuard, Error> {
         let existing = reentry::read(&self.0, &held_by_this_thread)?;
         RwLockReadGuard::enter(existing, self.0.readers.get()?, self.0.read())
     }
 
-    /// As [`read`](Self::read), without waiting.
+    /// Like [`read`](Self::read), without waiting.
     ///
     /// # Errors
-    /// Those of [`lockkeeper::RwLock::try_read`](crate::RwLock::try_read), and of [`read`](Self::read).
+    /// The errors of [`lockkeeper::RwLock::try_read`](crate::RwLock::try_read), and of [`read`](Self::read).
     pub fn try_read(&self) -> Result<RwLockReadGuard, Error> {
         let existing = reentry::read(&self.0, &held_by_this_thread)?;
         RwLockReadGuard::enter(existing, self.0.readers.get()?, self.0.try_read())
     }
 
-    /// Comes in as the writer, or shares the hold if this thread writes already.
+    /// Acquires the write lock, or re-enters it if this thread holds it.
     ///
     /// # Errors
-    /// Those of [`lockkeeper::RwLock::write`](crate::RwLock::write), and of [`read`](Self::read) on re-entry;
-    /// [`Error::WouldDeadlock`], at once, if this thread reads: [`RwLockReadGuard::try_upgrade`] is the way from reading to
-    /// writing.
+    /// - The errors of [`lockkeeper::RwLock::write`](crate::RwLock::write), and of [`read`](Self::read) on re-entry.
+    /// - [`Error::WouldDeadlock`] at once if this thread holds the read lock. Use [`RwLockReadGuard::try_upgrade`].
     pub fn write(&self) -> Result<RwLockWriteGuard, Error> {
         let existing = reentry::write(&self.0, &held_by_this_thread)?;
         RwLockWriteGuard::enter(existing, self.0.writers.get()?, self.0.write())
     }
 
-    /// As [`write`](Self::write), without waiting.
+    /// Like [`write`](Self::write), without waiting.
     ///
     /// # Errors
-    /// Those of [`lockkeeper::RwLock::try_write`](crate::RwLock::try_write), and of [`write`](Self::write).
+    /// The errors of [`lockkeeper::RwLock::try_write`](crate::RwLock::try_write), and of [`write`](Self::write).
     pub fn try_write(&self) -> Result<RwLockWriteGuard, Error> {
         let existing = reentry::write(&self.0, &held_by_this_thread)?;
         RwLockWriteGuard::enter(existing, self.0.writers.get()?, self.0.try_write())

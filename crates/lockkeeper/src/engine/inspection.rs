@@ -1,4 +1,4 @@
-//! What is known of a name.
+//! The result of inspecting a name, and the raw key contents from which it is derived.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,77 +8,86 @@ use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
 use crate::base::token::Token;
 
-/// What the server knows of a name.
+/// The state of a name on the server, from [`Keeper::inspect`](crate::Keeper::inspect).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Inspection {
-    /// The name that was asked for.
+    /// The inspected name.
     pub name: String,
-    /// What it is; `None` if there is no such key.
+    /// The kind of object. `None` if the key does not exist and has no waiters.
     ///
-    /// A fair mutex without waiters, a fenced mutex and a job lock look like any other mutex. Semaphores and latches are numbers
-    /// that look alike: which one it is, is known if Lockkeeper set it within the last day, or if leased permits are held.
-    /// Otherwise it is an [`ObjectKind::Number`].
+    /// A fair mutex without waiters, a fenced mutex and a job lock are all reported as a mutex. Semaphores and latches
+    /// are both stored as integers. Their kind is known if Lockkeeper set them within the last day, or if leased
+    /// permits are held. Otherwise the kind is [`ObjectKind::Number`].
     pub kind: Option<ObjectKind>,
     /// The layout of a lock.
     pub layout: Option<Layout>,
-    /// Who holds it; of a semaphore with leased permits, one holder for each permit, under its id.
+    /// The holders. A semaphore with leased permits has one entry per permit, with the permit id as the owner.
     pub holders: Vec<Holder>,
-    /// How long a name that nobody holds still stays taken; see [`JobLock`](crate::JobLock).
+    /// The remaining cooldown of a [`JobLock`](crate::JobLock), during which the name is reserved but not held.
     pub cooldown: Option<Duration>,
-    /// Who waits in a line on the server, head first: of a fair mutex, and of a mutex in Redisson's layout, there one for each process; which
-    /// writers wait for a read-write lock, one for each process, in no order; and the parties at a barrier, in no order. Of other kinds,
-    /// and of peers' waiters for a mutex, the server knows nothing.
+    /// The waiters that the server has on record.
+    ///
+    /// - Fair mutex: every waiter, in queue order.
+    /// - Mutex in Redisson's layout: one entry per waiting Lockkeeper process, in queue order.
+    /// - Read-write lock: one entry per process with a waiting writer, unordered.
+    /// - Barrier: the participants, unordered.
+    ///
+    /// The server has no record of other waiters.
     pub waiting: Vec<QueuedWaiter>,
-    /// What the leader of an election tells of itself.
+    /// The [candidate string](crate::Election::candidate) of an election's leader.
     pub candidate: Option<String>,
-    /// Numbers that belong to its kind: `available` and `acquired` permits of a semaphore, the `count` of a latch, the
-    /// `parties` of a barrier, how many are `waiting`, and 1 if it is `broken`.
+    /// Counters that depend on the kind.
+    ///
+    /// - Semaphore: `available` and `acquired`.
+    /// - Latch: `count`.
+    /// - Barrier: `parties`, `waiting` and `broken` (0 or 1).
     pub counts: BTreeMap<&'static str, i64>,
-    /// The last fencing token on record; of an election with a leader the present term.
+    /// The last fencing token on record. For an election with a leader, the current term.
     pub token: Option<Token>,
-    /// What each of several independent masters has; empty where there is but one server. What stands above is what a majority
-    /// of them agrees on.
+    /// The state on each node of a quorum, empty on other deployments. The other fields show the majority's view.
     pub nodes: Vec<NodeInspection>,
 }
 
-/// What one of several independent masters has.
+/// The state of a name on one node of a quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeInspection {
-    /// Its host and port.
+    /// The node's host and port.
     pub node: String,
-    /// Who holds it there; `None` if the node did not answer.
+    /// The holders on this node. `None` if the node did not reply.
     pub holders: Option<Vec<Holder>>,
 }
 
-/// One holder.
+/// A holder of an inspected object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Holder {
-    /// The text that marks the hold. Whoever knows it can free the lock: keep it out of logs.
+    /// The owner id. It is enough to release the lock, so keep it out of logs.
     pub owner: String,
-    /// How often it is held; more than once only by a peer that counts re-entry on the server.
+    /// The re-entry count. It exceeds 1 only for clients that count re-entry on the server, such as Redisson.
     pub holds: u64,
-    /// When the hold ends unless it is renewed; `None` if the key carries no expiry. Zero for a reader that died and is still
-    /// listed: it keeps no writer of ours out. Of a lock with more than a thousand read holds each is told with the lock's own end.
+    /// The remaining lease. `None` if the key has no expiry.
+    ///
+    /// Zero for a reader that has expired but is still listed, which does not block Lockkeeper's writers. If a lock has
+    /// more than 1000 read holds, each shows the expiry of the whole lock.
     pub time_left: Option<Duration>,
-    /// Whether it is the writer of a read-write lock.
+    /// Whether this holder is the writer of a read-write lock.
     pub writes: bool,
 }
 
-/// One that waits in a line on the server.
+/// A waiter in a queue on the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueuedWaiter {
-    /// The text that marks the waiter, and will mark its hold: keep it out of logs.
+    /// The owner id under which the waiter will hold the lock. Keep it out of logs.
     pub owner: String,
-    /// When it counts as dead unless it is heard of; `None` if that is not on record.
+    /// The time until the entry expires unless the waiter refreshes it. `None` if no expiry is on record.
     pub time_left: Option<Duration>,
 }
 
 impl Inspection {
-    /// Whether anybody holds it.
+    /// Whether the object has a holder.
     #[must_use]
     pub const fn is_held(&self) -> bool {
         !self.holders.is_empty()
@@ -100,7 +109,7 @@ impl QueuedWaiter {
         Self { owner, time_left }
     }
 
-    /// A waiter that keeps its place for as long as it is connected.
+    /// A waiter whose entry lasts as long as its process is connected.
     pub(crate) fn of(owner: &Owner) -> Self {
         Self::new(owner.as_str().to_owned(), None)
     }
@@ -117,50 +126,50 @@ impl Holder {
     }
 }
 
-/// What the key of a name and the keys beside it hold, whatever kind of object it is.
+/// The raw contents of a name's key and helper keys, for any kind of object.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
     pub(crate) content: Content,
-    /// How many milliseconds the key has left.
+    /// The key's time to live in milliseconds.
     pub(crate) time_left: Option<u64>,
     /// The last token on record.
     pub(crate) token: Option<u64>,
-    /// The kind of object that a number is, by our own record.
+    /// The kind that Lockkeeper recorded for an integer key.
     pub(crate) number_kind: Option<String>,
     pub(crate) permits: Option<Permits>,
-    /// For each holder of a read-write lock, how long its longest read hold has left.
+    /// For each holder of a read-write lock, the milliseconds until its last read hold expires.
     pub(crate) read_holds: BTreeMap<String, Option<u64>>,
     /// The processes in the queue of a mutex.
     pub(crate) queue: Vec<QueuedWaiter>,
     pub(crate) fair_queue: Vec<QueuedWaiter>,
     /// The writers that wait for a read-write lock.
     pub(crate) writers: Vec<QueuedWaiter>,
-    /// The parties that wait at a barrier.
+    /// The participants that wait at a barrier.
     pub(crate) parties: Vec<QueuedWaiter>,
 }
 
-/// The permits of a semaphore that somebody has.
+/// The leased permits of a semaphore.
 #[derive(Debug, Default)]
 pub(crate) struct Permits {
     pub(crate) held: i64,
-    /// They are available again, although the number does not say so yet.
+    /// Expired permits. They are available, although the stored counter does not include them yet.
     pub(crate) ended: i64,
     pub(crate) holders: Vec<Holder>,
 }
 
-/// What the key of a name holds.
+/// The value of a name's key.
 #[derive(Debug, Default)]
 pub(crate) enum Content {
     #[default]
     Nothing,
     Text(String),
     Fields(BTreeMap<String, String>),
-    /// What is no object: the type of the key.
+    /// The Redis type of a key that cannot be an object.
     Other(&'static str),
 }
 
 impl Facts {
-    /// The fields of a hash.
+    /// A field's value, if the key is a hash.
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
         match &self.content {
             Content::Fields(fields) => fields.get(name).map(String::as_str),

@@ -1,10 +1,10 @@
-//! How errors say what they carry.
+//! Formatting of the values in error messages.
 
 use std::time::Duration;
 
 use crate::base::kind::ObjectKind;
 
-/// A time as it is told: to the millisecond, and no shorter than it was.
+/// Rounds a duration up to whole milliseconds.
 pub(crate) fn rounded(time: Duration) -> Duration {
     if time.subsec_nanos().is_multiple_of(1_000_000) {
         return time;
@@ -12,7 +12,7 @@ pub(crate) fn rounded(time: Duration) -> Duration {
     Duration::new(time.as_secs(), time.subsec_millis() * 1_000_000).saturating_add(Duration::from_millis(1))
 }
 
-/// "an election", "a mutex".
+/// The kind's name with its indefinite article: "an election", "a mutex".
 pub(super) fn with_article(kind: ObjectKind) -> String {
     let noun = kind.name();
     let article = if noun.starts_with(['a', 'e', 'i', 'o', 'u']) {

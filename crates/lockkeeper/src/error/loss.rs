@@ -1,17 +1,19 @@
-/// Why a hold ended without being given up.
+//! The reasons for losing a hold.
+
+/// Why a hold ended although its holder did not release it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum LossReason {
-    /// The deadline passed: the lease ended, or no renewal was confirmed in time.
+    /// The deadline passed: a fixed lease expired, or no renewal was confirmed in time.
     #[error("its deadline passed")]
     DeadlinePassed,
-    /// The server no longer knows the hold: it expired, was freed by force, or the server lost its data.
+    /// The server has no record of the hold: it expired, it was released by force, or the server lost its data.
     #[error("the server has no record of it")]
     GoneOnServer,
-    /// The longest total time that was allowed for the hold is over.
+    /// The hold reached its [maximum hold time](crate::Mutex::max_hold).
     #[error("its maximum hold time was reached")]
     MaxHoldReached,
-    /// This process was forked from the one that holds it.
+    /// This process was forked from the holder.
     #[error("it belongs to the parent process")]
     Forked,
     /// The keeper was closed.
@@ -20,7 +22,7 @@ pub enum LossReason {
 }
 
 impl LossReason {
-    /// A short word for metrics and logs.
+    /// A short label for metrics and logs.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! Typed errors. Each says whether the effect may have happened, and none stands for two things.
+//! Typed errors. Each has one meaning, and says whether the call may have taken effect.
 
 mod argument;
 mod format;
@@ -21,241 +21,257 @@ pub use tls::TlsFault;
 
 use crate::base::kind::ObjectKind;
 
-/// Why a call did not do what it was asked to.
+/// Why a call failed.
 ///
-/// *Busy*, *unreachable*, *refused*, *lost* and *not held* are different errors, so that "somebody else has it" is never
-/// mistaken for "the server is down". [`effect`](Self::effect) tells whether the call may have taken effect all the same.
+/// *Busy*, *unreachable*, *refused*, *lost* and *not held* are separate errors, so a held lock is never mistaken for a
+/// server outage. [`effect`](Self::effect) returns whether the call may have taken effect anyway.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Somebody else holds it, or there are not enough permits (none before somebody sets them), and the call was not to wait.
+    /// A call that does not wait found the lock held, or too few permits.
+    ///
+    /// A semaphore has no permits until they are set.
     #[error("\"{name}\" is busy")]
     Busy {
-        /// The name, control characters escaped.
+        /// The object's name, with control characters escaped.
         name: String,
-        /// When the present hold ends unless it is renewed, as the server last told; `None` if that is not known or
-        /// if the key carries no expiry at all.
+        /// The remaining lease of the current holder, as last reported by the server. `None` if it is unknown or the
+        /// key has no expiry.
         time_left: Option<Duration>,
     },
 
-    /// The time to wait ended while somebody else held it, while there were not enough permits, while a latch was closed, or
-    /// before all parties of a barrier had come.
+    /// The call reached its time limit while waiting.
     ///
-    /// Also returned if the server had been silent for less than a quarter of a second by then: that is too short to call it
-    /// unreachable. So the error describes the last known state, and after a wait of a few milliseconds there may be none.
+    /// The lock was still held, there were too few permits, the latch was still closed, or the barrier still lacked
+    /// participants.
+    ///
+    /// This error is also returned if the server had been silent for less than 250 ms, which is too short to call it
+    /// unreachable. The error thus describes the last known state. After a wait of a few milliseconds, no state may be
+    /// known at all.
     #[error("timed out after {:?} waiting for \"{name}\"", rounded(*waited))]
     TimedOut {
-        /// The name, control characters escaped.
+        /// The object's name, with control characters escaped.
         name: String,
         /// How long the call waited.
         waited: Duration,
     },
 
-    /// The limit on attempts of a polling wait was reached while somebody else held it.
+    /// A polling wait used all its attempts, and the lock was still held.
     #[error("\"{name}\" is still busy after {attempts} attempts")]
     AttemptsExhausted {
-        /// The name, control characters escaped.
+        /// The object's name, with control characters escaped.
         name: String,
         /// How many attempts were made.
         attempts: u32,
     },
 
-    /// The connection failed, or the server was silent for longer than a reply usually takes. This says nothing about who holds the
-    /// lock.
+    /// The connection failed, or the server did not reply in time.
+    ///
+    /// This says nothing about who holds the lock.
     #[error("the server could not be reached while {doing}: {detail}")]
     Unreachable {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
         /// What went wrong, without credentials.
         detail: String,
-        /// Whether the request may have run. What may have been granted is given back in the background.
+        /// Whether the request may have run. Any lock that it acquired is released in the background.
         effect: Effect,
     },
 
-    /// The server is not trusted, or does not trust this side. Nothing was sent.
+    /// The TLS handshake failed. No request was sent.
     #[error("TLS connection failed ({fault}): {detail}")]
     Tls {
-        /// What is the matter.
+        /// The class of the failure.
         fault: TlsFault,
-        /// The details, and what can be done about it.
+        /// The details, and how to fix the problem.
         detail: String,
     },
 
-    /// The server answered with an error.
+    /// The server replied with an error.
     #[error("the server refused the request ({refusal}): {detail}")]
     Refused {
         /// The class of the refusal.
         refusal: Refusal,
-        /// The server's text, without credentials.
+        /// The server's error message, without credentials.
         detail: String,
         /// Whether the request may have taken effect.
         effect: Effect,
     },
 
-    /// Fewer than half of several independent masters could be counted. This says nothing about who holds the lock.
+    /// No majority of the quorum's nodes agreed.
     ///
-    /// Whether they could not be reached or refused is told by [`is_unreachable`](Self::is_unreachable), and by what each said.
+    /// This says nothing about who holds the lock.
+    ///
+    /// Use [`is_unreachable`](Self::is_unreachable) or `nodes` to find out whether the nodes were unreachable or
+    /// refused the request.
     #[error("no quorum while {doing}: fewer than {needed} of {} nodes agreed ({})", nodes.len(), joined(nodes))]
     NoQuorum {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
-        /// How many had to agree.
+        /// The number of nodes that form a majority.
         needed: usize,
-        /// What each node said.
+        /// The outcome on each node.
         nodes: Vec<NodeReport>,
-        /// Whether the request may have taken effect on some of them. What was granted is given back in the background.
+        /// Whether the request may have taken effect on some nodes. Partial grants are released in the background.
         effect: Effect,
     },
 
-    /// Independent masters cannot carry this kind of object. Nothing was sent.
+    /// The keeper's engine does not support this kind of object. No request was sent.
     #[error("{} is not supported on this deployment: {because}", with_article(*kind))]
     Unsupported {
-        /// What was asked for.
+        /// The requested kind of object.
         kind: ObjectKind,
-        /// Why not, and what to use instead.
+        /// The reason, and what to use instead.
         because: &'static str,
     },
 
-    /// It was granted, but fewer replicas than [wanted](crate::KeeperBuilder::replicas) confirmed it in time, so that a
-    /// failover could undo it unseen. It does not count, and is given back in the background.
+    /// Too few replicas confirmed the grant in time.
+    ///
+    /// A failover could silently undo such a grant, so it is released in the background. See
+    /// [`KeeperBuilder::replicas`](crate::KeeperBuilder::replicas).
     #[error("only {confirmed} of {wanted} replicas confirmed the grant in time, so it is being released")]
     Unconfirmed {
-        /// How many confirmed.
+        /// The number of replicas that confirmed.
         confirmed: u32,
-        /// How many are wanted.
+        /// The number of replicas required.
         wanted: u32,
     },
 
-    /// The server lost its data or was replaced, and what was granted before may still be believed: nothing is granted for the
-    /// longest lease ([`KeeperBuilder::quarantine`](crate::KeeperBuilder::quarantine)).
+    /// The server is in quarantine after a data loss or a failover.
+    ///
+    /// Earlier holders may still rely on their locks, so nothing is granted until the longest lease has expired. See
+    /// [`KeeperBuilder::quarantine`](crate::KeeperBuilder::quarantine).
     #[error("the server is quarantined for another {:?} because it lost its data or was replaced", rounded(*left))]
     Quarantined {
-        /// How long it takes until grants are given again.
+        /// The time until the quarantine ends.
         left: Duration,
-        /// Whether a grant was made; it is given back in the background.
+        /// Whether the server made a grant. If so, it is released in the background.
         effect: Effect,
     },
 
-    /// The key holds something that is not this kind of object. Nothing was changed.
+    /// The key holds another kind of object, or unrelated data. It was not changed.
     #[error(
         "\"{name}\" is {} on the server, not {}; choose another name or remove that key",
         with_article(*found),
         with_article(*wanted)
     )]
     WrongKind {
-        /// The name, control characters escaped.
+        /// The object's name, with control characters escaped.
         name: String,
-        /// What was asked for.
+        /// The requested kind of object.
         wanted: ObjectKind,
-        /// What is there.
+        /// The kind found on the server.
         found: ObjectKind,
     },
 
-    /// The hold has ended without being given up: whatever it protected may be in other hands.
+    /// The hold was lost. Another holder may be using the protected resource.
     #[error("the hold was lost: {0}")]
     Lost(LossReason),
 
-    /// There was nothing to release: the server holds no record of this guard's hold.
+    /// There was nothing to release: the server has no record of this guard's hold.
     #[error("the lock is no longer held on the server")]
     NotHeld,
 
-    /// The release was sent but not confirmed. It is repeated in the background until it is confirmed or the lease ends.
+    /// The release was sent but not confirmed.
+    ///
+    /// A guard's release is retried in the background until it is confirmed or the lease expires.
     #[error("the outcome of the release is unknown: {detail}")]
     OutcomeUnknown {
         /// What went wrong.
         detail: String,
     },
 
-    /// The name cannot be used.
+    /// The name is invalid.
     #[error("invalid name: {0}")]
     Name(#[from] NameError),
 
-    /// The candidate's text of an election cannot be used.
+    /// The candidate string of an election is invalid.
     #[error("invalid candidate: {0}")]
     Candidate(#[from] CandidateError),
 
-    /// The lease cannot be used.
+    /// The lease is invalid.
     #[error("invalid lease: {0}")]
     Lease(#[from] LeaseError),
 
-    /// The number of parties cannot be used.
+    /// The number of participants of a barrier is invalid.
     #[error("invalid number of parties: {0}")]
     Parties(#[from] PartiesError),
 
-    /// The round of a barrier was broken: a party died, gave up waiting, or failed in its action, or the barrier was reset. It
-    /// stays broken until it is reset.
+    /// The barrier is broken, and stays so until it is reset.
+    ///
+    /// A participant died or stopped waiting, the barrier's action failed, or the barrier was reset during the round.
     #[error("the barrier \"{name}\" is broken; reset it before the participants wait again")]
     BarrierBroken {
-        /// The name, control characters escaped.
+        /// The object's name, with control characters escaped.
         name: String,
     },
 
-    /// The number of permits cannot be used.
+    /// An argument of a semaphore method is invalid.
     #[error("invalid semaphore argument: {0}")]
     Permits(#[from] PermitsError),
 
-    /// The URL or another part of the configuration cannot be used.
+    /// The URL or another part of the configuration is invalid.
     #[error("invalid configuration: {0}")]
     Url(#[from] UrlError),
 
-    /// Only the plain mutex has a layout beside Redisson's. Nothing was sent.
+    /// This kind of mutex supports only Redisson's layout. No request was sent.
     #[error(
         "{} supports only Redisson's layout; keep the default layout or use an ordinary mutex",
         with_article(*kind)
     )]
     NoSuchLayout {
-        /// What was asked for.
+        /// The requested kind of object.
         kind: ObjectKind,
     },
 
-    /// Other readers hold the lock, so that this one cannot become its writer. The read hold stays as it was.
+    /// The upgrade failed because the lock has other readers. The read lock is still held.
     #[error(
         "cannot upgrade \"{name}\": it has other readers; release the read lock, acquire the write lock and read \
          again"
     )]
     OtherReaders {
-        /// The name, control characters escaped.
+        /// The object's name, with control characters escaped.
         name: String,
     },
 
-    /// Other guards share this hold, by re-entry, so that it cannot become another one.
+    /// The upgrade or downgrade failed because re-entrant guards share the hold.
     #[error("cannot upgrade or downgrade \"{name}\": other guards share the hold; release them first")]
     SharedHold {
-        /// The name, control characters escaped.
+        /// The object's name, with control characters escaped.
         name: String,
     },
 
-    /// Whoever reads asked for the write lock, and would have waited for itself for ever. Nothing was sent.
+    /// The caller requested the write lock while holding the read lock. No request was sent.
     #[error(
         "write-locking \"{name}\" would deadlock: the caller holds its read lock; call try_upgrade or release the \
          read lock first"
     )]
     WouldDeadlock {
-        /// The name, control characters escaped.
+        /// The object's name, with control characters escaped.
         name: String,
     },
 
-    /// An inner lock call asked for a lease that the outer hold cannot satisfy.
+    /// A re-entrant call requested a lease that could outlast the outer hold's fixed lease.
     #[error(
         "cannot re-enter the lock: the inner lease ({:?}) could outlast the fixed outer lease ({:?}); \
          use a shorter fixed lease",
         rounded(*inner), rounded(*outer)
     )]
     InnerLease {
-        /// What the inner call asked for.
+        /// The lease requested by the inner call.
         inner: Duration,
-        /// What the outer hold can give.
+        /// The lease of the outer hold.
         outer: Duration,
     },
 
-    /// Every retry of an optimistic update met a change by somebody else. Nothing was written.
+    /// Every attempt of an optimistic update conflicted with another client's write. Nothing was written.
     #[error("optimistic update failed: another client changed the keys during each of {attempts} attempts")]
     Conflict {
         /// How many attempts were made.
         attempts: u32,
     },
 
-    /// A blocking call was made on a thread that drives async tasks; it would have stopped them all.
+    /// A blocking call was made on a thread that runs async tasks. It would have stalled them all.
     #[error("blocking call inside async code: await the async method, or move the call into tokio's spawn_blocking")]
     BlockingInAsync,
 
@@ -268,14 +284,14 @@ pub enum Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Effect {
-    /// It did not happen.
+    /// The call had no effect.
     None,
-    /// It may have happened. Lockkeeper undoes what it can in the background.
+    /// The call may have taken effect. Lockkeeper undoes what it can in the background.
     Possible,
 }
 
 impl Error {
-    /// Whether the effect may have happened.
+    /// Whether the failed call may have taken effect on the server.
     ///
     /// ```
     /// use lockkeeper::{Effect, Error};
@@ -293,7 +309,7 @@ impl Error {
         }
     }
 
-    /// Whether it only says that somebody else was there first, or that the time was too short.
+    /// Whether the call only lost to another caller, or ran out of time waiting.
     #[must_use]
     pub const fn is_contention(&self) -> bool {
         matches!(
@@ -306,7 +322,7 @@ impl Error {
         )
     }
 
-    /// Whether the server, or the way to it, is the trouble.
+    /// Whether the call failed because the server or the network is down.
     #[must_use]
     pub const fn is_unreachable(&self) -> bool {
         match self {
@@ -316,7 +332,7 @@ impl Error {
         }
     }
 
-    /// Whether the same call may succeed later without anybody changing the program or the deployment.
+    /// Whether a retry may succeed without a change to the program or the deployment.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         match self {

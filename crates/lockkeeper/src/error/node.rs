@@ -1,10 +1,12 @@
+//! The per-node details of a failed quorum.
+
 use std::fmt;
 use std::time::Duration;
 
 use super::Refusal;
 use crate::base::kind::ObjectKind;
 
-/// What one of several independent masters said, when too few of them could be counted.
+/// The outcome on one node of a request that reached no quorum.
 ///
 /// ```
 /// use lockkeeper::{Error, NodeOutcome};
@@ -20,46 +22,46 @@ use crate::base::kind::ObjectKind;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeReport {
-    /// Its host and port, without credentials.
+    /// The node's host and port, without credentials.
     pub node: String,
-    /// What it said.
+    /// The outcome of the request on this node.
     pub outcome: NodeOutcome,
 }
 
-/// One node's answer, or why it has none.
+/// A node's reply, or the reason why there is none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeOutcome {
-    /// It did what it was asked to.
+    /// The node performed the request.
     Done,
-    /// Somebody else holds the lock there.
+    /// Another owner holds the lock on this node.
     Busy,
-    /// It knows no such hold.
+    /// The node has no record of the hold.
     NotThere,
-    /// It had not answered when the outcome was clear without it.
+    /// The node had not replied yet when the other nodes decided the outcome.
     Pending,
-    /// No answer came in time, or there is no connection.
+    /// The node did not reply in time, or the connection failed.
     Unreachable(String),
-    /// It answered with an error.
+    /// The node replied with an error.
     Refused(Refusal, String),
-    /// The key there is something else.
+    /// The key on this node holds another kind of object.
     WrongKind(ObjectKind),
-    /// It restarted, perhaps without its data, and grants nothing for us for so long.
+    /// The node restarted and may have lost its data, so it is in quarantine.
     Restarted {
-        /// The time until it counts again.
+        /// The time until the node counts towards a majority again.
         counts_in: Duration,
     },
-    /// It did as asked, but fewer of its [replicas](crate::KeeperBuilder::replicas) than wanted confirmed it.
+    /// The node performed the request, but too few of its [replicas](crate::KeeperBuilder::replicas) confirmed it.
     Unconfirmed {
-        /// How many confirmed.
+        /// The number of replicas that confirmed.
         confirmed: u32,
-        /// How many are wanted.
+        /// The number of replicas required.
         wanted: u32,
     },
 }
 
 impl NodeOutcome {
-    /// Whether another answer may come without anybody changing the deployment.
+    /// Whether a retry may have another outcome without a change to the deployment.
     pub(super) const fn is_transient(&self) -> bool {
         match self {
             Self::Refused(refusal, _) => refusal.is_transient(),
@@ -68,7 +70,7 @@ impl NodeOutcome {
         }
     }
 
-    /// Whether nothing was heard from it that counts.
+    /// Whether the node gave no usable reply.
     pub(super) const fn is_silent(&self) -> bool {
         matches!(self, Self::Pending | Self::Unreachable(_) | Self::Restarted { .. })
     }
@@ -101,7 +103,7 @@ pub(super) fn joined(nodes: &[NodeReport]) -> String {
     nodes.join("; ")
 }
 
-/// Whether so many may agree when they are asked again.
+/// Whether `needed` nodes may agree on a retry.
 pub(crate) const fn may_find_a_quorum(nodes: &[NodeReport], needed: usize) -> bool {
     let (mut usable, mut at) = (0, 0);
     while at < nodes.len() {
@@ -113,7 +115,7 @@ pub(crate) const fn may_find_a_quorum(nodes: &[NodeReport], needed: usize) -> bo
     usable >= needed
 }
 
-/// Whether those that said nothing that counts are enough to prevent a quorum.
+/// Whether the silent nodes alone prevent a majority.
 pub(super) const fn is_quorum_unreachable(nodes: &[NodeReport], needed: usize) -> bool {
     let (mut silent, mut at) = (0, 0);
     while at < nodes.len() {

@@ -1,36 +1,38 @@
+//! Classes of error replies.
+
 use std::fmt;
 
-/// The class of an error that the server answered.
+/// The class of an error reply from the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// User or password missing, wrong, or not allowed to run a command (`NOAUTH`, `WRONGPASS`, `NOPERM`).
+    /// The credentials are missing or wrong, or the user lacks a permission (`NOAUTH`, `WRONGPASS`, `NOPERM`).
     Permission,
-    /// The server is out of memory and takes no new lock (`OOM`). Renewing and releasing still work.
+    /// The server is out of memory and grants no new locks (`OOM`). Renewing and releasing still work.
     OutOfMemory,
-    /// It is a replica, or a demoted master (`READONLY`).
+    /// The server is a replica or a demoted master (`READONLY`).
     ReadOnly,
-    /// It is starting, or runs somebody's long script, or its master is away (`LOADING`, `BUSY`, `MASTERDOWN`,
-    /// `CLUSTERDOWN`, `TRYAGAIN`).
+    /// The server is loading its data, running a long script, or cut off from its master or cluster (`LOADING`, `BUSY`,
+    /// `MASTERDOWN`, `CLUSTERDOWN`, `TRYAGAIN`).
     NotReady,
-    /// It refuses writes because it cannot persist or replicate them at present (`MISCONF`, `NOREPLICAS`).
+    /// The server cannot persist or replicate writes at the moment (`MISCONF`, `NOREPLICAS`).
     Durability,
-    /// The keys of one call lie in different slots, or on another node (`CROSSSLOT`, `MOVED`, `ASK`).
+    /// The keys of one request are in different slots or on another node (`CROSSSLOT`, `MOVED`, `ASK`).
     Slot,
-    /// It has as many clients as it allows.
+    /// The server has reached its `maxclients` limit.
     TooManyClients,
-    /// It is older than Redis 6.2, or lacks a command that is needed.
+    /// The server is older than Redis 6.2, or lacks a required command.
     TooOld,
-    /// The fencing token has reached its end (2^53): somebody wrote a value that is no token.
+    /// The fencing token has reached its limit of 2^53, because another client stored an invalid token.
     TokenExhausted,
-    /// A script that an administrator must load is missing (`NOSCRIPT` where loading is not allowed).
+    /// A script is missing and this user may not load it (`NOSCRIPT`). An administrator must load it.
     ScriptMissing,
-    /// Anything else.
+    /// Any other error.
     Other,
 }
 
 impl Refusal {
-    /// Whether it may pass by itself.
+    /// Whether the condition may clear without intervention.
     #[must_use]
     pub const fn is_transient(self) -> bool {
         matches!(

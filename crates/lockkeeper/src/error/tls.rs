@@ -1,20 +1,22 @@
+//! Classes of TLS failures.
+
 use std::fmt;
 
-/// Why a TLS connection was not made. Nothing of the user's was sent: no password, no name.
+/// Why a TLS handshake failed. No password or lock name was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TlsFault {
-    /// The server's certificate is not signed by anybody whom this side trusts: it is self-signed, or from a private authority.
+    /// The server's certificate has no trusted issuer: it is self-signed, or from a private authority.
     UnknownIssuer,
-    /// The server's certificate is for another name than the one that was asked for.
+    /// The server's certificate is for a different host name.
     WrongName,
     /// The server's certificate has expired, or is not valid yet, by this machine's clock.
     OutOfDate,
     /// The port does not speak TLS.
     NotTls,
-    /// The server wants a client certificate: none was shown, or it does not trust the one that was.
+    /// The server requires a client certificate, and got none or an untrusted one.
     ClientCertificate,
-    /// Anything else.
+    /// Any other failure.
     Other,
 }
 

@@ -1,3 +1,5 @@
+//! Configuring and connecting a keeper.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ use crate::error::Error;
 use crate::service::core::{Core, HandoffBudget, Settings};
 use crate::service::executor::Executor;
 
-/// The settings of a [`Keeper`].
+/// Configures and creates a [`Keeper`].
 ///
 /// ```
 /// use std::time::Duration;
@@ -44,7 +46,7 @@ enum ServerConfigs {
     Quorum(QuorumConfig),
 }
 
-/// Keeps a secret out of every log.
+/// A password that `Debug` does not print.
 #[derive(Clone)]
 struct RedactedPassword(String);
 
@@ -55,26 +57,31 @@ impl std::fmt::Debug for RedactedPassword {
 }
 
 impl KeeperBuilder {
-    /// How long one request may take until its outcome counts as unknown and it is repeated; at most, and by default, 2
-    /// seconds. A request also carries this limit to the server, which refuses a copy that arrives later.
+    /// Sets the time limit of one request. The default and maximum is 2 seconds.
     ///
-    /// It goes before what a URL or a [`RedisConfig`] says.
+    /// After this time the outcome counts as unknown and the request is retried. The limit is also sent to the server,
+    /// which rejects a request that arrives too late.
+    ///
+    /// This setting overrides the URL and [`RedisConfig`].
     pub const fn response_limit(mut self, limit: Duration) -> Self {
         self.settings.response_limit = limit;
         self.response_limit = Some(limit);
         self
     }
 
-    /// How long a waiting call that has no [wait](crate::Mutex::wait) of its own puts up with a server that does not
-    /// answer; by default 10 seconds.
+    /// Sets how long a call retries an unreachable server. The default is 10 seconds.
+    ///
+    /// It applies to calls that have no [wait limit](crate::Mutex::wait) of their own.
     pub const fn unreachable_after(mut self, limit: Duration) -> Self {
         self.settings.unreachable_after = limit;
         self
     }
 
-    /// The longest time and the most hand-overs for which this process may keep a lock among its own callers before it
-    /// gives other processes their chance; by default 1.5 ms and 4000. More is faster on a hot name, and less fair. The time is
-    /// a second at most: a longer one would only keep others out.
+    /// Limits how long this process may hand a mutex off among its own callers.
+    ///
+    /// After `time` or after `handoffs` local hand-offs, other processes get their turn. The defaults are 1.5 ms and
+    /// 4000. A larger budget is faster on a contended name, but less fair. `time` is capped at one second, because more
+    /// would only starve other processes.
     pub fn handoff_budget(mut self, time: Duration, handoffs: u32) -> Self {
         self.settings.turn = HandoffBudget {
             count: handoffs,
@@ -83,7 +90,9 @@ impl KeeperBuilder {
         self
     }
 
-    /// Switches local hand-over off: every unlock then frees the lock on the server.
+    /// Enables or disables local hand-off. It is enabled by default.
+    ///
+    /// Without it, every unlock releases the lock on the server.
     pub fn local_handoff(mut self, on: bool) -> Self {
         self.settings.turn = if on {
             HandoffBudget::default()
@@ -96,15 +105,19 @@ impl KeeperBuilder {
         self
     }
 
-    /// The longest sleep of a waiter between two looks at the lock while its subscription works; by default 30 seconds. While it
-    /// does not, a waiter looks every second.
+    /// Sets the maximum interval between a subscribed waiter's retries. The default is 30 seconds.
+    ///
+    /// This bounds the delay after a lost pub/sub message. A waiter without a working subscription retries every
+    /// second.
     pub const fn recheck(mut self, interval: Duration) -> Self {
         self.settings.recheck = interval;
         self
     }
 
-    /// How long a [fair mutex](crate::Keeper::fair_mutex) keeps the place of a waiter that is not heard of; by default 5 seconds,
-    /// at least 2 and at most a day. A waiter that died holds up those behind it for no longer than this.
+    /// Sets how long a [fair mutex](crate::Keeper::fair_mutex) keeps the queue entry of a silent waiter.
+    ///
+    /// A crashed waiter delays the waiters behind it by at most this time. The default is 5 seconds. The value is
+    /// clamped to between 2 seconds and a day.
     pub const fn fair_grace(mut self, grace: Duration) -> Self {
         const MAX_GRACE_SECS: u64 = 24 * 60 * 60;
         self.settings.fair_grace = match grace.as_secs() {
@@ -115,57 +128,67 @@ impl KeeperBuilder {
         self
     }
 
-    /// The clock for deadlines, instead of the system's; for tests.
+    /// Replaces the system clock for deadlines. Intended for tests.
     pub fn clock(mut self, clock: impl Clock) -> Self {
         self.clock = Some(Arc::new(clock));
         self
     }
 
-    /// When the last handle of this keeper is dropped, block for up to `limit` until pending releases are sent. Without it,
-    /// a lock whose guard was dropped right before the process ends may stay until its lease is over.
+    /// Makes dropping the keeper's last clone wait for pending releases.
+    ///
+    /// The drop blocks for up to `limit`. Without this setting, a lock whose guard is dropped just before the process
+    /// exits may stay held until its lease expires.
     pub const fn flush_on_drop(mut self, limit: Duration) -> Self {
         self.flush = Some(limit);
         self
     }
 
-    /// The password, instead of one in the URL, which may be seen where URLs are logged.
+    /// Sets the password. Prefer this to a password in the URL, since URLs often end up in logs.
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.password = Some(RedactedPassword(password.into()));
         self
     }
 
-    /// How many replicas must confirm a grant, and each renewal of it, for it to count; none unless set here or by the
-    /// parameter `replicas` of the URL.
+    /// Sets how many replicas must confirm each grant and each renewal.
     ///
-    /// Replication is behind by nature: a master can say yes, die, and be replaced by a replica that never heard of it. With *all*
-    /// replicas that can be promoted confirming, that cannot happen; the [guide](crate::guide::failover) has the
-    /// exact conditions. The number is what the deployment has, not what is connected at the moment: if one is missing, nothing
-    /// is granted ([`Error::Unconfirmed`]), and holds end for want of renewal.
+    /// The default is the URL parameter `replicas`, or else zero.
     ///
-    /// Such requests wait on connections of their own, so that others are not held up. The embedded engine has no replicas
-    /// and does not ask for any.
+    /// Redis replicates asynchronously. A master can grant a lock, crash, and be replaced by a replica that never
+    /// received the grant. Confirmation by *all* promotable replicas prevents this, under the conditions in the
+    /// [guide](crate::guide::failover).
+    ///
+    /// Pass the number of replicas in the deployment, not the number connected at the moment. While one is missing,
+    /// acquiring fails with [`Error::Unconfirmed`], and held locks expire because they cannot be renewed.
+    ///
+    /// Requests that await confirmation use separate connections, so they do not delay others. The embedded engine
+    /// ignores this setting.
     pub const fn replicas(mut self, count: u32) -> Self {
         self.replicas = Some(count);
         self
     }
 
-    /// Holds new grants off for the longest lease after the server lost its data or was replaced: then whatever was granted before is over,
-    /// also if nobody there knows of it. Off unless set.
+    /// Suspends grants for `longest_lease` after a data loss or a failover.
     ///
-    /// `longest_lease` must be no shorter than the longest lease of *any* client of this database, and all clients should have it
-    /// set: a longer lease of this keeper is refused, those of others are not known. Meanwhile calls end with
-    /// [`Error::Quarantined`], or wait until it is over if their budget allows. A server that no client of this kind has used before counts as one that
-    /// lost its data. For one server or Sentinel, not for a cluster; the embedded engine loses nothing.
+    /// By then all earlier holds have expired, including those that the server no longer has on record. This is off by
+    /// default.
     ///
-    /// With [several independent masters](Self::connect_quorum) it is how long at least *one node* that restarted does not count, while the
-    /// others go on: 32 seconds unless set, and the longest lease that this keeper ever asked for if that is longer. Nodes that
-    /// keep every write are marked by [`RedisConfig::durable`] instead, and count at once.
+    /// `longest_lease` must cover the leases of *every* client of this database, and every client should set it. The
+    /// keeper rejects longer leases of its own, but cannot check those of other clients.
+    ///
+    /// During the quarantine, calls wait if their time limit allows, and otherwise fail with [`Error::Quarantined`]. A
+    /// server that has never been used with this setting is treated as if it had lost its data.
+    ///
+    /// The setting works on a single server and with Sentinel, but not on a cluster. The embedded engine ignores it.
+    ///
+    /// On a [quorum](Self::connect_quorum), it sets how long a *restarted node* is excluded while the other nodes
+    /// continue. The default there is 32 seconds. If this keeper has requested a longer lease, that lease applies
+    /// instead. Mark nodes that persist every write with [`RedisConfig::durable`], and they count again at once.
     pub const fn quarantine(mut self, longest_lease: Duration) -> Self {
         self.quarantine = Some(longest_lease);
         self
     }
 
-    /// A keeper on an embedded engine; see [`Keeper::embedded`].
+    /// Creates a keeper with an embedded engine. See [`Keeper::embedded`].
     #[must_use]
     pub fn embedded(self) -> Keeper {
         let engine = match self.clock {
@@ -175,10 +198,10 @@ impl KeeperBuilder {
         Keeper::on_embedded(Arc::new(engine), self.settings, self.flush)
     }
 
-    /// Connects; see [`Keeper::connect`].
+    /// Connects to the deployment at `url`. See [`Keeper::connect`].
     ///
     /// # Errors
-    /// Those of [`Keeper::connect`], and [`Error::Url`] for a limit that is zero or too long.
+    /// The errors of [`Keeper::connect`], and [`Error::Url`] for a limit that is zero or too long.
     ///
     /// # Cancelling
     /// Nothing is left behind.
@@ -191,11 +214,12 @@ impl KeeperBuilder {
         self.open(servers).await
     }
 
-    /// Connects to a cluster by some of its nodes, which tell of the others. All of them are used with the same credentials
-    /// and limits, those of the first.
+    /// Connects to a cluster through the given seed nodes.
+    ///
+    /// The other nodes are discovered. The credentials and limits of the first seed apply to all nodes.
     ///
     /// # Errors
-    /// Those of [`connect`](Self::connect), if none of the nodes answers.
+    /// The errors of [`connect`](Self::connect), if none of the nodes answers.
     ///
     /// # Cancelling
     /// Nothing is left behind.
@@ -203,12 +227,13 @@ impl KeeperBuilder {
         self.open(ServerConfigs::Cluster(nodes)).await
     }
 
-    /// Connects to several independent masters, an odd number of them and at least three, of which a majority decides; see the
-    /// guide's chapter on [failover](crate::guide::failover). Mutexes can be kept there; other objects are refused with
-    /// [`Error::Unsupported`].
+    /// Connects to a quorum: independent masters, of which a majority decides.
     ///
-    /// Nodes may have addresses, credentials and settings of their own. All names must be the same lock on each of them, so the
-    /// database number should be the same too.
+    /// The number of nodes must be odd and at least three. A quorum supports mutexes and multi mutexes. Other objects
+    /// fail with [`Error::Unsupported`]. See the guide's chapter on [failover](crate::guide::failover).
+    ///
+    /// Each node has its own address, credentials and settings. A name must refer to the same lock on every node, so
+    /// use the same database number.
     ///
     /// ```no_run
     /// use lockkeeper::Keeper;
@@ -223,8 +248,8 @@ impl KeeperBuilder {
     /// ```
     ///
     /// # Errors
-    /// [`Error::NoQuorum`] if half of them or more cannot be reached, [`Error::Url`] for an even number of nodes, fewer than three, or
-    /// the same server twice.
+    /// - [`Error::NoQuorum`] if no majority of the nodes is reachable.
+    /// - [`Error::Url`] for an even number of nodes, fewer than three, or the same server twice.
     ///
     /// # Cancelling
     /// Nothing is left behind.
@@ -232,7 +257,7 @@ impl KeeperBuilder {
         self.open(ServerConfigs::Quorum(QuorumConfig::new(nodes)?)).await
     }
 
-    /// A node's configuration with what was set here.
+    /// Applies the builder's overrides to a node's configuration.
     fn with_settings(&self, mut config: RedisConfig) -> Result<RedisConfig, Error> {
         if let Some(RedactedPassword(password)) = &self.password {
             config = config.password(password);
@@ -247,10 +272,10 @@ impl KeeperBuilder {
         }
     }
 
-    /// Connects with settings that are Redis' own: heartbeat, connect limit, client name.
+    /// Connects with Redis-specific settings, such as heartbeat, connect limit and client name.
     ///
     /// # Errors
-    /// Those of [`connect`](Self::connect).
+    /// The errors of [`connect`](Self::connect).
     ///
     /// # Cancelling
     /// Nothing is left behind.
@@ -258,10 +283,10 @@ impl KeeperBuilder {
         self.open(ServerConfigs::One(Box::new(config))).await
     }
 
-    /// Connects with the address and the credentials of a client of your own.
+    /// Connects with the address and credentials of an existing `redis::Client`.
     ///
     /// # Errors
-    /// Those of [`Keeper::connect`].
+    /// The errors of [`Keeper::connect`].
     #[cfg(feature = "redis-client")]
     pub async fn connect_client(self, client: &::redis::Client) -> Result<Keeper, Error> {
         let config = RedisConfig::from_client_info(client.get_connection_info().clone())?;

@@ -1,3 +1,5 @@
+//! Closing a keeper, and flushing its releases on drop.
+
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -9,28 +11,28 @@ use crate::service::core::Core;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::waiting::sleep_until;
 
-/// What closing a keeper could and could not do.
+/// The result of [`Keeper::close`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CloseReport {
-    /// Names of the locks that were freed, or that had been on their way to be.
+    /// The names that were released, including those whose release had already started.
     pub freed: Vec<String>,
-    /// Names of the locks whose release was not confirmed in time; they end with their lease.
+    /// The names whose release was not confirmed in time. They expire with their leases.
     pub unconfirmed: Vec<String>,
-    /// Whether the time limit ended before the server had answered everything. What is left there, such as a place in a queue,
-    /// expires by itself.
+    /// Whether the time limit was reached with requests still unanswered. Anything left on the server, such as a queue
+    /// entry, expires by itself.
     pub timed_out: bool,
 }
 
 impl Keeper {
-    /// Frees everything that is held, waits until all releases are confirmed, and refuses new calls from then on.
+    /// Releases all holds, waits for confirmation, and rejects further calls.
     ///
-    /// Callers that wait are told [`Error::Closed`](crate::Error::Closed). Guards that are still alive turn lost with the reason
-    /// [`LossReason::KeeperClosed`]. Waits at most ten seconds for a server that does not answer, even if there is only a place in
-    /// a queue to give back; [`close_within`](Self::close_within) takes another limit.
+    /// Waiting calls fail with [`Error::Closed`](crate::Error::Closed). Live guards become lost with
+    /// [`LossReason::KeeperClosed`]. If the server does not reply, this waits for up to ten seconds, even if only a
+    /// queue entry is left to remove. Use [`close_within`](Self::close_within) for another limit.
     ///
     /// # Cancelling
-    /// The keeper is closed all the same, and releases go on in the background.
+    /// The keeper is closed anyway, and the releases continue in the background.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -44,10 +46,10 @@ impl Keeper {
         self.close_within(Duration::from_secs(10)).await
     }
 
-    /// As [`close`](Self::close), within `limit`, whatever the server does.
+    /// Like [`close`](Self::close), but returns within `limit` even if the server does not reply.
     ///
     /// # Cancelling
-    /// As for [`close`](Self::close).
+    /// Same as [`close`](Self::close).
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -68,7 +70,7 @@ impl Keeper {
             core.mark_closed();
             let mut closing = Vec::new();
             let queues = core.queues.all();
-            // All waits end first: what is freed must not go to somebody who is closed too.
+            // Dismiss all waiters first, so that no released lock is handed to one of them.
             queues.iter().for_each(|queue| queue.dismiss());
             for queue in queues {
                 let (attempting, releasing) = queue.release_all(LossReason::KeeperClosed);
@@ -106,16 +108,16 @@ impl Keeper {
     }
 }
 
-/// A name with something on its way when the keeper closed.
+/// A queue that had requests in flight when the keeper closed.
 struct ClosingQueue {
     queue: Arc<WaitQueue>,
-    /// Whether there was something to free.
+    /// Whether the queue had a hold to release.
     releasing: bool,
 }
 
-/// Ends when nothing is on its way any more: no attempt that may yet be granted, and no release.
+/// Waits until no attempt or release is in flight.
 async fn settled(core: &Core, closing: &mut [ClosingQueue]) {
-    /// Attempts tell nobody of their end, so that they cost nothing; closing looks again.
+    /// Attempts do not signal their end, which keeps them cheap. So closing polls for it.
     const POLL_INTERVAL: Duration = Duration::from_millis(5);
     for ClosingQueue { queue, releasing } in closing {
         loop {

@@ -1,3 +1,5 @@
+//! Inspecting one name.
+
 use futures_util::future::BoxFuture;
 
 use super::Keeper;
@@ -8,7 +10,7 @@ use crate::error::Error;
 use crate::service::operation::ask_once;
 
 impl Keeper {
-    /// Asks the server what it knows of a name, of whatever kind it is. Changes nothing.
+    /// Reads the state of any kind of object, without changing it.
     ///
     /// # Errors
     /// [`Error::Name`], [`Error::Unreachable`], [`Error::Refused`].

@@ -1,3 +1,5 @@
+//! The client. Its methods that create objects are defined next to those objects.
+
 mod builder;
 mod closing;
 mod inspection;
@@ -18,13 +20,15 @@ pub use builder::KeeperBuilder;
 pub use closing::CloseReport;
 pub use scan::Scan;
 
-/// The client: one per process and deployment, cheap to clone, the one way in.
+/// The client, from which all locks and synchronizers are created.
+///
+/// Use one keeper per process and deployment. It is cheap to clone.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// let keeper = lockkeeper::Keeper::embedded();
 /// let guard = keeper.mutex("order:1001").lock().await?;
-/// // ... what must not happen twice at once ...
+/// // ... the critical section ...
 /// guard.unlock().await?;
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
@@ -35,21 +39,21 @@ pub struct Keeper {
     extras: Arc<KeeperExtras>,
 }
 
-/// What a keeper offers by the kind of its engine.
+/// The parts of a keeper that the services do not need.
 #[derive(Debug)]
 struct KeeperExtras {
     /// The embedded engine, which other keepers may share.
     embedded: Option<Arc<EmbeddedEngine>>,
-    /// Updates without a lock, on one Redis server.
+    /// Optimistic updates, which need a single Redis master.
     optimistic: Option<Updates>,
     _flush: Option<FlushOnDrop>,
 }
 
 impl Keeper {
-    /// A keeper with an engine of its own inside this process: no server, the same behaviour.
+    /// Creates a keeper with an in-process engine that behaves like a server.
     ///
-    /// It runs on the clock of the runtime in which it is made, so a test under tokio's paused clock moves its leases by
-    /// hand. Such a keeper belongs to that one runtime. Outside of a runtime it uses the system's clock.
+    /// The keeper is bound to the tokio runtime in which it is created, and uses that runtime's clock. A test can
+    /// therefore pause the clock and advance it to expire leases. Outside a runtime, the keeper uses the system clock.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -63,15 +67,22 @@ impl Keeper {
         Self::builder().embedded()
     }
 
-    /// Connects by a URL: `redis://user:password@host:port/database`, `rediss://` for TLS, or `unix:///path?db=1` for one server,
-    /// `redis+sentinel://host1,host2,host3/master-name/database` for a master that sentinels watch, or
-    /// `redis+cluster://host1,host2` for a cluster; [`RedisConfig::from_url`](crate::redis::RedisConfig::from_url) has all of it.
+    /// Connects to the deployment at `url`.
+    ///
+    /// - One server: `redis://user:password@host:port/database`, `rediss://` for TLS, or `unix:///path?db=1`
+    /// - Sentinel: `redis+sentinel://host1,host2,host3/master-name/database`
+    /// - Cluster: `redis+cluster://host1,host2`
+    /// - Quorum: `quorum://host1,host2,host3`
+    ///
+    /// [`RedisConfig::from_url`](crate::redis::RedisConfig::from_url) describes the full syntax.
     ///
     /// The server must be Redis 6.2, Valkey 7.2, or later. See [`KeeperBuilder`] for limits and other settings.
     ///
     /// # Errors
-    /// [`Error::Url`] for a URL that cannot be used, [`Error::Unreachable`] if no server answers, [`Error::Tls`] if one of the
-    /// sides does not trust the other, [`Error::Refused`] for wrong credentials or a server that is too old.
+    /// - [`Error::Url`] if the URL is invalid.
+    /// - [`Error::Unreachable`] if no server replies.
+    /// - [`Error::Tls`] if the TLS handshake fails.
+    /// - [`Error::Refused`] if the credentials are wrong or the server is too old.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -82,13 +93,15 @@ impl Keeper {
         Self::builder().connect(url).await
     }
 
-    /// Settings first.
+    /// Returns a builder for a keeper with custom settings.
     pub fn builder() -> KeeperBuilder {
         KeeperBuilder::default()
     }
 
-    /// Another keeper on the same embedded engine, as a second process would be on the same server; `None` if this
-    /// keeper's engine is not the embedded one. For tests of code that runs in several processes.
+    /// Creates another keeper on the same embedded engine.
+    ///
+    /// It acts like a second process on the same server, which is useful in tests. Returns `None` if this keeper is not
+    /// embedded.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -128,7 +141,7 @@ impl Keeper {
         Self { core, extras }
     }
 
-    /// Runs a future on the calling thread, which sleeps until it is done: for programs without async code.
+    /// Blocks the calling thread until `future` completes. Intended for synchronous programs.
     ///
     /// ```
     /// let keeper = lockkeeper::blocking::Keeper::embedded().to_async();
@@ -139,19 +152,20 @@ impl Keeper {
     /// ```
     ///
     /// # Errors
-    /// [`Error::BlockingInAsync`] on a thread that drives async tasks, since all of them would stop: `await` the future there. Else
-    /// those of the future.
+    /// The errors of the future, and [`Error::BlockingInAsync`] on a thread that runs async tasks. Use `.await` there.
     pub fn block_on<T, E: From<Error>>(&self, future: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         block_on(&self.core, future)?
     }
 
-    /// Optimistic updates of keys on this keeper's server; `None` on the embedded engine, which keeps nothing but locks.
+    /// Returns the API for optimistic updates of keys on this keeper's server.
+    ///
+    /// Returns `None` on a cluster, a quorum or the embedded engine.
     #[must_use]
     pub fn optimistic(&self) -> Option<Updates> {
         self.extras.optimistic.clone()
     }
 
-    /// How many requests this keeper has sent to its server so far, or steps to its embedded engine.
+    /// The number of requests that this keeper has sent to its server or embedded engine.
     #[must_use]
     pub fn round_trips(&self) -> u64 {
         self.core.engine.round_trips()

@@ -1,4 +1,4 @@
-//! Every lock and synchronizer that matches a pattern.
+//! Listing the locks and synchronizers whose names match a pattern.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -12,25 +12,25 @@ use crate::base::pattern::Pattern;
 use crate::engine::{Cursor, Inspection, Layout};
 use crate::error::Error;
 
-/// How many names are asked about at the same time.
+/// The number of names that are inspected concurrently.
 const MAX_CONCURRENT_INSPECTIONS: usize = 16;
 
-/// What the keys begin with that tell of a fair mutex while nobody holds it.
+/// The prefix of a fair mutex's queue key, which reveals the mutex even while it has no holder.
 const FAIR_QUEUE_PREFIX: &str = "redisson_lock_queue:";
 
-/// What Redisson's other keys begin with that belong to an object and are none themselves.
+/// The prefixes of Redisson's other helper keys.
 const HELPER_PREFIXES: [&str; 3] = [
     "redisson_lock_token:",
     "redisson_lock_timeout:",
     "redisson_unlock_latch:",
 ];
 
-/// Locks and synchronizers, one after the other; made by [`Keeper::scan`].
+/// An async iterator over locks and synchronizers, created by [`Keeper::scan`].
 #[derive(Debug)]
 pub struct Scan {
     keeper: Keeper,
     pattern: Pattern,
-    /// Which patterns are still to be walked through, the present one first, and how far that one is.
+    /// The remaining `SCAN` passes with their cursors, the current one first.
     passes: VecDeque<(Pattern, Cursor)>,
     names: VecDeque<Name>,
     found: VecDeque<Inspection>,
@@ -38,32 +38,35 @@ pub struct Scan {
 }
 
 impl Keeper {
-    /// Every lock and synchronizer whose name matches a glob pattern (`order:*`, `h[ae]llo`, `*`), with what the server knows of it.
+    /// Lists and inspects the objects whose names match a glob pattern.
     ///
-    /// It walks through the keys in small steps (`SCAN`, never `KEYS`): of one server, of the master that sentinels name, of every
-    /// master of a cluster, of the nodes of a quorum (a minority may be away), or of the embedded engine. Names come in no order, each once. Nothing is changed.
+    /// Patterns look like `order:*`, `h[ae]llo` or `*`. The scan uses `SCAN` in small steps, never `KEYS`, and changes
+    /// nothing. It works on every deployment, covering all masters of a cluster and all nodes of a quorum (a minority
+    /// may be down). Each name is returned once, in no particular order.
     ///
-    /// **What that promises:** whatever is there all the time is met. What comes or goes meanwhile may be met or missed. If the master is
-    /// replaced, or the masters of a cluster, the walk ends with an error, since it might miss something; while slots of a cluster
-    /// move, what moves may be missed.
+    /// # What it promises
+    /// An object that exists throughout the scan is returned. An object that is created or removed meanwhile may be
+    /// missed, and so may one whose cluster slot is migrating. After a failover the scan returns an error, because it
+    /// might miss objects.
     ///
-    /// **What is recognised**, by its layout, whoever made it:
+    /// # What it recognises
+    /// Objects are recognised by their layout, regardless of which client created them:
     ///
-    /// - a hash with an owner text `uuid:number`, as Redisson and Lockkeeper write it: a mutex, or a read-write lock by its mode;
-    /// - a line of a fair mutex, though nobody holds that;
-    /// - a text that ends, of at most 128 bytes without spaces: a plain mutex. Other software keeps such texts too, so have a pattern that
-    ///   leaves them out;
-    /// - a whole number that stays: a semaphore or a latch, or some other counter; see [`Inspection::kind`];
-    /// - elections and barriers.
+    /// - A hash with an owner id `uuid:number`, as Redisson and Lockkeeper write it, is a mutex. With a `mode` field it
+    ///   is a read-write lock.
+    /// - The queue of a fair mutex counts even while the mutex has no holder.
+    /// - A string with an expiry, at most 128 bytes and no whitespace is a mutex in the plain layout. Other software
+    ///   stores such strings too, so choose a pattern that excludes them.
+    /// - An integer without an expiry is a semaphore, a latch or an unrelated counter. See [`Inspection::kind`].
+    /// - Elections and barriers have their own layouts.
     ///
-    /// Keys that belong to an object and are none themselves (tokens, lines, answers) are left out, and so are names that Lockkeeper
-    /// would refuse. A hash that is larger than any lock is other software's data, and is not read. A lock that is free has no key, and so is
-    /// not there.
+    /// The scan skips helper keys (tokens, queues, idempotency keys) and invalid names. It does not read hashes that
+    /// are too large to be locks. A free lock has no key, so it is not listed.
     ///
-    /// The user on the server needs `+scan`, which tells the names of all keys whatever the user's patterns are; see the guide's
+    /// The Redis user needs `+scan`, which reveals all key names regardless of the user's key patterns. See the guide's
     /// chapter on [security](crate::guide::security).
     ///
-    /// Keys that begin with `lockkeeper_` and have a colon are Lockkeeper's own, and are left out.
+    /// Keys that start with `lockkeeper_` and contain a colon count as helper keys.
     ///
     /// # Errors
     /// [`Error::Name`] for a pattern that is empty or too long.
@@ -98,14 +101,14 @@ impl Keeper {
 }
 
 impl Scan {
-    /// The next one, or `None` at the end.
+    /// Returns the next object, or `None` at the end of the scan.
     ///
     /// # Cancelling
-    /// Dropping the future loses nothing: the next call goes on where this one was.
+    /// Nothing is lost. The next call continues from the same position.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] and [`Error::Refused`]. After one that is retryable, calling again goes on, unless the masters were
-    /// replaced: then a new scan is needed.
+    /// [`Error::Unreachable`] and [`Error::Refused`]. After a retryable error, call again to continue. After a
+    /// failover, start a new scan.
     pub async fn next(&mut self) -> Result<Option<Inspection>, Error> {
         loop {
             if let Some(found) = self.found.pop_front() {
@@ -121,7 +124,7 @@ impl Scan {
         }
     }
 
-    /// Asks about the names that were met.
+    /// Inspects the next batch of listed names.
     fn inspect_batch(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let count = self.names.len().min(MAX_CONCURRENT_INSPECTIONS);
@@ -134,7 +137,7 @@ impl Scan {
         })
     }
 
-    /// Takes one step through the keys.
+    /// Lists the next page of keys.
     fn list_page(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let Some((pattern, cursor)) = self.passes.front() else {
@@ -164,7 +167,7 @@ impl Scan {
     }
 }
 
-/// Which object a key tells of; `None` if it is a helper, which tells of one that has a key of its own.
+/// The name of the object that `key` reveals. `None` for a helper key, whose object is found by its main key.
 fn name_of(key: &str) -> Option<&str> {
     if let Some(name) = key.strip_prefix(FAIR_QUEUE_PREFIX) {
         let bare = name.strip_prefix('{').and_then(|name| name.strip_suffix('}'));
@@ -175,13 +178,13 @@ fn name_of(key: &str) -> Option<&str> {
     (!is_helper && !is_read_hold(key)).then_some(key)
 }
 
-/// Whether it is the key of one read hold: `{name}:uuid:number:rwlock_timeout:1`.
+/// Whether `key` belongs to one read hold: `{name}:uuid:number:rwlock_timeout:1`.
 fn is_read_hold(key: &str) -> bool {
     let parts = key.rsplit_once(':');
     parts.is_some_and(|(start, number)| start.ends_with(":rwlock_timeout") && number.parse::<u64>().is_ok())
 }
 
-/// Whether a key is of a layout that only a lock or a synchronizer has, or one that cannot be told from it.
+/// Whether the key is a lock or synchronizer, or is indistinguishable from one.
 fn is_recognised(found: &Inspection) -> bool {
     let are_owners = || found.holders.iter().all(|holder| has_owner_shape(&holder.owner));
     match (found.kind, found.layout) {

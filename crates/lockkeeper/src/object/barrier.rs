@@ -1,3 +1,5 @@
+//! The cyclic barrier.
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,23 +15,27 @@ use crate::service::barrier::{BarrierEvent, Participant};
 use crate::service::core::Core;
 use crate::service::operation::operate;
 
-/// The most parties of one barrier.
+/// The maximum number of participants.
 const MAX_PARTIES: u32 = 10_000;
 
-/// A barrier by name, at which a number of parties meet, any number of times: nobody goes on before all have come. As Java's
-/// `CyclicBarrier`, across processes. Redisson has none, so this one is shared by Lockkeeper's own processes alone.
+/// A reusable barrier that blocks its participants until all have arrived.
+///
+/// It works like Java's `CyclicBarrier`, across processes. Redisson has no barrier, so only Lockkeeper clients can use
+/// it.
 ///
 /// # What it promises
-/// A round opens when so many parties have come, and for all of them. If one of them does not wait to the end (its
-/// [limit](Self::limit) is over, its future is dropped, its action fails, or its process dies and its [lease](Self::lease) ends),
-/// the round can never open, and the barrier is **broken**: all others are told [`Error::BarrierBroken`] at once, those who come
-/// later too, until somebody calls [`reset`](Self::reset). A caller that is paused may ask late: it is told how *its* round
-/// ended, for as long as that is known, and [`Error::BarrierBroken`] if it is not known any more.
+/// A round opens for all participants once `parties` of them have arrived. The barrier is **broken** if a participant
+/// leaves early: it reaches its [limit](Self::limit), its future is dropped, its action fails, or its process dies and
+/// its [lease](Self::lease) expires. All current and later participants then get [`Error::BarrierBroken`] at once,
+/// until [`reset`](Self::reset) is called.
 ///
-/// Waiting parties are alive as long as their process is, whether or not their futures are polled. On a **failover** to a replica
-/// that had not heard of an arrival, the round is broken.
+/// A participant that was paused still gets the result of *its own* round. If the server no longer has that result, it
+/// gets [`Error::BarrierBroken`].
 ///
-/// A barrier that nobody uses for an hour is forgotten.
+/// A waiting participant counts as alive while its process runs, even if its future is not polled. After a **failover**
+/// to a replica that had not received an arrival, the round is broken.
+///
+/// A barrier expires after an hour without use.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -59,19 +65,19 @@ pub struct Barrier {
     limit: Option<Duration>,
 }
 
-/// A round in which all parties met.
+/// A completed round of a [`Barrier`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BarrierRound {
-    /// The number of the round: the same for all who met in it, and higher than that of every round before.
+    /// The round's number. It is the same for all its participants, and higher than that of every earlier round.
     pub round: u64,
-    /// How many parties had come before this one: 0 for the first. (Java counts the other way round.)
+    /// The arrival index of this participant, 0 for the first. (Java counts in the opposite direction.)
     pub index: u32,
     parties: u32,
 }
 
 impl Keeper {
-    /// The barrier of this name, at which so many parties meet, any number of times.
+    /// Returns a handle to the barrier `name` for `parties` participants.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -92,7 +98,7 @@ impl Keeper {
 }
 
 impl BarrierRound {
-    /// Whether this party came last; of each round it is one.
+    /// Whether this participant arrived last. Each round has exactly one leader.
     #[must_use]
     pub const fn is_leader(&self) -> bool {
         self.index + 1 == self.parties
@@ -100,33 +106,39 @@ impl BarrierRound {
 }
 
 impl Barrier {
-    /// Sets for how long a party counts as alive after the last that was heard of it; by default 30 seconds. So long, at most,
-    /// the others wait for one whose process died. Living ones are heard of three times in it.
+    /// Sets how long a participant counts as alive after its last heartbeat.
+    ///
+    /// This is the longest that the others wait for a crashed participant. The default is 30 seconds. Participants send
+    /// three heartbeats per lease.
     pub const fn lease(mut self, lease: Duration) -> Self {
         self.lease = lease;
         self
     }
 
-    /// Sets how long [`wait`](Self::wait) and [`wait_with`](Self::wait_with) take at most; by default there is no limit. Zero is one
-    /// full attempt: it succeeds for the party that comes last.
+    /// Sets the time limit of [`wait`](Self::wait) and [`wait_with`](Self::wait_with).
     ///
-    /// A party whose time is over breaks the barrier for the others.
+    /// By default there is no limit. Zero means one attempt, which succeeds only for the last participant.
+    ///
+    /// A participant that times out breaks the barrier.
     pub const fn limit(mut self, limit: Duration) -> Self {
         self.limit = Some(limit);
         self
     }
 
-    /// Waits until all parties have come.
+    /// Waits until all participants have arrived.
     ///
     /// # Errors
-    /// [`Error::BarrierBroken`] if the round was broken, or was already; [`Error::TimedOut`] if the [limit](Self::limit) ended
-    /// first, which breaks it; [`Error::Parties`] for a number of parties that is none, or that is not the one of those who wait;
-    /// [`Error::Unreachable`] if the server did not answer within the limit, or, without one, for ten seconds
-    /// ([`KeeperBuilder::unreachable_after`](crate::KeeperBuilder::unreachable_after)), which breaks it too; [`Error::WrongKind`];
-    /// [`Error::Refused`]; [`Error::Name`] and [`Error::Lease`], before anything is sent; [`Error::Closed`].
+    /// - [`Error::BarrierBroken`] if the barrier is or becomes broken.
+    /// - [`Error::TimedOut`] if the [limit](Self::limit) is reached. This breaks the barrier.
+    /// - [`Error::Parties`] if the number of participants is invalid, or differs from that of the current round.
+    /// - [`Error::Unreachable`] if the server does not reply within the limit, or without a limit within
+    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default). This breaks the
+    ///   barrier.
+    /// - [`Error::WrongKind`], [`Error::Refused`] or [`Error::Closed`].
+    /// - [`Error::Name`] or [`Error::Lease`] before any request is sent.
     ///
     /// # Cancelling
-    /// The party leaves, which breaks the barrier for the others unless all had come.
+    /// The participant leaves. This breaks the barrier unless all had arrived.
     pub async fn wait(&self) -> Result<BarrierRound, Error> {
         self.wait_without_action().await
     }
@@ -140,29 +152,31 @@ impl Barrier {
         })
     }
 
-    /// As [`wait`](Self::wait), for no longer than `limit`.
+    /// Like [`wait`](Self::wait), with a time limit.
     ///
     /// # Errors
-    /// Those of [`wait`](Self::wait).
+    /// The errors of [`wait`](Self::wait).
     ///
     /// # Cancelling
-    /// As [`wait`](Self::wait).
+    /// Same as [`wait`](Self::wait).
     pub async fn wait_timeout(&self, limit: Duration) -> Result<BarrierRound, Error> {
         self.clone().limit(limit).wait().await
     }
 
-    /// As [`wait`](Self::wait); the party that comes last runs `action` before anybody is let go. Let all parties bring the same. Who
-    /// comes while it runs is of the next round.
+    /// Like [`wait`](Self::wait), but the last participant runs `action` before the round opens.
     ///
-    /// If the action fails or panics, or its process dies, the barrier is broken, and the others are told so; its own caller gets the
-    /// action's error inside. If the round is broken while the action runs, the action is cancelled. The time that it takes does
-    /// not count for the limit of its own caller, but for that of the others.
+    /// All participants should pass the same action. A caller that arrives while it runs joins the next round.
+    ///
+    /// If the action fails or panics, or its process dies, the barrier breaks. If the barrier breaks while the action
+    /// runs, the action is cancelled. The action's duration counts towards the limits of the other participants, but
+    /// not towards its own caller's.
     ///
     /// # Errors
-    /// Those of [`wait`](Self::wait) outside; those of the action inside.
+    /// The outer result has the errors of [`wait`](Self::wait). The inner result has the action's error, for the
+    /// participant that ran it.
     ///
     /// # Cancelling
-    /// As [`wait`](Self::wait); an action that runs is dropped.
+    /// Same as [`wait`](Self::wait). A running action is dropped.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -193,7 +207,9 @@ impl Barrier {
         Ok(Ok(self.round(seat)))
     }
 
-    /// Tells all who wait that the round is broken, and begins a new one, for as many parties as this handle says.
+    /// Starts a new round with this handle's number of participants.
+    ///
+    /// Waiting participants get [`Error::BarrierBroken`].
     ///
     /// # Errors
     /// [`Error::Parties`], [`Error::WrongKind`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Name`].
@@ -207,23 +223,23 @@ impl Barrier {
         Ok(())
     }
 
-    /// Whether the barrier is broken, so that nobody can wait at it until it is [reset](Self::reset).
+    /// Returns whether the barrier is broken and needs a [reset](Self::reset).
     ///
     /// # Errors
-    /// Those of [`state`](Self::state).
+    /// The errors of [`state`](Self::state).
     pub async fn is_broken(&self) -> Result<bool, Error> {
         Ok(self.state().await?.broken)
     }
 
-    /// How many parties wait.
+    /// Returns the number of waiting participants.
     ///
     /// # Errors
-    /// Those of [`state`](Self::state).
+    /// The errors of [`state`](Self::state).
     pub async fn waiting(&self) -> Result<u32, Error> {
         Ok(self.state().await?.waiting)
     }
 
-    /// How the barrier stands, in one look.
+    /// Reads the barrier's state in one request.
     ///
     /// # Errors
     /// [`Error::WrongKind`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Name`], [`Error::Parties`].
@@ -242,7 +258,7 @@ impl Barrier {
         }
     }
 
-    /// For how many parties this handle is.
+    /// The number of participants that this handle was created with.
     #[must_use]
     pub const fn parties(&self) -> u32 {
         self.parties
@@ -281,7 +297,7 @@ impl Barrier {
     }
 }
 
-/// Where the barrier lives, or why it cannot be used: told by the first call, so that making a handle never fails.
+/// Validates the arguments. The handle stores an error and returns it from each call.
 fn target(name: &str, parties: u32) -> Result<Arc<Target>, Error> {
     let name = Name::new(name)?;
     match parties {

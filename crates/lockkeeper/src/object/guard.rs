@@ -1,3 +1,5 @@
+//! What all guards have in common: extending, releasing, and running work under the hold.
+
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
 use crate::service::retry::ask_until;
 
-/// Lengthens the hold so that it ends no sooner than `duration` from now.
+/// Extends the lease to at least `duration` from now.
 pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'_, Result<(), Error>> {
     Box::pin(async move {
         let hold = &inner.hold;
@@ -50,7 +52,7 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
     })
 }
 
-/// Gives a turn up, and tells what became of the hold.
+/// Releases the hold, unless re-entrant guards still share it.
 pub(crate) async fn unlock(inner: Arc<GuardInner>) -> Result<Unlocked, Error> {
     match Arc::try_unwrap(inner) {
         Ok(inner) => inner.unlock().await,
@@ -58,19 +60,19 @@ pub(crate) async fn unlock(inner: Arc<GuardInner>) -> Result<Unlocked, Error> {
     }
 }
 
-/// What became of work that outcome under a hold: by [`Mutex::run`], [`JobLock::run`](crate::JobLock::run), or a guard's `run`.
+/// The result of [`Mutex::run`](crate::Mutex::run), [`JobLock::run`](crate::JobLock::run) or a guard's `run`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct RunOutcome<T> {
-    /// What the work returned; `None` if it was cancelled because the hold was lost.
+    /// The work's return value. `None` if the work was cancelled because the hold was lost.
     pub value: Option<T>,
-    /// Why the hold was lost, if it was, while the work outcome or just as it ended.
+    /// Why the hold was lost, if that happened during the work or just as it finished.
     pub lost: Option<LossReason>,
-    /// What became of the lock afterwards.
+    /// The result of releasing the lock.
     pub release: Result<Unlocked, Error>,
 }
 
-/// Runs `work` under a hold, cancels it when that is lost, and gives the hold up after its end.
+/// Runs `work`, cancels it if the hold is lost, and then releases the hold.
 pub(crate) async fn run_under<F: Future>(
     inner: Arc<GuardInner>,
     work: impl FnOnce(HoldHandle) -> F,
@@ -78,7 +80,7 @@ pub(crate) async fn run_under<F: Future>(
     let handle = HoldHandle::new(&inner);
     let value = {
         let lost = pin!(handle.lost());
-        // Ends with this block, before the release below.
+        // The work is dropped at the end of this block, before the release.
         let work = pin!(work(handle.clone()));
         tokio::select! {
             value = work => Some(value),
@@ -122,80 +124,86 @@ macro_rules! hold_methods {
     };
     ($guard:ident without name) => {
         impl $guard {
-            /// The text that marks the hold on the server. Whoever knows it can free the lock: keep it out of logs.
+            /// The owner id. It is enough to release the hold, so keep it out of logs.
             #[must_use]
             pub fn owner(&self) -> &str {
                 self.0.hold.owner.as_str()
             }
 
-            /// How long the hold may still be believed by this process's clock, renewals to come aside; zero once it is lost.
+            /// The time until the current deadline by the local clock, or zero if the hold is lost.
+            ///
+            /// Each renewal moves the deadline.
             #[must_use]
             pub fn remaining(&self) -> std::time::Duration {
                 $crate::object::hold_handle::remaining(&self.0.hold, self.0.core())
             }
 
-            /// Held, doubtful or lost, without asking anybody. Once lost, always lost.
+            /// Whether the hold is held, doubtful or lost. This sends no request. A lost hold stays lost.
             ///
-            /// A fixed lease learns of a forced unlock only by [`extend`](Self::extend), [`unlock`](Self::unlock) or its deadline.
+            /// With a fixed lease, a forced unlock goes unnoticed until [`extend`](Self::extend),
+            /// [`unlock`](Self::unlock) or the deadline.
             #[must_use]
             pub fn state(&self) -> $crate::HoldState {
                 self.0.state()
             }
 
-            /// Ends when the hold is lost, with the reason, and no later than the deadline.
+            /// Completes when the hold is lost, at the deadline at the latest.
             ///
-            /// Cancel safe: dropping the future changes nothing. It borrows nothing, so it can go into another task.
+            /// The future is cancel safe. It does not borrow the guard, so it can move to another task.
             pub fn lost(&self) -> impl Future<Output = $crate::LossReason> + Send + use<> {
                 self.handle().lost()
             }
 
-            /// A view of the hold for others, which does not keep it.
+            /// Returns a read-only view of the hold that does not keep it alive.
             #[must_use]
             pub fn handle(&self) -> $crate::HoldHandle {
                 $crate::HoldHandle::new(&self.0)
             }
 
-            /// Lengthens the lease so that it ends no sooner than `duration` from now. Never shortens it. May be called any number of
-            /// times; the guard stays the same.
+            /// Extends the lease to at least `duration` from now.
             ///
-            /// As with any lease, the deadline lies before its end by drift and margin, and a
-            /// longest hold ends it all the same: [`remaining`](Self::remaining) tells what it came to.
+            /// This never shortens the lease, and can be called repeatedly.
+            ///
+            /// The deadline is earlier than the lease's end by the drift allowance and the margin. A maximum hold time
+            /// still applies. [`remaining`](Self::remaining) returns the resulting time.
             ///
             /// # Errors
-            /// [`Error::Lease`] for a duration that is no lease, before anything is sent; [`Error::Lost`] if the hold is or turns out to be
-            /// lost; [`Error::Unreachable`] or [`Error::Refused`] if the server did not confirm in time: the hold then lives on as long
-            /// as it had.
+            /// - [`Error::Lease`] if `duration` is not a valid lease. No request is sent.
+            /// - [`Error::Lost`] if the hold is lost.
+            /// - [`Error::Unreachable`] or [`Error::Refused`] if the server did not confirm in time. The previous
+            ///   deadline still applies.
             ///
             /// # Cancelling
-            /// The hold may or may not have been lengthened on the server; the guard does not count on it.
+            /// The lease may or may not have been extended on the server. The guard keeps its previous deadline.
             pub async fn extend(&self, duration: std::time::Duration) -> Result<(), Error> {
                 $crate::object::guard::extend(&self.0, duration).await
             }
 
-            /// Gives the lock up and tells what became of it.
+            /// Releases the hold and returns the outcome.
             ///
-            /// If the reply to a release is lost, the release is repeated. The repeat finds nothing if the first one worked, so the result is
-            /// then [`Unlocked::Ended`].
+            /// If the reply is lost, the release is retried. If the first request had succeeded, the retry finds
+            /// nothing and the result is [`Unlocked::Ended`].
             ///
             /// # Errors
-            /// [`Error::Lost`] if the hold had been lost before; [`Error::NotHeld`] if the server has no record of it (it was freed by
-            /// force, or the server lost its data); [`Error::OutcomeUnknown`] if no server answered while the hold lasted: the release is then
-            /// repeated in the background until it is confirmed or the lease is over.
+            /// - [`Error::Lost`] if the hold was already lost.
+            /// - [`Error::NotHeld`] if the server has no record of it, after a forced unlock or a data loss.
+            /// - [`Error::OutcomeUnknown`] if the server did not reply while the hold lasted. The release is retried in
+            ///   the background until it is confirmed or the lease expires.
             ///
             /// # Cancelling
-            /// The release goes on in the background.
+            /// The release continues in the background.
             pub async fn unlock(self) -> Result<Unlocked, Error> {
                 $crate::object::guard::unlock(self.0).await
             }
 
-            /// Runs `work` under this hold, cancels it when the hold is lost, and gives the lock up after its end.
+            /// Runs `work`, cancels it if the hold is lost, and then releases the hold.
             ///
-            /// For callers that wait in one place and work in another: waiting in a future that may be dropped, and working in a task
-            /// that is carried through. The work gets a view of the hold; its value comes back beside the hold's fate and the outcome of
-            /// the release.
+            /// Use this to acquire in one place and work in another, for example to wait in a cancellable future and
+            /// work in a spawned task. The work receives a [`HoldHandle`](crate::HoldHandle). The result contains its
+            /// value, any loss of the hold, and the outcome of the release.
             ///
             /// # Cancelling
-            /// Dropping the future drops the work, then frees the lock in the background.
+            /// The work is dropped, and then the hold is released in the background.
             ///
             /// ```
             /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {

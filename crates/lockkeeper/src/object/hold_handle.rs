@@ -1,3 +1,5 @@
+//! Observing a hold without owning it.
+
 use std::fmt;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -10,9 +12,10 @@ use crate::service::guard::GuardInner;
 use crate::service::hold::{Hold, HoldState};
 use crate::service::waiting::sleep_until;
 
-/// A view of a hold that does not keep it: what work under a lock needs to know about it.
+/// A read-only view of a hold, for work that runs under a lock.
 ///
-/// Cheap to clone and to send elsewhere. None of its answers costs a round trip.
+/// It does not keep the lock held. It is cheap to clone and can be sent to other tasks. None of its methods sends a
+/// request.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -43,20 +46,22 @@ impl HoldHandle {
         }
     }
 
-    /// The fencing token to send along with every write; 0 where holds do not exclude others, as of readers and permits, and
-    /// where several names are held: each has [its own](Self::token_of).
+    /// The fencing token. Send it with every write to the protected resource.
+    ///
+    /// It is 0 for read locks and permits, which are not exclusive. It is also 0 for a multi mutex, where each name has
+    /// [its own token](Self::token_of).
     #[must_use]
     pub const fn token(&self) -> Token {
         self.token
     }
 
-    /// The fencing token of one of several names that are held together; `None` for a name that is not among them.
+    /// The fencing token for one name of a multi mutex. `None` if `name` is not part of it.
     #[must_use]
     pub fn token_of(&self, name: impl AsRef<str>) -> Option<Token> {
         token_of(&self.hold, name.as_ref())
     }
 
-    /// How long the hold may still be believed; zero once it is lost or given up.
+    /// The time until the deadline, or zero if the hold is lost or released.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         if self.is_released() {
@@ -65,11 +70,11 @@ impl HoldHandle {
         remaining(&self.hold, &self.core)
     }
 
-    /// Held, doubtful or lost, by the holder's own clock. Lost as well once the lock was given up.
+    /// The state of the hold by the local clock. A released hold is reported as lost.
     #[must_use]
     pub fn state(&self) -> HoldState {
         match self.hold.state_here(self.core.now()) {
-            // Passed on to the next local caller: for whoever has this view it is as lost as if it had been freed.
+            // After a local hand-off the hold is still valid, but it belongs to the next caller.
             HoldState::Held | HoldState::Doubtful if self.is_released() => HoldState::Lost(LossReason::DeadlinePassed),
             state => state,
         }
@@ -79,8 +84,9 @@ impl HoldHandle {
         self.inner.strong_count() == 0 || self.hold.is_released()
     }
 
-    /// How long after the deadline the key stays on the server at least: the time in which work that is being stopped must
-    /// have ended. Zero if the server said that the hold is gone.
+    /// The minimum time for which the key outlives the deadline.
+    ///
+    /// Cancelled work must stop within this time. It is zero if the server reported the hold as gone.
     #[must_use]
     pub fn margin(&self) -> Duration {
         match self.state() {
@@ -89,21 +95,22 @@ impl HoldHandle {
         }
     }
 
-    /// Ends when the hold is lost, with the reason, and no later than the deadline. Stays pending for ever if the lock is
-    /// given up in the normal way. Cancel safe: dropping it changes nothing.
+    /// Completes when the hold is lost, at the deadline at the latest.
+    ///
+    /// It never completes if the lock is released normally. The future is cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<> {
         let handle = self.clone();
         async move {
             if let Some(reason) = handle.loss().await {
                 return reason;
             }
-            // Whoever waits for ever must not keep the keeper's thread and connections.
+            // A future that never completes must not keep the keeper's thread and connections alive.
             drop(handle);
             std::future::pending().await
         }
     }
 
-    /// Ends when the hold is lost, with the reason, or without one when the lock was given up.
+    /// Waits until the hold is lost (`Some`) or released (`None`).
     async fn loss(&self) -> Option<LossReason> {
         loop {
             let mut changed = pin!(self.hold.changes().notified());
@@ -116,7 +123,7 @@ impl HoldHandle {
             }
             tokio::select! {
                 () = changed => {}
-                // Only a wake-up: the clock decides, above.
+                // The timer only wakes this loop. The clock check above decides.
                 () = sleep_until(&self.core, self.hold.deadline()) => {}
             }
         }

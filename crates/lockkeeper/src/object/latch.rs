@@ -1,3 +1,5 @@
+//! The count-down latch.
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,21 +14,21 @@ use crate::service::core::Core;
 use crate::service::operation::operate;
 use crate::service::watch::{Heard, Watch};
 
-/// A count-down latch by name: waiters go on once it has been counted down to zero.
+/// A distributed latch that blocks waiters until its count reaches zero.
 ///
-/// The count is set once, by [`try_set_count`](Self::try_set_count); each [`count_down`](Self::count_down) takes one off. At
-/// zero the latch is gone from the server, and may be set again for another round. It is Redisson's `RCountDownLatch`: Java
-/// services count the same latch down and wait for it.
+/// [`try_set_count`](Self::try_set_count) sets the count once, and each [`count_down`](Self::count_down) decrements it.
+/// At zero the key is deleted, and the latch can be set again. It is compatible with Redisson's `RCountDownLatch`, so
+/// Java services can count down and wait too.
 ///
-/// A latch is not held by anybody and has no lease: its count stays on the server until it is counted down or removed.
+/// A latch has no holder and no lease. It stays on the server until it reaches zero or is removed.
 ///
 /// # In a cluster
-/// Redisson's channel for a latch whose name has a hash tag of its own, as `{orders}:42`, lies in another slot than the latch. Such a
-/// latch cannot be set there, by Java neither: [`Error::Refused`] tells so. Names without braces are all right.
+/// Use a name without braces. For a name with a hash tag, such as `{orders}:42`, Redisson's channel is in a different
+/// slot than the key. Setting such a latch fails with [`Error::Refused`], and fails in Redisson too.
 ///
 /// # Failover
-/// A replica that had not heard of a count-down may show a higher count, or no latch at all. Waiters look again after each
-/// reconnect, and go by what they see.
+/// A replica that missed recent writes may have a higher count, or no latch at all. Waiters read the latch again after
+/// each reconnect, and act on that state.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -55,17 +57,19 @@ pub struct CountDownLatch {
 #[non_exhaustive]
 #[must_use = "a latch that was removed did not open"]
 pub enum LatchEnd {
-    /// It was counted down to zero, or there was none when the wait began.
+    /// The count reached zero, or the latch did not exist when the wait began.
     Open,
-    /// It was removed before it opened: what was waited for did not happen.
+    /// The latch was removed before its count reached zero.
     Removed,
-    /// It is gone, and nothing tells whether it opened: a peer ended it and its message was lost, or its key expired or was deleted by
-    /// hand or with the server's data.
+    /// The latch no longer exists, and it is unknown whether it opened.
+    ///
+    /// Either another library ended it and the message was lost, or the key expired, was deleted by hand, or was lost
+    /// with the server's data.
     Vanished,
 }
 
 impl Keeper {
-    /// The count-down latch of this name, for any number of waiters.
+    /// Returns a handle to the count-down latch `name`.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -85,10 +89,13 @@ impl Keeper {
 }
 
 impl CountDownLatch {
-    /// Sets the count, if the latch has none; tells whether it did. A count of zero sets nothing.
+    /// Sets the count unless the latch exists, and returns whether it did.
+    ///
+    /// A count of zero sets nothing.
     ///
     /// # Errors
-    /// [`Error::WrongKind`] if the key is something else; [`Error::Unreachable`], [`Error::Refused`], [`Error::Name`].
+    /// [`Error::WrongKind`] if the key holds another kind of object. Also [`Error::Unreachable`], [`Error::Refused`]
+    /// and [`Error::Name`].
     ///
     /// # Cancelling
     /// The count may or may not have been set.
@@ -97,13 +104,15 @@ impl CountDownLatch {
         Ok(self.operate(action, "setting the count of a latch").await? == 1)
     }
 
-    /// Takes one off the count, and tells what is left; 0 also if the latch was open already. Whoever reaches zero wakes all who
-    /// wait, in every process.
+    /// Decrements the count and returns the new value.
     ///
-    /// A request that is repeated because its answer was lost counts once.
+    /// Reaching zero wakes the waiters in all processes. Returns 0 if the latch was already open.
+    ///
+    /// A request that is retried after a lost reply counts only once.
     ///
     /// # Errors
-    /// Those of [`try_set_count`](Self::try_set_count); where the effect is possible, the latch may have been counted down.
+    /// The errors of [`try_set_count`](Self::try_set_count). Check [`Error::effect`] before you retry, because the
+    /// count may have changed.
     ///
     /// # Cancelling
     /// The latch may or may not have been counted down.
@@ -112,10 +121,10 @@ impl CountDownLatch {
         Ok(u64::try_from(left).unwrap_or(0))
     }
 
-    /// The present count; 0 if the latch is open or was never set.
+    /// Returns the count, which is 0 if the latch is open or was never set.
     ///
     /// # Errors
-    /// Those of [`try_set_count`](Self::try_set_count).
+    /// The errors of [`try_set_count`](Self::try_set_count).
     ///
     /// # Cancelling
     /// Nothing changes.
@@ -124,11 +133,12 @@ impl CountDownLatch {
         Ok(u64::try_from(count).unwrap_or(0))
     }
 
-    /// Removes the latch whatever its count; tells whether there was one. Who waits for it is told [`LatchEnd::Removed`]; Java's
-    /// waiters are not woken, as with Redisson's own delete.
+    /// Removes the latch regardless of its count, and returns whether it existed.
+    ///
+    /// Waiters get [`LatchEnd::Removed`]. Redisson's waiters are not woken, as with Redisson's own `delete`.
     ///
     /// # Errors
-    /// Those of [`try_set_count`](Self::try_set_count).
+    /// The errors of [`try_set_count`](Self::try_set_count).
     ///
     /// # Cancelling
     /// The latch may or may not have been removed.
@@ -137,17 +147,18 @@ impl CountDownLatch {
         Ok(number == 1)
     }
 
-    /// Waits until the latch has opened, for as long as that takes. A latch that was never set is open.
+    /// Waits without a time limit until the latch opens. A latch that was never set is open.
     ///
-    /// Any number of callers may wait; all of one process share a subscription, and nothing is sent while nothing happens. If a
-    /// message is lost, the wait costs one re-check more: 30 seconds at most while the subscription works
-    /// ([`recheck`](crate::KeeperBuilder::recheck)), a second while it does not. The same holds for a key that somebody deletes by hand,
-    /// of which nobody is told: [`remove`](Self::remove) tells at once. A latch that expires is noticed a second later.
+    /// Any number of callers may wait. Those in one process share a subscription, and send only periodic rechecks. A
+    /// lost message or a key deleted by hand is noticed at the next [recheck](crate::KeeperBuilder::recheck): within 30
+    /// seconds by default, or within a second while the subscription is down. [`remove`](Self::remove) wakes waiters at
+    /// once. An expired latch is noticed a second later.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if the server could not be asked for ten seconds
-    /// ([`unreachable_after`](crate::KeeperBuilder::unreachable_after)); [`Error::WrongKind`] if the key is something else;
-    /// [`Error::Refused`], [`Error::Name`]; [`Error::Closed`] if the keeper is closed.
+    /// - [`Error::Unreachable`] if the server does not reply within
+    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    /// - [`Error::WrongKind`] if the key holds another kind of object.
+    /// - [`Error::Refused`], [`Error::Name`] or [`Error::Closed`].
     ///
     /// # Cancelling
     /// Nothing is left behind.
@@ -155,10 +166,10 @@ impl CountDownLatch {
         self.wait_within(None).await
     }
 
-    /// As [`wait`](Self::wait), for no longer than `limit`. Zero means exactly one look.
+    /// Like [`wait`](Self::wait), with a time limit. A limit of zero checks the latch once.
     ///
     /// # Errors
-    /// [`Error::TimedOut`] if the latch was still closed then; else those of [`wait`](Self::wait).
+    /// [`Error::TimedOut`] if the latch is still closed after `limit`, and the errors of [`wait`](Self::wait).
     ///
     /// # Cancelling
     /// Nothing is left behind.
@@ -169,7 +180,8 @@ impl CountDownLatch {
     fn wait_within(&self, limit: Option<Duration>) -> BoxFuture<'_, Result<LatchEnd, Error>> {
         Box::pin(async move {
             let mut watch = Watch::new(&self.core, self.target()?, limit);
-            // When the latch was last seen closed, in server time, and what had been heard by then, once there were ears.
+            // The server time at which the latch was last seen closed, and the signal counts at that point if
+            // subscribed.
             let mut since = 0;
             let mut closed: Option<Heard> = None;
             loop {
@@ -194,8 +206,10 @@ impl CountDownLatch {
         })
     }
 
-    /// How a latch ended that a peer ended: by its messages, of which the last may still be on its way. Only 0 says for sure what
-    /// it says. 1 stands for a removal, and for a count that was set, of which a waiter may hear late.
+    /// Infers from pub/sub messages how another library ended the latch.
+    ///
+    /// The last message may still be in flight. Only 0 (opened) is unambiguous. 1 means either a removal, or the
+    /// original setting of the count delivered late.
     async fn end_from_messages(&self, watch: &Watch, closed: Heard) -> Result<LatchEnd, Error> {
         let limit = self.core.settings.recheck_unsubscribed;
         if watch.hears_zero(closed, limit).await? {

@@ -1,4 +1,4 @@
-//! The objects that users hold in their hands. Each is thin: its options, its guard, and calls into the services.
+//! The public locks and synchronizers. Each is a thin layer of options and a guard over the services.
 
 mod barrier;
 mod election;

@@ -1,3 +1,5 @@
+//! The options of objects that can be held, and their setters.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -6,7 +8,7 @@ use crate::error::Error;
 use crate::service::request::{Budget, HoldSpec, Request};
 use crate::service::waiting::Polling;
 
-/// What can be set on the handle of an object that is held. Wait and lease are separate, and neither limits the other.
+/// The options of a handle. The wait limit and the lease are independent of each other.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Options {
     pub(crate) lease: Lease,
@@ -14,7 +16,7 @@ pub(crate) struct Options {
     pub(crate) margin: Option<Duration>,
     pub(crate) max_hold: Option<Duration>,
     pub(crate) polling: Option<Polling>,
-    /// What an election tells others of its leader.
+    /// The candidate string of an election.
     pub(crate) candidate: Option<Arc<str>>,
 }
 
@@ -47,24 +49,27 @@ impl Options {
     }
 }
 
-/// The settings of a lease; what has them needs a field `options`.
+/// Defines the lease setters for a type with an `options` field.
 macro_rules! lease_options {
     () => {
-        /// Sets the lease; by default 30 seconds, renewed every ten.
+        /// Sets the lease. The default is 30 seconds, renewed every 10 seconds.
         pub const fn lease(mut self, lease: $crate::Lease) -> Self {
             self.options.lease = lease;
             self
         }
 
-        /// Sets the time kept back at the end of a lease, in which work that is being stopped can end before the key expires; by
-        /// default a tenth of the lease, at least 20 ms and at most a second.
+        /// Sets the safety margin between the guard's deadline and the key's expiry.
+        ///
+        /// It gives cancelled work time to stop. The default is a tenth of the lease, at least 20 ms and at most a
+        /// second.
         pub const fn margin(mut self, margin: std::time::Duration) -> Self {
             self.options.margin = Some(margin);
             self
         }
 
-        /// Sets the longest total time of a renewed hold, so that hung work does not keep the lock for ever; by default there is
-        /// no limit.
+        /// Sets the maximum total time of a renewed hold.
+        ///
+        /// This stops hung work from keeping the lock forever. By default there is no limit.
         pub const fn max_hold(mut self, max_hold: std::time::Duration) -> Self {
             self.options.max_hold = Some(max_hold);
             self
@@ -73,21 +78,21 @@ macro_rules! lease_options {
 }
 pub(crate) use lease_options;
 
-/// The settings that every handle of an object that is held has; it needs a field `options`.
+/// Defines the lease and wait setters for a type with an `options` field.
 macro_rules! hold_options {
     () => {
         $crate::object::options::lease_options!();
 
-        /// Sets how long a call that waits may take; by default for ever. Zero means exactly one full attempt.
+        /// Sets the time limit for acquiring. By default there is none. Zero means exactly one attempt.
         ///
-        /// The time covers everything, a frozen or dead server included: the call ends on time, with an error that tells
-        /// *held by somebody else* from *unreachable*.
+        /// The call returns on time even if the server is frozen or down. Its error distinguishes *busy* from
+        /// *unreachable*.
         pub const fn wait(mut self, wait: std::time::Duration) -> Self {
             self.options.wait = Some(wait);
             self
         }
 
-        /// Waits by asking again and again instead of by signals.
+        /// Waits by polling instead of pub/sub.
         pub const fn polling(mut self, polling: $crate::Polling) -> Self {
             self.options.polling = Some(polling);
             self

@@ -1,3 +1,5 @@
+//! Re-entry for async code.
+
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex as StdMutex, PoisonError, Weak};
@@ -12,19 +14,19 @@ use crate::service::guard::GuardInner;
 use crate::service::release::Unlocked;
 use crate::service::wait_queue::WaitQueue;
 
-/// One logical caller of async code, for re-entry: made by [`Keeper::scope`](crate::Keeper::scope).
+/// A context in which async code can re-enter locks, created by [`Keeper::scope`].
 ///
-/// What this scope already holds it may lock again, at no cost and as often as it likes; the lock is freed when the last
-/// of its guards is given up. Others, tasks of the same program included, wait as usual.
+/// A scope can lock what it already holds any number of times, without a request. The lock is released with its last
+/// guard. All other callers wait as usual, including tasks of the same process.
 pub struct Scope {
-    /// Told apart by their keepers, since two keepers may have locks of the same name.
+    /// The scope's holds. They are matched by keeper as well as name, since two keepers may use the same name.
     held: StdMutex<Vec<Weak<GuardInner>>>,
 }
 
 impl Keeper {
-    /// Runs `work` as one logical caller: what it locks by the [`Scope`] it is given, it may lock again.
+    /// Runs `work` with a [`Scope`], through which locks are re-entrant.
     ///
-    /// Guards taken in a scope borrow it and so cannot leave it, except by [`ScopedGuard::into_owned`](crate::ScopedGuard::into_owned).
+    /// The guards borrow the scope. Use [`ScopedGuard::into_owned`] to move one out of it.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -47,16 +49,17 @@ impl Keeper {
 }
 
 impl Scope {
-    /// Acquires the lock, or enters it again if this scope holds it.
+    /// Acquires the lock, or re-enters it if this scope holds it.
     ///
     /// An inner guard shares hold, deadline and token with the outer one.
     ///
     /// # Errors
-    /// Those of [`Mutex::lock`]; on re-entry [`Error::Lost`] if the outer hold is lost (it is never acquired anew), and
-    /// [`Error::InnerLease`] if the lease asked for is more than the outer one.
+    /// - The errors of [`Mutex::lock`].
+    /// - [`Error::Lost`] on re-entry if the outer hold is lost. It is never acquired again implicitly.
+    /// - [`Error::InnerLease`] on re-entry if the requested lease could outlast the outer one.
     ///
     /// # Cancelling
-    /// As [`Mutex::lock`]; re-entry itself never waits.
+    /// Same as [`Mutex::lock`]. Re-entry never waits.
     pub async fn lock(&self, mutex: &Mutex) -> Result<ScopedGuard<'_>, Error> {
         match reentry::lock(mutex, &|queue| self.held(queue))? {
             Some(inner) => Ok(self.share(inner, MutexGuard)),
@@ -64,10 +67,10 @@ impl Scope {
         }
     }
 
-    /// As [`lock`](Self::lock), without waiting.
+    /// Like [`lock`](Self::lock), without waiting.
     ///
     /// # Errors
-    /// Those of [`Mutex::try_lock`], and of [`lock`](Self::lock) on re-entry.
+    /// The errors of [`Mutex::try_lock`], and of [`lock`](Self::lock) on re-entry.
     pub async fn try_lock(&self, mutex: &Mutex) -> Result<ScopedGuard<'_>, Error> {
         match reentry::lock(mutex, &|queue| self.held(queue))? {
             Some(inner) => Ok(self.share(inner, MutexGuard)),
@@ -75,15 +78,17 @@ impl Scope {
         }
     }
 
-    /// Comes in as a reader, or shares the hold if this scope reads or writes already; a writer that waits does not stop it.
+    /// Acquires a read lock, or re-enters this scope's read or write lock.
     ///
-    /// A guard that shares a write hold keeps that hold, and so keeps others out, for as long as it lives.
+    /// A waiting writer does not block re-entry.
+    ///
+    /// A read guard that re-enters a write lock keeps that write lock held for as long as it lives.
     ///
     /// # Errors
-    /// Those of [`RwLock::read`], and of [`lock`](Self::lock) on re-entry.
+    /// The errors of [`RwLock::read`], and of [`lock`](Self::lock) on re-entry.
     ///
     /// # Cancelling
-    /// As [`RwLock::read`]; re-entry itself never waits.
+    /// Same as [`RwLock::read`]. Re-entry never waits.
     pub async fn read(&self, rwlock: &RwLock) -> Result<ScopedGuard<'_, RwLockReadGuard>, Error> {
         match reentry::read(rwlock, &|queue| self.held(queue))? {
             Some(inner) => Ok(self.share(inner, RwLockReadGuard)),
@@ -91,14 +96,14 @@ impl Scope {
         }
     }
 
-    /// Comes in as the writer, or shares the hold if this scope writes already.
+    /// Acquires the write lock, or re-enters it if this scope holds it.
     ///
     /// # Errors
-    /// Those of [`RwLock::write`], and of [`lock`](Self::lock) on re-entry; [`Error::WouldDeadlock`], at once, if this scope
-    /// reads: [`RwLockReadGuard::try_upgrade`] is the way from reading to writing.
+    /// - The errors of [`RwLock::write`], and of [`lock`](Self::lock) on re-entry.
+    /// - [`Error::WouldDeadlock`] at once if this scope holds the read lock. Use [`RwLockReadGuard::try_upgrade`].
     ///
     /// # Cancelling
-    /// As [`RwLock::write`]; re-entry itself never waits.
+    /// Same as [`RwLock::write`]. Re-entry never waits.
     pub async fn write(&self, rwlock: &RwLock) -> Result<ScopedGuard<'_, RwLockWriteGuard>, Error> {
         match reentry::write(rwlock, &|queue| self.held(queue))? {
             Some(inner) => Ok(self.share(inner, RwLockWriteGuard)),
@@ -106,9 +111,9 @@ impl Scope {
         }
     }
 
-    /// The turn that this scope has there, if any.
+    /// This scope's hold on the object of `queue`, if any.
     fn held(&self, queue: &WaitQueue) -> Option<Arc<GuardInner>> {
-        // All are taken out first: the last use of a turn must not end under the lock.
+        // Collect first. Dropping the last reference releases the hold, which must not happen under this mutex.
         let guards: Vec<_> = {
             let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
             held.iter().filter_map(Weak::upgrade).collect()
@@ -116,7 +121,7 @@ impl Scope {
         guards.into_iter().find(|inner| inner.queue.is_for_same(queue))
     }
 
-    /// A guard of a new hold, which becomes this scope's.
+    /// Registers a new hold for re-entry, and returns its guard.
     fn keep<G>(&self, inner: Arc<GuardInner>, guard: impl FnOnce(Arc<GuardInner>) -> G) -> ScopedGuard<'_, G> {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.retain(|inner| inner.strong_count() > 0);
@@ -125,7 +130,7 @@ impl Scope {
         self.share(inner, guard)
     }
 
-    /// One more guard of a hold that is this scope's.
+    /// Returns another guard for a registered hold.
     fn share<G>(&self, inner: Arc<GuardInner>, guard: impl FnOnce(Arc<GuardInner>) -> G) -> ScopedGuard<'_, G> {
         ScopedGuard {
             scope: self,
@@ -146,27 +151,28 @@ impl fmt::Debug for Scope {
     }
 }
 
-/// A guard that belongs to its scope and cannot leave it. It offers all that the guard inside does.
-#[must_use = "a guard that is not kept frees the lock at once"]
+/// A guard that cannot outlive its [`Scope`]. It dereferences to the wrapped guard.
+#[must_use = "the lock is released at once if the guard is unused"]
 pub struct ScopedGuard<'scope, G = MutexGuard> {
     scope: &'scope Scope,
     guard: G,
-    /// The guard's own.
+    /// Identifies the hold of `guard`.
     inner: Weak<GuardInner>,
 }
 
 impl<G> ScopedGuard<'_, G> {
-    /// Makes the guard movable, and takes the hold out of the scope's re-entry: from now on this scope waits for it as
-    /// others do.
+    /// Detaches the guard from the scope.
+    ///
+    /// The scope can then no longer re-enter the lock, and waits for it like any other caller.
     pub fn into_owned(self) -> G {
         self.scope.forget(&self.inner);
         self.guard
     }
 
-    /// Gives the lock up; see [`MutexGuard::unlock`]. With other guards of the hold in this scope it stays held.
+    /// Releases the lock, unless other guards share the hold. See [`MutexGuard::unlock`].
     ///
     /// # Errors
-    /// Those of [`MutexGuard::unlock`].
+    /// The errors of [`MutexGuard::unlock`].
     pub async fn unlock(self) -> Result<Unlocked, Error> {
         let inner = self.inner.upgrade();
         drop(self.guard);

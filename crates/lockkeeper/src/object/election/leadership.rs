@@ -1,3 +1,5 @@
+//! The guard of an election's leader.
+
 use std::sync::Arc;
 
 use crate::base::token::Token;
@@ -6,10 +8,10 @@ use crate::object::guard::hold_methods;
 use crate::service::guard::GuardInner;
 use crate::service::release::Unlocked;
 
-/// A term of an [`Election`](crate::Election) as its leader has it in hand. Giving it up ends the term.
+/// The leader's guard for one term of an [`Election`](crate::Election).
 ///
-/// **Dropping** it never blocks, never panics and needs no runtime: the term is ended in the background. Where the next leader is
-/// to come at once, call [`resign`](Self::resign).
+/// **Dropping** it ends the term in the background. That never blocks or panics, and needs no runtime. To wait until
+/// the term has ended, call [`resign`](Self::resign).
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -24,22 +26,22 @@ use crate::service::release::Unlocked;
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
-#[must_use = "a leadership that is not kept ends at once"]
+#[must_use = "the term ends at once if the leadership is unused"]
 pub struct Leadership(pub(crate) Arc<GuardInner>);
 
 hold_methods!(Leadership);
 
 impl Leadership {
-    /// The number of the term, which is higher than that of every term before: send it along with every write.
+    /// The term number, which is higher than all earlier ones. Use it as a fencing token.
     #[must_use]
     pub fn term(&self) -> Token {
         self.0.token
     }
 
-    /// Ends the term, so that somebody else can lead at once; the same as [`unlock`](Self::unlock).
+    /// Ends the term, so that another candidate can lead at once. Same as [`unlock`](Self::unlock).
     ///
     /// # Errors
-    /// Those of [`unlock`](Self::unlock).
+    /// The errors of [`unlock`](Self::unlock).
     ///
     /// # Cancelling
     /// The term is ended in the background.

@@ -1,3 +1,5 @@
+//! Leader election.
+
 mod leadership;
 mod observation;
 
@@ -13,27 +15,29 @@ use crate::error::{CandidateError, Error};
 use crate::keeper::Keeper;
 use crate::service::request::Request;
 
-/// The longest text of a candidate, in bytes.
+/// The maximum length of a candidate string.
 const MAX_CANDIDATE_BYTES: usize = 1024;
 
-/// The election of one leader among the processes of a fleet.
+/// An election of one leader among several processes.
 ///
-/// Who wants to lead [campaigns](Self::campaign), and leads as long as it keeps the [`Leadership`] and the deadline has not
-/// passed. Each term has a number that rises; anybody can ask who leads ([`leader`](Self::leader)) or be told of every change
-/// ([`observe`](Self::observe)).
+/// A candidate calls [`campaign`](Self::campaign), and then leads until it drops the [`Leadership`] or its deadline
+/// passes. Each term has a higher number than the last. Any client can read the current [`leader`](Self::leader) or
+/// [`observe`](Self::observe) changes.
 ///
 /// # What it promises
-/// At most one process believes that it leads, as long as the server neither loses data nor steps its clock; after its deadline
-/// somebody else may lead, so what a leader writes should carry its [term](Leadership::term), and be refused by whoever saw a
-/// higher one. After a leader that resigns the next one leads at once; after one that dies, once its lease (by default 30
-/// seconds, renewed) is over. A candidate that heard of neither looks again within the
-/// [re-check](crate::KeeperBuilder::recheck). On a **failover** to a replica that had not heard of the term, another leader can
-/// be elected before the first one notices.
+/// At most one process considers itself the leader, provided that the server neither loses data nor steps its clock.
+/// After the deadline another process may lead. A leader should therefore send its [term](Leadership::term) with each
+/// write, and the resource should reject terms lower than the highest it has seen.
 ///
-/// Candidates of one process stand in one line, first come first served; between processes there is no order.
+/// If the leader resigns, the next one takes over at once. If it crashes, the next one takes over when the lease
+/// expires (30 seconds by default). A candidate that misses the message retries at the next
+/// [recheck](crate::KeeperBuilder::recheck). After a **failover** to a replica that had not received the term, a second
+/// leader can be elected before the first one notices.
 ///
-/// An election is Lockkeeper's own and shares its name with nothing: a lock of the same name is refused with
-/// [`Error::WrongKind`], and an election is where a lock is.
+/// Candidates within one process are served in arrival order. There is no order between processes.
+///
+/// Only Lockkeeper clients can take part. An election and a lock cannot share a name: whichever is second fails with
+/// [`Error::WrongKind`].
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -42,7 +46,7 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 /// let leadership = election.campaign().await?;
 /// let leader = election.leader().await?.expect("we lead");
 /// assert_eq!((leader.candidate.as_str(), leader.term), ("node-7", leadership.term()));
-/// // ... work as the leader, until leadership.lost() ends ...
+/// // ... work as the leader, until leadership.lost() completes ...
 /// leadership.resign().await?;
 /// assert!(election.leader().await?.is_none());
 /// # Ok(()) }
@@ -56,7 +60,7 @@ pub struct Election {
 }
 
 impl Keeper {
-    /// The election of this name, in which at most one process leads.
+    /// Returns a handle to the election `name`.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -76,8 +80,10 @@ impl Keeper {
 }
 
 impl Election {
-    /// Sets the text that is told of this candidate while it leads, such as the name of its machine; by default it is empty. At
-    /// most 1024 bytes; a longer one is told by the first call. Everybody who may read the server's keys can read it.
+    /// Sets the string that identifies this candidate to observers, such as a host name.
+    ///
+    /// It is empty by default. If it exceeds 1024 bytes, campaigning fails. Every client with access to the key can
+    /// read it.
     pub fn candidate(mut self, text: impl AsRef<str>) -> Self {
         self.options.candidate = Some(text.as_ref().into());
         self
@@ -85,59 +91,66 @@ impl Election {
 
     hold_options!();
 
-    /// Waits until this candidate leads.
+    /// Waits until this candidate is the leader.
     ///
     /// # Errors
-    /// [`Error::TimedOut`] if the [wait](Self::wait) ended while somebody else led ([`Error::Busy`] if the wait is zero);
-    /// [`Error::Unreachable`] if the server did not answer within the wait, or, with no wait set, for ten seconds
-    /// ([`KeeperBuilder::unreachable_after`](crate::KeeperBuilder::unreachable_after)); [`Error::WrongKind`] if the key is
-    /// something else; [`Error::Refused`]; and [`Error::Name`], [`Error::Candidate`] or [`Error::Lease`], before anything is sent.
+    /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.
+    /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
+    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    /// - [`Error::WrongKind`] if the key holds another kind of object.
+    /// - [`Error::Refused`] if the server replies with an error.
+    /// - [`Error::Name`], [`Error::Candidate`] or [`Error::Lease`] before any request is sent.
     ///
     /// # Cancelling
-    /// Dropping the future withdraws the candidate. A term that begins all the same is ended in the background.
+    /// The candidate withdraws. If it is elected anyway, it resigns in the background.
     ///
     /// # Failover
-    /// Waiting goes on by looking again; see the type's promise for what a failover does to a term.
+    /// The call keeps waiting on the new master. See [`Election`] for the effect on a current term.
     pub async fn campaign(&self) -> Result<Leadership, Error> {
         self.acquire(self.options.waiting()?).await
     }
 
-    /// Leads if nobody does now: exactly one full attempt.
+    /// Makes one attempt to become the leader, without waiting for the current term to end.
     ///
     /// # Errors
-    /// [`Error::Busy`] if somebody else leads; else as [`campaign`](Self::campaign). An unreachable server is never "busy".
+    /// [`Error::Busy`] if there is a leader, and the other errors of [`campaign`](Self::campaign). An unreachable
+    /// server is never reported as busy.
     ///
     /// # Cancelling
-    /// A term that begins all the same is ended in the background.
+    /// If the candidate is elected anyway, it resigns in the background.
     pub async fn try_campaign(&self) -> Result<Leadership, Error> {
         self.acquire(self.options.trying()?).await
     }
 
-    /// Asks the server who leads; `None` if nobody does.
+    /// Reads the current leader from the server. Returns `None` if there is none.
     ///
     /// # Errors
-    /// [`Error::WrongKind`] if the key is something else; [`Error::Unreachable`], [`Error::Refused`], [`Error::Name`].
+    /// [`Error::WrongKind`] if the key holds another kind of object. Also [`Error::Unreachable`], [`Error::Refused`]
+    /// and [`Error::Name`].
     ///
     /// # Cancelling
-    /// Changes nothing.
+    /// Nothing changes.
     pub async fn leader(&self) -> Result<Option<Leader>, Error> {
         let seen = observation::current_term(self.queue.get()?).await?;
         Ok(seen.map(|seen| seen.leader))
     }
 
-    /// Follows who leads: the present state first, and then each change. It costs nothing until the first
-    /// [`changed`](Observation::changed); a bad name is told there.
+    /// Observes the leader: first the current one, then each change.
+    ///
+    /// No request is sent until the first call of [`changed`](Observation::changed), which also reports an invalid
+    /// name.
     pub fn observe(&self) -> Observation {
         Observation::new(&self.queue)
     }
 
-    /// Ends the present term whoever leads; tells whether there was one.
+    /// Ends the current term by force, and returns whether there was one.
     ///
-    /// The leader learns of it at its next renewal, at the latest at its deadline; until then two may lead, and only the
-    /// [term](Leadership::term) tells them apart. For an operator, not for a program.
+    /// The leader notices at its next renewal, or at its deadline at the latest. Until then two leaders may be active,
+    /// and only the [term](Leadership::term) distinguishes them. This method is meant for operators, not for
+    /// application logic.
     ///
     /// # Errors
-    /// Those of [`leader`](Self::leader).
+    /// The errors of [`leader`](Self::leader).
     pub async fn depose(&self) -> Result<bool, Error> {
         self.queue.force_release(None).await
     }

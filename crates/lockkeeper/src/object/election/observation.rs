@@ -1,3 +1,5 @@
+//! Reading and observing the leader of an election.
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,26 +16,26 @@ use crate::service::retry::ask_until;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::watch::Watch;
 
-/// Who leads, as the server told it.
+/// The leader of an election, as reported by the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// What the leader tells of itself. It is anybody's text: `{:?}` escapes control characters.
+    /// The leader's candidate string. It is untrusted input, so log it with `{:?}` to escape control characters.
     pub candidate: String,
-    /// The number of its term.
+    /// The term number.
     pub term: Token,
-    /// When the term ends unless it is renewed; `None` if the key carries no expiry.
+    /// The leader's remaining lease. `None` if the key has no expiry.
     pub time_left: Option<Duration>,
 }
 
-/// A term as it was seen. Terms are told apart by their owner texts.
+/// A term read from the server. Its owner id distinguishes it from other terms.
 #[derive(Debug)]
 pub(super) struct ObservedTerm {
     pub(super) leader: Leader,
     owner: String,
 }
 
-/// Looks once, and repeats that while the server does not answer, as long as the keeper puts up with it.
+/// Reads the current term, retrying for up to `unreachable_after` if the server does not reply.
 pub(super) fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>, Error>> {
     Box::pin(async move {
         let (core, target) = (&queue.core, &queue.target);
@@ -67,11 +69,11 @@ pub(super) fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<Obs
     })
 }
 
-/// Follows who leads an [`Election`](crate::Election), in the way of a watch: what it tells is always the newest.
+/// Observes the leader of an [`Election`](crate::Election). Like a watch channel, it yields only the latest state.
 ///
-/// Every change is told at once by a message; if that is lost, at most a [re-check](crate::KeeperBuilder::recheck) later, and
-/// the end of a leader that died when its lease is over. A term that began and ended before anybody looked is passed over, but it
-/// is never mistaken for another one: a leader that comes back is told again, with its new term.
+/// A change is reported at once through pub/sub, or at the next [recheck](crate::KeeperBuilder::recheck) if the message
+/// is lost. A leader's crash is reported when its lease expires. A term that begins and ends between two reads is
+/// skipped. A re-elected leader is reported again, with its new term.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -80,15 +82,15 @@ pub(super) fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<Obs
 /// let mut observation = election.observe();
 /// assert!(observation.changed().await?.is_none());
 /// let leadership = election.campaign().await?;
-/// let leader = observation.changed().await?.expect("somebody leads");
+/// let leader = observation.changed().await?.expect("a leader");
 /// assert_eq!(leader.term, leadership.term());
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
-#[must_use = "an observation does nothing until it is asked for a change"]
+#[must_use = "an observation does nothing until `changed` is called"]
 pub struct Observation {
     watch: Result<(Watch, Arc<WaitQueue>), Error>,
-    /// The owner text of the leader that was told last, if one leads; `None` before the first look.
+    /// The owner id of the last reported leader. `Some(None)` if there was no leader, `None` before the first read.
     last_owner: Option<Option<String>>,
 }
 
@@ -101,17 +103,19 @@ impl Observation {
         }
     }
 
-    /// Waits until somebody else leads than was told last, or nobody does, and tells who. The first call tells the present state at
-    /// once.
+    /// Waits until the leader changes, and returns the new one or `None`.
+    ///
+    /// The first call returns the current state at once.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if the server did not answer for ten seconds
-    /// ([`KeeperBuilder::unreachable_after`](crate::KeeperBuilder::unreachable_after)): calling again goes on from where it was.
-    /// [`Error::WrongKind`] if the key is something else; [`Error::Refused`], [`Error::Name`], and [`Error::Closed`] once the
-    /// keeper is closed.
+    /// - [`Error::Unreachable`] if the server does not reply within
+    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default). Call again to
+    ///   continue.
+    /// - [`Error::WrongKind`] if the key holds another kind of object.
+    /// - [`Error::Refused`], [`Error::Name`] or [`Error::Closed`].
     ///
     /// # Cancelling
-    /// Nothing is missed: the next call tells what this one would have.
+    /// Nothing is missed. The next call reports the change.
     pub async fn changed(&mut self) -> Result<Option<Leader>, Error> {
         self.next_change().await
     }
@@ -120,7 +124,7 @@ impl Observation {
         Box::pin(async move {
             let (watch, queue) = self.watch.as_mut().map_err(|error| error.clone())?;
             loop {
-                // Read before the look is sent, so that a message that overtakes its answer counts.
+                // Read the signal count before the request, so that a message that overtakes the reply is not missed.
                 let heard = watch.heard();
                 let seen = current_term(queue).await?;
                 let owner = seen.as_ref().map(|seen| seen.owner.clone());

@@ -1,3 +1,5 @@
+//! The job lock.
+
 mod guard;
 
 use std::time::Duration;
@@ -15,29 +17,29 @@ use crate::error::{Error, LeaseError};
 use crate::keeper::Keeper;
 use crate::object::hold_handle::HoldHandle;
 
-/// The longest least time: beyond it a name that rests is forgotten.
+/// The upper limit of [`JobLock::at_least`].
 const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
-/// Work that is done at most once in a period, however many processes try: a scheduled job of a fleet.
+/// A lock that runs a scheduled job at most once per period, across processes.
 ///
-/// Who comes while another is at work, or before the [least time](Self::at_least) since that one began is over, is told `None`:
-/// somebody else does it in this period, and that is no error.
+/// A caller gets `None` while another run is in progress, or if the last run started too recently. This is not an
+/// error: another process has done the job for this period.
 ///
-/// - [`at_least`](Self::at_least): after a run has begun, nobody else begins before so much time has passed, however short the
-///   run was. The server's clock alone decides, so clocks of the fleet that differ make no second run.
-/// - [`at_most`](Self::at_most): a run whose process dies keeps the others out no longer than this. Without it the lease is a
-///   renewed one of 30 seconds, as of any lock: then a run may take as long as it needs, and one that dies costs 30 seconds.
+/// - [`at_least`](Self::at_least) is the minimum interval between the starts of two runs, however short the first run
+///   is. It is measured on the server's clock, so skewed client clocks cannot cause a second run.
+/// - [`at_most`](Self::at_most) limits how long a run, even a crashed one, holds the lock. Without it, the usual
+///   renewed lease applies. A run may then take any time, and a crashed run blocks others for 30 seconds.
 ///
-/// It is an ordinary mutex on the server, and a [`Mutex`](crate::Mutex) of the same name excludes it and is excluded. When the
-/// work ends early, whether by [`unlock`](JobLockGuard::unlock), by a dropped guard, or since the hold was lost by its deadline,
-/// the key stays for the rest of the least time, held by nobody: [`Inspection::cooldown`](crate::Inspection::cooldown) tells.
-/// [`Mutex::force_unlock`](crate::Mutex::force_unlock) ends that early.
+/// On the server it is an ordinary mutex, so it and a [`Mutex`](crate::Mutex) of the same name exclude each other. A
+/// run may end before the minimum interval, by [`unlock`](JobLockGuard::unlock), a dropped guard or its deadline. The
+/// key then stays without a holder for the rest of the interval. [`Inspection::cooldown`](crate::Inspection::cooldown)
+/// shows this *cooldown*, and [`Mutex::force_unlock`](crate::Mutex::force_unlock) ends it early.
 ///
 /// # What it promises
-/// Nobody else begins within the least time, as long as the server neither loses data nor steps its clock and the process lives
-/// until its run has ended. If the process dies, or cannot reach the server, before it could say that the run has ended, the
-/// lease decides: where not even then a second run may begin within the period, set `at_most` no shorter than `at_least`. On a
-/// **failover** to a replica that had not heard of the run, another one may begin.
+/// No other run starts within the minimum interval, provided that the server neither loses data nor steps its clock,
+/// and the process survives its run. If the process dies or cannot reach the server to start the cooldown, the key
+/// expires with the lease. To rule out a second run even then, set `at_most` no shorter than `at_least`. After a
+/// **failover** to a replica that had not received the grant, another run may start.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -50,7 +52,7 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 ///     .at_most(Duration::from_secs(10 * 60));
 /// match hourly.run(|_| async { /* send them */ }).await? {
 ///     Some(outcome) => assert!(outcome.lost.is_none()),
-///     None => println!("somebody else does it this hour"),
+///     None => println!("another process ran the job this hour"),
 /// }
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
@@ -64,7 +66,7 @@ pub struct JobLock {
 }
 
 impl Keeper {
-    /// The run of this name that is made at most once in a period, however many processes try: a scheduled job of a fleet.
+    /// Returns a handle to the job lock `name`, for a job that runs at most once per period.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -86,21 +88,25 @@ impl Keeper {
 }
 
 impl JobLock {
-    /// Sets how long after a run has begun nobody else may begin; by default not longer than the run itself. At most 400 days.
+    /// Sets the minimum interval between the starts of two runs, up to 400 days.
+    ///
+    /// By default, the next run may start as soon as the previous one ends.
     pub const fn at_least(mut self, min_interval: Duration) -> Self {
         self.min_interval = min_interval;
         self
     }
 
-    /// Sets how long a run may take, and so how long one that dies keeps others out: short for a fixed
-    /// [`lease`](Self::lease). A run that is still at work then is told, before the lease ends, that it has lost its hold.
+    /// Sets how long a run may take, and so how long a crashed run blocks others.
+    ///
+    /// This is shorthand for a fixed [`lease`](Self::lease). A run that takes too long loses its hold before the lease
+    /// expires.
     pub const fn at_most(self, max_duration: Duration) -> Self {
         self.lease(Lease::fixed(max_duration))
     }
 
     lease_options!();
 
-    /// Sets how long a call waits for its turn, be it for the end of another's run or of the least time; by default not at all.
+    /// Sets how long a call waits for another run or a cooldown to end. By default it does not wait.
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
@@ -112,15 +118,18 @@ impl JobLock {
         self
     }
 
-    /// Begins a run; `None` if somebody else is at work, or has been in this period. The run lasts until the guard is given up.
+    /// Starts a run, which lasts until the guard is released.
+    ///
+    /// Returns `None` if another run is in progress or its cooldown has not ended.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if the server did not answer: that says nothing about others' runs. [`Error::WrongKind`] if the key
-    /// is something else; [`Error::Refused`]; and [`Error::Name`] or [`Error::Lease`], which stands for a bad least time too,
-    /// before anything is sent.
+    /// - [`Error::Unreachable`] if the server does not reply. This says nothing about other runs.
+    /// - [`Error::WrongKind`] if the key holds another kind of object.
+    /// - [`Error::Refused`] if the server replies with an error.
+    /// - [`Error::Name`] or [`Error::Lease`] before any request is sent. The latter also covers an invalid `at_least`.
     ///
     /// # Cancelling
-    /// A grant that comes all the same is given back in the background, and counts as no run.
+    /// A late grant is released in the background, without a cooldown.
     pub async fn try_start(&self) -> Result<Option<JobLockGuard>, Error> {
         self.acquire().await
     }
@@ -148,15 +157,15 @@ impl JobLock {
         })
     }
 
-    /// Runs `work`, unless somebody else is at work or has been in this period: then it is `None`, and the work was not started.
+    /// Runs `work`, or returns `None` during another run or its cooldown.
     ///
-    /// The work is cancelled when the hold is lost; see [`Mutex::run`](crate::Mutex::run), which this is like.
+    /// As with [`Mutex::run`](crate::Mutex::run), the work is cancelled if the hold is lost.
     ///
     /// # Errors
-    /// Those of [`try_start`](Self::try_start), if the work was not started.
+    /// The errors of [`try_start`](Self::try_start). The work has not started in that case.
     ///
     /// # Cancelling
-    /// Dropping the future drops the work. The rest of the least time is kept all the same.
+    /// The work is dropped. The cooldown applies anyway.
     pub async fn run<F: Future>(
         &self,
         work: impl FnOnce(HoldHandle) -> F,

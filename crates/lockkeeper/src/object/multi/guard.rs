@@ -1,3 +1,5 @@
+//! The guard of a multi mutex.
+
 use std::sync::Arc;
 
 use crate::base::token::Token;
@@ -7,11 +9,10 @@ use crate::object::hold_handle::token_of;
 use crate::service::guard::GuardInner;
 use crate::service::release::Unlocked;
 
-/// The value that the holder of a [`MultiMutex`](crate::MultiMutex) has in hand. Giving it up frees all names, each with a
-/// signal of its own.
+/// A held [`MultiMutex`](crate::MultiMutex). Dropping the guard releases all names and wakes their waiters.
 ///
-/// It is lost as a whole: once one name is, nothing of it is to be believed. [`unlock`](Self::unlock) and dropping free
-/// whatever is left, and `unlock` tells [`Error::NotHeld`] if any of it was missing.
+/// If one name is lost, the whole guard is lost. [`unlock`](Self::unlock) and dropping release the remaining names.
+/// `unlock` returns [`Error::NotHeld`] if any name was missing on the server.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -23,19 +24,20 @@ use crate::service::release::Unlocked;
 /// assert_eq!(both.unlock().await?, Unlocked::Freed);
 /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
 /// ```
-#[must_use = "a guard that is not kept frees the locks at once"]
+#[must_use = "the locks are released at once if the guard is unused"]
 pub struct MultiMutexGuard(pub(crate) Arc<GuardInner>);
 
 hold_methods!(MultiMutexGuard without name);
 
 impl MultiMutexGuard {
-    /// The names, sorted, none of them twice.
+    /// The names, sorted and without duplicates.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.hold.members().map(|(name, _)| name)
     }
 
-    /// The fencing token of one name: send it along with every write to what that name protects. `None` for a name that is
-    /// not among those held.
+    /// The fencing token of `name`, or `None` if this guard does not hold it.
+    ///
+    /// Send the token with every write to the resource that the name protects.
     #[must_use]
     pub fn token(&self, name: impl AsRef<str>) -> Option<Token> {
         token_of(&self.0.hold, name.as_ref())

@@ -1,3 +1,5 @@
+//! The multi mutex.
+
 mod guard;
 
 use std::collections::BTreeSet;
@@ -12,24 +14,22 @@ use crate::base::name::Name;
 use crate::error::{Error, NameError};
 use crate::keeper::Keeper;
 
-/// The most names in one script, so that it does not keep the server from others for long.
+/// The maximum number of names. It keeps one script from blocking the server for long.
 const MAX_NAMES: usize = 100;
 
-/// Several locks by name, taken together or not at all.
+/// Several mutexes that are acquired together or not at all.
 ///
-/// Each name is the same lock as a [`Mutex`](crate::Mutex) of it in Redisson's layout: such mutexes, Java's locks and Java's
-/// multi-locks exclude each other with it. There is one lease for all, renewed together.
+/// Each name is the same lock as the [`Mutex`](crate::Mutex) of that name in Redisson's layout. A multi mutex therefore
+/// excludes such mutexes, and Redisson's locks and multi-locks. All names share one lease and are renewed together.
 ///
 /// # What it promises
-/// Those of [`Mutex`](crate::Mutex), for all names at once. Who is refused keeps none of them: overlapping sets never wait
-/// for each other in a ring, in whatever order their names are given, and [`try_lock`](Self::try_lock) is one full attempt at all of
-/// them. There is no order among waiters of different sets: under a steady load on its names, a set of many waits longer
-/// than one of few.
+/// The promises of [`Mutex`](crate::Mutex) apply to all names at once. A failed attempt keeps none of the names, so
+/// overlapping sets cannot deadlock, whatever the order of their names. Waiters for different sets are not ordered.
+/// Under steady load, a large set waits longer than a small one.
 ///
-/// All names are taken in one script. On a **cluster** that is so for names that share a hash slot, such as `{orders}:1` and
-/// `{orders}:2`; others are taken slot by slot, always in the order of the slots, and given back at once if one is refused.
-/// Until then a part is held for a moment, and [`try_lock`](Self::try_lock) of somebody else may be told that it is busy. At most
-/// 100 names are taken together.
+/// One script acquires all names, at most 100. On a **cluster** this applies to names in the same hash slot, such as
+/// `{orders}:1` and `{orders}:2`. Other names are acquired slot by slot in ascending order, and released at once if one
+/// is busy. Some names are then held briefly, which can make another caller's [`try_lock`](Self::try_lock) fail.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -53,9 +53,9 @@ pub struct MultiMutex {
 }
 
 impl Keeper {
-    /// The locks of all these names, taken together or not at all; each is the same lock as [`mutex`](Self::mutex) of its name.
+    /// Returns a handle that acquires the [mutexes](Self::mutex) `names` together or not at all.
     ///
-    /// The order of the names does not matter, nor does a name that comes twice. See [`MultiMutex`] for what it promises.
+    /// Order and duplicates do not matter. See [`MultiMutex`] for the promises.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -77,41 +77,43 @@ impl Keeper {
 impl MultiMutex {
     hold_options!();
 
-    /// Acquires all names, waiting for them if need be.
+    /// Acquires all names, waiting until they are available.
     ///
     /// # Errors
-    /// Those of [`Mutex::lock`](crate::Mutex::lock). [`Error::Busy`] and [`Error::WrongKind`] tell the name that was in the way;
-    /// [`Error::TimedOut`] tells all. [`Error::Name`] if a name cannot be used, if there is none, or if there are too many.
+    /// The errors of [`Mutex::lock`](crate::Mutex::lock). [`Error::Busy`] and [`Error::WrongKind`] contain the name
+    /// that caused them, and [`Error::TimedOut`] contains all names. [`Error::Name`] is also returned for no names or
+    /// too many.
     ///
     /// # Cancelling
-    /// Dropping the future leaves the line. A grant that comes all the same is given back in the background.
+    /// The caller leaves the queue. A late grant is released in the background.
     ///
     /// # Failover
-    /// Waiting goes on by looking again; as with a single lock, a server that had not heard of the grant can grant it twice.
+    /// The call keeps waiting on the new master. As with a single mutex, a master that had not received a grant can
+    /// grant the lock again.
     pub async fn lock(&self) -> Result<MultiMutexGuard, Error> {
         let request = self.options.waiting()?;
         Ok(MultiMutexGuard(self.queue.get()?.acquire(&request).await?))
     }
 
-    /// Acquires all names if they are all free now: exactly one full attempt.
+    /// Makes one attempt to acquire all names, without waiting for their holders.
     ///
     /// # Errors
-    /// [`Error::Busy`] with the first name that somebody else holds; else as [`lock`](Self::lock).
+    /// [`Error::Busy`] with the first name that is held, and the other errors of [`lock`](Self::lock).
     ///
     /// # Cancelling
-    /// A grant that comes all the same is given back in the background.
+    /// A late grant is released in the background.
     pub async fn try_lock(&self) -> Result<MultiMutexGuard, Error> {
         let request = self.options.trying()?;
         Ok(MultiMutexGuard(self.queue.get()?.acquire(&request).await?))
     }
 
-    /// Runs `work` while all names are held and cancels it when the hold is lost; see [`Mutex::run`](crate::Mutex::run).
+    /// Runs `work` under all names, and cancels it if the hold is lost. See [`Mutex::run`](crate::Mutex::run).
     ///
     /// # Errors
-    /// Those of [`lock`](Self::lock): the work was not started then.
+    /// The errors of [`lock`](Self::lock). The work has not started in that case.
     ///
     /// # Cancelling
-    /// Dropping the future drops the work, then frees the names in the background.
+    /// The work is dropped, and then the hold is released in the background.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -126,7 +128,7 @@ impl MultiMutex {
     }
 }
 
-/// The names, each once and in order, if they can be taken together.
+/// Validates, sorts and deduplicates the names.
 fn checked(names: impl IntoIterator<Item: AsRef<str>>) -> Result<BTreeSet<Name>, NameError> {
     let names = names.into_iter().map(|name| Name::new(name.as_ref()));
     let names: BTreeSet<Name> = names.collect::<Result<_, _>>()?;

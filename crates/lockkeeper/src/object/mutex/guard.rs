@@ -1,3 +1,5 @@
+//! The guard of a mutex.
+
 use std::sync::Arc;
 
 use crate::base::token::Token;
@@ -7,14 +9,13 @@ use crate::service::guard::GuardInner;
 use crate::service::hold::HoldState;
 use crate::service::release::Unlocked;
 
-/// The value that the holder of a [`Mutex`](crate::Mutex) has in hand. Giving it up frees the lock.
+/// A held [`Mutex`](crate::Mutex). Dropping the guard releases the lock.
 ///
-/// Ownership belongs to this value, never to a thread or a task: it may be sent to another task and given up there.
+/// The guard owns the lock, and is not tied to a thread or task. You can send it to another task and release it there.
 ///
-/// **Dropping** it never blocks, never panics and needs no runtime: the lock passes to the next local waiter, or is freed
-/// in the background. The release on the server is therefore not immediate; where that matters, call
-/// [`unlock`](Self::unlock). If the process ends right after the drop, the lease may have to run out (see
-/// [`Keeper::close`](crate::Keeper::close)).
+/// **Dropping** never blocks or panics, and needs no runtime. The lock is handed off to the next local waiter or
+/// released in the background. To wait for the release, call [`unlock`](Self::unlock). If the process exits right after
+/// the drop, the lock may stay held until its lease expires. [`Keeper::close`](crate::Keeper::close) prevents that.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -26,22 +27,25 @@ use crate::service::release::Unlocked;
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
-#[must_use = "a guard that is not kept frees the lock at once"]
+#[must_use = "the lock is released at once if the guard is unused"]
 pub struct MutexGuard(pub(crate) Arc<GuardInner>);
 
 hold_methods!(MutexGuard);
 
 impl MutexGuard {
-    /// The fencing token of this turn: send it along with every write to what the lock protects.
+    /// The fencing token. Send it with every write to the protected resource.
     #[must_use]
     pub fn token(&self) -> Token {
         self.0.token
     }
 
-    /// Another guard of the same hold, at no cost: the lock is freed when the last of them is given up.
+    /// Returns another guard for the same hold, without a request.
+    ///
+    /// The lock is released with the last of these guards.
     ///
     /// # Errors
-    /// [`Error::Lost`] if the hold is lost. Into a doubtful hold one may re-enter; its state tells.
+    /// [`Error::Lost`] if the hold is lost. Re-entering a doubtful hold succeeds, and [`state`](Self::state) reports
+    /// the doubt.
     pub fn reenter(&self) -> Result<Self, Error> {
         match self.state() {
             HoldState::Lost(reason) => Err(Error::Lost(reason)),

@@ -1,3 +1,5 @@
+//! The mutex, with its fenced, fair and spinning variants.
+
 mod guard;
 
 use super::guard::{RunOutcome, run_under};
@@ -12,16 +14,19 @@ use crate::keeper::Keeper;
 use crate::service::waiting::SPINNING;
 pub use guard::MutexGuard;
 
-/// A lock by name, shared by every process that uses the same deployment and layout.
+/// A distributed lock that has one holder at a time.
 ///
-/// A handle is cheap to clone; its options are its own. Callers of one process stand in one line, first come first
-/// served, and a hold passes from one to the next without asking the server as long as the turn budget allows.
+/// All processes that use the same deployment, name and layout share the lock.
+///
+/// A handle is cheap to clone, and each clone has its own options. Callers within one process are served in arrival
+/// order. The lock is handed off between them without a request, within the [hand-off
+/// budget](crate::KeeperBuilder::handoff_budget).
 ///
 /// # What it promises
-/// Nobody else holds the lock until the guard's deadline, as long as the server neither loses data nor steps its clock,
-/// and the deployment is one server. After the deadline somebody else may hold it: code that can be paused must send
-/// the guard's [token](MutexGuard::token) along, and what it writes to must check it. On a **failover** to a replica that
-/// had not heard of the grant, the lock can be granted twice.
+/// On a single server, no other caller holds the lock before the guard's deadline, provided that the server neither
+/// loses data nor steps its clock. After the deadline another caller may hold it. Code that can be paused must
+/// therefore send the guard's [token](MutexGuard::token) with each write, and the resource must check it. After a
+/// **failover** to a replica that had not received the grant, the lock can be granted twice.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -44,17 +49,17 @@ pub struct Mutex {
 }
 
 impl Keeper {
-    /// The lock of this name. Making the handle costs nothing and asks nobody; a name that cannot be used is told by the
-    /// first call on it.
+    /// Returns a handle to the mutex `name`.
+    ///
+    /// This sends no request and never fails. If the name is invalid, calls on the handle return the error.
     pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
         Mutex::new(self, &MUTEX, name.as_ref())
     }
 
-    /// The lock of this name whose fencing tokens are on Redisson's own token key: Java's fenced lock reads them, and we read
-    /// Java's.
+    /// Returns a handle to a mutex that shares its tokens with Redisson's `RFencedLock`.
     ///
-    /// Its token key never expires, so tokens rise whoever takes the lock, and however long it rested. Every grant asks the
-    /// server: a hold never passes from one local caller to the next.
+    /// The tokens are stored in Redisson's token key, which never expires. They increase whichever library acquires the
+    /// lock, and however long it was unused. There is no local hand-off, so every acquisition sends a request.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -67,11 +72,13 @@ impl Keeper {
         Mutex::new(self, &FENCED_MUTEX, name.as_ref())
     }
 
-    /// The lock of this name that serves callers of all processes in the order in which they came, Java's fair lock included.
+    /// Returns a handle to a mutex that serves all processes in arrival order.
     ///
-    /// A waiter keeps its place however long it waits. One that died, or whose process stands still, holds up the others for
-    /// one grace ([`KeeperBuilder::fair_grace`](crate::KeeperBuilder::fair_grace)), not for more. [`Mutex::try_lock`] overtakes nobody. Each unlock asks the
-    /// server: a hold never passes from one local caller to the next.
+    /// The queue is shared with Redisson's fair lock.
+    ///
+    /// A waiter keeps its position however long it waits. A crashed or stalled waiter delays the others by at most one
+    /// [grace period](crate::KeeperBuilder::fair_grace). [`Mutex::try_lock`] does not jump the queue. There is no local
+    /// hand-off, so every unlock sends a request.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -85,10 +92,12 @@ impl Keeper {
         Mutex::new(self, &FAIR_MUTEX, name.as_ref())
     }
 
-    /// The lock of this name that is waited for by asking again, with pauses that grow from 1 ms to 128 ms, a little of them at
-    /// random, and without any message. [`Mutex::polling`] sets other pauses.
+    /// Returns a handle to a mutex that waits by polling.
     ///
-    /// For deployments without pub/sub, as Java's spin lock. It is the mutex of this name: all waiters take turns, however they wait.
+    /// The pauses grow from 1 ms to 128 ms, with some jitter. Use [`Mutex::polling`] for other pauses.
+    ///
+    /// Like Redisson's spin lock, it is meant for deployments without pub/sub. It is the same lock as the
+    /// [`mutex`](Self::mutex) of this name, and polling and subscribed waiters take turns.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -112,9 +121,12 @@ impl Mutex {
 
     hold_options!();
 
-    /// Sets the layout on the server, and so with whom the lock is shared. Locks of two layouts do not know each other.
+    /// Sets how the lock is stored, which decides which libraries can share it.
     ///
-    /// Only the plain mutex has a layout beside Redisson's: of another kind the first call tells [`Error::NoSuchLayout`].
+    /// All clients of a name must use the same layout.
+    ///
+    /// Fair and fenced mutexes support only Redisson's layout. With another one, their calls return
+    /// [`Error::NoSuchLayout`].
     pub fn layout(mut self, layout: Layout) -> Self {
         if let Ok(queue) = self.queue.get()
             && queue.target.spec.layout != layout
@@ -127,48 +139,52 @@ impl Mutex {
         self
     }
 
-    /// Acquires the lock, waiting for it if need be.
+    /// Acquires the lock, waiting until it is available.
     ///
     /// # Errors
-    /// [`Error::TimedOut`] if the [wait](Self::wait) ended while somebody else held it ([`Error::Busy`] if the wait is zero);
-    /// [`Error::Unreachable`] if the server did not answer within the wait, or, with no wait set, for ten seconds
-    /// ([`KeeperBuilder::unreachable_after`](crate::KeeperBuilder::unreachable_after)); [`Error::WrongKind`] if the key is something else; [`Error::Refused`]; and
-    /// [`Error::Name`] or [`Error::Lease`], before anything is sent.
+    /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.
+    /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
+    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    /// - [`Error::WrongKind`] if the key holds another kind of object.
+    /// - [`Error::Refused`] if the server replies with an error.
+    /// - [`Error::Name`] or [`Error::Lease`] before any request is sent.
     ///
     /// # Cancelling
-    /// Dropping the future leaves the line. A grant that comes all the same is given back in the background.
+    /// The caller leaves the queue. A late grant is released in the background.
     ///
     /// # Failover
-    /// Waiting goes on by looking again; see the type's promise for what a failover does to a hold.
+    /// The call keeps waiting on the new master. See [the type's promises](Self#what-it-promises) for the effect on a
+    /// held lock.
     pub async fn lock(&self) -> Result<MutexGuard, Error> {
         let request = self.options.waiting()?;
         Ok(MutexGuard(self.queue.get()?.acquire(&request).await?))
     }
 
-    /// Acquires the lock if it is free now: exactly one full attempt.
+    /// Makes one attempt to acquire the lock, without waiting for its holder.
     ///
     /// # Errors
-    /// [`Error::Busy`] if somebody else holds it; else as [`lock`](Self::lock). An unreachable server is never "busy".
+    /// [`Error::Busy`] if the lock is held, and the other errors of [`lock`](Self::lock). An unreachable server is
+    /// never reported as busy.
     ///
     /// # Cancelling
-    /// A grant that comes all the same is given back in the background.
+    /// A late grant is released in the background.
     pub async fn try_lock(&self) -> Result<MutexGuard, Error> {
         let request = self.options.trying()?;
         Ok(MutexGuard(self.queue.get()?.acquire(&request).await?))
     }
 
-    /// Runs `work` under the lock and cancels it when the hold is lost.
+    /// Runs `work` under the lock, and cancels it if the lock is lost.
     ///
-    /// The work gets a view of the hold, for its token and its remaining time. Its own value always comes back, beside the
-    /// hold's fate and the outcome of the release. The lock is released only after the work's future is destroyed.
+    /// The work receives a [`HoldHandle`] with the token and the remaining time. If it finishes, its value is returned
+    /// even if the lock was lost or the release failed. The lock is released only after the work's future is dropped.
     ///
-    /// Work that blocks its thread cannot be cancelled: it must look at [`HoldHandle::state`] itself.
+    /// Work that blocks its thread cannot be cancelled, and must check [`HoldHandle::state`] itself.
     ///
     /// # Errors
-    /// Those of [`lock`](Self::lock), if the lock was not acquired: the work was not started then.
+    /// The errors of [`lock`](Self::lock). The work has not started in that case.
     ///
     /// # Cancelling
-    /// Dropping the future drops the work, then frees the lock in the background.
+    /// The work is dropped, and then the hold is released in the background.
     ///
     /// ```
     /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -182,29 +198,34 @@ impl Mutex {
         Ok(run_under(self.lock().await?.0, work).await)
     }
 
-    /// Frees the lock whoever holds it, and wakes who waits for it. Tells whether it was held.
+    /// Releases the lock regardless of its holder, and wakes the waiters.
     ///
-    /// The holder learns of it at its next renewal, at the latest at its deadline; until then two may act at once, and only
-    /// the [fencing token](crate::Token) tells them apart. For an operator, not for a program.
+    /// Returns whether the lock was held.
+    ///
+    /// The holder notices at its next renewal, or at its deadline at the latest. Until then two holders may be active,
+    /// and only the [fencing token](crate::Token) distinguishes them. This method is meant for operators, not for
+    /// application logic.
     ///
     /// # Errors
-    /// [`Error::WrongKind`] if the key is something else, which is left alone; [`Error::Name`], [`Error::Unreachable`],
-    /// [`Error::Refused`].
+    /// [`Error::WrongKind`] if the key holds another kind of object, which stays unchanged. Also [`Error::Name`],
+    /// [`Error::Unreachable`] and [`Error::Refused`].
     pub async fn force_unlock(&self) -> Result<bool, Error> {
         self.queue.force_release(None).await
     }
 
-    /// Frees the lock if this owner still has it, as [`Keeper::inspect`](crate::Keeper::inspect) told it, and leaves it to anybody else. Tells whether it was
-    /// so: what an operator saw may be over by the time that it is acted on.
+    /// Releases the lock by force, but only if `owner` still holds it.
     ///
-    /// What [`force_unlock`](Self::force_unlock) says of the holder holds here too. For an operator, not for a program.
+    /// Take the owner id from [`Keeper::inspect`]. Returns `false` and changes nothing if that hold has ended in the
+    /// meantime.
+    ///
+    /// The warning at [`force_unlock`](Self::force_unlock) applies here too.
     ///
     /// # Errors
-    /// Those of [`force_unlock`](Self::force_unlock); [`Error::OutcomeUnknown`] if the hold has ended and a reply was lost, so that it is
-    /// not known whether this call ended it.
+    /// The errors of [`force_unlock`](Self::force_unlock). [`Error::OutcomeUnknown`] if the hold has ended, but a lost
+    /// reply leaves open whether this call ended it.
     ///
     /// # Cancelling
-    /// It may or may not have been freed.
+    /// The lock may or may not have been released.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -220,7 +241,7 @@ impl Mutex {
     /// ```
     pub async fn force_unlock_from(&self, owner: &str) -> Result<bool, Error> {
         if self.queue.get()?.target.spec.layout == Layout::Redisson && !owner.contains(':') {
-            // Nobody's: other objects keep something else under such a field.
+            // Not an owner id. Other objects store their own data in hash fields without a colon.
             return Ok(false);
         }
         self.queue.force_release(Some(Owner::from_text(owner))).await

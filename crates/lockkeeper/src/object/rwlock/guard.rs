@@ -1,3 +1,5 @@
+//! The guards of a read-write lock, with upgrade and downgrade.
+
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -10,9 +12,9 @@ use crate::object::queue_ref::sibling;
 use crate::service::guard::GuardInner;
 use crate::service::release::Unlocked;
 
-/// The value that a reader of a [`RwLock`](crate::RwLock) has in hand. Giving it up ends the read hold.
+/// A held read lock of a [`RwLock`](crate::RwLock). Dropping the guard releases it.
 ///
-/// What [`MutexGuard`](crate::MutexGuard) says of ownership and of dropping holds here too.
+/// Ownership and dropping work as for [`MutexGuard`](crate::MutexGuard).
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -24,26 +26,31 @@ use crate::service::release::Unlocked;
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
-#[must_use = "a guard that is not kept frees the lock at once"]
+#[must_use = "the lock is released at once if the guard is unused"]
 pub struct RwLockReadGuard(pub(crate) Arc<GuardInner>);
 
 hold_methods!(RwLockReadGuard);
 
 impl RwLockReadGuard {
-    /// Makes the only reader the writer, in one step: nobody else wrote since the read lock was taken. It never waits, so that
-    /// two readers who both try cannot block each other; both are refused. The write hold begins with the whole lease again, and with a
-    /// fencing token of its own.
+    /// Atomically upgrades to the write lock if there is no other reader.
     ///
-    /// A guard taken inside of a write guard (by [scope](crate::Keeper::scope) or thread) is a write guard at once.
+    /// On success, no other writer has held the lock since the read lock was acquired. The call never waits, so two
+    /// upgrading readers both fail instead of deadlocking. The write lock starts with a full lease and a new fencing
+    /// token.
+    ///
+    /// A read guard that re-entered a write lock (in a [scope](crate::Keeper::scope) or thread) upgrades at once.
     ///
     /// # Errors
-    /// [`Error::OtherReaders`] with others beside it, and [`Error::SharedHold`] if other guards share the hold: the guard that is
-    /// given back still reads. [`Error::Lost`] if the hold is or turns out to be lost. With [`Error::Unreachable`] or
-    /// [`Error::Refused`] the guard's [`state`](Self::state) tells: held if the step was certainly not done, lost if it may have
-    /// been; then clean-up ends both the read and the write hold.
+    /// The read guard is returned with the error.
+    ///
+    /// - [`Error::OtherReaders`] if there are other readers, or [`Error::SharedHold`] if other guards share the hold.
+    ///   The read lock is still held.
+    /// - [`Error::Lost`] if the hold is lost.
+    /// - [`Error::Unreachable`] or [`Error::Refused`]. The guard's [`state`](Self::state) is held if the upgrade
+    ///   certainly did not happen. Otherwise it is lost, and both locks are released in the background.
     ///
     /// # Cancelling
-    /// The guard is given up, and clean-up ends whichever hold there is.
+    /// The guard is dropped. The read or write lock, whichever is held, is released in the background.
     ///
     /// # Failover
     /// As for any write hold: see [`RwLock`](crate::RwLock).
@@ -79,9 +86,9 @@ impl RwLockReadGuard {
     }
 }
 
-/// The value that the writer of a [`RwLock`](crate::RwLock) has in hand. Giving it up ends the write hold and wakes all who wait.
+/// The held write lock of a [`RwLock`](crate::RwLock). Dropping the guard releases it and wakes all waiters.
 ///
-/// What [`MutexGuard`](crate::MutexGuard) says of ownership and of dropping holds here too.
+/// Ownership and dropping work as for [`MutexGuard`](crate::MutexGuard).
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -93,30 +100,35 @@ impl RwLockReadGuard {
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
-#[must_use = "a guard that is not kept frees the lock at once"]
+#[must_use = "the lock is released at once if the guard is unused"]
 pub struct RwLockWriteGuard(pub(crate) Arc<GuardInner>);
 
 hold_methods!(RwLockWriteGuard);
 
 impl RwLockWriteGuard {
-    /// The fencing token: send it along with every write to what the lock protects.
+    /// The fencing token. Send it with every write to the protected resource.
     #[must_use]
     pub fn token(&self) -> Token {
         self.0.token
     }
 
-    /// Makes the writer a reader, in one step: nobody else writes in between, and readers who wait are woken.
+    /// Atomically downgrades to a read lock, and wakes the waiting readers.
     ///
-    /// The read hold has the lease with which the write lock was taken, and lasts on the server no less than the write hold would
-    /// have.
+    /// No other writer can acquire the lock in between.
+    ///
+    /// The read lock uses the write lock's lease, and expires no earlier than the write lock would have.
     ///
     /// # Errors
-    /// Whatever goes wrong, the write hold is given up. [`Error::Lost`] if it is lost; [`Error::NotHeld`] if the server has no
-    /// record of it; [`Error::SharedHold`] if other guards share the hold, which those then keep; [`Error::Unreachable`] or
-    /// [`Error::Refused`] if the step was not confirmed: clean-up then ends whichever hold there is.
+    /// The write guard is consumed in every case.
+    ///
+    /// - [`Error::Lost`] if the hold is lost.
+    /// - [`Error::NotHeld`] if the server has no record of it.
+    /// - [`Error::SharedHold`] if other guards share the hold. They keep the write lock.
+    /// - [`Error::Unreachable`] or [`Error::Refused`] if the downgrade was not confirmed. Whichever lock is held is
+    ///   then released in the background.
     ///
     /// # Cancelling
-    /// The guard is given up, and clean-up ends whichever hold there is.
+    /// The guard is dropped. The read or write lock, whichever is held, is released in the background.
     ///
     /// # Failover
     /// As for any hold: see [`RwLock`](crate::RwLock).

@@ -1,3 +1,5 @@
+//! The read-write lock.
+
 mod guard;
 
 pub use guard::{RwLockReadGuard, RwLockWriteGuard};
@@ -8,29 +10,30 @@ use crate::engine::{READER, WRITER};
 use crate::error::Error;
 use crate::keeper::Keeper;
 
-/// A read-write lock by name, shared by every process that uses the same deployment, and with Java's `RReadWriteLock`: any
-/// number of readers, or one writer.
+/// A distributed lock for any number of readers or one writer.
 ///
-/// A handle is cheap to clone; its options are its own. Each reader has a hold and a lease of its own. One that dies keeps a
-/// writer out until its own lease ends, whatever the others do, and no holder ever shortens another's lease.
+/// All processes that use the same deployment and name share the lock, including users of Redisson's `RReadWriteLock`.
 ///
-/// # Turns
-/// Neither side can starve the other, as far as callers of Lockkeeper are concerned:
+/// A handle is cheap to clone, and each clone has its own options. Each reader has its own lease. A crashed reader
+/// blocks writers only until that lease expires, and no holder shortens the lease of another.
 ///
-/// - While a writer waits, no new reader comes in, and [`try_read`](Self::try_read) is refused, as with tokio's `RwLock`. The
-///   notice that a writer leaves on the server falls two seconds after its process was last heard of.
-/// - A reader that has waited for more than a second comes in before all writers once the lock is free. If a writer was faster,
-///   the other writers step back, once, for 50 ms when that one has gone, and all readers who have waited for so long come in
+/// # Fairness
+/// Among Lockkeeper clients, neither readers nor writers can starve:
+///
+/// - While a writer waits, new readers wait too and [`try_read`](Self::try_read) fails, as with tokio's `RwLock`. The
+///   writer's queue entry expires two seconds after its process last refreshed it.
+/// - A reader that has waited for more than a second goes before all writers once the lock is free. If a writer is
+///   faster anyway, the other writers pause once for 50 ms after its release. All such readers then acquire the lock
 ///   together.
 ///
-/// So a writer waits for the readers who are in, and at most for one round of those who waited longer. A reader waits for those
-/// who are in, and at most for two writers more. Java's callers know nothing of notices: they come in when they can, and
-/// Lockkeeper's wait for them as Java's do for each other.
+/// A writer thus waits for the current readers, and for at most one batch of long-waiting readers. A reader waits for
+/// the current holders, and for at most two more writers. Redisson clients ignore these rules and acquire the lock
+/// whenever they can. Lockkeeper clients wait for them as for any holder.
 ///
 /// # What it promises
-/// No writer beside anybody else until the guards' deadlines, on the terms of [`Mutex`](crate::Mutex). Writers have a fencing
-/// token; readers have none, since they write nothing. On a **failover** to a replica that had not heard of a grant, a writer can
-/// come in beside others.
+/// A writer never overlaps with another holder before their deadlines, under the same conditions as for
+/// [`Mutex`](crate::Mutex). Only writers get a fencing token. After a **failover** to a replica that had not received a
+/// grant, a writer can overlap with other holders.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -43,7 +46,7 @@ use crate::keeper::Keeper;
 ///
 /// let writer = prices.write().await?;
 /// let fence = writer.token();
-/// let reader = writer.downgrade().await?; // nobody else wrote in between
+/// let reader = writer.downgrade().await?; // no other writer in between
 /// # let _ = fence;
 /// reader.unlock().await?;
 /// # Ok(()) }
@@ -58,7 +61,7 @@ pub struct RwLock {
 }
 
 impl Keeper {
-    /// The read-write lock of this name: any number of readers, or one writer.
+    /// Returns a handle to the read-write lock `name`.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -80,87 +83,96 @@ impl Keeper {
 impl RwLock {
     hold_options!();
 
-    /// Comes in as a reader, waiting while a writer is in or waits.
+    /// Acquires a read lock, waiting while a writer holds or awaits the lock.
     ///
-    /// Ownership belongs to the guard: a second call in the same task is a second reader, and waits if a writer came meanwhile,
-    /// for ever if that one waits for the first. In a [scope](crate::Keeper::scope) it shares the first hold instead.
+    /// This is not re-entrant: a second call in the same task is a second reader. If a writer started waiting between
+    /// the two calls, they deadlock. Use a [scope](crate::Keeper::scope) to re-enter the first hold instead.
     ///
     /// # Errors
-    /// [`Error::TimedOut`] if the [wait](Self::wait) ended before a reader could come in ([`Error::Busy`] if the wait is zero);
-    /// [`Error::Unreachable`] if the server did not answer within the wait, or, with no wait set, for ten seconds
-    /// ([`KeeperBuilder::unreachable_after`](crate::KeeperBuilder::unreachable_after)); [`Error::WrongKind`] if the key is something else, a mutex included; [`Error::Refused`]; and
-    /// [`Error::Name`] or [`Error::Lease`], before anything is sent.
+    /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.
+    /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
+    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    /// - [`Error::WrongKind`] if the key holds another kind of object.
+    /// - [`Error::Refused`] if the server replies with an error.
+    /// - [`Error::Name`] or [`Error::Lease`] before any request is sent.
+    ///
+    /// A mutex of the same name counts as another kind of object.
     ///
     /// # Cancelling
-    /// Dropping the future ends the wait. A grant that comes all the same is given back in the background.
+    /// The caller stops waiting. A late grant is released in the background.
     ///
     /// # Failover
-    /// Waiting goes on by looking again; see the type's promise for what a failover does to a hold.
+    /// The call keeps waiting on the new master. See [the type's promises](Self#what-it-promises) for the effect on a
+    /// held lock.
     pub async fn read(&self) -> Result<RwLockReadGuard, Error> {
         let request = self.options.waiting()?;
         Ok(RwLockReadGuard(self.readers.get()?.acquire(&request).await?))
     }
 
-    /// Comes in as a reader if that is possible now: exactly one full attempt.
+    /// Makes one attempt to acquire a read lock, without waiting for writers.
     ///
     /// # Errors
-    /// [`Error::Busy`] if a writer is in or waits; else as [`read`](Self::read). An unreachable server is never "busy".
+    /// [`Error::Busy`] if a writer holds or awaits the lock, and the other errors of [`read`](Self::read). An
+    /// unreachable server is never reported as busy.
     ///
     /// # Cancelling
-    /// A grant that comes all the same is given back in the background.
+    /// A late grant is released in the background.
     pub async fn try_read(&self) -> Result<RwLockReadGuard, Error> {
         let request = self.options.trying()?;
         Ok(RwLockReadGuard(self.readers.get()?.acquire(&request).await?))
     }
 
-    /// Comes in as the writer, waiting for all others to go.
+    /// Acquires the write lock, waiting until there are no other holders.
     ///
-    /// Writers of one process stand in one line, first come first served; between processes there is no order.
+    /// Writers within one process are served in arrival order. There is no order between processes.
     ///
     /// # Errors
-    /// Those of [`read`](Self::read).
+    /// The errors of [`read`](Self::read).
     ///
     /// # Cancelling
-    /// Dropping the future leaves the line, and readers who waited for this writer are let in. A grant that comes all the same is
-    /// given back in the background.
+    /// The writer leaves the queue, which unblocks the readers behind it. A late grant is released in the background.
     ///
     /// # Failover
-    /// Waiting goes on by looking again; see the type's promise for what a failover does to a hold.
+    /// The call keeps waiting on the new master. See [the type's promises](Self#what-it-promises) for the effect on a
+    /// held lock.
     pub async fn write(&self) -> Result<RwLockWriteGuard, Error> {
         let request = self.options.waiting()?;
         Ok(RwLockWriteGuard(self.writers.get()?.acquire(&request).await?))
     }
 
-    /// Comes in as the writer if nobody else is in: exactly one full attempt.
+    /// Makes one attempt to acquire the write lock, without waiting for other holders.
     ///
     /// # Errors
-    /// [`Error::Busy`] if somebody else is in, or if it is the turn of readers who have waited for long; else as
+    /// [`Error::Busy`] if the lock is held or long-waiting readers go first, and the other errors of
     /// [`write`](Self::write).
     ///
     /// # Cancelling
-    /// A grant that comes all the same is given back in the background.
+    /// A late grant is released in the background.
     pub async fn try_write(&self) -> Result<RwLockWriteGuard, Error> {
         let request = self.options.trying()?;
         Ok(RwLockWriteGuard(self.writers.get()?.acquire(&request).await?))
     }
 
-    /// Frees the lock of all its readers, whoever they are, and wakes who waits. Tells whether there were any; a writer is left
-    /// alone.
+    /// Releases all read locks by force, and wakes the waiters.
     ///
-    /// What [`Mutex::force_unlock`](crate::Mutex::force_unlock) says of holders holds here too. For an operator, not for a program.
+    /// Returns whether there were readers. A writer is not affected.
+    ///
+    /// The warning at [`Mutex::force_unlock`](crate::Mutex::force_unlock) applies here too.
     ///
     /// # Errors
-    /// Those of [`Mutex::force_unlock`](crate::Mutex::force_unlock).
+    /// The errors of [`Mutex::force_unlock`](crate::Mutex::force_unlock).
     pub async fn force_unlock_read(&self) -> Result<bool, Error> {
         self.readers.force_release(None).await
     }
 
-    /// Frees the lock of its writer, whoever that is, and wakes who waits. Tells whether there was one; readers are left alone.
+    /// Releases the write lock by force, and wakes the waiters.
     ///
-    /// What [`Mutex::force_unlock`](crate::Mutex::force_unlock) says of holders holds here too. For an operator, not for a program.
+    /// Returns whether there was a writer. Readers are not affected.
+    ///
+    /// The warning at [`Mutex::force_unlock`](crate::Mutex::force_unlock) applies here too.
     ///
     /// # Errors
-    /// Those of [`Mutex::force_unlock`](crate::Mutex::force_unlock).
+    /// The errors of [`Mutex::force_unlock`](crate::Mutex::force_unlock).
     pub async fn force_unlock_write(&self) -> Result<bool, Error> {
         self.writers.force_release(None).await
     }

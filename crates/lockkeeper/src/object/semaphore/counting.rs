@@ -1,3 +1,5 @@
+//! The counting semaphore, whose permits have no lease.
+
 use std::time::Duration;
 
 use super::operations::{self, checked};
@@ -10,20 +12,20 @@ use crate::object::queue_ref::QueueRef;
 use crate::service::request::Request;
 use crate::service::waiting::Polling;
 
-/// A plain number of permits by name: acquiring takes some off, releasing puts some back, and nobody remembers whose they are.
+/// A distributed counter of permits that does not track their holders.
 ///
-/// This is Redisson's `RSemaphore`, and Java services count the same number.
+/// It is compatible with Redisson's `RSemaphore`, so Java services can share the permits.
 ///
-/// **It is not safe against crashes.** Permits have no lease and no owner: what a process took and did not release before it died
-/// is gone until somebody [adds](Self::add_permits) it. So is what was released twice too much. Take [`Semaphore`](crate::Semaphore),
-/// whose permits are leased, unless Java shares the plain one. Only while a call is under way is a lost answer or a dropped
-/// future made good: what it took is given back.
+/// **It is not crash safe.** Permits have no lease and no owner. If a process dies before releasing its permits, they
+/// are gone until you [add](Self::add_permits) them again. Releasing twice creates extra permits. Lockkeeper only
+/// undoes an acquisition that fails or is cancelled midway. Prefer [`Semaphore`](crate::Semaphore), whose permits are
+/// leased, unless you need to share an `RSemaphore`.
 ///
-/// Callers of one process stand in one line, first come first served. A missed message costs one re-check
-/// ([`recheck`](crate::KeeperBuilder::recheck), 30 seconds, while the subscription works, else a second).
+/// Callers within one process are served in arrival order. A lost message delays a waiter until the next
+/// [recheck](crate::KeeperBuilder::recheck): up to 30 seconds by default, or a second while the subscription is down.
 ///
 /// # Failover
-/// After a failover to a replica that had not heard of the last changes, those are undone.
+/// Changes that the promoted replica had not received are lost.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -46,7 +48,7 @@ pub struct CountingSemaphore {
 }
 
 impl Keeper {
-    /// The plain semaphore of this name, which only counts: what a process took and did not release before it died is gone.
+    /// Returns a handle to the counting semaphore `name`, whose permits do not return after a crash.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -62,7 +64,8 @@ impl Keeper {
         CountingSemaphore {
             queue: QueueRef::new(self, &COUNTING_SEMAPHORE, name.as_ref()),
             options: Options {
-                // A grant is nobody's until its caller has taken it: for so long the server remembers whom it was for.
+                // A grant can be undone only while the server keeps its idempotency key, so the caller must pick it up
+                // within that time.
                 lease: Lease::fixed(Duration::from_millis(IDEMPOTENCY_TTL)),
                 ..Options::default()
             },
@@ -71,39 +74,46 @@ impl Keeper {
 }
 
 impl CountingSemaphore {
-    /// Sets how long a call that waits may take; by default for ever. Zero means exactly one full attempt.
+    /// Sets the time limit for acquiring. By default there is none. Zero means exactly one attempt.
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
     }
 
-    /// Waits by asking again and again instead of by signals.
+    /// Waits by polling instead of pub/sub.
     pub const fn polling(mut self, polling: Polling) -> Self {
         self.options.polling = Some(polling);
         self
     }
 
-    /// Takes so many permits, all of them or none, waiting for them if need be. None at all is done at once.
+    /// Acquires `permits` permits at once, waiting until enough are available.
+    ///
+    /// Acquiring zero permits succeeds immediately.
     ///
     /// # Errors
-    /// [`Error::TimedOut`] if the [wait](Self::wait) ended first ([`Error::Busy`] if the wait is zero); [`Error::Unreachable`] if the
-    /// server did not answer within the wait, or, with no wait set, for ten seconds
-    /// ([`KeeperBuilder::unreachable_after`](crate::KeeperBuilder::unreachable_after)); [`Error::WrongKind`] if the key is something
-    /// else, permits with leases included; [`Error::Refused`]; [`Error::Name`] or [`Error::Permits`], before anything is sent.
+    /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.
+    /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
+    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    /// - [`Error::WrongKind`] if the key holds another kind of object.
+    /// - [`Error::Refused`] if the server replies with an error.
+    /// - [`Error::Name`] or [`Error::Permits`] before any request is sent.
+    ///
+    /// A semaphore with leased permits counts as another kind of object.
     ///
     /// # Cancelling
-    /// Dropping the future leaves the line. What was taken all the same is given back in the background.
+    /// The caller leaves the queue. A late grant is released in the background.
     pub async fn acquire(&self, permits: u32) -> Result<(), Error> {
         self.take(permits, self.options.waiting()?).await
     }
 
-    /// Takes so many permits if there are so many now: exactly one full attempt.
+    /// Makes one attempt to acquire `permits` permits, without waiting for them.
     ///
     /// # Errors
-    /// [`Error::Busy`] if there are fewer; else those of [`acquire`](Self::acquire). An unreachable server is never "busy".
+    /// [`Error::Busy`] if too few are available, and the other errors of [`acquire`](Self::acquire). An unreachable
+    /// server is never reported as busy.
     ///
     /// # Cancelling
-    /// What was taken all the same is given back in the background.
+    /// A late grant is released in the background.
     pub async fn try_acquire(&self, permits: u32) -> Result<(), Error> {
         self.take(permits, self.options.trying()?).await
     }
@@ -115,18 +125,20 @@ impl CountingSemaphore {
             return Ok(());
         }
         let inner = queue.acquire(&request.of(permits)).await?;
-        // From here on they are the caller's own.
+        // From here on, the caller is responsible for releasing the permits.
         queue.forget(&inner)
     }
 
-    /// Gives so many permits back, and wakes who waits for them. Nobody checks that they were taken: what is given back too often
-    /// is available too often. None at all is done at once.
+    /// Releases `permits` permits, and wakes the waiters.
+    ///
+    /// There is no check that the permits were acquired. Releasing zero permits succeeds immediately.
     ///
     /// # Errors
-    /// Those of [`try_set_permits`](Self::try_set_permits); where the effect is possible, they may have been given back.
+    /// The errors of [`try_set_permits`](Self::try_set_permits). Check [`Error::effect`] before you retry, because the
+    /// number of permits may have changed.
     ///
     /// # Cancelling
-    /// They may or may not have been given back.
+    /// The permits may or may not have been released.
     pub async fn release(&self, permits: u32) -> Result<(), Error> {
         checked(permits)?;
         self.queue.get()?;
@@ -136,13 +148,13 @@ impl CountingSemaphore {
         operations::add(&self.queue, permits.into()).await
     }
 
-    /// As [`release`](Self::release), but does nothing if the semaphore was never set or was removed; tells whether it was there.
+    /// Like [`release`](Self::release), but only if the semaphore exists. Returns whether it did.
     ///
     /// # Errors
-    /// Those of [`release`](Self::release).
+    /// The errors of [`release`](Self::release).
     ///
     /// # Cancelling
-    /// As [`release`](Self::release).
+    /// Same as [`release`](Self::release).
     pub async fn release_if_exists(&self, permits: u32) -> Result<bool, Error> {
         checked(permits)?;
         self.queue.get()?;
@@ -157,11 +169,12 @@ impl CountingSemaphore {
         Ok(released.number() == 1)
     }
 
-    /// Sets the number of permits if it was never set; tells whether it did.
+    /// Sets the number of permits unless the semaphore exists, and returns whether it did.
     ///
     /// # Errors
-    /// [`Error::Permits`] for more than 2^31 - 1, before anything is sent; [`Error::WrongKind`] if the key is something else;
-    /// [`Error::Unreachable`], [`Error::Refused`], [`Error::Name`].
+    /// - [`Error::Permits`] for more than 2^31 - 1 permits. No request is sent.
+    /// - [`Error::WrongKind`] if the key holds another kind of object.
+    /// - [`Error::Unreachable`], [`Error::Refused`] or [`Error::Name`].
     ///
     /// # Cancelling
     /// The number may or may not have been set.
@@ -169,45 +182,47 @@ impl CountingSemaphore {
         operations::try_set(&self.queue, permits, None).await
     }
 
-    /// As [`try_set_permits`](Self::try_set_permits), for a semaphore that ends by itself after `ttl`.
+    /// Like [`try_set_permits`](Self::try_set_permits), but the semaphore expires after `ttl`.
     ///
     /// # Errors
-    /// [`Error::Permits`] for a life below a millisecond or beyond a year; else those of
+    /// [`Error::Permits`] if `ttl` is below a millisecond or above a year, and the errors of
     /// [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancelling
-    /// As [`try_set_permits`](Self::try_set_permits).
+    /// Same as [`try_set_permits`](Self::try_set_permits).
     pub async fn try_set_permits_for(&self, permits: u32, ttl: Duration) -> Result<bool, Error> {
         operations::try_set(&self.queue, permits, Some(ttl)).await
     }
 
-    /// Adds permits, or takes some away if the number is negative: the number may fall below zero. A semaphore that was never set
-    /// counts as having none.
+    /// Adds permits, or removes some if `permits` is negative.
+    ///
+    /// The available number may become negative. A semaphore that does not exist starts at zero.
     ///
     /// # Errors
-    /// Those of [`release`](Self::release).
+    /// The errors of [`release`](Self::release).
     ///
     /// # Cancelling
-    /// As [`release`](Self::release).
+    /// Same as [`release`](Self::release).
     pub async fn add_permits(&self, permits: i32) -> Result<(), Error> {
         operations::add(&self.queue, permits.into()).await
     }
 
-    /// Takes all permits that are available now, and tells how many.
+    /// Acquires all available permits, and returns their number.
     ///
     /// # Errors
-    /// Those of [`try_set_permits`](Self::try_set_permits); where the effect is possible, they may have been taken.
+    /// The errors of [`try_set_permits`](Self::try_set_permits). Check [`Error::effect`] before you retry, because the
+    /// number of permits may have changed.
     ///
     /// # Cancelling
-    /// They may or may not have been taken.
+    /// The permits may or may not have been drained.
     pub async fn drain_permits(&self) -> Result<u32, Error> {
         operations::drain(&self.queue).await
     }
 
-    /// How many permits are available; may be below zero.
+    /// Returns the number of available permits, which may be negative.
     ///
     /// # Errors
-    /// Those of [`try_set_permits`](Self::try_set_permits).
+    /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancelling
     /// Nothing changes.
@@ -215,13 +230,15 @@ impl CountingSemaphore {
         Ok(operations::count(&self.queue).await?.0)
     }
 
-    /// Removes the semaphore; tells whether there was one. Who waits goes on waiting, until permits are set again.
+    /// Removes the semaphore, and returns whether it existed.
+    ///
+    /// Waiters keep waiting until permits are set again.
     ///
     /// # Errors
-    /// Those of [`try_set_permits`](Self::try_set_permits).
+    /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancelling
-    /// It may or may not have been removed.
+    /// The semaphore may or may not have been removed.
     pub async fn remove(&self) -> Result<bool, Error> {
         operations::remove(&self.queue).await
     }

@@ -1,3 +1,5 @@
+//! Releasing leased permits by force.
+
 use futures_util::future::{BoxFuture, try_join_all};
 
 use super::Semaphore;
@@ -7,23 +9,27 @@ use crate::error::{Error, PermitsError};
 use crate::service::force::{end_hold, log_all_ended};
 use crate::service::operation::ask_once;
 
-/// How many permits are given back at once: each by a step of its own.
+/// The number of permits that are released concurrently, each by its own request.
 const MAX_CONCURRENT_RELEASES: usize = 100;
 
 impl Semaphore {
-    /// Gives one permit back whoever holds it, by its id as [`Keeper::inspect`](crate::Keeper::inspect) tells it, and wakes who can go now. Tells whether
-    /// it was held; a permit whose lease is over is available without that.
+    /// Releases the permit `id` regardless of its holder, and wakes the waiters.
     ///
-    /// The holder learns of it at its next renewal, at the latest at its deadline; until then one more may be at work than there
-    /// are permits. For an operator, not for a program.
+    /// Take the id from [`Keeper::inspect`](crate::Keeper::inspect). Returns whether the permit was held. An expired
+    /// permit becomes available without this call.
+    ///
+    /// The holder notices at its next renewal, or at its deadline at the latest. Until then there may be one more
+    /// active holder than there are permits. This method is meant for operators, not for application logic.
     ///
     /// # Errors
-    /// [`Error::Permits`] for what is no id, before anything is sent; [`Error::WrongKind`] if the key is something else, which is
-    /// left alone; [`Error::Name`], [`Error::Unreachable`], [`Error::Refused`]; [`Error::OutcomeUnknown`] if it is not held any more and
-    /// a reply was lost, so that it is not known whether this call gave it back.
+    /// - [`Error::Permits`] if `id` is malformed. No request is sent.
+    /// - [`Error::WrongKind`] if the key holds another kind of object, which stays unchanged.
+    /// - [`Error::OutcomeUnknown`] if the permit is no longer held, but a lost reply leaves open whether this call
+    ///   released it.
+    /// - [`Error::Name`], [`Error::Unreachable`] or [`Error::Refused`].
     ///
     /// # Cancelling
-    /// It may or may not have been given back.
+    /// The permit may or may not have been released.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -42,14 +48,15 @@ impl Semaphore {
         self.queue.force_release(Some(id)).await
     }
 
-    /// Gives all permits back that are held now, whoever holds them, and tells how many. What
-    /// [`force_release`](Self::force_release) says of holders holds for all of them.
+    /// Releases all held permits by force, and returns their number.
+    ///
+    /// The warning at [`force_release`](Self::force_release) applies to each holder.
     ///
     /// # Errors
-    /// Those of [`force_release`](Self::force_release); some may have been given back then.
+    /// The errors of [`force_release`](Self::force_release). Some permits may have been released before the error.
     ///
     /// # Cancelling
-    /// Some may have been given back.
+    /// Some permits may have been released.
     pub async fn force_release_all(&self) -> Result<u64, Error> {
         self.end_all_holds().await
     }
@@ -59,7 +66,7 @@ impl Semaphore {
             let queue = self.queue.get()?;
             let (core, target) = (&queue.core, &queue.target);
             log_all_ended(target);
-            // Also where nobody holds any: what is no such semaphore is told as such.
+            // Reports a key of the wrong kind, even if it has no holders.
             self.available_permits().await?;
             let inspect = Inspect(target.name.clone());
             let found = ask_once(core, inspect, "inspecting", &target.name, target.spec.kind).await?;

@@ -1,3 +1,5 @@
+//! The semaphore with leased permits.
+
 mod counting;
 mod force;
 mod operations;
@@ -15,24 +17,25 @@ use crate::error::{Error, PermitsError};
 use crate::keeper::Keeper;
 use crate::service::request::Request;
 
-/// The most permits in one hold: each has an id of its own, and one step takes or renews them all.
+/// The maximum number of permits in one hold. Each has its own id, and one script acquires or renews them all.
 const MAX_HELD: u32 = 1_000;
 
-/// A number of permits by name, shared by every process: at most that many are held at a time. Each is leased.
+/// A distributed semaphore whose permits are leased.
 ///
-/// The number of permits is stored on the server, and somebody has to set it once: [`try_set_permits`](Self::try_set_permits).
-/// Until then there are none, and who acquires waits. A permit that is held is renewed in the background, as a lock is; if its
-/// holder dies, it is available again when its lease is over. This is Redisson's `RPermitExpirableSemaphore`, and Java services
-/// share the permits.
+/// The number of permits is stored on the server. Set it once with [`try_set_permits`](Self::try_set_permits). Until
+/// then there are no permits, and callers wait. A held permit is renewed in the background like a lock. If its holder
+/// crashes, it becomes available when its lease expires. The semaphore is compatible with Redisson's
+/// `RPermitExpirableSemaphore`, so Java services can share the permits.
 ///
-/// Callers of one process stand in one line, first come first served, and only the first of them asks the server: who wants
-/// many permits is not passed over by those who wait for few. Calls that do not wait ([`try_acquire`](Self::try_acquire)) take what is free, past
-/// those who wait. Between processes there is no order.
+/// Callers within one process are served in arrival order, so small requests do not starve a large one. Only the first
+/// of them sends requests. [`try_acquire`](Self::try_acquire) bypasses the queue and takes any available permit. There
+/// is no order between processes.
 ///
 /// # What it promises
-/// No more permits are held than were set, by holders that go by their deadlines, as long as the server neither loses data nor
-/// steps its clock, and whoever lowers the number waits until enough were given back. After a **failover** to a replica that
-/// had not heard of a grant, a permit can be granted twice. There are no fencing tokens, since holds do not exclude each other.
+/// No more permits are held than were set, provided that holders respect their deadlines and the server neither loses
+/// data nor steps its clock. A lowered number takes full effect once enough permits are released. After a **failover**
+/// to a replica that had not received a grant, a permit can be granted twice. There are no fencing tokens, because
+/// permits are not exclusive.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -58,7 +61,7 @@ pub struct Semaphore {
 }
 
 impl Keeper {
-    /// The semaphore of this name, whose permits are leased: renewed while they are held, and back after a crash.
+    /// Returns a handle to the semaphore `name`, whose leased permits return after a crash.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -80,49 +83,54 @@ impl Keeper {
 impl Semaphore {
     hold_options!();
 
-    /// Acquires one permit, waiting for it if need be.
+    /// Acquires one permit, waiting until it is available.
     ///
     /// # Errors
-    /// [`Error::TimedOut`] if the [wait](Self::wait) ended first ([`Error::Busy`] if the wait is zero); [`Error::Unreachable`] if the
-    /// server did not answer within the wait, or, with no wait set, for ten seconds
-    /// ([`KeeperBuilder::unreachable_after`](crate::KeeperBuilder::unreachable_after)); [`Error::WrongKind`] if the key is something
-    /// else; [`Error::Refused`]; and [`Error::Name`] or [`Error::Lease`], before anything is sent.
+    /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.
+    /// - [`Error::Unreachable`] if the server does not reply within the wait limit, or without a limit within
+    ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
+    /// - [`Error::WrongKind`] if the key holds another kind of object.
+    /// - [`Error::Refused`] if the server replies with an error.
+    /// - [`Error::Name`] or [`Error::Lease`] before any request is sent.
     ///
     /// # Cancelling
-    /// Dropping the future leaves the line. A grant that comes all the same is given back in the background.
+    /// The caller leaves the queue. A late grant is released in the background.
     pub async fn acquire(&self) -> Result<SemaphorePermit, Error> {
         self.acquire_many(1).await
     }
 
-    /// Acquires so many permits in one hold, all of them or none, waiting for them if need be. At most 1000 at a time.
+    /// Acquires 1 to 1000 permits at once, waiting until enough are available.
     ///
     /// # Errors
-    /// [`Error::Permits`] for none or too many, before anything is sent; else those of [`acquire`](Self::acquire).
+    /// [`Error::Permits`] if `permits` is out of range, before any request is sent. Otherwise the errors of
+    /// [`acquire`](Self::acquire).
     ///
     /// # Cancelling
-    /// As [`acquire`](Self::acquire).
+    /// Same as [`acquire`](Self::acquire).
     pub async fn acquire_many(&self, permits: u32) -> Result<SemaphorePermit, Error> {
         self.take(permits, self.options.waiting()?).await
     }
 
-    /// Acquires one permit if there is one now: exactly one full attempt.
+    /// Makes one attempt to acquire a permit, without waiting for it.
     ///
     /// # Errors
-    /// [`Error::Busy`] if none is available; else as [`acquire`](Self::acquire). An unreachable server is never "busy".
+    /// [`Error::Busy`] if no permit is available, and the other errors of [`acquire`](Self::acquire). An unreachable
+    /// server is never reported as busy.
     ///
     /// # Cancelling
-    /// A grant that comes all the same is given back in the background.
+    /// A late grant is released in the background.
     pub async fn try_acquire(&self) -> Result<SemaphorePermit, Error> {
         self.try_acquire_many(1).await
     }
 
-    /// Acquires so many permits in one hold if there are so many now.
+    /// Makes one attempt to acquire 1 to 1000 permits at once, without waiting for them.
     ///
     /// # Errors
-    /// [`Error::Permits`] for none or too many, before anything is sent; else those of [`try_acquire`](Self::try_acquire).
+    /// [`Error::Permits`] if `permits` is out of range, before any request is sent. Otherwise the errors of
+    /// [`try_acquire`](Self::try_acquire).
     ///
     /// # Cancelling
-    /// As [`try_acquire`](Self::try_acquire).
+    /// Same as [`try_acquire`](Self::try_acquire).
     pub async fn try_acquire_many(&self, permits: u32) -> Result<SemaphorePermit, Error> {
         self.take(permits, self.options.trying()?).await
     }
@@ -137,12 +145,14 @@ impl Semaphore {
         Ok(SemaphorePermit(inner))
     }
 
-    /// Sets the number of permits if it was never set; tells whether it did. What is set stays until it is
-    /// [removed](Self::remove).
+    /// Sets the number of permits unless the semaphore exists, and returns whether it did.
+    ///
+    /// The semaphore stays on the server until it is [removed](Self::remove).
     ///
     /// # Errors
-    /// [`Error::Permits`] for more than 2^31 - 1, before anything is sent; [`Error::WrongKind`] if the key is something else;
-    /// [`Error::Unreachable`], [`Error::Refused`], [`Error::Name`].
+    /// - [`Error::Permits`] for more than 2^31 - 1 permits. No request is sent.
+    /// - [`Error::WrongKind`] if the key holds another kind of object.
+    /// - [`Error::Unreachable`], [`Error::Refused`] or [`Error::Name`].
     ///
     /// # Cancelling
     /// The number may or may not have been set.
@@ -150,23 +160,26 @@ impl Semaphore {
         operations::try_set(&self.queue, permits, None).await
     }
 
-    /// As [`try_set_permits`](Self::try_set_permits), for a semaphore that ends by itself after `ttl`, whoever holds permits of
-    /// it: for names that are used once.
+    /// Like [`try_set_permits`](Self::try_set_permits), but the semaphore expires after `ttl`.
+    ///
+    /// It expires even while permits are held. Use this for names that are needed only once.
     ///
     /// # Errors
-    /// [`Error::Permits`] for a life below a millisecond or beyond a year; else those of [`try_set_permits`](Self::try_set_permits).
+    /// [`Error::Permits`] if `ttl` is below a millisecond or above a year, and the errors of
+    /// [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancelling
-    /// As [`try_set_permits`](Self::try_set_permits).
+    /// Same as [`try_set_permits`](Self::try_set_permits).
     pub async fn try_set_permits_for(&self, permits: u32, ttl: Duration) -> Result<bool, Error> {
         operations::try_set(&self.queue, permits, Some(ttl)).await
     }
 
-    /// Sets the number of permits, those that are held counted in. If more are held than that, the number that is available is
-    /// below zero until enough were given back.
+    /// Sets the total number of permits, including those that are held.
+    ///
+    /// If more than that are held, the available number is negative until enough are released.
     ///
     /// # Errors
-    /// Those of [`try_set_permits`](Self::try_set_permits).
+    /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancelling
     /// The number may or may not have been set.
@@ -176,33 +189,38 @@ impl Semaphore {
         Ok(())
     }
 
-    /// Adds permits, or takes some away if the number is negative. A semaphore that was never set counts as having none.
+    /// Adds permits, or removes some if `permits` is negative.
+    ///
+    /// The available number may become negative. A semaphore that does not exist starts at zero.
     ///
     /// # Errors
-    /// Those of [`try_set_permits`](Self::try_set_permits); where the effect is possible, they may have been added.
+    /// The errors of [`try_set_permits`](Self::try_set_permits). Check [`Error::effect`] before you retry, because the
+    /// number of permits may have changed.
     ///
     /// # Cancelling
-    /// They may or may not have been added.
+    /// The permits may or may not have been added.
     pub async fn add_permits(&self, permits: i32) -> Result<(), Error> {
         operations::add(&self.queue, permits.into()).await
     }
 
-    /// Takes away all permits that are available now, and tells how many. They are nobody's: the semaphore has so many less,
-    /// until some are [added](Self::add_permits) or [set](Self::set_permits). Those that are held stay so, and come back.
+    /// Removes all available permits, and returns their number.
+    ///
+    /// This lowers the total until permits are [added](Self::add_permits) or [set](Self::set_permits). Held permits are
+    /// not affected, and become available when they are released.
     ///
     /// # Errors
-    /// Those of [`try_set_permits`](Self::try_set_permits).
+    /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancelling
-    /// They may or may not have been taken away.
+    /// The permits may or may not have been drained.
     pub async fn drain_permits(&self) -> Result<u32, Error> {
         operations::drain(&self.queue).await
     }
 
-    /// How many permits are available; below zero if the number was lowered by more than were available.
+    /// Returns the number of available permits. It is negative if more are held than the total allows.
     ///
     /// # Errors
-    /// Those of [`try_set_permits`](Self::try_set_permits).
+    /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancelling
     /// Nothing changes.
@@ -210,10 +228,10 @@ impl Semaphore {
         Ok(operations::count(&self.queue).await?.0)
     }
 
-    /// How many permits are held, by whichever process.
+    /// Returns the number of permits held by all processes.
     ///
     /// # Errors
-    /// Those of [`try_set_permits`](Self::try_set_permits).
+    /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancelling
     /// Nothing changes.
@@ -221,10 +239,10 @@ impl Semaphore {
         Ok(operations::count(&self.queue).await?.1)
     }
 
-    /// How many permits there are, available and held together.
+    /// Returns the total number of permits, available or held.
     ///
     /// # Errors
-    /// Those of [`try_set_permits`](Self::try_set_permits).
+    /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancelling
     /// Nothing changes.
@@ -233,14 +251,15 @@ impl Semaphore {
         Ok(available + acquired)
     }
 
-    /// Removes the semaphore with all that is held of it; tells whether there was one. Holders learn that their permits are lost
-    /// at their next renewal. Who waits goes on waiting, until permits are set again.
+    /// Removes the semaphore with its held permits, and returns whether it existed.
+    ///
+    /// Holders notice the loss at their next renewal. Waiters keep waiting until permits are set again.
     ///
     /// # Errors
-    /// Those of [`try_set_permits`](Self::try_set_permits).
+    /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancelling
-    /// It may or may not have been removed.
+    /// The semaphore may or may not have been removed.
     pub async fn remove(&self) -> Result<bool, Error> {
         operations::remove(&self.queue).await
     }

@@ -9,7 +9,7 @@ use crate::error::{Error, PermitsError};
 use crate::object::queue_ref::QueueRef;
 use crate::service::operation::operate;
 
-/// The largest number of permits: Java counts them in 32 bits.
+/// The maximum number of permits. Redisson counts them in a signed 32-bit integer.
 const MAX_PERMITS: u32 = i32::MAX.cast_unsigned();
 
 /// The maximum time to live of a semaphore: a year.
@@ -60,7 +60,7 @@ pub(super) async fn remove(queue: &QueueRef) -> Result<bool, Error> {
     Ok(removed.number() == 1)
 }
 
-/// A number of permits that Java can count too.
+/// Checks `permits` against [`MAX_PERMITS`].
 pub(super) fn checked(permits: u32) -> Result<u64, PermitsError> {
     if permits > MAX_PERMITS {
         return Err(PermitsError::TooMany {

@@ -1,3 +1,5 @@
+//! The guard of leased permits.
+
 use std::sync::Arc;
 
 use crate::error::Error;
@@ -5,12 +7,14 @@ use crate::object::guard::hold_methods;
 use crate::service::guard::GuardInner;
 use crate::service::release::Unlocked;
 
-/// One or more permits of a [`Semaphore`](crate::Semaphore), held together. Giving it up makes them available again.
+/// One or more held permits of a [`Semaphore`](crate::Semaphore).
 ///
-/// It belongs to whoever has it in hand, and may be sent to another task and given up there. **Dropping** it never blocks, never
-/// panics and needs no runtime: the permits are given back in the background. Where it matters that they are back, call
-/// [`unlock`](Self::unlock). Permits that were given up are given back once, and those that ended before never a second time:
-/// [`unlock`](Self::unlock) then tells [`Error::Lost`] or [`Error::NotHeld`].
+/// You can send this guard to another task and release it there. **Dropping** it releases the permits in the
+/// background. That never blocks or panics, and needs no runtime. To wait for the release, call
+/// [`unlock`](Self::unlock).
+///
+/// A permit is never returned twice. If it has already expired or been released by force, `unlock` returns
+/// [`Error::Lost`] or [`Error::NotHeld`].
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -25,20 +29,21 @@ use crate::service::release::Unlocked;
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
-#[must_use = "a permit that is not kept is given back at once"]
+#[must_use = "the permit is released at once if it is unused"]
 pub struct SemaphorePermit(pub(crate) Arc<GuardInner>);
 
 hold_methods!(SemaphorePermit);
 
 impl SemaphorePermit {
-    /// How many permits are held.
+    /// The number of permits that this guard holds.
     #[must_use]
     pub fn permits(&self) -> usize {
         self.ids().count()
     }
 
-    /// The ids of the permits, as Redisson shows them: 32 hex digits each. Whoever knows one can give the permit back: keep them
-    /// out of logs.
+    /// The permit ids in Redisson's format, 32 hexadecimal digits each.
+    ///
+    /// An id is enough to release its permit, so keep it out of logs.
     pub fn ids(&self) -> impl Iterator<Item = &str> {
         self.0.hold.owner.permits()
     }
