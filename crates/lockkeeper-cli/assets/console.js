@@ -1,17 +1,18 @@
-// The console's page: shows what the server tells of locks, and asks to free one. All that is shown goes in as text.
+// The console's page: shows the locks and sends force-unlock requests. Data is always inserted as text, never as HTML.
 
-const MANY = 12;
-const SOON_MS = 5000;
+const MAX_ENTRIES = 12;
+const EXPIRY_WARNING_MS = 5000;
 
 const at = (id) => document.getElementById(id);
 const count = (value) => new Intl.NumberFormat("en").format(value);
 const cards = new Map();
 const longest = new Map();
 const hidden = new Set();
+const colours = new Map();
 let session = null;
 let latest = null;
 let events = null;
-let wanted = null;
+let lockToUnlock = null;
 
 function make(tag, content, className) {
   const made = document.createElement(tag);
@@ -20,11 +21,11 @@ function make(tag, content, className) {
   return made;
 }
 
-// Addresses by the origin: what stands before the host of the page's own, as a password may, is no part of it.
+// Resolve against the origin, because the page's own URL may contain credentials.
 const address = (path) => new URL(path, location.origin).href;
 
-// Such characters would be invisible, and could hide that two names differ. The program escapes the same ones for a terminal.
-const visible = (text) => text.replace(/[\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb\u{e0000}-\u{e007f}]/gu, (letter) => `\\u{${letter.codePointAt(0).toString(16)}}`);
+// Escapes invisible characters, which could make two names look equal. The program escapes the same set for terminals.
+const visible = (text) => text.replace(/[\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb\u{e0000}-\u{e007f}]/gu, (character) => `\\u{${character.codePointAt(0).toString(16)}}`);
 const seconds = (ms) => (ms < 10_000 ? `${(ms / 1000).toFixed(1)} s` : `${Math.round(ms / 1000)} s`);
 
 function time(ms) {
@@ -35,19 +36,20 @@ function time(ms) {
   return `${count(Math.round(ms / 31_536_000_000))} years`;
 }
 
-const colour = (kind) => `kind-${kind.replaceAll(" ", "-")}`;
+const paint = (element, kind) => element.style.setProperty("--colour", `var(--${colours.get(kind)})`);
 
-// Kinds: a chip for each that is there.
+// Shows a filter chip for each kind of object in the list.
 function chips(locks) {
   const counts = new Map();
   for (const { kind } of locks) counts.set(kind, (counts.get(kind) ?? 0) + 1);
   for (const kind of hidden) if (!counts.has(kind)) counts.set(kind, 0);
-  const place = at("kinds");
+  const container = at("kinds");
   const shown = [...counts.keys()].sort().join();
-  if (place.dataset.shown !== shown) {
-    place.dataset.shown = shown;
-    place.replaceChildren(...[...counts.keys()].sort().map((kind) => {
-      const label = make("label", undefined, `chip ${colour(kind)}`);
+  if (container.dataset.shown !== shown) {
+    container.dataset.shown = shown;
+    container.replaceChildren(...[...counts.keys()].sort().map((kind) => {
+      const label = make("label", undefined, "chip");
+      paint(label, kind);
       const box = make("input");
       box.type = "checkbox";
       box.value = kind;
@@ -62,7 +64,7 @@ function chips(locks) {
       return label;
     }));
   }
-  for (const box of place.querySelectorAll("input")) box.nextElementSibling.querySelector("small").textContent = count(counts.get(box.value) ?? 0);
+  for (const box of container.querySelectorAll("input")) box.nextElementSibling.querySelector("small").textContent = count(counts.get(box.value) ?? 0);
 }
 
 function holder(lock, one) {
@@ -73,12 +75,12 @@ function holder(lock, one) {
   if (one.holds !== 1) owner.append(make("small", `${count(one.holds)} holds`));
   line.append(owner);
   if (one.ttl_ms === null) {
-    // It will not free itself, whatever became of its holder.
-    line.append(make("span", "no end", "left soon"));
+    // Without an expiry, the lock stays held even if its holder has crashed.
+    line.append(make("span", "no expiry", "left soon"));
     return line;
   }
-  line.append(make("span", `${time(one.ttl_ms)} left`, one.ttl_ms < SOON_MS ? "left soon" : "left"));
-  // The lease is not told: the longest time that was seen left of this hold is as good.
+  line.append(make("span", `${time(one.ttl_ms)} left`, one.ttl_ms < EXPIRY_WARNING_MS ? "left soon" : "left"));
+  // The lease is unknown, so the longest remaining time seen for this holder serves as the maximum.
   const key = `${lock.name}\n${one.owner}`;
   longest.set(key, Math.max(longest.get(key) ?? 0, one.ttl_ms));
   const bar = make("progress");
@@ -90,34 +92,34 @@ function holder(lock, one) {
 }
 
 function list(words) {
-  const more = words.length - MANY;
-  return words.slice(0, MANY).join(", ") + (more > 0 ? ` and ${count(more)} more` : "");
+  const more = words.length - MAX_ENTRIES;
+  return words.slice(0, MAX_ENTRIES).join(", ") + (more > 0 ? ` and ${count(more)} more` : "");
 }
 
 function some(tag, parts, className) {
-  const place = make(tag, undefined, className);
-  place.append(...parts.slice(0, MANY));
-  if (parts.length > MANY) place.append(make("li", `and ${count(parts.length - MANY)} more`, "more"));
-  return place;
+  const container = make(tag, undefined, className);
+  container.append(...parts.slice(0, MAX_ENTRIES));
+  if (parts.length > MAX_ENTRIES) container.append(make("li", `and ${count(parts.length - MAX_ENTRIES)} more`, "more"));
+  return container;
 }
 
 function facts(lock) {
   const pairs = [];
   if (lock.state !== "held") pairs.push(["state", lock.state]);
   for (const [name, value] of Object.entries(lock.counts ?? {})) pairs.push([name, count(value)]);
-  if (lock.cooldown_ms !== undefined) pairs.push(["rests for", time(lock.cooldown_ms)]);
+  if (lock.cooldown_ms !== undefined) pairs.push(["cooldown left", time(lock.cooldown_ms)]);
   if (lock.layout === "plain") pairs.push(["layout", "plain"]);
   if (lock.token !== null) pairs.push(["token", String(lock.token)]);
-  const place = make("dl", undefined, "pairs");
-  place.append(...pairs.map(([name, value]) => {
+  const container = make("dl", undefined, "pairs");
+  container.append(...pairs.map(([name, value]) => {
     const pair = make("div");
     pair.append(make("dt", name), make("dd", value));
     return pair;
   }));
-  return place;
+  return container;
 }
 
-// One card for each name, kept from view to view, so that what is focused stays so.
+// Updates the card of a lock. Cards are reused across updates, so that the keyboard focus is kept.
 function card(lock) {
   let kept = cards.get(lock.name);
   if (!kept) {
@@ -125,9 +127,9 @@ function card(lock) {
     const head = make("header");
     const body = make("div");
     const foot = make("footer");
-    const button = make("button", "Free by force…");
+    const button = make("button", "Force unlock…");
     button.type = "button";
-    button.addEventListener("click", () => ask(kept.lock));
+    button.addEventListener("click", () => openUnlockDialog(kept.lock));
     head.append(make("h2", visible(lock.name), "name"), make("span", "", "kind"));
     foot.append(make("div"), button);
     element.append(head, body, foot);
@@ -137,7 +139,8 @@ function card(lock) {
   }
   const fresh = kept.element.classList.contains("fresh") ? " fresh" : "";
   kept.lock = lock;
-  kept.element.className = `lock-card ${colour(lock.kind)}${fresh}`;
+  kept.element.className = `lock-card${fresh}`;
+  paint(kept.element, lock.kind);
   kept.element.dataset.name = lock.name;
   kept.kindOf.textContent = lock.kind;
   const parts = [];
@@ -145,83 +148,84 @@ function card(lock) {
   const waiters = lock.waiters ?? [];
   if (waiters.length > 0) {
     const line = some("ol", waiters.map((one) => make("li", visible(one.owner), "name")), "waiters");
-    line.dataset.order = lock.waiters_are.endsWith("order") ? "yes" : "no";
-    parts.push(make("h3", `${count(waiters.length)} ${lock.waiters_are}`), line);
+    line.dataset.order = lock.waiters_ordered ? "yes" : "no";
+    parts.push(make("h3", `${count(waiters.length)} ${lock.waiters_heading}`), line);
   }
   kept.body.replaceChildren(...parts);
   kept.foot.firstChild.replaceChildren(facts(lock));
-  kept.button.hidden = !lock.can_be_freed;
+  kept.button.hidden = !lock.can_unlock;
   return kept.element;
 }
 
 function show(view) {
-  complain("trouble", view.trouble ?? "");
-  // What was seen before stands there still, but says nothing of now.
-  document.body.dataset.stale = view.trouble ? "yes" : "no";
+  showError("error", view.error ?? "");
+  // After an error the last known locks stay visible, but are marked as stale.
+  document.body.dataset.stale = view.error ? "yes" : "no";
   if (view.locks === null) {
-    // That the server does not answer is not that nothing is held.
-    at("count").textContent = "Not known: the server of the locks does not answer.";
+    // An unreachable server must not look like a server without locks.
+    at("count").textContent = "Unknown: the lock server is not responding.";
     at("locks").replaceChildren();
     at("empty").hidden = true;
     return;
   }
   latest = view;
+  for (const { kind, colour } of view.locks) colours.set(kind, colour);
   chips(view.locks);
   const shown = view.locks.filter((lock) => !hidden.has(lock.kind));
   const names = new Set(view.locks.map((lock) => lock.name));
   for (const name of cards.keys()) if (!names.has(name)) cards.delete(name);
   for (const key of longest.keys()) if (!names.has(key.slice(0, key.lastIndexOf("\n")))) longest.delete(key);
-  const place = at("locks");
+  const container = at("locks");
   const elements = shown.map(card);
-  // Only what has another place is moved.
+  // Move only the cards whose position changed.
   elements.forEach((element, index) => {
-    if (place.children[index] !== element) place.insertBefore(element, place.children[index] ?? null);
+    if (container.children[index] !== element) container.insertBefore(element, container.children[index] ?? null);
   });
-  while (place.children.length > elements.length) place.lastChild.remove();
+  while (container.children.length > elements.length) container.lastChild.remove();
   at("empty").hidden = view.locks.length > 0;
   const held = view.locks.filter((lock) => lock.state === "held").length;
-  const all = view.more ? `the first ${count(view.locks.length)} that were met` : `${count(view.locks.length)} in all`;
-  at("count").textContent = `${all}, ${count(held)} held${view.trouble ? ", when they were last seen" : ""}`;
+  const all = view.more ? `the first ${count(view.locks.length)} found` : `${count(view.locks.length)} in total`;
+  at("count").textContent = `${all}, ${count(held)} held${view.error ? ", when they were last seen" : ""}`;
 }
 
-function complain(id, words) {
+function showError(id, words) {
   at(id).textContent = words;
   at(id).hidden = !words;
 }
 
 async function call(path, options) {
   const answer = await fetch(address(path), options).catch(() => {
-    throw new Error("The console does not answer. Is it running?");
+    throw new Error("The console is not responding. Is it running?");
   });
   const body = await answer.json().catch(() => ({}));
   if (!answer.ok) throw new Error([body.title ?? `Status ${answer.status}`, body.detail].filter(Boolean).join(": "));
   return body;
 }
 
-// Freeing by force.
-function ask(lock) {
-  wanted = lock;
-  at("unlock-what").textContent = lock.holders.length > 1 ? "Free, from all who hold it," : "Free";
+// Opens the force-unlock dialog.
+function openUnlockDialog(lock) {
+  lockToUnlock = lock;
+  at("unlock-what").textContent = lock.holders.length > 1 ? "Force-unlock all holders of" : "Force-unlock";
   at("unlock-name").textContent = visible(lock.name);
-  at("unlock-holders").textContent = list(lock.holders.map((one) => visible(one.candidate ?? one.owner))) || "nobody, but it rests";
+  at("unlock-holders").textContent = list(lock.holders.map((one) => visible(one.candidate ?? one.owner))) || "nobody (in cooldown)";
   at("unlock").reset();
-  complain("unlock-trouble", "");
+  showError("unlock-error", "");
   at("dialog").showModal();
   at("reason").focus();
 }
 
-async function free(event) {
+async function forceUnlock(event) {
   event.preventDefault();
-  complain("unlock-trouble", "");
+  showError("unlock-error", "");
   at("unlock-go").disabled = true;
   try {
     await call("/api/unlock", {
       method: "POST",
       headers: { "content-type": "application/json", "x-lockkeeper-page": session.page },
       body: JSON.stringify({
-        name: wanted.name,
-        kind: wanted.kind,
-        holders: wanted.holders.map((one) => one.owner),
+        name: lockToUnlock.name,
+        kind: lockToUnlock.kind,
+        holders: lockToUnlock.holders.map((one) => one.owner),
         reason: at("reason").value,
         token: at("token").value,
         confirmed: at("confirmed").checked,
@@ -229,7 +233,7 @@ async function free(event) {
     });
     at("dialog").close();
   } catch (error) {
-    complain("unlock-trouble", error.message);
+    showError("unlock-error", error.message);
   } finally {
     at("unlock-go").disabled = false;
   }
@@ -237,17 +241,17 @@ async function free(event) {
 
 function listen(pattern) {
   events?.close();
-  const link = (stands, says) => {
-    at("link").dataset.state = stands;
-    at("link").textContent = says;
+  const link = (state, label) => {
+    at("link").dataset.state = state;
+    at("link").textContent = label;
   };
   link("waiting", "connecting");
   events = new EventSource(address(`/api/locks/events?pattern=${encodeURIComponent(pattern)}`));
   events.addEventListener("open", () => link("open", "live"));
   events.addEventListener("error", () => {
     link("lost", "not connected");
-    // What was refused is not asked for again by the browser; why it was, only a plain request tells.
-    if (events.readyState === EventSource.CLOSED) call(`/api/locks?pattern=${encodeURIComponent(pattern)}`).catch((error) => complain("trouble", error.message));
+    // The browser does not retry a refused event stream, and hides the reason. A plain request returns it.
+    if (events.readyState === EventSource.CLOSED) call(`/api/locks?pattern=${encodeURIComponent(pattern)}`).catch((error) => showError("error", error.message));
   });
   events.addEventListener("locks", (event) => show(JSON.parse(event.data)));
 }
@@ -256,7 +260,7 @@ async function start() {
   try {
     session = await call("/api/session");
   } catch (error) {
-    return complain("trouble", error.message);
+    return showError("error", error.message);
   }
   at("server").textContent = session.server;
   at("mode").textContent = session.read_only ? "read only" : "";
@@ -268,6 +272,6 @@ at("filter").addEventListener("submit", (event) => {
   event.preventDefault();
   listen(at("pattern").value.trim() || "*");
 });
-at("unlock").addEventListener("submit", free);
+at("unlock").addEventListener("submit", forceUnlock);
 at("unlock-cancel").addEventListener("click", () => at("dialog").close());
 start();

@@ -1,14 +1,15 @@
-//! Exit codes, all of them in one place.
+//! The program's exit codes.
 
 use std::process::ExitCode;
 
-/// How the program ends. The numbers follow `sysexits.h` and the shell, so that scripts can tell
-/// "somebody else has the lock" from "the command failed".
+/// The program's exit status.
+///
+/// The codes follow `sysexits.h` and the shell, so that scripts can distinguish a busy lock from a failed command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// All went well: 0.
+    /// Success: 0.
     Success,
-    /// Something failed that has no code of its own: 1.
+    /// Any other failure: 1.
     Failure,
     /// The command ran and ended with this code.
     Command(u8),
@@ -22,9 +23,9 @@ pub enum Exit {
     NotAcquired,
     /// The lock was lost while the command ran: 79.
     Lost,
-    /// `doctor` found what weakens the locks: 80.
+    /// `doctor` found a problem that weakens the guarantees: 80.
     Weakened,
-    /// `doctor` found what breaks them: 81.
+    /// `doctor` found a problem that breaks the guarantees: 81.
     Broken,
     /// The command was found but cannot be executed: 126.
     NotExecutable,
@@ -36,13 +37,13 @@ pub enum Exit {
 pub const TABLE: &str = "\
 Exit codes:
   0      success, or what COMMAND itself returned
-  1      another failure
+  1      any other failure
   64     bad usage
   69     server unreachable
   75     lock not acquired in time
   79     lock lost while COMMAND ran
-  80     doctor: something weakens the locks
-  81     doctor: something breaks the locks
+  80     doctor: a finding weakens the guarantees
+  81     doctor: a finding breaks the guarantees
   126    COMMAND cannot be executed
   127    COMMAND not found
   128+n  ended by signal n (COMMAND, or the wait for the lock)";

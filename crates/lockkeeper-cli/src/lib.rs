@@ -1,12 +1,13 @@
 //! The `lockkeeper` program, as a library so that its tests can reach every part.
 //!
-//! - [`arguments`]: what can be typed, and nothing about what it does
+//! - [`arguments`]: the syntax of the command line
 //! - [`commands`]: one file per command
-//! - [`observation`]: what matches a pattern, as it changes
-//! - `console`: the page for operators
+//! - [`observation`]: polls the locks that match a pattern
+//! - `console`: the web page for operators
 //! - [`demo`]: the ticket sale
-//! - [`supervisor`]: runs a command while a hold lasts
+//! - [`supervisor`]: runs a command while a lock is held
 //! - [`output`]: tables and JSON
+//! - `runtime`: runs futures on tokio
 //! - [`exit`]: exit codes
 
 pub mod arguments;
@@ -17,11 +18,12 @@ pub mod demo;
 pub mod exit;
 pub mod observation;
 pub mod output;
+mod runtime;
 pub mod supervisor;
 
 use std::process::ExitCode;
 
-/// The whole program.
+/// The program's entry point.
 #[must_use]
 pub fn main() -> ExitCode {
     if let Some(code) = supervisor::helper().or_else(demo::helper) {
@@ -29,8 +31,8 @@ pub fn main() -> ExitCode {
     }
     let words: Vec<_> = std::env::args_os().collect();
     if let Some(hidden) = arguments::hide_passwords(&words) {
-        let problem = supervisor::start_again(&hidden);
-        commands::complain(format_args!("cannot start again without the password: {problem}"));
+        let problem = supervisor::re_execute(&hidden);
+        commands::print_error(format_args!("cannot re-execute to hide the password: {problem}"));
         return exit::Exit::Failure.into();
     }
     match arguments::parse(words) {

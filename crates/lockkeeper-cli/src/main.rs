@@ -1,4 +1,4 @@
-//! The `lockkeeper` program; everything is in the library beside it.
+//! The `lockkeeper` executable. The implementation is in this package's library.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! What matches a pattern, as it changes: new names are looked for now and then, known ones each time.
+//! Polls the locks that match a pattern, for `ls`, `watch` and the console.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,56 +10,56 @@ use tokio::time::Instant;
 use crate::commands::show::report;
 use crate::output::{LockReport, LockState};
 
-/// A walk through all keys may take one part in so many of the time: the rest belongs to those who use the server.
-const SHARE: u32 = 5;
-/// How many known names are asked about at the same time.
-const TOGETHER: usize = 16;
+/// Full scans start at least this many scan durations apart, to limit the load on the server.
+const SCAN_INTERVAL_FACTOR: u32 = 5;
+/// How many known names are inspected concurrently.
+const MAX_CONCURRENT_INSPECTIONS: usize = 16;
 
-/// What was there at one look, by name.
+/// The locks that one poll found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct View {
-    /// The locks.
+pub struct Snapshot {
+    /// The locks by name.
     pub locks: BTreeMap<String, LockReport>,
-    /// Whether there are more than were asked for.
+    /// Whether the list was cut off at the limit.
     pub more: bool,
 }
 
-impl View {
-    /// Reads everything there is to the end of the scan, or to the limit.
+impl Snapshot {
+    /// Reads the scan to its end, or until it has `limit` locks.
     ///
     /// # Errors
     ///
     /// Those of [`Scan::next`].
     pub async fn read(mut scan: Scan, limit: usize) -> Result<Self, Error> {
-        let mut view = Self::default();
+        let mut snapshot = Self::default();
         while let Some(found) = scan.next().await? {
-            if view.locks.len() >= limit {
-                view.more = true;
+            if snapshot.locks.len() >= limit {
+                snapshot.more = true;
                 break;
             }
-            view.locks.insert(found.name.clone(), report(&found));
+            snapshot.locks.insert(found.name.clone(), report(&found));
         }
-        Ok(view)
+        Ok(snapshot)
     }
 }
 
-/// Looks at a deployment again and again.
+/// Polls a deployment and keeps the latest snapshot.
 #[derive(Debug)]
 pub struct Observation {
     keeper: Keeper,
     pattern: String,
     limit: usize,
     every: Duration,
-    view: View,
-    walk_at: Instant,
+    snapshot: Snapshot,
+    next_scan: Instant,
 }
 
 impl Observation {
-    /// An observation that has not looked yet.
+    /// Creates an observation. Sends no request.
     ///
     /// # Errors
     ///
-    /// [`Error::Name`] for a pattern that cannot be one.
+    /// [`Error::Name`] if the pattern is invalid.
     pub fn new(keeper: Keeper, pattern: &str, limit: u32, every: Duration) -> Result<Self, Error> {
         keeper.scan(pattern)?;
         Ok(Self {
@@ -67,42 +67,42 @@ impl Observation {
             pattern: pattern.to_owned(),
             limit: usize::try_from(limit).unwrap_or(usize::MAX),
             every,
-            view: View::default(),
-            walk_at: Instant::now(),
+            snapshot: Snapshot::default(),
+            next_scan: Instant::now(),
         })
     }
 
-    /// Looks once. Names that are known are asked about each time; all keys are walked through as often as their number allows.
+    /// Updates the snapshot. Scans all keys if a scan is due, and otherwise inspects only the known names.
     ///
     /// # Errors
     ///
-    /// Those of [`Scan::next`]. What was seen before stays.
-    pub async fn look(&mut self) -> Result<&View, Error> {
+    /// Those of [`Scan::next`]. The previous snapshot is kept.
+    pub async fn poll(&mut self) -> Result<&Snapshot, Error> {
         let begun = Instant::now();
-        if begun >= self.walk_at {
-            self.view = View::read(self.keeper.scan(&self.pattern)?, self.limit).await?;
-            self.walk_at = Instant::now() + (begun.elapsed() * (SHARE - 1)).max(self.every);
+        if begun >= self.next_scan {
+            self.snapshot = Snapshot::read(self.keeper.scan(&self.pattern)?, self.limit).await?;
+            self.next_scan = Instant::now() + (begun.elapsed() * (SCAN_INTERVAL_FACTOR - 1)).max(self.every);
         } else {
             self.refresh().await?;
         }
-        Ok(&self.view)
+        Ok(&self.snapshot)
     }
 
-    /// Rests until the next look is due.
-    pub async fn rest(&self) {
+    /// Sleeps until the next poll is due.
+    pub async fn pause(&self) {
         tokio::time::sleep(self.every).await;
     }
 
     async fn refresh(&mut self) -> Result<(), Error> {
-        let names: Vec<_> = self.view.locks.keys().cloned().collect();
-        for names in names.chunks(TOGETHER) {
+        let names: Vec<_> = self.snapshot.locks.keys().cloned().collect();
+        for names in names.chunks(MAX_CONCURRENT_INSPECTIONS) {
             let found = join_all(names.iter().map(|name| self.keeper.inspect(name))).await;
             for (name, found) in names.iter().zip(found) {
                 let found = found?;
                 if found.kind.is_some() {
-                    self.view.locks.insert(name.clone(), report(&found));
+                    self.snapshot.locks.insert(name.clone(), report(&found));
                 } else {
-                    self.view.locks.remove(name);
+                    self.snapshot.locks.remove(name);
                 }
             }
         }
@@ -110,36 +110,36 @@ impl Observation {
     }
 }
 
-/// What changed of a name between two looks.
+/// How a lock changed between two snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Change {
-    /// It was not there before.
-    There,
-    /// Holders, waiters, numbers or the token are others.
+    /// The lock is new.
+    Added,
+    /// Its holders, waiters, counts or token changed.
     Changed,
-    /// It is there no more.
-    Gone,
+    /// The lock no longer exists.
+    Removed,
 }
 
-/// What changed from one view to the next, apart from time that passes. What is gone is told as it was.
+/// Compares two snapshots, ignoring the remaining times. A removed lock is returned in its last known state.
 #[must_use]
-pub fn changes<'a>(before: &'a View, now: &'a View) -> Vec<(Change, &'a LockReport)> {
+pub fn changes<'a>(before: &'a Snapshot, now: &'a Snapshot) -> Vec<(Change, &'a LockReport)> {
     let gone = before.locks.iter().filter(|(name, _)| !now.locks.contains_key(*name));
-    let gone = gone.map(|(_, lock)| (Change::Gone, lock));
+    let gone = gone.map(|(_, lock)| (Change::Removed, lock));
     let present = now
         .locks
         .iter()
         .filter_map(|(name, lock)| match before.locks.get(name) {
-            None => Some((Change::There, lock)),
-            Some(earlier) if timeless(earlier) != timeless(lock) => Some((Change::Changed, lock)),
+            None => Some((Change::Added, lock)),
+            Some(earlier) if without_times(earlier) != without_times(lock) => Some((Change::Changed, lock)),
             Some(_) => None,
         });
     gone.chain(present).collect()
 }
 
-/// A report without the times that only pass.
-fn timeless(lock: &LockReport) -> LockReport {
+/// A copy of the report with all remaining times set to zero.
+fn without_times(lock: &LockReport) -> LockReport {
     let mut lock = lock.clone();
     for left in lock.holders.iter_mut().map(|holder| &mut holder.ttl_ms) {
         *left = left.map(|_| 0);
@@ -155,56 +155,56 @@ fn timeless(lock: &LockReport) -> LockReport {
 
 #[cfg(test)]
 mod tests {
-    use super::{Change, Observation, View, changes};
+    use super::{Change, Observation, Snapshot, changes};
     use lockkeeper::Keeper;
     use std::time::Duration;
 
-    const OFTEN: Duration = Duration::from_millis(1);
+    const INTERVAL: Duration = Duration::from_millis(1);
 
     #[tokio::test]
-    async fn what_comes_changes_and_goes_is_told_and_time_that_passes_is_not() {
+    async fn added_changed_and_removed_locks_are_reported() {
         let keeper = Keeper::embedded();
-        let mut observation = Observation::new(keeper.clone(), "o:*", 10, OFTEN).expect("a pattern");
-        assert_eq!(observation.look().await.expect("a look"), &View::default());
-        let mut before = View::default();
-        let mut told = async || {
-            observation.rest().await;
-            let now = observation.look().await.expect("a look").clone();
-            let told = changes(&before, &now).into_iter();
-            let told: Vec<_> = told.map(|(change, lock)| (change, lock.name.clone())).collect();
+        let mut observation = Observation::new(keeper.clone(), "o:*", 10, INTERVAL).expect("a pattern");
+        assert_eq!(observation.poll().await.expect("a snapshot"), &Snapshot::default());
+        let mut before = Snapshot::default();
+        let mut reported = async || {
+            observation.pause().await;
+            let now = observation.poll().await.expect("a snapshot").clone();
+            let reported = changes(&before, &now).into_iter();
+            let reported: Vec<_> = reported.map(|(change, lock)| (change, lock.name.clone())).collect();
             before = now;
-            told
+            reported
         };
-        // A walk through all keys comes when it is due: only then new names are met.
+        // New names appear only when the next full scan is due.
         let mut next = async || {
             for _ in 0..10_000 {
-                let told = told().await;
-                if !told.is_empty() {
-                    return told;
+                let reported = reported().await;
+                if !reported.is_empty() {
+                    return reported;
                 }
             }
-            panic!("nothing is told");
+            panic!("no change was reported");
         };
         let just = |change| [(change, "o:1".to_owned())];
         let guard = keeper.mutex("o:1").lock().await.expect("it is free");
-        assert_eq!(next().await, just(Change::There));
+        assert_eq!(next().await, just(Change::Added));
         guard.unlock().await.expect("held");
         let _other = keeper.mutex("o:1").lock().await.expect("it is free");
         assert_eq!(next().await, just(Change::Changed));
         keeper.mutex("o:1").force_unlock().await.expect("held");
-        assert_eq!(next().await, just(Change::Gone));
+        assert_eq!(next().await, just(Change::Removed));
     }
 
     #[tokio::test]
     async fn time_that_passes_is_no_change() {
         let keeper = Keeper::embedded();
         let _guard = keeper.mutex("o:1").lock().await.expect("it is free");
-        let mut observation = Observation::new(keeper.clone(), "*", 10, OFTEN).expect("a pattern");
-        let before = observation.look().await.expect("a look").clone();
-        let left = |view: &View| view.locks["o:1"].holders[0].ttl_ms;
+        let mut observation = Observation::new(keeper.clone(), "*", 10, INTERVAL).expect("a pattern");
+        let before = observation.poll().await.expect("a snapshot").clone();
+        let left = |snapshot: &Snapshot| snapshot.locks["o:1"].holders[0].ttl_ms;
         loop {
-            observation.rest().await;
-            let now = observation.look().await.expect("a look");
+            observation.pause().await;
+            let now = observation.poll().await.expect("a snapshot");
             assert_eq!(changes(&before, now), []);
             if left(now) < left(&before) {
                 return;
@@ -220,9 +220,9 @@ mod tests {
             guards.push(keeper.mutex(format!("o:{number}")).lock().await.expect("it is free"));
         }
         for (limit, kept, more) in [(4, 4, true), (5, 5, false)] {
-            let mut observation = Observation::new(keeper.clone(), "*", limit, OFTEN).expect("a pattern");
-            let view = observation.look().await.expect("a look");
-            assert_eq!((view.locks.len(), view.more), (kept, more));
+            let mut observation = Observation::new(keeper.clone(), "*", limit, INTERVAL).expect("a pattern");
+            let snapshot = observation.poll().await.expect("a snapshot");
+            assert_eq!((snapshot.locks.len(), snapshot.more), (kept, more));
         }
     }
 }

@@ -1,28 +1,31 @@
+//! Validates the `Host` header, to prevent DNS rebinding.
+
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, header};
 use std::net::{IpAddr, SocketAddr};
 
-/// The names and addresses under which a server may be asked for.
+/// The host names and addresses that a server accepts.
 ///
-/// Any site can let a name of its own point to this machine, and its page would then reach the server as its own. So a name must be
-/// known; an address cannot be made to point anywhere. The port does not matter: the browser may come through a tunnel.
+/// An attacker can point a DNS name at this machine, and the browser then treats the server as part of the attacker's
+/// site. So a name must be on the list. An IP address cannot be rebound. The port is ignored, because the browser may
+/// connect through a tunnel.
 #[derive(Clone, Debug)]
 pub struct Hosts {
-    listens: IpAddr,
+    listen_address: IpAddr,
     names: Vec<String>,
 }
 
 impl Hosts {
-    /// The address that the server listens on, this machine's loopback names, and `names`.
+    /// Accepts the listening address, the loopback names and `names`.
     #[must_use]
-    pub fn new(listens: SocketAddr, names: &[String]) -> Self {
+    pub fn new(listen_address: SocketAddr, names: &[String]) -> Self {
         Self {
-            listens: listens.ip(),
+            listen_address: listen_address.ip(),
             names: names.iter().map(|name| name.to_ascii_lowercase()).collect(),
         }
     }
 
-    /// The host that a request names, if there is exactly one and it is the server's.
+    /// Returns the request's `Host` header, if there is exactly one and it is accepted.
     #[must_use]
     pub fn check(&self, headers: &HeaderMap) -> Option<Authority> {
         let mut hosts = headers.get_all(header::HOST).iter();
@@ -41,7 +44,9 @@ impl Hosts {
             .and_then(|host| host.strip_suffix(']'))
             .unwrap_or(&host);
         match bare.parse::<IpAddr>() {
-            Ok(address) => address.is_loopback() || address == self.listens || self.listens.is_unspecified(),
+            Ok(address) => {
+                address.is_loopback() || address == self.listen_address || self.listen_address.is_unspecified()
+            }
             Err(_) => false,
         }
     }
@@ -52,8 +57,8 @@ mod tests {
     use super::Hosts;
     use axum::http::{HeaderMap, HeaderValue, header};
 
-    fn is_ours(listens: &str, hosts: &[&str]) -> bool {
-        let ours = Hosts::new(listens.parse().expect("an address"), &["Ops.Example".to_owned()]);
+    fn is_ours(listen_address: &str, hosts: &[&str]) -> bool {
+        let ours = Hosts::new(listen_address.parse().expect("an address"), &["Ops.Example".to_owned()]);
         let mut headers = HeaderMap::new();
         for host in hosts {
             headers.append(header::HOST, HeaderValue::from_str(host).expect("text"));

@@ -1,7 +1,7 @@
-//! HTTP/1 for the pages that come with Lockkeeper: the console, and the example's.
+//! The HTTP/1 server for Lockkeeper's console and for the flash-sale example.
 //!
 //! - [`serve`]: connections with [`Limits`] on their number, on reading, and on writing
-//! - [`Hosts`]: refuses requests under names that are not the server's own (DNS rebinding)
+//! - [`Hosts`]: refuses requests for unknown host names (DNS rebinding)
 
 mod hosts;
 mod peers;
@@ -10,5 +10,5 @@ mod stream;
 
 pub use hosts::Hosts;
 pub use hyper_util::server::graceful::GracefulShutdown;
-pub use server::{Limits, Peer, serve, serve_over};
+pub use server::{Handshake, Limits, Peer, Transport, serve, serve_over};
 pub use stream::Stream;

@@ -1,3 +1,5 @@
+//! Counts open connections per client address.
+
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,31 +8,31 @@ use std::sync::{Arc, Mutex, PoisonError};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Peers(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
-/// One connection in the count. Dropping it takes it out.
+/// One counted connection. Dropping it lowers the count.
 #[derive(Debug)]
-pub(crate) struct Counted {
+pub(crate) struct PeerConnection {
     peers: Peers,
     peer: IpAddr,
 }
 
 impl Peers {
-    /// Counts one more connection, unless this peer already has `most`.
-    pub(crate) fn count(&self, address: IpAddr, most: usize) -> Option<Counted> {
+    /// Counts one more connection, unless this peer already has `max`.
+    pub(crate) fn count(&self, address: IpAddr, max: usize) -> Option<PeerConnection> {
         let peer = network(address);
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(peer).or_default();
-        if *count >= most {
+        if *count >= max {
             return None;
         }
         *count += 1;
-        Some(Counted {
+        Some(PeerConnection {
             peers: self.clone(),
             peer,
         })
     }
 }
 
-impl Drop for Counted {
+impl Drop for PeerConnection {
     fn drop(&mut self) {
         let mut counts = self.peers.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = counts.get_mut(&self.peer) {
@@ -42,7 +44,7 @@ impl Drop for Counted {
     }
 }
 
-/// What one client can choose freely counts as one peer: of IPv6 the lower half.
+/// The address under which a client is counted. For IPv6 that is the /64 prefix, because a client can choose the rest.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

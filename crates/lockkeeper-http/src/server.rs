@@ -1,3 +1,5 @@
+//! Accepts and serves connections within limits.
+
 use crate::peers::Peers;
 use crate::stream::Stream;
 use axum::Router;
@@ -9,6 +11,7 @@ use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use std::future::ready;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -17,27 +20,27 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// The size of a request's head, or of what is read ahead of a body.
-const BUFFER: usize = 16 * 1024;
-const HEADERS: usize = 64;
-/// The pause after an accept that failed, mostly for want of file descriptors.
+/// Maximum size in bytes of a request's head, and of the read buffer for its body.
+const MAX_BUFFER_BYTES: usize = 16 * 1024;
+const MAX_HEADERS: usize = 64;
+/// The pause after a failed `accept`. The usual cause is a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What clients may take of a server.
+/// Limits on the resources that clients can use.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Connections at once. Further clients wait until one of them ends.
+    /// Maximum number of open connections. Further clients wait until a connection closes.
     pub connections: usize,
-    /// Connections of one peer address at once, this machine's own included. Further ones are closed.
+    /// Maximum number of open connections per client address, loopback included. Further connections are closed.
     pub connections_of_one_peer: usize,
-    /// The time to send the head of a request, and the longest time without one.
+    /// Timeout for receiving the head of a request. It also limits how long a connection may be idle.
     pub reading: Duration,
-    /// The longest time in which a client that is being answered reads nothing.
+    /// Timeout for a write that makes no progress because the client does not read.
     pub writing: Duration,
 }
 
 impl Limits {
-    /// So many connections, of which one peer may have half.
+    /// Allows `connections` in total and half of them per peer, with timeouts of 10 seconds.
     #[must_use]
     pub const fn new(connections: usize) -> Self {
         Self {
@@ -53,39 +56,64 @@ impl Limits {
 #[derive(Clone, Copy, Debug)]
 pub struct Peer(pub SocketAddr);
 
-/// Serves until `stop` is cancelled, then accepts no connection any more.
-///
-/// What is returned ends the remaining connections, each after its present request. A client that goes away ends its connection,
-/// and with it the future of its handler.
-pub async fn serve(listener: TcpListener, router: Router, limits: Limits, stop: CancellationToken) -> GracefulShutdown {
-    serve_over(|stream| ready(Some(stream)), listener, router, limits, stop).await
-}
+// The public functions take and return trait objects, so that hyper is compiled once, here, and not in each caller.
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// As [`serve`], over what `handshake` makes of a connection, such as TLS; with `None` the connection is closed.
-pub async fn serve_over<S, H>(
-    handshake: impl Fn(Stream) -> H,
+/// A byte stream that can carry HTTP, such as TCP or TLS.
+pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Transport for T {}
+
+/// Wraps an accepted connection, for example in TLS. Returning `None` closes the connection.
+pub type Handshake = Box<dyn Fn(Stream) -> BoxFuture<Option<Box<dyn Transport>>> + Send>;
+
+/// Accepts and serves connections until `stop` is cancelled.
+///
+/// Use the returned [`GracefulShutdown`] to close the remaining connections, each after its current request. When a
+/// client disconnects, the future of its handler is dropped.
+#[must_use = "nothing is served until the future is polled"]
+pub fn serve(
     listener: TcpListener,
     router: Router,
     limits: Limits,
     stop: CancellationToken,
-) -> GracefulShutdown
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    H: Future<Output = Option<S>> + Send + 'static,
-{
+) -> BoxFuture<GracefulShutdown> {
+    let plain: Handshake = Box::new(|stream| Box::pin(ready(Some(Box::new(stream) as Box<dyn Transport>))));
+    serve_over(plain, listener, router, limits, stop)
+}
+
+/// Like [`serve`], but passes each connection through `handshake` first.
+#[must_use = "nothing is served until the future is polled"]
+pub fn serve_over(
+    handshake: Handshake,
+    listener: TcpListener,
+    router: Router,
+    limits: Limits,
+    stop: CancellationToken,
+) -> BoxFuture<GracefulShutdown> {
+    Box::pin(accept_connections(handshake, listener, router, limits, stop))
+}
+
+async fn accept_connections(
+    handshake: Handshake,
+    listener: TcpListener,
+    router: Router,
+    limits: Limits,
+    stop: CancellationToken,
+) -> GracefulShutdown {
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
         .header_read_timeout(limits.reading)
-        .max_headers(HEADERS)
-        .max_buf_size(BUFFER);
+        .max_headers(MAX_HEADERS)
+        .max_buf_size(MAX_BUFFER_BYTES);
     let slots = Arc::new(Semaphore::new(limits.connections));
     let peers = Peers::default();
     let graceful = GracefulShutdown::new();
     let service = TowerToHyperService::new(router);
     loop {
         let accepted = async {
-            // A slot first: a client that cannot be served yet stays in the system's backlog.
+            // Acquire a slot first, so that excess clients wait in the kernel's backlog.
             let slot = Arc::clone(&slots).acquire_owned().await.ok()?;
             match listener.accept().await {
                 Ok((stream, peer)) => Some((slot, stream, peer)),
@@ -105,7 +133,7 @@ where
             tracing::debug!(%peer, "too many connections of one peer");
             continue;
         };
-        // Answers are small: waiting for more to send would only delay them.
+        // Responses are small, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
         let stream = handshake(Stream::new(stream, limits.writing));
         let service = service.clone();

@@ -1,3 +1,5 @@
+//! A TCP stream with a write timeout.
+
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -6,9 +8,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// A TCP connection whose writes fail once the peer has taken nothing for a while.
+/// A TCP connection whose writes time out if the peer stops reading.
 ///
-/// A peer that does not read would otherwise keep its connection for ever: nothing else limits the time of a write.
+/// Without this timeout, such a peer would keep its connection forever.
 #[derive(Debug)]
 pub struct Stream {
     tcp: TcpStream,
@@ -26,7 +28,7 @@ impl Stream {
         }
     }
 
-    /// Performs a write, within the time limit for one without progress.
+    /// Performs a write, and fails if it has made no progress for `limit`.
     fn write<T>(
         &mut self,
         context: &mut Context<'_>,

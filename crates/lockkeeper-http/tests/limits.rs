@@ -1,4 +1,4 @@
-//! Clients that take all they can get, against limits that are soon reached.
+//! Tests the limits with clients that try to exhaust the server.
 
 use axum::Router;
 use axum::routing::get;
@@ -10,8 +10,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// For whatever must happen; far more than it takes.
-const SOON: Duration = Duration::from_secs(30);
+/// A generous timeout for events that must happen.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn start(limits: Limits) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -23,7 +23,7 @@ async fn start(limits: Limits) -> SocketAddr {
     address
 }
 
-/// Connects from one of this machine's many addresses.
+/// Connects from the loopback address `from`.
 async fn connect(from: &str, to: SocketAddr) -> TcpStream {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket
@@ -32,7 +32,7 @@ async fn connect(from: &str, to: SocketAddr) -> TcpStream {
     socket.connect(to).await.expect("the server listens")
 }
 
-/// Sends a request, and reads whether it is answered.
+/// Sends a request and returns whether it got status 200.
 async fn is_answered(stream: &mut TcpStream) -> bool {
     let sent = stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await;
     let mut answer = [0; 12];
@@ -44,7 +44,7 @@ async fn a_client_that_reads_nothing_loses_its_connection() {
     let limits = Limits {
         connections: 1,
         connections_of_one_peer: 1,
-        reading: SOON,
+        reading: TIMEOUT,
         writing: Duration::from_millis(200),
     };
     let server = start(limits).await;
@@ -53,10 +53,10 @@ async fn a_client_that_reads_nothing_loses_its_connection() {
         .await
         .expect("sent");
     let mut other = connect("127.0.0.1", server).await;
-    assert_eq!(timeout(SOON, is_answered(&mut other)).await, Ok(true));
+    assert_eq!(timeout(TIMEOUT, is_answered(&mut other)).await, Ok(true));
 }
 
-/// What is too slow for the limit as a whole is not too slow while it goes on.
+/// The write timeout applies to a stall, not to the whole response.
 #[tokio::test]
 async fn a_client_that_reads_slowly_gets_everything() {
     let limits = Limits {
@@ -93,12 +93,12 @@ async fn one_peer_cannot_take_all_connections() {
     }
     let mut one_more = connect("127.0.0.1", server).await;
     assert_eq!(
-        timeout(SOON, is_answered(&mut one_more)).await,
+        timeout(TIMEOUT, is_answered(&mut one_more)).await,
         Ok(false),
         "it is closed"
     );
     let mut neighbour = connect("127.0.0.2", server).await;
-    assert_eq!(timeout(SOON, is_answered(&mut neighbour)).await, Ok(true));
+    assert_eq!(timeout(TIMEOUT, is_answered(&mut neighbour)).await, Ok(true));
     // A connection that ends makes room.
     crowd.pop();
     let again = async {
@@ -108,5 +108,5 @@ async fn one_peer_cannot_take_all_connections() {
             }
         }
     };
-    timeout(SOON, again).await.expect("there is room again");
+    timeout(TIMEOUT, again).await.expect("there is room again");
 }

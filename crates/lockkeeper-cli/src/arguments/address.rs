@@ -1,42 +1,42 @@
-//! A server's address, and what of it is secret.
+//! Separates the passwords from a server URL.
 
 use super::Secret;
 
-/// The parameters that are passwords: that of a socket, and that of sentinels.
+/// Query parameters that hold a password: of a Unix socket, and of sentinels.
 const SECRET_PARAMETERS: [&str; 2] = ["pass", "sentinel_password"];
 
-/// An address with its password told apart from it.
+/// A server URL and its password.
 pub(super) struct Address {
-    /// Without that password. Others may stay: those of sentinels, and those that each node of a quorum has for itself.
+    /// The URL without the main password. It may still contain those of sentinels, or of single quorum nodes.
     pub(super) url: String,
-    /// Without any: safe to print.
-    pub(super) shown: String,
+    /// The URL without any password, safe to print.
+    pub(super) redacted: String,
     pub(super) password: Option<Secret>,
 }
 
 impl Address {
-    /// `None` when it is malformed.
+    /// Parses a URL. Returns `None` if it is malformed.
     pub(super) fn read(address: &str) -> Option<Self> {
         let (scheme, rest) = address.split_once(':')?;
         let (url, password) = if scheme.ends_with("unix") {
-            out_of_query(address)?
+            split_query_password(address)?
         } else {
-            out_of_login(address, scheme, rest.strip_prefix("//")?)?
+            split_login_password(address, scheme, rest.strip_prefix("//")?)?
         };
         Some(Self {
-            shown: without_parameters(&without_logins(&url)),
+            redacted: without_parameters(&without_logins(&url)),
             url,
             password,
         })
     }
 
-    /// Whether there are more passwords than the one.
-    pub(super) fn has_more(&self) -> bool {
-        self.shown != self.url
+    /// Whether `url` still contains a password.
+    pub(super) fn has_other_passwords(&self) -> bool {
+        self.redacted != self.url
     }
 }
 
-/// What names hosts and users, and what follows.
+/// Splits what follows `://` into the authority (users and hosts) and the rest.
 fn split_hosts(rest: &str) -> (&str, &str) {
     rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()))
 }
@@ -47,16 +47,16 @@ fn have_own_logins(hosts: &str) -> bool {
     own.clone().sum::<usize>() > 1 && own.max() == Some(1)
 }
 
-fn out_of_login(address: &str, scheme: &str, rest: &str) -> Option<(String, Option<Secret>)> {
+fn split_login_password(address: &str, scheme: &str, rest: &str) -> Option<(String, Option<Secret>)> {
     let (hosts, tail) = split_hosts(rest);
     if have_own_logins(hosts) {
         return Some((address.to_owned(), None));
     }
-    let Some((person, host)) = hosts.rsplit_once('@') else {
-        // An @ further on means that a raw character of a password cut the host part short.
+    let Some((login, host)) = hosts.rsplit_once('@') else {
+        // A later `@` means that an unescaped character in the password ended the authority early.
         return (!tail.contains('@')).then(|| (address.to_owned(), None));
     };
-    let Some((user, password)) = person.split_once(':') else {
+    let Some((user, password)) = login.split_once(':') else {
         return Some((address.to_owned(), None));
     };
     let user = if user.is_empty() {
@@ -69,7 +69,7 @@ fn out_of_login(address: &str, scheme: &str, rest: &str) -> Option<(String, Opti
 }
 
 /// Unix sockets carry the password in the query.
-fn out_of_query(address: &str) -> Option<(String, Option<Secret>)> {
+fn split_query_password(address: &str) -> Option<(String, Option<Secret>)> {
     let (_, query) = address.split_once('?').unwrap_or((address, ""));
     let password = query.split('&').rev().find_map(|pair| pair.strip_prefix("pass="));
     let password = match password {
@@ -90,7 +90,7 @@ fn without_logins(url: &str) -> String {
     let hosts: Vec<String> = hosts
         .split(',')
         .map(|host| match host.split_once('@') {
-            Some((person, host)) => match person.split(':').next() {
+            Some((login, host)) => match login.split(':').next() {
                 Some(user) if !user.is_empty() => format!("{user}@{host}"),
                 _ => host.to_owned(),
             },
@@ -106,7 +106,7 @@ fn without_parameters(url: &str) -> String {
     })
 }
 
-/// The address with only those parameters whose names are kept.
+/// The URL with only those query parameters whose names `keeps` accepts.
 fn with_parameters(url: &str, keeps: impl Fn(&str) -> bool) -> String {
     let Some((address, query)) = url.split_once('?') else {
         return url.to_owned();
@@ -144,7 +144,7 @@ mod tests {
     fn read(address: &str) -> (String, String, Option<String>) {
         let read = Address::read(address).unwrap_or_else(|| panic!("{address}"));
         let password = read.password.map(|password| password.reveal().to_owned());
-        (read.url, read.shown, password)
+        (read.url, read.redacted, password)
     }
 
     #[test]
@@ -202,8 +202,8 @@ mod tests {
                 "redis+sentinel://one/m",
             ),
         ];
-        for (address, shown) in table {
-            assert_eq!(read(address), (address.to_owned(), shown.to_owned(), None));
+        for (address, redacted) in table {
+            assert_eq!(read(address), (address.to_owned(), redacted.to_owned(), None));
         }
     }
 }

@@ -1,79 +1,82 @@
 //! `lockkeeper console`.
 
-use super::listing::parse_pace;
+use super::listing::parse_interval;
 use super::server::{Secret, ServerArguments, ServerError, read_password};
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Holds the password of the page, out of sight of `ps`.
+/// Environment variable for the console's password, which `ps` must not show.
 pub const CONSOLE_PASSWORD_VARIABLE: &str = "LOCKKEEPER_CONSOLE_PASSWORD";
-/// Holds the token that frees locks by force, if it is not to be a new one each time.
+/// Environment variable for the force-unlock token. Without it, each start generates a new token.
 pub const CONSOLE_TOKEN_VARIABLE: &str = "LOCKKEEPER_CONSOLE_TOKEN";
 
-/// What `console --help` and the manual tell beyond the options.
+/// Notes for `console --help` and the manual.
 pub const CONSOLE_NOTES: &str = "\
-Serves a page with every lock and synchronizer that matches a pattern: kind, holders, token, time left, and waiters in their order, as \
-they change. Owner texts are shortened, since whoever knows one can free its lock. A lock can be freed by force there, by whoever \
-has the token that is printed at the start, with a reason; each try is told on standard error as a line of JSON, and wrong tokens once a minute with their number.
+Serves a live web page of all locks and synchronizers that match a pattern, with kind, holders, fencing token, time \
+left and waiters in queue order. Owner ids are abbreviated, because a full id is enough to release its lock.
 
-It listens on this machine alone. On another address it wants a password (LOCKKEEPER_CONSOLE_PASSWORD or --console-password-file; \
-the browser asks for it, with any user name) and TLS (--tls-cert and --tls-key), or --insecure-plain-http where \
-something in front of it does the encrypting. A name by which browsers reach it must be told by --host: requests under \
-other names are refused, so that no page of another site can reach in.";
+An operator can force-unlock a lock from the page. That takes a reason, and the token that is printed at startup. Each \
+attempt is logged to standard error as a line of JSON. Attempts with a wrong token are logged once a minute, with \
+their count.
+
+By default the console listens on the loopback interface. Any other address requires a password and TLS. Set the \
+password with LOCKKEEPER_CONSOLE_PASSWORD or --console-password-file; any user name is accepted. Enable TLS with \
+--tls-cert and --tls-key, or pass --insecure-plain-http behind a proxy that terminates TLS. Allow each host name that \
+browsers use with --host. Requests for other names are refused, to prevent DNS rebinding.";
 
 /// `lockkeeper console`.
 #[derive(Debug, Args)]
 #[command(after_long_help = CONSOLE_NOTES)]
 pub struct ConsoleArguments {
-    /// Which server.
+    /// The server to connect to.
     #[command(flatten)]
     pub server: ServerArguments,
 
-    /// Where the page is served; port 0 takes a free one
+    /// The address to listen on; port 0 picks a free port
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8377")]
     pub listen: SocketAddr,
 
-    /// The pattern that the page shows at first
+    /// The pattern that the page shows initially
     #[arg(long, value_name = "PATTERN", default_value = "*")]
     pub pattern: String,
 
-    /// Show at most so many
+    /// The maximum number of locks to show
     #[arg(long, value_name = "NUMBER", default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=5_000))]
     pub limit: u32,
 
-    /// How long to rest between two looks
-    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_pace)]
+    /// The pause between two refreshes
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_interval)]
     pub every: Duration,
 
-    /// Nothing can be freed by force
+    /// Disable force unlock
     #[arg(long)]
     pub read_only: bool,
 
-    /// A file whose first line is the page's password (or set LOCKKEEPER_CONSOLE_PASSWORD)
+    /// A file whose first line is the console's password (or set LOCKKEEPER_CONSOLE_PASSWORD)
     #[arg(long, value_name = "FILE")]
     pub console_password_file: Option<PathBuf>,
 
-    /// A name or an address under which browsers may ask for the page; may be repeated
+    /// An allowed host name or address of the console; may be repeated
     #[arg(long = "host", value_name = "NAME")]
     pub hosts: Vec<String>,
 
-    /// The page's certificate with its chain, as PEM
+    /// The console's TLS certificate with its chain, as PEM
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub tls_cert: Option<PathBuf>,
 
-    /// The key of that certificate, as PEM
+    /// The private key of that certificate, as PEM
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     pub tls_key: Option<PathBuf>,
 
-    /// On an address other than this machine's: send everything, the password too, as it is
+    /// Allow plain HTTP on a non-loopback address; the password is sent unencrypted too
     #[arg(long)]
     pub insecure_plain_http: bool,
 }
 
 impl ConsoleArguments {
-    /// The page's password, if it has one.
+    /// The console's password, if one is set.
     ///
     /// # Errors
     ///
@@ -85,7 +88,7 @@ impl ConsoleArguments {
         }
     }
 
-    /// What does not go together: where others can reach the page, they are asked for a password that nobody can read on its way.
+    /// Checks that a console on a non-loopback address has a password and TLS.
     pub(super) fn check(&self) -> Result<(), &'static str> {
         let is_encrypted = self.tls_cert.is_some();
         if is_encrypted && !cfg!(feature = "tls") {
@@ -98,14 +101,14 @@ impl ConsoleArguments {
             self.console_password_file.is_some() || Secret::from_environment(CONSOLE_PASSWORD_VARIABLE).is_some();
         if !has_password {
             return Err(
-                "--listen is an address that others can reach, so the page needs a password: set \
+                "--listen is not a loopback address, so the console needs a password: set \
                  LOCKKEEPER_CONSOLE_PASSWORD or --console-password-file, or listen on 127.0.0.1",
             );
         }
         if !is_encrypted && !self.insecure_plain_http {
             return Err(
-                "--listen is an address that others can reach, so the page needs TLS: set --tls-cert and --tls-key, or say \
-                 --insecure-plain-http if something in front of it does the encrypting, or listen on 127.0.0.1",
+                "--listen is not a loopback address, so the console needs TLS: set --tls-cert and --tls-key, pass \
+                 --insecure-plain-http if a proxy terminates TLS, or listen on 127.0.0.1",
             );
         }
         Ok(())

@@ -3,7 +3,7 @@
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 
-/// How buyers keep out of each other's way.
+/// How concurrent buyers are synchronized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum)]
 pub enum Strategy {
     /// Read, decrement, write back: oversells
@@ -17,10 +17,10 @@ pub enum Strategy {
 }
 
 impl Strategy {
-    /// All of them, in the order of the table.
+    /// All strategies, in the order of the result table.
     pub const ALL: [Self; 4] = [Self::None, Self::Optimistic, Self::Spin, Self::Mutex];
 
-    /// The word that is typed and printed.
+    /// The name on the command line and in the output.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -39,19 +39,19 @@ pub struct DemoArguments {
     #[arg(long, value_name = "NUMBER", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub stock: u64,
 
-    /// Purchases that are tried: more than there are tickets, so that the last ones must be refused
+    /// Purchase attempts; use more than there are tickets, so that the last ones must be refused
     #[arg(long, value_name = "NUMBER", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub requests: u64,
 
-    /// Buyers at the same time, over all processes
+    /// Concurrent buyers, across all processes
     #[arg(long, value_name = "NUMBER", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub buyers: u32,
 
-    /// Real processes that share the buyers; more than one needs --redis
+    /// The number of processes that run the buyers; more than one needs --redis
     #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub processes: u32,
 
-    /// A server's address [default: the engine inside this process]
+    /// The server's URL [default: the embedded engine]
     #[arg(long, value_name = "URL")]
     pub redis: Option<String>,
 
@@ -63,7 +63,7 @@ pub struct DemoArguments {
     #[arg(long = "strategy", value_enum, value_name = "STRATEGY")]
     pub strategies: Vec<Strategy>,
 
-    /// Print one JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     pub json: bool,
 }

@@ -1,3 +1,5 @@
+//! `lockkeeper doctor`.
+
 use clap::Args;
 
 use super::ServerArguments;
@@ -6,11 +8,11 @@ use super::ServerArguments;
 #[derive(Debug, Args)]
 #[command(after_help = crate::exit::TABLE)]
 pub struct DoctorArguments {
-    /// Which server.
+    /// The server to connect to.
     #[command(flatten)]
     pub server: ServerArguments,
 
-    /// A name that this user may use: what is allowed is tried on keys named after it, without writing any
+    /// A lock name that this user may use; permissions are checked on its keys, without writing them
     #[arg(long, value_name = "NAME", default_value = "lockkeeper")]
     pub name: String,
 

@@ -1,4 +1,4 @@
-//! Durations as people type them.
+//! Parses durations on the command line.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use std::time::Duration;
 ///
 /// # Errors
 ///
-/// A sentence for the user, when the text is no duration or too large for one.
+/// A message for the user, if the text is not a duration or is too large.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|problem| {
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-            format!("a unit is missing: say {text}ms, {text}s, {text}m or {text}h")
+            format!("a unit is missing: write {text}ms, {text}s, {text}m or {text}h")
         } else {
             format!("{problem} (durations look like 250ms, 10s, 5m, 1h30m or 0)")
         }

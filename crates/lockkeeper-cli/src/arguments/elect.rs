@@ -4,12 +4,12 @@ use super::server::ServerArguments;
 use super::work::WorkArguments;
 use clap::Args;
 
-/// What `elect --help` and the manual tell beyond the options. Indented lines are a table.
+/// Notes for `elect --help` and the manual. Indented lines are a table.
 pub const ELECT_NOTES: &str = "\
-Waits until it leads, and runs COMMAND then; supervised as by run: with signals passed on, and stopped when the \
-leadership is lost. When COMMAND ends, the leadership is given up, and a second later it stands for the next term, \
-and so on until a signal ends it. A server that is down is waited for, at the start as later. COMMAND finds in its environment \
-what run tells it, with the number of the term as LOCKKEEPER_TOKEN.";
+Waits until this process is the leader, then runs COMMAND. As with run, signals are forwarded to COMMAND, and it is \
+stopped if the leadership is lost. When COMMAND exits, lockkeeper resigns and campaigns again one second later, until \
+a signal ends it. If the server is down, at startup or later, lockkeeper waits for it. COMMAND gets the same \
+environment variables as with run; LOCKKEEPER_TOKEN is the number of the term.";
 
 fn long_help() -> String {
     format!("{ELECT_NOTES}\n\n{}", crate::exit::TABLE)
@@ -19,15 +19,15 @@ fn long_help() -> String {
 #[derive(Debug, Args)]
 #[command(after_long_help = long_help(), after_help = crate::exit::TABLE)]
 pub struct ElectArguments {
-    /// Which server.
+    /// The server to connect to.
     #[command(flatten)]
     pub server: ServerArguments,
 
-    /// What others are told of this candidate while it leads [default: HOST:PID]
+    /// The name that observers see while this candidate is the leader [default: HOST:PID]
     #[arg(long, value_name = "TEXT")]
     pub candidate: Option<String>,
 
-    /// End with the first term: with COMMAND's code, or with 79 if the leadership was lost
+    /// Exit after the first term, with COMMAND's exit code, or with 79 if the leadership was lost
     #[arg(long)]
     pub once: bool,
 
@@ -35,7 +35,7 @@ pub struct ElectArguments {
     #[arg(value_name = "NAME", required_unless_present = "named")]
     name: Option<String>,
 
-    /// The same as NAME, for one that begins with a dash: --name=-x
+    /// Alternative to NAME, for a name that begins with a dash: --name=-x
     #[arg(long = "name", value_name = "NAME", conflicts_with = "name")]
     named: Option<String>,
 
@@ -51,7 +51,7 @@ impl ElectArguments {
         self.name.as_deref().or(self.named.as_deref()).unwrap_or_default()
     }
 
-    /// The candidate's text.
+    /// The candidate's name: `--candidate`, or `HOST:PID`.
     #[must_use]
     pub fn candidate(&self) -> String {
         self.candidate.clone().unwrap_or_else(|| {

@@ -5,22 +5,24 @@ use super::server::ServerArguments;
 use clap::Args;
 use std::time::Duration;
 
-/// What `ls --help`, `watch --help` and the manual tell beyond the options.
+/// Notes for `ls --help`, `watch --help` and the manual.
 pub const LISTING_NOTES: &str = "\
-Every lock and synchronizer that matches PATTERN is found by its layout, whoever made it: Lockkeeper, Java with Redisson, or a \
-hand-written SET NX PX. The keys are walked through by SCAN in small steps, on every master of a cluster; the user needs +scan. \
-What is there all the time is found; what comes or goes meanwhile may be missed. A lock that is free has no key, and is not \
-listed. A whole number that stays may be a semaphore, a latch or any other counter, and a short text that ends may be a plain lock \
-or somebody's cache: a good PATTERN leaves out what is none.";
+Locks and synchronizers are recognized by their layout, so the list includes those of Lockkeeper, of Redisson and of \
+hand-written SET NX PX locks. Keys are read by SCAN in small batches, on every master of a cluster; the user needs \
++scan. A key that exists during the whole scan is found. A key that is created or deleted meanwhile may be missed. A \
+free lock has no key and is not listed.
 
-/// What is listed.
+Some layouts are ambiguous. An integer without an expiry may be a semaphore, a latch or any other counter. A short \
+string with an expiry may be a plain lock or a cache entry. Choose a PATTERN that excludes unrelated keys.";
+
+/// The options that select which locks are listed.
 #[derive(Debug, Args)]
-pub struct ListedArguments {
-    /// Which names: a glob pattern as the server has it, such as 'order:*' or '*'
+pub struct FilterArguments {
+    /// A glob pattern for the names, as in SCAN MATCH: 'order:*' or '*'
     #[arg(value_name = "PATTERN", default_value = "*")]
     pub pattern: String,
 
-    /// List at most so many
+    /// The maximum number of locks to list
     #[arg(long, value_name = "NUMBER", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub limit: u32,
 }
@@ -29,15 +31,15 @@ pub struct ListedArguments {
 #[derive(Debug, Args)]
 #[command(after_long_help = LISTING_NOTES)]
 pub struct ListArguments {
-    /// Which server.
+    /// The server to connect to.
     #[command(flatten)]
     pub server: ServerArguments,
 
-    /// What is listed.
+    /// Which locks to list.
     #[command(flatten)]
-    pub listed: ListedArguments,
+    pub filter: FilterArguments,
 
-    /// Print one JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     pub json: bool,
 }
@@ -46,32 +48,32 @@ pub struct ListArguments {
 #[derive(Debug, Args)]
 #[command(after_long_help = LISTING_NOTES)]
 pub struct WatchArguments {
-    /// Which server.
+    /// The server to connect to.
     #[command(flatten)]
     pub server: ServerArguments,
 
-    /// What is listed.
+    /// Which locks to list.
     #[command(flatten)]
-    pub listed: ListedArguments,
+    pub filter: FilterArguments,
 
-    /// How long to rest between two looks; new names are looked for less often where there are very many keys
-    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_pace)]
+    /// The pause between two refreshes; on a server with many keys, the scan for new names runs less often
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_interval)]
     pub every: Duration,
 
-    /// Print one JSON object a line for each lock that comes ("change":"there"), changes ("changed") and goes ("gone")
+    /// Print one line of JSON per change; its field "change" is "added", "changed" or "removed"
     #[arg(long)]
     pub json: bool,
 }
 
-/// A rest between two looks: not so short that nothing but looks would be served.
+/// Parses the pause between two refreshes. The lower bound keeps refreshes from overloading the server.
 ///
 /// # Errors
 ///
-/// A sentence for the user.
-pub(super) fn parse_pace(text: &str) -> Result<Duration, String> {
-    let pace = parse_duration(text)?;
-    if (Duration::from_millis(50)..=Duration::from_secs(3_600)).contains(&pace) {
-        Ok(pace)
+/// A message for the user.
+pub(super) fn parse_interval(text: &str) -> Result<Duration, String> {
+    let interval = parse_duration(text)?;
+    if (Duration::from_millis(50)..=Duration::from_secs(3_600)).contains(&interval) {
+        Ok(interval)
     } else {
         Err("it must be between 50ms and 1h".to_owned())
     }

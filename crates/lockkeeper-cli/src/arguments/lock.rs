@@ -6,7 +6,7 @@ use clap::Args;
 /// `lockkeeper show`.
 #[derive(Debug, Args)]
 pub struct ShowArguments {
-    /// Which server.
+    /// The server to connect to.
     #[command(flatten)]
     pub server: ServerArguments,
 
@@ -22,15 +22,15 @@ pub struct ShowArguments {
 /// `lockkeeper unlock`.
 #[derive(Debug, Args)]
 pub struct UnlockArguments {
-    /// Which server.
+    /// The server to connect to.
     #[command(flatten)]
     pub server: ServerArguments,
 
-    /// Required: whoever holds the lock loses it, and may still be at work
+    /// Required: the holder loses the lock, although it may still be working
     #[arg(long, required = true)]
     pub force: bool,
 
-    /// Why, for the record
+    /// The reason, which is repeated in the output
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 

@@ -1,4 +1,4 @@
-//! What can be typed: the whole command line, apart from what it does.
+//! The syntax of the command line. [`crate::commands`] implements the commands.
 
 mod address;
 #[cfg(feature = "console")]
@@ -21,31 +21,32 @@ pub use demo::{DemoArguments, Strategy};
 pub use doctor::DoctorArguments;
 pub use duration::parse_duration;
 pub use elect::{ELECT_NOTES, ElectArguments};
-pub use listing::{LISTING_NOTES, ListArguments, ListedArguments, WatchArguments};
+pub use listing::{FilterArguments, LISTING_NOTES, ListArguments, WatchArguments};
 pub use lock::{ShowArguments, UnlockArguments};
 pub use run::{Kind, Layout, RUN_NOTES, RunArguments};
 pub use scripts::{ScriptsArguments, ScriptsTask};
 pub use server::{
-    Hidden, PASSWORD_VARIABLE, Secret, Server, ServerArguments, ServerError, URL_VARIABLE, hide_passwords, inheritable,
+    CleanCommandLine, PASSWORD_VARIABLE, Secret, Server, ServerArguments, ServerError, URL_VARIABLE, hide_passwords,
+    inheritable,
 };
-pub use usage::{UsageProblem, command, parse};
+pub use usage::{UsageError, command, parse};
 pub use work::WorkArguments;
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 
-/// The command line, understood.
+/// The parsed command line.
 #[derive(Debug, Parser)]
 #[command(
     name = "lockkeeper",
     version,
-    about = "Run commands under a distributed lock on Redis or Valkey, and look at locks",
+    about = "Run commands under a distributed lock on Redis or Valkey, and inspect locks",
     after_help = crate::exit::TABLE,
     max_term_width = 100,
     disable_help_subcommand = true
 )]
 pub struct Arguments {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: Command,
 }
@@ -55,7 +56,7 @@ pub struct Arguments {
 pub enum Command {
     /// Run a command while holding a lock
     Run(Box<RunArguments>),
-    /// Run a command while leading, one machine at a time, term after term
+    /// Campaign in a leader election, and run a command during each term
     Elect(Box<ElectArguments>),
     /// Show who holds a lock
     Show(ShowArguments),
@@ -63,14 +64,14 @@ pub enum Command {
     Ls(ListArguments),
     /// List locks and synchronizers, and keep the list up to date
     Watch(WatchArguments),
-    /// Serve a page that shows locks as they change, and frees them by force
+    /// Serve a web page that shows locks live and can force-unlock them
     #[cfg(feature = "console")]
     Console(Box<ConsoleArguments>),
-    /// Free a lock whoever holds it
+    /// Force-unlock a lock, regardless of its holder
     Unlock(UnlockArguments),
-    /// Tell what locks on this server promise, and what weakens that
+    /// Report which guarantees locks have on this server, and what weakens them
     Doctor(DoctorArguments),
-    /// List the scripts that run on the server, or load them for users who may not
+    /// List the Lua scripts, or load them for users who lack the permission
     Scripts(ScriptsArguments),
     /// Sell tickets to many buyers at once, with and without a lock
     Demo(DemoArguments),

@@ -6,72 +6,75 @@ use super::work::WorkArguments;
 use clap::{Args, ValueEnum};
 use std::time::Duration;
 
-/// The largest number of permits that the library and Java count.
-const MOST_PERMITS: i64 = i32::MAX as i64;
+/// The maximum number of permits, in the library as in Redisson.
+const MAX_PERMITS: i64 = i32::MAX as i64;
 
-/// What kind of lock is taken.
+/// The kind of lock to acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
-    /// One at a time; between machines there is no order
+    /// One holder at a time; the order of waiters is not guaranteed
     Mutex,
-    /// One at a time, first come first served
+    /// One holder at a time, in arrival order
     Fair,
-    /// A reader: any number of them together
+    /// A read lock: shared with other readers
     Read,
-    /// A writer: alone, and no readers
+    /// A write lock: excludes readers and other writers
     Write,
-    /// One of several permits: at most so many at a time
+    /// One permit of a semaphore: see --permits
     Permit,
 }
 
 /// How the lock is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Layout {
-    /// A hash that services with Redisson share
+    /// A hash, compatible with Redisson
     Redisson,
     /// One string, SET NAME value NX PX, as most other libraries do
     Plain,
 }
 
-/// What `run --help` and the manual tell beyond the options. Indented lines are a table.
+/// Notes for `run --help` and the manual. Indented lines are a table.
 pub const RUN_NOTES: &str = "\
-COMMAND runs directly, without a shell, in a process group of its own, with our standard input, output and \
-error. Signals sent to lockkeeper are passed on to that group. It finds in its environment:
+COMMAND runs without a shell, in its own process group, and inherits standard input, output and error. Signals sent \
+to lockkeeper are forwarded to that group. COMMAND gets these environment variables:
 
   LOCKKEEPER_NAME       the lock's name
   LOCKKEEPER_TOKEN      the fencing token; a resource should refuse lower ones.
-                        Not set with --as read and --as permit, which do not
-                        exclude others
-  LOCKKEEPER_OWNER      the owner text that marks this hold on the server
-  LOCKKEEPER_DEADLINE   when the hold ends unless renewed: milliseconds on
-                        the clock that /proc/uptime shows (CLOCK_BOOTTIME)
-  LOCKKEEPER_REMAINING  milliseconds left until then when COMMAND was started
+                        Not set with --as read and --as permit, which are not
+                        exclusive
+  LOCKKEEPER_OWNER      the owner id of this acquisition on the server
+  LOCKKEEPER_DEADLINE   when the lock is lost unless renewed, in milliseconds
+                        on the clock of /proc/uptime (CLOCK_BOOTTIME)
+  LOCKKEEPER_REMAINING  milliseconds until that deadline
 
-With several NAMEs, each variable of a lock ends with its place: LOCKKEEPER_NAME_1, LOCKKEEPER_TOKEN_1, \
-LOCKKEEPER_OWNER_1, LOCKKEEPER_NAME_2 and so on. Either all of them are held while COMMAND runs, or it does not \
-run and none is. With --as mutex nothing is held while one is waited for. Of other kinds, and with --layout plain, \
-they are taken in the order of their names, so that callers never wait for each other in a ring; while one is \
-waited for, those before it are held. If one is lost, all count as lost.
+Both times are taken when COMMAND starts. Later renewals extend the deadline.
 
-Both times are those of the start: renewals move the deadline on. If the lock is lost, COMMAND's group gets \
-TERM, and KILL before the lock can expire on the server. If lockkeeper is killed or stands still for too \
-long, a small guardian process kills the group. A process that makes a session or a process group of its own \
-escapes this. So does one that changes its user, as sudo and setuid programs do: the system lets nobody but root signal it. \
-If the lock is lost it goes on, and a line on standard error says so. Let lockkeeper run as that user instead: \
-sudo lockkeeper run NAME -- COMMAND. The lock is freed when COMMAND itself ends; processes that it leaves behind run on without it.
+With several NAMEs, the variables are numbered: LOCKKEEPER_NAME_1, LOCKKEEPER_TOKEN_1, LOCKKEEPER_OWNER_1, \
+LOCKKEEPER_NAME_2 and so on. Either COMMAND runs with all the locks, or it does not run and none stays held. With --as \
+mutex, lockkeeper holds no lock while it waits. With other kinds and with --layout plain, it acquires the locks in \
+sorted order to avoid deadlocks, and holds the earlier ones while it waits for the next. If one lock is lost, all \
+count as lost.
 
-With --wait the program ends in time whatever the server does. What it cannot clean up there within half a second more \
-expires by itself, and a line on standard error says so. When COMMAND has ended, the server has five seconds to free the \
-lock; after that it ends with its lease.
+If the lock is lost, COMMAND's group gets SIGTERM, and SIGKILL before the key can expire on the server. If lockkeeper \
+is killed or stalls for too long, a small guardian process kills the group. The lock is released when COMMAND itself \
+exits. Processes that it leaves behind keep running without the lock.
 
-With --at-least the lock stays taken for the rest of that time, by nobody: a job that every machine of a fleet \
-starts by its clock is done once in a period. If COMMAND cannot be started, the period is left to others; if the \
-machine dies, the lease decides (--fixed --lease is how long a run may take at most).
+A process that starts its own session or process group cannot be stopped this way. Neither can a process that changes \
+its user, as sudo and setuid programs do, unless lockkeeper runs as root. The latter keeps running after the lock is \
+lost, and lockkeeper prints a warning. Run lockkeeper as that user instead: sudo lockkeeper run NAME -- COMMAND.
 
-A password belongs in LOCKKEEPER_PASSWORD or a file (--password-file), since other users can read command \
-lines with ps. One that stands in --url is moved to the environment at once, but was visible for a moment. COMMAND does not \
-inherit it: LOCKKEEPER_PASSWORD is not set there, and LOCKKEEPER_URL has no passwords. A COMMAND that uses lockkeeper itself \
-takes it from a file.";
+--wait is honoured even if the server stops responding. Clean-up may take another half second. If it does not finish, \
+lockkeeper prints a warning, and the remaining state expires on the server. After COMMAND exits, lockkeeper waits up \
+to five seconds for the release. If that fails, the lock expires with its lease.
+
+--at-least is for a job that cron starts on several machines, but that should run once per period. After COMMAND \
+exits, the name stays in cooldown for the rest of the period. If COMMAND cannot be started, there is no cooldown. If \
+the machine crashes, the lock expires with its lease. Use --fixed --lease to limit the duration of a run.
+
+Pass the password in LOCKKEEPER_PASSWORD or with --password-file, because other users can read command lines with ps. \
+A password in --url is moved to the environment at startup, but is visible until then. COMMAND does not inherit the \
+password: LOCKKEEPER_PASSWORD is unset, and passwords are removed from LOCKKEEPER_URL. A COMMAND that calls lockkeeper \
+itself must use --password-file.";
 
 fn long_help() -> String {
     format!("{RUN_NOTES}\n\n{}", crate::exit::TABLE)
@@ -81,36 +84,37 @@ fn long_help() -> String {
 #[derive(Debug, Args)]
 #[command(after_long_help = long_help(), after_help = crate::exit::TABLE)]
 pub struct RunArguments {
-    /// Which server.
+    /// The server to connect to.
     #[command(flatten)]
     pub server: ServerArguments,
 
-    /// How long to wait for the server and the lock together; 0 tries once [default: for ever, and 10s for a server that is down]
+    /// The timeout for connecting and acquiring together; 0 tries once [default: none for the lock, 10s for a server
+    /// that is down]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub wait: Option<Duration>,
 
-    /// Run at most once in this time, counted from the start, on all machines together: whoever comes in between ends with 75.
+    /// Run at most once in this period across all machines, counted from the start of the run; other runs exit with 75.
     /// Tries once, unless --wait is given
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub at_least: Option<Duration>,
 
-    /// What kind of lock
+    /// The kind of lock
     #[arg(long = "as", value_name = "KIND", value_enum, default_value = "mutex")]
     pub kind: Kind,
 
-    /// With --as permit: how many permits there are, if nobody has set that yet; so at most so many copies run at a time
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MOST_PERMITS))]
+    /// With --as permit: the number of commands that may run at once; ignored if the semaphore already has a number
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MAX_PERMITS))]
     pub permits: Option<u32>,
 
     /// How the lock is stored
     #[arg(long, value_enum, default_value = "redisson")]
     pub layout: Layout,
 
-    /// The lock's name; of several all are taken, or none
+    /// The lock's name; with several names, all locks are acquired or none
     #[arg(value_name = "NAME", required_unless_present = "named", num_args = 1..)]
     pub names: Vec<String>,
 
-    /// A further NAME, which may begin with a dash: --name=-x
+    /// An additional NAME, which may begin with a dash: --name=-x
     #[arg(long = "name", value_name = "NAME")]
     pub named: Vec<String>,
 
@@ -120,7 +124,7 @@ pub struct RunArguments {
 }
 
 impl RunArguments {
-    /// The names, each once: first those given as words.
+    /// The names without duplicates: the positional ones first, then those of `--name`.
     #[must_use]
     pub fn distinct_names(&self) -> Vec<String> {
         let mut names: Vec<String> = Vec::with_capacity(self.names.len() + self.named.len());

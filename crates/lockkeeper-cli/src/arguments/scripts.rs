@@ -1,3 +1,5 @@
+//! `lockkeeper scripts`.
+
 use clap::{Args, Subcommand};
 
 use super::ServerArguments;
@@ -5,20 +7,21 @@ use super::ServerArguments;
 /// `lockkeeper scripts`.
 #[derive(Debug, Args)]
 pub struct ScriptsArguments {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub task: ScriptsTask,
 }
 
-/// What can be done with the scripts.
+/// The subcommands of `lockkeeper scripts`.
 #[derive(Debug, Subcommand)]
 pub enum ScriptsTask {
     /// Print hash and name of each script
     List {
-        /// Print JSON, with the text of each script
+        /// Print JSON, with the source of each script
         #[arg(long)]
         json: bool,
     },
-    /// Load all scripts into all servers that the address leads to, replicas included, as a user who may; needed again after each restart
+    /// Load all scripts into every server of the deployment, replicas included; needs the permission for SCRIPT LOAD,
+    /// and must be repeated after each restart
     Load(ServerArguments),
 }

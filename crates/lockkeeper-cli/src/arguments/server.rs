@@ -1,4 +1,4 @@
-//! Which server, and its password: from a file or the environment, never in `ps`, logs or errors.
+//! The server's URL and password. The password must never appear in `ps`, logs or errors.
 
 use super::address::Address;
 use clap::Args;
@@ -6,9 +6,9 @@ use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// Holds the password, out of sight of `ps`.
+/// Environment variable for the password, which `ps` must not show.
 pub const PASSWORD_VARIABLE: &str = "LOCKKEEPER_PASSWORD";
-/// Holds the whole address.
+/// Environment variable for the server's URL.
 pub const URL_VARIABLE: &str = "LOCKKEEPER_URL";
 const URL_OPTION: &str = "--url";
 const URL_OPTIONS: [&str; 2] = [URL_OPTION, "--redis"];
@@ -19,7 +19,7 @@ pub struct ServerArguments {
     /// The server's address.
     #[arg(
         long,
-        help = "The server's address: redis[s]://[user@]host[:port][/database][?tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host or quorum://host,host,host",
+        help = "The server's URL: redis[s]://[user@]host[:port][/database][?tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host or quorum://host,host,host",
         env = URL_VARIABLE,
         hide_env_values = true,
         value_name = "URL",
@@ -42,11 +42,11 @@ impl fmt::Debug for ServerArguments {
 }
 
 impl ServerArguments {
-    /// The server, with its password from the file, else the environment, else the address.
+    /// Returns the server. The password comes from the file, else from the environment, else from the URL.
     ///
     /// # Errors
     ///
-    /// The file cannot be read or is empty, or the address is not understood. Never repeats the address.
+    /// The file cannot be read or is empty, or the URL is invalid. The error never contains the URL.
     pub fn resolve(&self) -> Result<Server, ServerError> {
         Server::resolve(&self.url, self.password_file.as_deref())
     }
@@ -61,13 +61,13 @@ impl Secret {
         Self(text)
     }
 
-    /// What a variable of the environment holds, if that is not empty.
+    /// Reads an environment variable. Returns `None` if it is unset or empty.
     pub(super) fn from_environment(variable: &str) -> Option<Self> {
         let text = std::env::var(variable).ok();
         text.filter(|text| !text.is_empty()).map(Self)
     }
 
-    /// The text itself, to be handed to the server and to nothing else.
+    /// The password in plain text. Use it for authentication only.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
@@ -83,21 +83,21 @@ impl fmt::Debug for Secret {
 /// A server's address and password, kept apart.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Server {
-    /// The address without the password. It may have others, as those of sentinels: not to be printed.
+    /// The URL without the main password. Do not print it: it may contain other passwords, such as the sentinels'.
     pub url: String,
-    /// The address without any password: safe to print.
-    pub shown: String,
+    /// The URL without any password, safe to print.
+    pub redacted: String,
     /// The password, if there is one.
     pub password: Option<Secret>,
 }
 
 impl fmt::Debug for Server {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("Server").field(&self.shown).finish()
+        formatter.debug_tuple("Server").field(&self.redacted).finish()
     }
 }
 
-/// Why there is no server to speak to. Never contains the address or the password.
+/// The URL or the password file is unusable. The message never contains the URL or the password.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// The password file cannot be used.
@@ -105,19 +105,19 @@ pub enum ServerError {
     PasswordFile {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         problem: std::io::Error,
     },
-    /// The address is not understood.
+    /// The URL is invalid.
     #[error(
-        "the server's address is not understood; it looks like redis://host:6379/0 \
+        "invalid server URL: expected a form like redis://host:6379/0 \
          (in a password, write characters such as / and @ as %2F and %40, or use LOCKKEEPER_PASSWORD)"
     )]
     Address,
 }
 
 impl Server {
-    /// The server at this address, with its password from the file, else the environment, else the address.
+    /// Parses a URL. The password comes from the file, else from the environment, else from the URL.
     ///
     /// # Errors
     ///
@@ -130,7 +130,7 @@ impl Server {
         };
         Ok(Self {
             url: address.url,
-            shown: address.shown,
+            redacted: address.redacted,
             password,
         })
     }
@@ -152,12 +152,14 @@ pub(super) fn read_password(path: &Path) -> Result<Secret, ServerError> {
 }
 
 /// A command line without passwords, and the variables that hold them instead.
-pub type Hidden = (Vec<OsString>, Vec<(&'static str, Secret)>);
+pub type CleanCommandLine = (Vec<OsString>, Vec<(&'static str, Secret)>);
 
-/// Takes passwords out of the addresses on a command line, so that the program can start itself again without
-/// them. `None` when there is nothing to hide.
+/// Removes the passwords from the URLs on a command line.
+///
+/// The program then re-executes itself with the result, so that `ps` no longer shows them. Returns `None` if there are
+/// no passwords.
 #[must_use]
-pub fn hide_passwords(words: &[OsString]) -> Option<Hidden> {
+pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
     let mut clean = Vec::with_capacity(words.len());
     let mut hidden = Vec::new();
     let mut words = words.iter();
@@ -180,8 +182,8 @@ pub fn hide_passwords(words: &[OsString]) -> Option<Hidden> {
             words.next();
         }
         match Address::read(address) {
-            // What cannot be told apart from the address moves as a whole.
-            Some(read) if read.has_more() && option == URL_OPTION => {
+            // One variable cannot hold several passwords, so the whole URL moves to the environment.
+            Some(read) if read.has_other_passwords() && option == URL_OPTION => {
                 hidden.push((URL_VARIABLE, Secret::new(address.to_owned())));
             }
             Some(Address {
@@ -199,12 +201,12 @@ pub fn hide_passwords(words: &[OsString]) -> Option<Hidden> {
     (!hidden.is_empty()).then_some((clean, hidden))
 }
 
-/// The variables that may hold the server's password, and what a command may inherit of each.
+/// The variables that may hold the password, each with the value that a child may inherit.
 #[must_use]
 pub fn inheritable() -> [(&'static str, Option<String>); 2] {
     let url = std::env::var(URL_VARIABLE).ok();
-    let shown = url.and_then(|url| Address::read(&url)).map(|address| address.shown);
-    [(PASSWORD_VARIABLE, None), (URL_VARIABLE, shown)]
+    let redacted = url.and_then(|url| Address::read(&url)).map(|address| address.redacted);
+    [(PASSWORD_VARIABLE, None), (URL_VARIABLE, redacted)]
 }
 
 impl AsRef<OsStr> for Secret {
@@ -289,8 +291,8 @@ mod tests {
                 sentinels,
             ),
         ] {
-            let (told, hidden) = hide_passwords(&words(&typed)).expect("something to hide");
-            assert_eq!(told, words(clean));
+            let (cleaned, hidden) = hide_passwords(&words(&typed)).expect("something to hide");
+            assert_eq!(cleaned, words(clean));
             let [(name, value)] = &hidden[..] else {
                 panic!("{typed}: {hidden:?}")
             };

@@ -1,19 +1,19 @@
-//! Parsing, and what bad usage looks like.
+//! Parses the command line and reports usage errors.
 
 use super::{Arguments, Command, Kind, Layout, RunArguments};
 use crate::exit::Exit;
-use crate::output::{colour_wanted, shown};
+use crate::output::{colour_wanted, sanitized};
 use clap::error::ErrorKind;
 use clap::{ColorChoice, CommandFactory, FromArgMatches};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
 
-/// Why there is nothing to run: bad usage, or `--help` and `--version`.
+/// A usage error, or a request for `--help` or `--version`.
 #[derive(Debug)]
-pub struct UsageProblem(clap::Error);
+pub struct UsageError(clap::Error);
 
-impl UsageProblem {
-    /// Bad usage that only shows once all arguments are known.
+impl UsageError {
+    /// A usage error about a combination of arguments.
     fn conflict(subcommand: &str, message: &str) -> Self {
         let mut root = command();
         root.build();
@@ -24,7 +24,7 @@ impl UsageProblem {
         })
     }
 
-    /// The exit code for it.
+    /// The exit code: 64 for an error, 0 for help or the version.
     #[must_use]
     pub fn exit(&self) -> Exit {
         if self.0.use_stderr() {
@@ -37,9 +37,9 @@ impl UsageProblem {
     /// Prints the problem (standard error) or the help asked for (standard output).
     #[must_use]
     pub fn report(&self) -> Exit {
-        // What was typed is repeated there, and may come from anywhere.
+        // The message quotes the arguments, which may contain control characters.
         let text = self.0.render().to_string();
-        let lines: Vec<_> = text.lines().map(shown).collect();
+        let lines: Vec<_> = text.lines().map(sanitized).collect();
         let printed = if self.0.use_stderr() && !text.lines().eq(&lines) {
             writeln!(io::stderr(), "{}", lines.join("\n"))
         } else {
@@ -63,60 +63,60 @@ pub fn command() -> clap::Command {
     })
 }
 
-/// Reads the command line; the first word is the program's own name.
+/// Parses the command line. The first word is the program's name.
 ///
 /// # Errors
 ///
 /// Bad usage, or a request for help or the version.
-pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Arguments, UsageProblem> {
-    let matches = command().try_get_matches_from(words).map_err(UsageProblem)?;
-    let arguments = Arguments::from_arg_matches(&matches).map_err(UsageProblem)?;
+pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Arguments, UsageError> {
+    let matches = command().try_get_matches_from(words).map_err(UsageError)?;
+    let arguments = Arguments::from_arg_matches(&matches).map_err(UsageError)?;
     check(&arguments)?;
     Ok(arguments)
 }
 
 const NO_LEASE: &str = "--lease must not be 0";
 
-/// What does not go together, as far as the description cannot tell.
+/// Checks the combinations of options that clap's attributes cannot express.
 fn check_run(run: &RunArguments) -> Result<(), &'static str> {
     if run.kind != Kind::Mutex {
         if run.at_least.is_some() {
-            return Err("--at-least makes a run of its own kind; it goes with --as mutex alone");
+            return Err("--at-least requires --as mutex");
         }
         if run.layout != Layout::Redisson {
-            return Err("--layout plain has no locks but the mutex");
+            return Err("--layout plain requires --as mutex");
         }
     }
     if run.distinct_names().len() > 1 {
         if run.at_least.is_some() {
-            return Err("--at-least is about one NAME");
+            return Err("--at-least supports only one NAME");
         }
         if run.work.fixed && (run.kind != Kind::Mutex || run.layout != Layout::Redisson) {
             return Err(
-                "several NAMEs of this kind are taken one after the other, and a lease that is never renewed would run \
-                 while the others are waited for; leave --fixed out, or use --as mutex",
+                "these locks are acquired one by one, so a fixed lease could expire while lockkeeper waits for the \
+                 next NAME; leave --fixed out, or use --as mutex with --layout redisson",
             );
         }
     }
     if run.permits.is_some() && run.kind != Kind::Permit {
-        return Err("--permits goes with --as permit");
+        return Err("--permits requires --as permit");
     }
     Ok(())
 }
 
-fn check(arguments: &Arguments) -> Result<(), UsageProblem> {
+fn check(arguments: &Arguments) -> Result<(), UsageError> {
     match &arguments.command {
-        Command::Demo(demo) if demo.processes > 1 && demo.redis.is_none() => Err(UsageProblem::conflict(
+        Command::Demo(demo) if demo.processes > 1 && demo.redis.is_none() => Err(UsageError::conflict(
             "demo",
-            "--processes above 1 needs --redis: the engine inside one process is not shared with others",
+            "--processes above 1 needs --redis: processes cannot share the embedded engine",
         )),
-        Command::Run(run) if run.work.lease.is_zero() => Err(UsageProblem::conflict("run", NO_LEASE)),
-        Command::Elect(elect) if elect.work.lease.is_zero() => Err(UsageProblem::conflict("elect", NO_LEASE)),
+        Command::Run(run) if run.work.lease.is_zero() => Err(UsageError::conflict("run", NO_LEASE)),
+        Command::Elect(elect) if elect.work.lease.is_zero() => Err(UsageError::conflict("elect", NO_LEASE)),
         #[cfg(feature = "console")]
         Command::Console(console) => console
             .check()
-            .map_err(|problem| UsageProblem::conflict("console", problem)),
-        Command::Run(run) => check_run(run).map_err(|problem| UsageProblem::conflict("run", problem)),
+            .map_err(|problem| UsageError::conflict("console", problem)),
+        Command::Run(run) => check_run(run).map_err(|problem| UsageError::conflict("run", problem)),
         _ => Ok(()),
     }
 }
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kind_is_a_mutex_unless_told() {
+    fn the_default_kind_is_a_mutex() {
         assert_eq!(run("run n -- true").kind, Kind::Mutex);
         for (word, kind) in [
             ("fair", Kind::Fair),

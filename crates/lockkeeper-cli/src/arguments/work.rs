@@ -1,4 +1,4 @@
-//! What `run` and `elect` have in common: a command, and the lease under which it runs.
+//! The options that `run` and `elect` share: a command and its lease.
 
 use super::duration::parse_duration;
 use clap::Args;
@@ -9,19 +9,19 @@ use std::time::Duration;
 /// A command and its lease.
 #[derive(Debug, Args)]
 pub struct WorkArguments {
-    /// How long it lives on the server after the last renewal
+    /// How long the key lives on the server after the last renewal
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "30s")]
     pub lease: Duration,
 
-    /// Never renew: it ends with its lease, whatever COMMAND does
+    /// Never renew the lease, even if COMMAND is still running
     #[arg(long)]
     pub fixed: bool,
 
-    /// Stop renewing after this long, so that a command that hangs does not keep it for ever
+    /// Stop renewing after this duration, so that a hanging command cannot hold the lock forever
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "fixed")]
     pub max_hold: Option<Duration>,
 
-    /// COMMAND is a script for /bin/sh; further words are its $1, $2 and so on
+    /// Run COMMAND as a /bin/sh script; further arguments become $1, $2 and so on
     #[arg(long)]
     pub shell: bool,
 
@@ -31,7 +31,7 @@ pub struct WorkArguments {
 }
 
 impl WorkArguments {
-    /// The words to execute: those typed, or a shell around them with `--shell`.
+    /// The program to execute and its arguments, wrapped in a shell with `--shell`.
     #[must_use]
     pub fn words(&self) -> Vec<OsString> {
         if !self.shell {
@@ -44,9 +44,9 @@ impl WorkArguments {
         words
     }
 
-    /// The lease that was asked for.
+    /// The lease that `--lease` and `--fixed` describe.
     #[must_use]
-    pub fn whole_lease(&self) -> Lease {
+    pub fn to_lease(&self) -> Lease {
         if self.fixed {
             Lease::fixed(self.lease)
         } else {

@@ -1,14 +1,15 @@
 //! `lockkeeper console`.
 
 use super::server::{connect, exit_for, resolve};
-use super::{complain, print_document};
+use super::{print_document, print_error};
 use crate::arguments::{ConsoleArguments, Server};
 use crate::console::{Console, ConsoleError};
 use crate::exit::Exit;
+use crate::runtime::block_on;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// What begins the line that tells where the page is.
-const SERVES: &str = "lockkeeper console on ";
+/// Prefix of the output line that has the console's URL.
+const URL_PREFIX: &str = "lockkeeper console on ";
 
 pub(super) fn console(arguments: &ConsoleArguments) -> Exit {
     let server = match resolve(&arguments.server) {
@@ -22,37 +23,35 @@ pub(super) fn console(arguments: &ConsoleArguments) -> Exit {
     {
         Ok(runtime) => runtime,
         Err(problem) => {
-            complain(problem);
+            print_error(problem);
             return Exit::Failure;
         }
     };
-    match runtime.block_on(serve(arguments, &server)) {
+    match block_on(&runtime, serve(arguments, &server)) {
         Ok(()) => Exit::Success,
         Err(ConsoleError::Locks(error)) => {
-            complain(&error);
+            print_error(&error);
             exit_for(&error)
         }
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             error.exit()
         }
     }
 }
 
-/// Serves until it is told to end.
+/// Serves until SIGINT or SIGTERM arrives.
 async fn serve(arguments: &ConsoleArguments, server: &Server) -> Result<(), ConsoleError> {
-    // Registered before anything is served.
+    // Install the signal handlers before the first request is served.
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let keeper = connect(server).await?;
-    let console = Console::start(arguments, server.shown.clone(), keeper).await?;
-    let mut told = format!("{SERVES}{}\n", console.address());
+    let console = Console::start(arguments, server.redacted.clone(), keeper).await?;
+    let mut banner = format!("{URL_PREFIX}{}\n", console.address());
     if let Some(token) = console.new_token() {
-        told.push_str(&format!(
-            "to free a lock by force, the page asks for this token: {token}\n"
-        ));
+        banner.push_str(&format!("force-unlock token: {token}\n"));
     }
-    print_document(told.as_bytes());
+    print_document(banner.as_bytes());
     tokio::select! {
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}

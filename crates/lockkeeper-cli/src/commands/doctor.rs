@@ -6,17 +6,17 @@ use lockkeeper::Error;
 use lockkeeper::redis::{Diagnosis, Severity, diagnose_all};
 
 use super::exit_for_output;
-use super::server::{ask, nodes, resolve};
+use super::server::{nodes, resolve, run_request};
 use crate::arguments::{DoctorArguments, Server};
 use crate::exit::Exit;
-use crate::output::{DiagnosisReport, FindingReport, Paint, RowReport, write_diagnoses};
+use crate::output::{DiagnosisReport, FindingReport, GuaranteeReport, Paint, write_diagnoses};
 
 pub(super) fn doctor(arguments: &DoctorArguments) -> Exit {
     let server = match resolve(&arguments.server) {
         Ok(server) => server,
         Err(exit) => return exit,
     };
-    let diagnoses = match ask(look(&server, &arguments.name)) {
+    let diagnoses = match run_request(diagnose(&server, &arguments.name)) {
         Ok(diagnoses) => diagnoses,
         Err(exit) => return exit,
     };
@@ -28,7 +28,7 @@ pub(super) fn doctor(arguments: &DoctorArguments) -> Exit {
     }
 }
 
-async fn look(server: &Server, name: &str) -> Result<Vec<Diagnosis>, Error> {
+async fn diagnose(server: &Server, name: &str) -> Result<Vec<Diagnosis>, Error> {
     diagnose_all(nodes(server)?, name).await
 }
 
@@ -41,11 +41,11 @@ fn verdict(diagnoses: &[Diagnosis]) -> Exit {
 }
 
 fn report(diagnosis: &Diagnosis) -> DiagnosisReport {
-    let row = diagnosis.guarantee.map(|row| RowReport {
-        id: row.id.to_owned(),
-        deployment: row.deployment.to_owned(),
-        promise: row.promise.to_owned(),
-        breaks: row.breaks.to_owned(),
+    let guarantee = diagnosis.guarantee.map(|guarantee| GuaranteeReport {
+        id: guarantee.id.to_owned(),
+        deployment: guarantee.deployment.to_owned(),
+        promise: guarantee.promise.to_owned(),
+        breaks: guarantee.breaks.to_owned(),
     });
     let findings = diagnosis.findings.iter().map(|finding| FindingReport {
         id: finding.id.to_owned(),
@@ -57,7 +57,7 @@ fn report(diagnosis: &Diagnosis) -> DiagnosisReport {
     DiagnosisReport {
         server: diagnosis.server.clone(),
         version: diagnosis.version.clone(),
-        row,
+        guarantee,
         findings: findings.collect(),
     }
 }

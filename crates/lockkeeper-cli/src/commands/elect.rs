@@ -2,25 +2,26 @@
 
 use std::time::Duration;
 
-use super::complain;
+use super::acquisition::{LockRequest, LockType};
 use super::holder::{Held, Holder};
+use super::print_error;
 use super::run::failed;
 use super::server::{exit_for, resolve};
-use super::taking::{What, Wish};
 use crate::arguments::{ElectArguments, Server};
 use crate::exit::Exit;
-use crate::supervisor::{How, Moment, Supervisor, Waited};
+use crate::supervisor::{Moment, Supervisor, Termination, Waited};
 
-/// The time between two terms, so that others come first and a command that fails at once is no busy loop.
-const BETWEEN_TERMS: Duration = Duration::from_secs(1);
+/// The pause between two terms. It lets other candidates go first, and prevents a busy loop if the command fails at
+/// once.
+const PAUSE_BETWEEN_TERMS: Duration = Duration::from_secs(1);
 
-/// What follows a term.
-enum Next {
+/// What to do after a term.
+enum AfterTerm {
     Term,
     End(Exit),
 }
 
-/// Leads and runs the command, term after term.
+/// Campaigns repeatedly, and runs the command during each term.
 pub(super) fn elect(arguments: &ElectArguments) -> Exit {
     let server = match resolve(&arguments.server) {
         Ok(server) => server,
@@ -30,17 +31,17 @@ pub(super) fn elect(arguments: &ElectArguments) -> Exit {
         Ok(supervisor) => supervisor,
         Err(problem) => return failed(problem),
     };
-    let terms = Terms {
+    let campaign = Campaign {
         arguments,
         server,
         candidate: arguments.candidate(),
     };
     loop {
-        match terms.next(&mut supervisor) {
-            Next::Term => {}
-            Next::End(exit) => return exit,
+        match campaign.next(&mut supervisor) {
+            AfterTerm::Term => {}
+            AfterTerm::End(exit) => return exit,
         }
-        match supervisor.pause_until(Moment::now().after(BETWEEN_TERMS)) {
+        match supervisor.pause_until(Moment::now().after(PAUSE_BETWEEN_TERMS)) {
             Ok(Waited::Interrupted(signal)) => return Exit::Signalled(signal),
             Ok(_) => {}
             Err(problem) => return failed(problem),
@@ -48,19 +49,19 @@ pub(super) fn elect(arguments: &ElectArguments) -> Exit {
     }
 }
 
-struct Terms<'a> {
+struct Campaign<'a> {
     arguments: &'a ElectArguments,
     server: Server,
     candidate: String,
 }
 
-impl Terms<'_> {
-    /// Waits for one term and works through it.
-    fn next(&self, supervisor: &mut Supervisor) -> Next {
+impl Campaign<'_> {
+    /// Waits for the leadership, runs the command and resigns.
+    fn next(&self, supervisor: &mut Supervisor) -> AfterTerm {
         let (promise, outcome) = supervisor.promise();
-        let holder = match Holder::start(self.server.clone(), self.wish(), supervisor.waker(), promise) {
+        let holder = match Holder::start(self.server.clone(), self.request(), supervisor.waker(), promise) {
             Ok(holder) => holder,
-            Err(problem) => return Next::End(failed(problem)),
+            Err(problem) => return AfterTerm::End(failed(problem)),
         };
         let mut was_held = false;
         let next = match supervisor.wait_for(&outcome) {
@@ -69,40 +70,47 @@ impl Terms<'_> {
                 self.lead(supervisor, &held)
             }
             Ok(Waited::Done(Err(refused))) => {
-                complain(&refused);
-                Next::End(exit_for(&refused.error))
+                print_error(&refused);
+                AfterTerm::End(exit_for(&refused.error))
             }
-            Ok(Waited::Interrupted(signal)) => Next::End(Exit::Signalled(signal)),
-            Ok(Waited::Done(Ok(None)) | Waited::Gone) => Next::End(failed("the thread that leads ended")),
-            Err(problem) => Next::End(failed(problem)),
+            Ok(Waited::Interrupted(signal)) => AfterTerm::End(Exit::Signalled(signal)),
+            Ok(Waited::Done(Ok(None)) | Waited::Gone) => {
+                AfterTerm::End(failed("the campaigning thread exited unexpectedly"))
+            }
+            Err(problem) => AfterTerm::End(failed(problem)),
         };
-        let given_up = holder.finish(true);
-        if was_held && !matches!(given_up, Some(Ok(_) | Err(lockkeeper::Error::Lost(_)))) {
-            complain("the term ends with its lease: the server did not confirm its end");
+        let released = holder.finish(true);
+        if was_held && !matches!(released, Some(Ok(_) | Err(lockkeeper::Error::Lost(_)))) {
+            print_error("the server did not confirm the resignation; the term will expire with its lease");
         }
         next
     }
 
-    fn lead(&self, supervisor: &mut Supervisor, held: &Held) -> Next {
+    fn lead(&self, supervisor: &mut Supervisor, held: &Held) -> AfterTerm {
         let variables = held.environment.variables();
         let ended = match supervisor.run(&self.arguments.work.words(), &variables, &held.hold) {
             Ok(ended) => ended,
-            Err(problem) => return Next::End(failed(problem)),
+            Err(problem) => return AfterTerm::End(failed(problem)),
         };
         if ended.lost {
-            complain("the leadership was lost, and the command stopped");
+            print_error("the leadership was lost, so the command was stopped");
         }
-        let is_over = self.arguments.once || ended.asked_to_end || matches!(ended.how, How::NotStarted(_));
-        if is_over { Next::End(ended.exit()) } else { Next::Term }
+        let is_over =
+            self.arguments.once || ended.asked_to_end || matches!(ended.termination, Termination::NotStarted(_));
+        if is_over {
+            AfterTerm::End(ended.exit())
+        } else {
+            AfterTerm::Term
+        }
     }
 
-    fn wish(&self) -> Wish {
-        Wish {
+    fn request(&self) -> LockRequest {
+        LockRequest {
             names: vec![self.arguments.name().to_owned()],
-            what: What::Leadership {
+            lock_type: LockType::Leadership {
                 candidate: self.candidate.clone(),
             },
-            lease: self.arguments.work.whole_lease(),
+            lease: self.arguments.work.to_lease(),
             wait: None,
             max_hold: self.arguments.work.max_hold,
         }

@@ -1,4 +1,4 @@
-//! The thread that gets, keeps and frees the lock, while the main thread supervises the command.
+//! The thread that acquires, holds and releases the lock while the main thread supervises the command.
 
 use std::future::poll_fn;
 use std::sync::mpsc;
@@ -10,15 +10,16 @@ use lockkeeper::{Error, HoldHandle, HoldState, LossReason, Unlocked};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::complain;
-use super::patience::{CLEAN_UP, connect_within};
-use super::server::ONE_ANSWER;
-use super::taking::{NotTaken, Taken, Wish, take};
+use super::acquisition::{AcquireError, Acquired, LockRequest, acquire};
+use super::print_error;
+use super::server::REPLY_TIMEOUT;
+use super::timeouts::{CLEANUP_TIMEOUT, connect_within};
 use crate::arguments::Server;
-use crate::supervisor::{Hold, HoldEnvironment, Moment, Promise, Standing, Waker};
+use crate::runtime::block_on;
+use crate::supervisor::{Hold, HoldEnvironment, HoldStatus, Moment, Promise, Waker};
 
-/// How long the end of the program waits at most until the server has freed what was held.
-const PARTING: Duration = Duration::from_secs(5);
+/// How long the program waits for the release before it exits.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A lock that was acquired, as the main thread sees it.
 pub(super) struct Held {
@@ -26,18 +27,18 @@ pub(super) struct Held {
     pub(super) hold: SupervisedHold,
 }
 
-/// The hold that the supervisor asks.
+/// The holds that the supervisor monitors.
 #[derive(Debug)]
 pub(super) struct SupervisedHold(Vec<HoldHandle>);
 
 impl Hold for SupervisedHold {
-    /// Of several holds the one that ends first decides.
-    fn standing(&self) -> Standing {
+    /// With several holds, the earliest deadline applies.
+    fn status(&self) -> HoldStatus {
         let now = Moment::now();
         let mut is_lost = false;
         let ends = self.0.iter().map(|hold| {
             is_lost |= matches!(hold.state(), HoldState::Lost(_));
-            // Since when it has been lost is not told; after the deadline at most the margin is left.
+            // The time of a loss is unknown. After the deadline, the key lives for the margin at most.
             let stop_at = now.after(hold.remaining());
             (stop_at, stop_at.after(hold.margin().mul_f64(0.8)))
         });
@@ -45,14 +46,14 @@ impl Hold for SupervisedHold {
             .reduce(|one, other| (one.0.min(other.0), one.1.min(other.1)))
             .unwrap_or((now, now));
         if is_lost {
-            Standing::Lost { kill_at }
+            HoldStatus::Lost { kill_at }
         } else {
-            Standing::Held { stop_at, kill_at }
+            HoldStatus::Held { stop_at, kill_at }
         }
     }
 }
 
-/// Ends when one of the holds is lost.
+/// Completes when any of the holds is lost.
 async fn any_lost(holds: &[HoldHandle]) -> LossReason {
     let mut losses: Vec<_> = holds.iter().map(|hold| Box::pin(hold.lost())).collect();
     poll_fn(|context| {
@@ -62,7 +63,7 @@ async fn any_lost(holds: &[HoldHandle]) -> LossReason {
     .await
 }
 
-/// The thread and the word that ends it.
+/// The main thread's handle to the holder thread.
 pub(super) struct Holder {
     finish: Option<oneshot::Sender<bool>>,
     ended: mpsc::Receiver<Option<Result<Unlocked, Error>>>,
@@ -70,21 +71,22 @@ pub(super) struct Holder {
 }
 
 impl Holder {
-    /// Starts getting what was wished. `promise` is kept with it, with nothing if this period's run is somebody else's, or with
-    /// the reason why not.
+    /// Starts the thread, which acquires the lock and sends the result to `promise`.
+    ///
+    /// The result is `Ok(None)` if a job lock is held by another process or is in cooldown.
     pub(super) fn start(
         server: Server,
-        wish: Wish,
+        request: LockRequest,
         waker: Waker,
-        promise: Promise<Result<Option<Held>, NotTaken>>,
+        promise: Promise<Result<Option<Held>, AcquireError>>,
     ) -> std::io::Result<Self> {
         let (finish, finished) = oneshot::channel();
-        let (tell, ended) = mpsc::channel();
+        let (result_sender, ended) = mpsc::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = thread::Builder::new().name("holder".to_owned()).spawn(move || {
-            let outcome = runtime.block_on(hold(server, wish, waker, promise, finished));
-            // Nobody listens any more if it took too long.
-            let _ = tell.send(outcome);
+            let outcome = block_on(&runtime, hold(server, request, waker, promise, finished));
+            // The receiver is gone if the main thread timed out.
+            let _ = result_sender.send(outcome);
         })?;
         Ok(Self {
             finish: Some(finish),
@@ -93,16 +95,17 @@ impl Holder {
         })
     }
 
-    /// Gives it up, or ends the wait for it, and tells what became of it; `None` if it was never acquired or the server did not
-    /// answer in time. Nothing is left to be done in the background then, unless the server did not answer. `ran` tells whether
-    /// the command was started.
+    /// Releases the lock or cancels the wait for it. `ran` is whether the command was started.
+    ///
+    /// Returns the result of the release, or `None` if the lock was never acquired or the server did not reply in time.
+    /// All clean-up is complete on return, unless the server did not reply.
     pub(super) fn finish(mut self, ran: bool) -> Option<Result<Unlocked, Error>> {
         if let Some(finish) = self.finish.take() {
-            // Nobody listens any more if it was never acquired.
+            // The receiver may be gone if the lock was never acquired.
             let _ = finish.send(ran);
         }
-        // The thread keeps to the limit itself, and is given a moment to say so.
-        let ended = self.ended.recv_timeout(PARTING + PARTING / 5).ok();
+        // The thread enforces the timeout itself. The extra time lets it report the result.
+        let ended = self.ended.recv_timeout(RELEASE_TIMEOUT + RELEASE_TIMEOUT / 5).ok();
         if ended.is_some() {
             drop(self.thread.join());
         }
@@ -110,84 +113,90 @@ impl Holder {
     }
 }
 
-/// Gets it, keeps it until the word comes, and gives it up. What that leaves to be done in the background is done before the
-/// program ends: a place in a queue, a grant that came to nobody, or the rest of several of which one was lost.
+/// Acquires the lock, holds it until `finished` fires, and releases it.
+///
+/// Before it returns, it waits for the background clean-up: of a queue entry, of a grant that arrived too late, or of
+/// the remaining locks after one of several was lost.
 async fn hold(
     server: Server,
-    mut wish: Wish,
+    mut request: LockRequest,
     waker: Waker,
-    promise: Promise<Result<Option<Held>, NotTaken>>,
+    promise: Promise<Result<Option<Held>, AcquireError>>,
     mut finished: oneshot::Receiver<bool>,
 ) -> Option<Result<Unlocked, Error>> {
-    let deadline = wish.deadline();
+    let deadline = request.deadline();
     let keeper = tokio::select! {
-        keeper = connect_within(&server, &mut wish) => keeper,
+        keeper = connect_within(&server, &mut request) => keeper,
         _ = &mut finished => return None,
     };
     let keeper = match keeper {
         Ok(keeper) => keeper,
         Err(error) => {
-            drop(promise.keep(Err(NotTaken::new(&wish, error))));
+            drop(promise.fulfil(Err(AcquireError::new(&request, error))));
             return None;
         }
     };
-    let taken = tokio::select! {
-        taken = take(&keeper, &wish, deadline) => Some(taken),
+    let acquired = tokio::select! {
+        acquired = acquire(&keeper, &request, deadline) => Some(acquired),
         _ = &mut finished => None,
     };
-    if let Some(Ok(Some(taken))) = taken {
-        let (given_up, until) = keep(taken, waker, promise, finished).await;
+    if let Some(Ok(Some(acquired))) = acquired {
+        let (released, until) = hold_until_finished(acquired, waker, promise, finished).await;
         keeper
             .close_within(until.saturating_duration_since(Instant::now()))
             .await;
-        return Some(given_up);
+        return Some(released);
     }
-    if let Some(refused) = taken {
-        drop(promise.keep(refused.map(|_| None)));
+    if let Some(refused) = acquired {
+        drop(promise.fulfil(refused.map(|_| None)));
     }
-    // The limit of the command holds for what it leaves too. Whoever was interrupted waits for one answer at most.
-    let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) + CLEAN_UP);
-    let closed = keeper.close_within(left.unwrap_or(ONE_ANSWER).min(ONE_ANSWER)).await;
+    // `--wait` limits the clean-up too. After an interrupt, the clean-up waits for one reply at most.
+    let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) + CLEANUP_TIMEOUT);
+    let closed = keeper
+        .close_within(left.unwrap_or(REPLY_TIMEOUT).min(REPLY_TIMEOUT))
+        .await;
     if closed.timed_out {
-        complain("the server did not answer in time; what is left of this wait there expires by itself");
+        print_error("timed out cleaning up after the wait; any remaining state expires on the server");
     }
     None
 }
 
-/// Keeps it until the word comes or it is lost. Tells what became of giving it up, and until when the program may take to end.
-async fn keep(
-    taken: Taken,
+/// Holds the lock until `finished` fires, then releases it. Wakes the supervisor if the lock is lost.
+///
+/// Returns the result of the release and the deadline for closing the keeper.
+async fn hold_until_finished(
+    acquired: Acquired,
     waker: Waker,
-    promise: Promise<Result<Option<Held>, NotTaken>>,
+    promise: Promise<Result<Option<Held>, AcquireError>>,
     mut finished: oneshot::Receiver<bool>,
 ) -> (Result<Unlocked, Error>, Instant) {
     let now = Moment::now();
-    let ends = taken.handles.iter().map(|hold| now.after(hold.remaining()));
+    let ends = acquired.handles.iter().map(|hold| now.after(hold.remaining()));
     let held = Held {
         environment: HoldEnvironment {
-            names: taken.names,
+            names: acquired.names,
             deadline: ends.min().unwrap_or(now),
         },
-        hold: SupervisedHold(taken.handles.clone()),
+        hold: SupervisedHold(acquired.handles.clone()),
     };
-    // If the main thread has gone on without it, it is given up below all the same.
-    let ran = promise.keep(Ok(Some(held))).is_ok();
+    // If the main thread has stopped waiting, the lock is still released below.
+    let ran = promise.fulfil(Ok(Some(held))).is_ok();
     let ran = tokio::select! {
-        _ = any_lost(&taken.handles) => {
+        _ = any_lost(&acquired.handles) => {
             waker.wake();
             finished.await
         }
         ran = &mut finished => ran,
     }
     .unwrap_or(ran);
-    // What is over needs nobody to free it.
-    let left = taken.handles.iter().map(HoldHandle::remaining).max();
-    let until = Instant::now() + left.unwrap_or_default().clamp(CLEAN_UP, PARTING);
-    let given_up = tokio::time::timeout_at(until, (taken.give_up)(ran)).await;
-    let given_up = given_up.unwrap_or_else(|_| {
+    // An expired lock needs no release, so do not wait much longer than the remaining lease.
+    let left = acquired.handles.iter().map(HoldHandle::remaining).max();
+    let until = Instant::now() + left.unwrap_or_default().clamp(CLEANUP_TIMEOUT, RELEASE_TIMEOUT);
+    let released = tokio::time::timeout_at(until, (acquired.release)(ran)).await;
+    let released = released.unwrap_or_else(|_| {
         Err(Error::OutcomeUnknown {
-            detail: "no answer in time".to_owned(),
+            detail: "timed out waiting for the reply".to_owned(),
         })
     });
-    (given_up, until)
+    (released, until)
 }

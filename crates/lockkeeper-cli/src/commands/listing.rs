@@ -3,10 +3,10 @@
 use std::io;
 
 use super::exit_for_output;
-use super::server::{ask, connect, resolve};
+use super::server::{connect, resolve, run_request};
 use crate::arguments::ListArguments;
 use crate::exit::Exit;
-use crate::observation::View;
+use crate::observation::Snapshot;
 use crate::output::{Paint, screen, write_list};
 
 pub(super) fn list(arguments: &ListArguments) -> Exit {
@@ -14,15 +14,15 @@ pub(super) fn list(arguments: &ListArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
-    let limit = usize::try_from(arguments.listed.limit).unwrap_or(usize::MAX);
-    let view = ask(async {
+    let limit = usize::try_from(arguments.filter.limit).unwrap_or(usize::MAX);
+    let snapshot = run_request(async {
         let keeper = connect(&server).await?;
-        View::read(keeper.scan(&arguments.listed.pattern)?, limit).await
+        Snapshot::read(keeper.scan(&arguments.filter.pattern)?, limit).await
     });
-    match view {
-        Ok(view) => exit_for_output(write_list(
+    match snapshot {
+        Ok(snapshot) => exit_for_output(write_list(
             &mut io::stdout().lock(),
-            &view,
+            &snapshot,
             arguments.json,
             Paint::for_output(),
             screen().map(|(columns, _)| columns),

@@ -1,28 +1,28 @@
 //! `lockkeeper man`: one page with every subcommand.
 
-use super::{complain, print_document};
+use super::{print_document, print_error};
 use crate::arguments::{ELECT_NOTES, LISTING_NOTES, RUN_NOTES, command};
 use crate::exit::{Exit, TABLE};
 use clap_mangen::Man;
 use std::io::{self, Write};
 
 const ENVIRONMENT: &str = "\
-  LOCKKEEPER_URL       the server's address, if --url is not given
+  LOCKKEEPER_URL       the server's URL, if --url is not given
   LOCKKEEPER_PASSWORD  the server's password, if --password-file is not given
   LOCKKEEPER_CONSOLE_PASSWORD
-                       the page's password, if --console-password-file is not
-                       given
+                       the console's password, if --console-password-file is
+                       not given
   LOCKKEEPER_CONSOLE_TOKEN
-                       the token that frees locks from the page; by default a
-                       new one each time
-  NO_COLOR             if not empty: never any colour";
+                       the console's force-unlock token; by default each start
+                       generates a new one
+  NO_COLOR             disables colour, unless it is empty";
 
 pub(super) fn print() -> Exit {
     let mut page = Vec::new();
     match write_page(&mut page) {
         Ok(()) => print_document(&page),
         Err(problem) => {
-            complain(problem);
+            print_error(problem);
             Exit::Failure
         }
     }
@@ -63,13 +63,13 @@ fn write_page(page: &mut Vec<u8>) -> io::Result<()> {
     write_text(page, TABLE.split_once('\n').map_or(TABLE, |(_, rows)| rows))
 }
 
-/// Text as roff: paragraphs are filled, indented lines stay as they are.
+/// Writes text as roff. Paragraphs are filled, and indented lines keep their layout.
 fn write_text(page: &mut Vec<u8>, text: &str) -> io::Result<()> {
     for paragraph in text.split("\n\n") {
         let is_table = paragraph.starts_with(' ');
         writeln!(page, "{}", if is_table { ".PP\n.nf" } else { ".PP" })?;
         for line in paragraph.lines() {
-            // \& keeps a leading point or quote from being a request.
+            // `\&` prevents roff from reading a leading dot or quote as a request.
             writeln!(page, "\\&{}", line.replace('\\', "\\e").replace('-', "\\-"))?;
         }
         if is_table {

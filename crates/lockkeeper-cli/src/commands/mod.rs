@@ -1,5 +1,6 @@
 //! One file per command.
 
+mod acquisition;
 mod completions;
 #[cfg(feature = "console")]
 mod console;
@@ -8,20 +9,19 @@ mod elect;
 mod holder;
 mod listing;
 mod manual;
-mod patience;
 mod run;
 mod scripts;
 pub(crate) mod server;
 pub(crate) mod show;
-mod taking;
+mod timeouts;
 pub(crate) mod unlock;
 mod watch;
 
 use crate::arguments::Command;
 use crate::exit::Exit;
-use crate::output::shown;
+use crate::output::sanitized;
 
-/// Does what was asked.
+/// Runs a subcommand.
 #[must_use]
 pub fn dispatch(command: &Command) -> Exit {
     match command {
@@ -41,25 +41,25 @@ pub fn dispatch(command: &Command) -> Exit {
     }
 }
 
-/// Tells the user about a failure on standard error.
-pub(crate) fn complain(problem: impl std::fmt::Display) {
+/// Prints an error or a warning to standard error.
+pub(crate) fn print_error(problem: impl std::fmt::Display) {
     use std::io::Write;
     // A closed standard error must not turn one failure into another.
-    let _ = writeln!(std::io::stderr(), "lockkeeper: {}", shown(problem));
+    let _ = writeln!(std::io::stderr(), "lockkeeper: {}", sanitized(problem));
 }
 
-/// The exit code for something printed; a reader that closes early is content.
+/// The exit code after printing. A broken pipe, as with `| head`, counts as success.
 fn exit_for_output(outcome: std::io::Result<()>) -> Exit {
     match outcome {
         Err(problem) if problem.kind() != std::io::ErrorKind::BrokenPipe => {
-            complain(problem);
+            print_error(problem);
             Exit::Failure
         }
         _ => Exit::Success,
     }
 }
 
-/// Prints a whole document; a reader that closes early (`| head`) is content.
+/// Prints a whole document to standard output.
 fn print_document(bytes: &[u8]) -> Exit {
     use std::io::{self, Write};
     let mut out = io::stdout().lock();

@@ -2,27 +2,27 @@
 
 use lockkeeper::Error;
 
-use super::complain;
+use super::acquisition::{LockRequest, LockType};
 use super::holder::{Held, Holder};
+use super::print_error;
 use super::server::{exit_for, resolve};
-use super::taking::{What, Wish};
 use crate::arguments::{Kind, RunArguments};
 use crate::exit::Exit;
-use crate::supervisor::{How, Supervisor, Waited};
+use crate::supervisor::{Supervisor, Termination, Waited};
 
-/// Takes the lock, runs the command under it, frees the lock.
+/// Acquires the lock, runs the command and releases the lock.
 pub(super) fn run(arguments: &RunArguments) -> Exit {
     let server = match resolve(&arguments.server) {
         Ok(server) => server,
         Err(exit) => return exit,
     };
-    // First of all, so that no signal can end the program between a grant and its release.
+    // Block signals first, so that none can end the program between the grant and the release.
     let mut supervisor = match Supervisor::prepare() {
         Ok(supervisor) => supervisor,
         Err(problem) => return failed(problem),
     };
     let (promise, outcome) = supervisor.promise();
-    let holder = match Holder::start(server, wish(arguments), supervisor.waker(), promise) {
+    let holder = match Holder::start(server, request(arguments), supervisor.waker(), promise) {
         Ok(holder) => holder,
         Err(problem) => return failed(problem),
     };
@@ -34,35 +34,37 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
             (exit, true)
         }
         Ok(Waited::Done(Ok(None))) => {
-            complain("somebody else does it in this period");
+            print_error("the job is running or has already run in this period");
             (Exit::NotAcquired, false)
         }
         Ok(Waited::Done(Err(refused))) => {
-            complain(&refused);
+            print_error(&refused);
             (exit_for(&refused.error), false)
         }
         Ok(Waited::Interrupted(signal)) => (Exit::Signalled(signal), false),
-        Ok(Waited::Gone) => (failed("the thread that gets the lock ended"), false),
+        Ok(Waited::Gone) => (failed("the thread that acquires the lock exited unexpectedly"), false),
         Err(problem) => (failed(problem), false),
     };
     match holder.finish(ran) {
         Some(Err(Error::Lost(_) | Error::NotHeld)) if exit != Exit::Lost => {
-            complain("the lock was lost before it was freed: the work may have overlapped with somebody else's");
+            print_error("the lock was lost before its release: the command may have overlapped with another holder");
             Exit::Lost
         }
         Some(Err(error)) if exit != Exit::Lost => {
-            complain(format_args!("the lock ends with its lease: {error}"));
+            print_error(format_args!(
+                "the release failed, so the lock will expire with its lease: {error}"
+            ));
             exit
         }
         None if was_held => {
-            complain("the lock ends with its lease: the server did not answer");
+            print_error("the release timed out, so the lock will expire with its lease");
             exit
         }
         _ => exit,
     }
 }
 
-/// The exit code, and whether the command was started.
+/// Runs the command. Returns the exit code, and whether the command was started.
 fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &Held) -> (Exit, bool) {
     let variables = held.environment.variables();
     let ended = match supervisor.run(&arguments.work.words(), &variables, &held.hold) {
@@ -70,30 +72,30 @@ fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &
         Err(problem) => return (failed(problem), false),
     };
     if ended.lost {
-        complain("the lock was lost while the command ran");
+        print_error("the lock was lost while the command ran");
     }
-    (ended.exit(), !matches!(ended.how, How::NotStarted(_)))
+    (ended.exit(), !matches!(ended.termination, Termination::NotStarted(_)))
 }
 
-fn wish(arguments: &RunArguments) -> Wish {
+fn request(arguments: &RunArguments) -> LockRequest {
     let layout = arguments.layout.into();
-    Wish {
+    LockRequest {
         names: arguments.distinct_names(),
-        what: match (arguments.kind, arguments.at_least) {
-            (Kind::Mutex, None) => What::Mutex(layout),
-            (Kind::Mutex, Some(at_least)) => What::JobLock { layout, at_least },
-            (Kind::Fair, _) => What::Fair,
-            (Kind::Read, _) => What::Read,
-            (Kind::Write, _) => What::Write,
-            (Kind::Permit, _) => What::Permit(arguments.permits),
+        lock_type: match (arguments.kind, arguments.at_least) {
+            (Kind::Mutex, None) => LockType::Mutex(layout),
+            (Kind::Mutex, Some(at_least)) => LockType::JobLock { layout, at_least },
+            (Kind::Fair, _) => LockType::Fair,
+            (Kind::Read, _) => LockType::Read,
+            (Kind::Write, _) => LockType::Write,
+            (Kind::Permit, _) => LockType::Permit(arguments.permits),
         },
-        lease: arguments.work.whole_lease(),
+        lease: arguments.work.to_lease(),
         wait: arguments.wait,
         max_hold: arguments.work.max_hold,
     }
 }
 
 pub(super) fn failed(problem: impl std::fmt::Display) -> Exit {
-    complain(problem);
+    print_error(problem);
     Exit::Failure
 }

@@ -4,8 +4,8 @@ use std::io::{self, Write};
 
 use lockkeeper::redis::{LuaScript, load_scripts_everywhere, scripts as all_scripts};
 
-use super::server::{ask, exit_for, nodes, resolve};
-use super::{complain, exit_for_output};
+use super::server::{exit_for, nodes, resolve, run_request};
+use super::{exit_for_output, print_error};
 use crate::arguments::{ScriptsArguments, ScriptsTask, ServerArguments};
 use crate::exit::Exit;
 use crate::output::write_json;
@@ -17,7 +17,7 @@ pub(super) fn scripts(arguments: &ScriptsArguments) -> Exit {
     }
 }
 
-fn list(out: &mut impl Write, scripts: &[LuaScript], json: bool) -> io::Result<()> {
+fn list(out: &mut dyn Write, scripts: &[LuaScript], json: bool) -> io::Result<()> {
     if json {
         let scripts = scripts
             .iter()
@@ -36,25 +36,25 @@ fn load(arguments: &ServerArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
-    let servers = match ask(async { load_scripts_everywhere(nodes(&server)?).await }) {
+    let servers = match run_request(async { load_scripts_everywhere(nodes(&server)?).await }) {
         Ok(servers) => servers,
         Err(exit) => return exit,
     };
     let mut outcome = Exit::Success;
     for server in &servers {
         if let Some(error) = &server.error {
-            complain(format_args!("{}: {error}", server.server));
+            print_error(format_args!("{}: {error}", server.server));
             outcome = exit_for(error);
         }
     }
-    let there = servers.iter().filter(|server| server.error.is_none()).count();
-    let told = writeln!(
+    let loaded = servers.iter().filter(|server| server.error.is_none()).count();
+    let printed = writeln!(
         io::stdout().lock(),
-        "{} scripts are on {there} {}",
+        "loaded {} scripts on {loaded} {}",
         all_scripts().len(),
-        if there == 1 { "server" } else { "servers" }
+        if loaded == 1 { "server" } else { "servers" }
     );
-    match exit_for_output(told) {
+    match exit_for_output(printed) {
         Exit::Success => outcome,
         failed => failed,
     }

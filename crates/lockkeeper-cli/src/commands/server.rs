@@ -1,42 +1,42 @@
-//! The way to the server, and what its errors mean for the exit code.
+//! Connects to the server, and maps the library's errors to exit codes.
 
 use std::time::Duration;
 
 use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Error, Keeper, KeeperBuilder};
 
-use super::complain;
+use super::print_error;
 use crate::arguments::{Layout, Server, ServerArguments};
 use crate::exit::Exit;
+use crate::runtime::block_on;
 
-/// How long one answer may take.
-pub(super) const ONE_ANSWER: Duration = Duration::from_secs(2);
+/// Timeout for one reply from the server.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The server that was asked for; bad usage is told here.
+/// Resolves the server options. Prints the error if they are invalid.
 pub(crate) fn resolve(arguments: &ServerArguments) -> Result<Server, Exit> {
     arguments.resolve().map_err(|problem| {
-        complain(problem);
+        print_error(problem);
         Exit::Usage
     })
 }
 
-/// Connects with the password that belongs to the server.
+/// Connects with the default timeouts.
 pub(crate) async fn connect(server: &Server) -> Result<Keeper, Error> {
-    settings(server).connect(&server.url).await
+    connect_for(server, None).await
 }
 
-/// The same for somebody who waits no longer than that: a call that has no wait of its own ends then too, and a single try
-/// after one answer.
+/// Connects, and makes calls give up on an unreachable server after `wait`. Zero allows the time for one reply.
 pub(super) async fn connect_for(server: &Server, wait: Option<Duration>) -> Result<Keeper, Error> {
     let settings = match wait {
-        Some(Duration::ZERO) => settings(server).unreachable_after(ONE_ANSWER),
+        Some(Duration::ZERO) => settings(server).unreachable_after(REPLY_TIMEOUT),
         Some(wait) => settings(server).unreachable_after(wait),
         None => settings(server),
     };
     settings.connect(&server.url).await
 }
 
-/// Each server that the address names, with the password that belongs to it.
+/// The configuration of each server in the URL, including its password.
 pub(super) fn nodes(server: &Server) -> Result<Vec<RedisConfig>, Error> {
     let nodes = RedisConfig::all_from_url(&server.url)?.into_iter();
     let with_password = nodes.map(|node| match &server.password {
@@ -53,17 +53,17 @@ fn settings(server: &Server) -> KeeperBuilder {
     }
 }
 
-/// Runs a short question to the server.
-pub(crate) fn ask<T>(question: impl Future<Output = Result<T, Error>>) -> Result<T, Exit> {
+/// Runs a future on a new runtime. On failure, prints the error and returns its exit code.
+pub(crate) fn run_request<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Exit> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|problem| {
-            complain(problem);
+            print_error(problem);
             Exit::Failure
         })?;
-    runtime.block_on(question).map_err(|error| {
-        complain(&error);
+    block_on(&runtime, request).map_err(|error| {
+        print_error(&error);
         exit_for(&error)
     })
 }
@@ -92,8 +92,8 @@ impl From<Layout> for lockkeeper::Layout {
     }
 }
 
-/// The word that is typed and printed for a layout.
-pub(super) fn layout_word(layout: lockkeeper::Layout) -> &'static str {
+/// The name of a layout on the command line and in the output.
+pub(super) fn layout_name(layout: lockkeeper::Layout) -> &'static str {
     match layout {
         lockkeeper::Layout::Redisson => "redisson",
         lockkeeper::Layout::Plain => "plain",

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use lockkeeper::{Inspection, ObjectKind};
 
-use super::server::{ask, connect, layout_word, resolve};
-use super::{complain, exit_for_output};
+use super::server::{connect, layout_name, resolve, run_request};
+use super::{exit_for_output, print_error};
 use crate::arguments::ShowArguments;
 use crate::exit::Exit;
 use crate::output::{HolderReport, LockReport, LockState, Paint, WaiterReport, write_lock};
@@ -16,7 +16,7 @@ pub(super) fn show(arguments: &ShowArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
-    let found = ask(async { connect(&server).await?.inspect(&arguments.name).await });
+    let found = run_request(async { connect(&server).await?.inspect(&arguments.name).await });
     match found {
         Ok(found) => {
             let report = report(&found);
@@ -31,7 +31,7 @@ pub(super) fn show(arguments: &ShowArguments) -> Exit {
     }
 }
 
-/// What is printed of a name.
+/// Converts an inspection into the report that is printed.
 pub(crate) fn report(found: &Inspection) -> LockReport {
     let milliseconds = |left: Duration| u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
     let is_rwlock = found.kind == Some(ObjectKind::RwLock);
@@ -53,7 +53,7 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
     LockReport {
         name: found.name.clone(),
         kind: found.kind,
-        layout: found.layout.map(|layout| layout_word(layout).to_owned()),
+        layout: found.layout.map(|layout| layout_name(layout).to_owned()),
         state: match found.cooldown {
             Some(_) => LockState::Cooldown,
             None if !holders.is_empty() => LockState::Held,
@@ -68,9 +68,9 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
     }
 }
 
-/// A key that is no lock: said, so that nobody takes "free" for an invitation.
+/// Warns if the key is not a lock, so that "free" is not mistaken for "can be acquired".
 pub(super) fn warn_of_another_kind(found: &Inspection) {
     if let Some(kind) = found.kind.filter(|kind| !kind.has_holders()) {
-        complain(format_args!("the key is a {kind}, and no lock"));
+        print_error(format_args!("the key is a {kind}, not a lock"));
     }
 }

@@ -4,9 +4,9 @@ use std::io;
 
 use lockkeeper::{Error, Inspection, Keeper, Mutex, ObjectKind};
 
-use super::server::{ask, connect, resolve};
+use super::server::{connect, resolve, run_request};
 use super::show::{report, warn_of_another_kind};
-use super::{complain, exit_for_output};
+use super::{exit_for_output, print_error};
 use crate::arguments::UnlockArguments;
 use crate::exit::Exit;
 use crate::output::{LockState, Paint, UnlockReport, write_unlock};
@@ -16,18 +16,18 @@ pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
-    let outcome = ask(async {
+    let outcome = run_request(async {
         let keeper = connect(&server).await?;
         let found = keeper.inspect(&arguments.name).await?;
-        let freed = match way_out(&found) {
+        let freed = match advice_for(&found) {
             Some(_) => None,
-            None => Some(free(&keeper, &found).await?),
+            None => Some(force_unlock(&keeper, &found).await?),
         };
         Ok((found, freed))
     });
     match outcome {
         Ok((found, None)) => {
-            complain(way_out(&found).unwrap_or_default());
+            print_error(advice_for(&found).unwrap_or_default());
             Exit::Failure
         }
         Ok((found, Some(freed))) => {
@@ -50,32 +50,30 @@ pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
     }
 }
 
-/// What to do about an object that nobody holds, so that nothing can be freed; it is left alone.
-fn way_out(found: &Inspection) -> Option<String> {
+/// Advice for an object that has no holders and so cannot be force-unlocked. `None` for any other key.
+fn advice_for(found: &Inspection) -> Option<String> {
     let kind = found.kind?;
-    let way = match kind {
+    let advice = match kind {
         ObjectKind::CountingSemaphore => {
-            "whose permits are out is not on record; add as many as are missing (add_permits)"
+            "it does not record who holds its permits; add the missing ones with add_permits"
         }
-        ObjectKind::Number => {
-            "which is a plain semaphore or a latch; add permits to the one (add_permits), count the other down"
-        }
-        ObjectKind::Latch => "which nobody holds; count it down (count_down), or remove it (remove)",
-        ObjectKind::Barrier => "which nobody holds; begin it anew (reset)",
+        ObjectKind::Number => "use add_permits if it is a counting semaphore, or count_down if it is a latch",
+        ObjectKind::Latch => "it has no holder; use count_down or remove",
+        ObjectKind::Barrier => "it has no holder; use reset",
         kind if kind.has_holders() || matches!(kind, ObjectKind::Other(_)) => return None,
-        _ => "which nobody holds",
+        _ => "it has no holder",
     };
-    Some(format!("\"{}\" is a {kind}: {way}", found.name))
+    Some(format!("cannot unlock the {kind} \"{}\": {advice}", found.name))
 }
 
-/// Frees it as what it was found to be. What is no lock is left alone, and told as such.
-pub(crate) async fn free(keeper: &Keeper, found: &Inspection) -> Result<bool, Error> {
+/// Force-unlocks the inspected object. A key that is not a lock stays unchanged and gives an error.
+pub(crate) async fn force_unlock(keeper: &Keeper, found: &Inspection) -> Result<bool, Error> {
     let name = &found.name;
     match found.kind {
         Some(ObjectKind::Election) => keeper.election(name).depose().await,
         Some(ObjectKind::Semaphore) => Ok(keeper.semaphore(name).force_release_all().await? > 0),
         Some(ObjectKind::RwLock) => {
-            // Whoever has one side now may have changed since, so both are asked for.
+            // The mode may have changed since the inspection, so unlock both the writer and the readers.
             let lock = keeper.rwlock(name);
             let written = lock.force_unlock_write().await?;
             Ok(lock.force_unlock_read().await? || written)
@@ -84,7 +82,7 @@ pub(crate) async fn free(keeper: &Keeper, found: &Inspection) -> Result<bool, Er
     }
 }
 
-/// The lock that was found, by its kind and layout.
+/// A mutex handle with the kind and layout of the inspected lock.
 pub(crate) fn mutex(keeper: &Keeper, found: &Inspection) -> Mutex {
     match (found.kind, found.layout) {
         (Some(ObjectKind::FairMutex), _) => keeper.fair_mutex(&found.name),

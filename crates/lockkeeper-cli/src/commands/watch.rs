@@ -5,95 +5,96 @@ use std::io::{self, IsTerminal, Write};
 use lockkeeper::Error;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::server::{ask, connect, resolve};
-use super::{complain, exit_for_output};
+use super::server::{connect, resolve, run_request};
+use super::{exit_for_output, print_error};
 use crate::arguments::{Server, WatchArguments};
 use crate::exit::Exit;
-use crate::observation::{Observation, View, changes};
+use crate::observation::{Observation, Snapshot, changes};
 use crate::output::{Paint, screen, write_changes, write_list};
 
 pub(super) fn watch(arguments: &WatchArguments) -> Exit {
     match resolve(&arguments.server) {
-        Ok(server) => ask(follow(arguments, &server)).map_or_else(|exit| exit, exit_for_output),
+        Ok(server) => run_request(follow(arguments, &server)).map_or_else(|exit| exit, exit_for_output),
         Err(exit) => exit,
     }
 }
 
-/// Looks until it is told to end. An error of the server's that may pass is told, and does not end it.
+/// Polls until SIGINT or SIGTERM arrives. After a retryable error, prints it and continues.
 async fn follow(arguments: &WatchArguments, server: &Server) -> Result<io::Result<()>, Error> {
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
     else {
-        return Ok(Err(io::Error::other("signals cannot be heard")));
+        return Ok(Err(io::Error::other("cannot install the signal handlers")));
     };
-    let looking = async {
+    let polling = async {
         let keeper = connect(server).await?;
-        let listed = &arguments.listed;
-        let mut observation = Observation::new(keeper, &listed.pattern, listed.limit, arguments.every)?;
-        let mut sheet = Sheet::new(arguments.json);
+        let filter = &arguments.filter;
+        let mut observation = Observation::new(keeper, &filter.pattern, filter.limit, arguments.every)?;
+        let mut printer = Printer::new(arguments.json);
         loop {
-            match observation.look().await {
-                Ok(view) => {
-                    if let Err(problem) = sheet.show(view) {
+            match observation.poll().await {
+                Ok(snapshot) => {
+                    if let Err(problem) = printer.show(snapshot) {
                         return Ok(Err(problem));
                     }
                 }
-                Err(error) if error.is_retryable() => sheet.complain(&error),
+                Err(error) if error.is_retryable() => printer.print_error(&error),
                 Err(error) => return Err(error),
             }
-            observation.rest().await;
+            observation.pause().await;
         }
     };
     tokio::select! {
-        outcome = looking => outcome,
+        outcome = polling => outcome,
         _ = interrupt.recv() => Ok(Ok(())),
         _ = terminate.recv() => Ok(Ok(())),
     }
 }
 
-/// Where views are shown: a terminal that is drawn anew, or a stream that goes on.
-struct Sheet {
+/// Prints snapshots. It redraws a terminal, and appends to any other output.
+struct Printer {
     json: bool,
     is_terminal: bool,
-    last: View,
+    last: Snapshot,
     drawn: Option<Vec<u8>>,
-    trouble: Option<String>,
+    last_error: Option<String>,
 }
 
-impl Sheet {
+impl Printer {
     fn new(json: bool) -> Self {
         Self {
             json,
             is_terminal: !json && io::stdout().is_terminal(),
-            last: View::default(),
+            last: Snapshot::default(),
             drawn: None,
-            trouble: None,
+            last_error: None,
         }
     }
 
-    fn show(&mut self, view: &View) -> io::Result<()> {
-        self.trouble = None;
+    fn show(&mut self, snapshot: &Snapshot) -> io::Result<()> {
+        self.last_error = None;
         let mut out = io::stdout().lock();
         if self.json {
-            write_changes(&mut out, &changes(&self.last, view))?;
-            self.last.clone_from(view);
+            write_changes(&mut out, &changes(&self.last, snapshot))?;
+            self.last.clone_from(snapshot);
             return out.flush();
         }
-        // Without a terminal a new table is worth its lines only when more has changed than the time that passed.
-        let is_same = self.drawn.is_some() && self.last.more == view.more && changes(&self.last, view).is_empty();
+        // Without a terminal, print a new table only if more than the remaining times changed.
+        let is_same =
+            self.drawn.is_some() && self.last.more == snapshot.more && changes(&self.last, snapshot).is_empty();
         if is_same && !self.is_terminal {
             return Ok(());
         }
-        self.last.clone_from(view);
+        self.last.clone_from(snapshot);
         let mut page = Vec::new();
-        // A line that the terminal broke would take the place of another.
+        // Fit the table to the terminal, because a wrapped line would push another off the screen.
         let columns = screen().map(|(columns, _)| columns);
-        write_list(&mut page, view, false, Paint::for_output(), columns)?;
+        write_list(&mut page, snapshot, false, Paint::for_output(), columns)?;
         if self.drawn.as_ref() == Some(&page) {
             return Ok(());
         }
         if self.is_terminal {
             if self.drawn.is_none() {
-                // A screen of its own: what was there comes back at the end.
+                // Switch to the alternate screen, so that the previous content is restored on exit.
                 out.write_all(b"\x1b[?1049h\x1b[?25l")?;
             }
             out.write_all(b"\x1b[H")?;
@@ -105,27 +106,27 @@ impl Sheet {
         out.flush()
     }
 
-    /// Once for each trouble, however often it is met.
-    fn complain(&mut self, error: &Error) {
+    /// Prints the error unless it repeats the previous one.
+    fn print_error(&mut self, error: &Error) {
         let text = error.to_string();
-        if self.trouble.as_ref() != Some(&text) {
-            complain(error);
-            self.trouble = Some(text);
+        if self.last_error.as_ref() != Some(&text) {
+            print_error(error);
+            self.last_error = Some(text);
         }
     }
 }
 
-impl Drop for Sheet {
+impl Drop for Printer {
     fn drop(&mut self) {
         if self.is_terminal && self.drawn.is_some() {
             let mut out = io::stdout().lock();
-            // The terminal may be gone, and there is nobody to tell.
+            // If the terminal is gone, the error cannot be reported either.
             let _ = out.write_all(b"\x1b[?25h\x1b[?1049l").and_then(|()| out.flush());
         }
     }
 }
 
-/// As many lines as the screen has, each wiped behind its end, and nothing below.
+/// Cuts the page to the terminal's height. Adds the codes that erase the rest of each line and of the screen.
 fn on_screen(page: &[u8]) -> Vec<u8> {
     let rows = screen().map_or(24, |(_, rows)| usize::from(rows));
     let lines: Vec<_> = page

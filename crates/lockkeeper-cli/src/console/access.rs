@@ -1,13 +1,11 @@
-//! Who may ask: under the right host, from our own page, and with the password if there is one.
+//! Access control: checks the host, the origin and the password, and sets the security headers.
 
-use super::State;
-use super::page_token::is_same;
-use super::refusal::Refusal;
+use super::csrf::constant_time_eq;
+use super::problem::Problem;
 use crate::arguments::Secret;
-use axum::extract::{Request, State as From};
+use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -15,20 +13,21 @@ use lockkeeper_http::Hosts;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Nothing is loaded from another host, nothing runs that is not one of our files, and no other page may frame ours.
+/// The content security policy: load and run only the console's own files, and forbid framing.
 const CONTENT_SECURITY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                                 form-action 'none'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
-/// How long a wrong password takes, and how many may take so long at once.
-const WRONG_PAUSE: Duration = Duration::from_millis(500);
-const WRONG_AT_ONCE: usize = 4;
+/// Delays the response to a wrong password, to slow down guessing.
+const FAILURE_DELAY: Duration = Duration::from_millis(500);
+/// Maximum number of responses that are delayed at once. Further wrong passwords get status 429.
+const MAX_DELAYED_FAILURES: usize = 4;
 
-/// The rules of one console.
+/// The access rules of one console.
 #[derive(Debug)]
 pub(super) struct Access {
     hosts: Hosts,
     password: Option<Secret>,
     is_encrypted: bool,
-    wrong: Semaphore,
+    delayed_failures: Semaphore,
 }
 
 impl Access {
@@ -37,39 +36,47 @@ impl Access {
             hosts,
             password,
             is_encrypted,
-            wrong: Semaphore::new(WRONG_AT_ONCE),
+            delayed_failures: Semaphore::new(MAX_DELAYED_FAILURES),
         }
     }
 
-    fn check_host(&self, headers: &HeaderMap) -> Result<Authority, Refusal> {
+    /// Checks a request. The error is the response that refuses it.
+    pub(super) async fn check(&self, request: &Parts) -> Result<(), Response> {
+        self.check_host(&request.headers)
+            .and_then(|authority| self.check_origin(request, &authority))
+            .map_err(Problem::into_response)?;
+        self.check_password(&request.headers).await
+    }
+
+    fn check_host(&self, headers: &HeaderMap) -> Result<Authority, Problem> {
         self.hosts.check(headers).ok_or_else(|| {
-            Refusal::new(
+            Problem::new(
                 StatusCode::MISDIRECTED_REQUEST,
-                "The page is not served under this host",
-                "open it by the address that it listens on, or allow the name with --host",
+                "Host not allowed",
+                "use the address that the console listens on, or allow the name with --host",
             )
         })
     }
 
-    /// What comes from another site's page, by what the browser says of it.
-    fn check_origin(&self, request: &Request, authority: &Authority) -> Result<(), Refusal> {
-        let headers = request.headers();
-        let is_page = request.uri().path() == "/" && *request.method() == Method::GET;
+    /// Refuses cross-site requests, which browsers identify by `Sec-Fetch-Site` and `Origin`.
+    fn check_origin(&self, request: &Parts, authority: &Authority) -> Result<(), Problem> {
+        let headers = &request.headers;
+        let is_page = request.uri.path() == "/" && request.method == Method::GET;
         let site = headers.get("sec-fetch-site").map(HeaderValue::as_bytes);
         let foreign_site = match site {
             None | Some(b"same-origin" | b"none") => false,
-            // Somebody may follow a link to the page.
+            // Other sites may link to the page.
             Some(_) => !is_page,
         };
         let scheme = if self.is_encrypted { "https" } else { "http" };
         let own = format!("{scheme}://{authority}");
         let origin = headers.get(header::ORIGIN).map(HeaderValue::as_bytes);
-        // Behind something that encrypts for us the browser's scheme is another than ours.
+        // Behind a proxy that terminates TLS, the browser's scheme is https although the console serves http.
         let is_own = |origin: &[u8]| origin == own.as_bytes() || origin == format!("https://{authority}").as_bytes();
         if foreign_site || origin.is_some_and(|origin| !is_own(origin)) {
-            return Err(Refusal::new(
+            return Err(Problem::new(
                 StatusCode::FORBIDDEN,
-                "Another site's page may not do that",
+                "Cross-site request refused",
                 "open the console's own page instead",
             ));
         }
@@ -83,19 +90,19 @@ impl Access {
         let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         if given
             .and_then(basic_password)
-            .is_some_and(|given| is_same(&given, password.reveal()))
+            .is_some_and(|given| constant_time_eq(&given, password.reveal()))
         {
             return Ok(());
         }
         if given.is_some() {
-            let Ok(_slow) = self.wrong.try_acquire() else {
-                let detail = "too many wrong passwords are being answered; wait a moment";
-                return Err(Refusal::new(StatusCode::TOO_MANY_REQUESTS, "Too many tries", detail).into_response());
+            let Ok(_permit) = self.delayed_failures.try_acquire() else {
+                let detail = "too many wrong passwords; retry in a moment";
+                return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "Too many attempts", detail).into_response());
             };
-            tokio::time::sleep(WRONG_PAUSE).await;
+            tokio::time::sleep(FAILURE_DELAY).await;
         }
-        let detail = "any user name will do; the password is the console's own";
-        let mut response = Refusal::new(StatusCode::UNAUTHORIZED, "A password is needed", detail).into_response();
+        let detail = "enter the console's password with any user name";
+        let mut response = Problem::new(StatusCode::UNAUTHORIZED, "Password required", detail).into_response();
         let challenge = HeaderValue::from_static("Basic realm=\"lockkeeper console\", charset=\"UTF-8\"");
         response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         Err(response)
@@ -112,16 +119,8 @@ fn basic_password(value: &str) -> Option<String> {
     decoded.split_once(':').map(|(_, password)| password.to_owned())
 }
 
-/// Lets in who may ask, and tells browsers to be strict.
-pub(super) async fn guard(From(state): From<State>, request: Request, next: Next) -> Response {
-    let mut response = match check_page(&state.access, &request) {
-        Ok(()) => match state.access.check_password(&request.headers().clone()).await {
-            Ok(()) => next.run(request).await,
-            Err(refused) => refused,
-        },
-        Err(refused) => refused.into_response(),
-    };
-    let headers = response.headers_mut();
+/// Adds the security headers that every response carries.
+pub(super) fn add_security_headers(headers: &mut HeaderMap) {
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -135,12 +134,6 @@ pub(super) async fn guard(From(state): From<State>, request: Request, next: Next
     headers
         .entry(header::CACHE_CONTROL)
         .or_insert(HeaderValue::from_static("no-store"));
-    response
-}
-
-fn check_page(access: &Access, request: &Request) -> Result<(), Refusal> {
-    let authority = access.check_host(request.headers())?;
-    access.check_origin(request, &authority)
 }
 
 #[cfg(test)]

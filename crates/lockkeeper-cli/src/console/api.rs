@@ -1,152 +1,190 @@
-//! What the page asks: what there is, as it changes, and to free a lock.
+//! The console's HTTP API: lists locks, streams their changes, and force-unlocks them.
 
-use super::freeing::{Freed, Wish};
-use super::refusal::Refusal;
-use super::views::Seen;
-use super::{State, access, assets};
-use crate::output::{LockReport, abbreviated, shown};
-use axum::extract::rejection::JsonRejection;
-use axum::extract::{DefaultBodyLimit, Query, Request, State as From};
-use axum::http::{HeaderMap, StatusCode, header};
-use axum::middleware::{self, Next};
+use super::pollers::PollResult;
+use super::problem::Problem;
+use super::unlock::UnlockRequest;
+use super::{ConsoleState, access, assets};
+use crate::output::{LockReport, abbreviated, sanitized, to_json};
+use crate::runtime::spawn;
+use axum::extract::{DefaultBodyLimit, FromRequest, Query, Request};
+use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
-use axum::{Extension, Json, Router};
+use axum::{Json, Router};
 use futures_util::stream;
 use lockkeeper::ObjectKind;
 use lockkeeper_http::Peer;
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{oneshot, watch};
 
-/// Of a request's body, in bytes.
-const BODY_LIMIT: usize = 8 * 1024;
-/// For an answer that is no stream.
-const TIME_LIMIT: Duration = Duration::from_secs(15);
-const STILL_HERE: Duration = Duration::from_secs(15);
-/// A pattern is no longer than what the library takes.
-const LONGEST_PATTERN: usize = 1_024;
+const MAX_BODY_BYTES: usize = 8 * 1024;
+/// Timeout for producing a response. It does not limit the duration of an event stream.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// The library has the same limit.
+const MAX_PATTERN_BYTES: usize = 1_024;
 
-/// The routes, and what lies around them.
-pub(super) fn router(state: State) -> Router {
-    Router::new()
-        .route("/", get(async || assets::file("page.html")))
-        .route("/assets/{name}", get(assets::asset))
-        .route("/api/session", get(session))
-        .route("/api/locks", get(locks))
-        .route("/api/locks/events", get(events))
-        .route("/api/unlock", post(unlock))
-        .fallback(async || Refusal::new(StatusCode::NOT_FOUND, "There is nothing here", "the page is at /"))
-        .method_not_allowed_fallback(async || {
-            Refusal::new(
-                StatusCode::METHOD_NOT_ALLOWED,
-                "There is no such method here",
-                "the page is at /",
-            )
-        })
-        .layer(DefaultBodyLimit::max(BODY_LIMIT))
-        .layer(middleware::from_fn(limit_time))
-        .layer(middleware::from_fn_with_state(state.clone(), access::guard))
-        .with_state(state)
+/// The console's router. It has a single handler, because axum generates much code for each handler and layer.
+pub(super) fn router(state: Arc<ConsoleState>) -> Router {
+    Router::new().fallback(move |request: Request| handle(Arc::clone(&state), request))
 }
 
-async fn limit_time(request: Request, next: Next) -> Response {
-    match tokio::time::timeout(TIME_LIMIT, next.run(request)).await {
-        Ok(response) => response,
-        Err(_) => {
-            let detail = "the server of the locks may be slow; whether something was done is not known";
-            Refusal::new(StatusCode::GATEWAY_TIMEOUT, "It took too long", detail).into_response()
+/// Applies the access check, the timeout and the security headers to every request.
+async fn handle(state: Arc<ConsoleState>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let mut response = match state.access.check(&head).await {
+        Ok(()) => {
+            let routed = tokio::time::timeout(RESPONSE_TIMEOUT, route(state, Request::from_parts(head, body))).await;
+            let detail = "the lock server may be slow; the request may or may not have taken effect";
+            routed
+                .unwrap_or_else(|_| Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, "Timed out", detail)))
+                .into_response()
         }
+        Err(refused) => refused,
+    };
+    access::add_security_headers(response.headers_mut());
+    response
+}
+
+async fn route(state: Arc<ConsoleState>, request: Request) -> Result<Response, Problem> {
+    let uri = request.uri().clone();
+    match uri.path() {
+        "/api/unlock" if request.method() == Method::POST => unlock(state, request).await,
+        "/api/unlock" => Ok(method_not_allowed("POST")),
+        _ if !matches!(*request.method(), Method::GET | Method::HEAD) => Ok(method_not_allowed("GET,HEAD")),
+        "/api/session" => session(&state),
+        "/api/locks" => locks(&state, &uri).await,
+        "/api/locks/events" => events(&state, &uri),
+        path => assets::file(path).ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "Not found", "the page is at /")),
     }
 }
 
+fn method_not_allowed(allowed: &'static str) -> Response {
+    let problem = Problem::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "Method not allowed",
+        format!("use {allowed}"),
+    );
+    ([(header::ALLOW, allowed)], problem).into_response()
+}
+
+fn json_response(value: &impl Serialize) -> Result<Response, Problem> {
+    let body = to_json(value).map_err(|error| Problem::internal(error.to_string()))?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
+}
+
 #[derive(Serialize)]
-struct Session {
-    /// To be said with whatever changes something.
-    page: String,
-    server: String,
-    pattern: String,
+struct Session<'a> {
+    /// The CSRF token, which the page sends with each force-unlock request.
+    page: &'a str,
+    server: &'a str,
+    pattern: &'a str,
     read_only: bool,
 }
 
-async fn session(From(state): From<State>) -> Json<Session> {
-    Json(Session {
-        page: state.page_token.reveal().to_owned(),
-        server: state.url.to_string(),
-        pattern: state.pattern.to_string(),
-        read_only: state.freeing.is_none(),
+/// `GET /api/session`: the page's settings.
+fn session(state: &ConsoleState) -> Result<Response, Problem> {
+    json_response(&Session {
+        page: state.csrf_token.reveal(),
+        server: &state.url,
+        pattern: &state.pattern,
+        read_only: state.unlocker.is_none(),
     })
 }
 
 #[derive(Debug, Deserialize)]
-struct Asked {
+struct LocksQuery {
     pattern: Option<String>,
 }
 
-impl Asked {
-    fn pattern<'a>(&'a self, state: &'a State) -> Result<&'a str, Refusal> {
-        match self.pattern.as_deref().filter(|pattern| !pattern.is_empty()) {
-            None => Ok(&state.pattern),
-            Some(pattern) if pattern.len() <= LONGEST_PATTERN => Ok(pattern),
-            Some(_) => Err(Refusal::new(
-                StatusCode::BAD_REQUEST,
-                "The pattern is too long",
-                format!("at most {LONGEST_PATTERN} bytes"),
-            )),
-        }
+/// Subscribes to the pattern in the query string, or to the console's default pattern.
+fn subscribe(state: &ConsoleState, uri: &Uri) -> Result<watch::Receiver<PollResult>, Problem> {
+    let Query(LocksQuery { pattern }) = Query::try_from_uri(uri)
+        .map_err(|rejection| Problem::new(rejection.status(), "Invalid request", rejection.body_text()))?;
+    match pattern.filter(|pattern| !pattern.is_empty()) {
+        None => state.pollers.watch(&state.pattern),
+        Some(pattern) if pattern.len() <= MAX_PATTERN_BYTES => state.pollers.watch(&pattern),
+        Some(_) => Err(Problem::new(
+            StatusCode::BAD_REQUEST,
+            "The pattern is too long",
+            format!("at most {MAX_PATTERN_BYTES} bytes"),
+        )),
     }
 }
 
-/// What is shown of the locks.
+/// The list of locks that is sent to the page.
 #[derive(Serialize)]
-struct Shown {
-    /// As they were last seen; nothing if they never were, which is not the same as none.
-    locks: Option<Vec<ShownLock>>,
+struct LockList {
+    /// The last known locks. `None` means that no poll has succeeded yet, not that there are no locks.
+    locks: Option<Vec<LockCard>>,
     more: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    trouble: Option<String>,
+    error: Option<String>,
 }
 
 #[derive(Serialize)]
-struct ShownLock {
+struct LockCard {
     #[serde(flatten)]
     lock: LockReport,
-    /// Whether it can be freed by force.
-    can_be_freed: bool,
-    /// What its waiters do.
-    waiters_are: &'static str,
+    /// Whether the page offers a force unlock.
+    can_unlock: bool,
+    /// The heading above the waiters.
+    waiters_heading: &'static str,
+    /// Whether the waiters are listed in queue order.
+    waiters_ordered: bool,
+    /// The name of a colour in `paper.css`.
+    colour: &'static str,
 }
 
-impl Shown {
-    fn new(seen: &Seen, read_only: bool) -> Self {
-        let view = seen.view.clone();
-        let more = view.as_ref().is_some_and(|view| view.more);
-        let shown = |lock: LockReport| ShownLock {
-            can_be_freed: !read_only
-                && lock.kind.is_some_and(ObjectKind::has_holders)
-                && (!lock.holders.is_empty() || lock.cooldown_ms.is_some()),
-            waiters_are: match lock.kind {
-                Some(ObjectKind::Mutex | ObjectKind::FairMutex) => "waiting, in this order",
-                Some(ObjectKind::RwLock) => "writers waiting",
-                Some(ObjectKind::Barrier) => "at the barrier",
-                _ => "waiting",
-            },
-            lock: shortened(lock),
+impl LockCard {
+    fn new(lock: LockReport, read_only: bool) -> Self {
+        let (waiters_heading, waiters_ordered) = match lock.kind {
+            Some(ObjectKind::Mutex | ObjectKind::FairMutex) => ("waiting, in this order", true),
+            Some(ObjectKind::RwLock) => ("writers waiting", false),
+            Some(ObjectKind::Barrier) => ("at the barrier", false),
+            _ => ("waiting", false),
         };
         Self {
-            locks: view.map(|view| view.locks.into_values().map(shown).collect()),
-            more,
-            trouble: seen.trouble.clone(),
+            can_unlock: !read_only
+                && lock.kind.is_some_and(ObjectKind::has_holders)
+                && (!lock.holders.is_empty() || lock.cooldown_ms.is_some()),
+            waiters_heading,
+            waiters_ordered,
+            colour: match lock.kind {
+                Some(ObjectKind::Mutex) => "teal",
+                Some(ObjectKind::FairMutex) => "green",
+                Some(ObjectKind::RwLock) => "pink",
+                Some(ObjectKind::Election) => "blue",
+                Some(ObjectKind::Semaphore | ObjectKind::CountingSemaphore) => "cyan",
+                Some(ObjectKind::Latch | ObjectKind::Number) => "amber",
+                Some(ObjectKind::Barrier) => "violet",
+                _ => "grey",
+            },
+            lock: with_abbreviated_owners(lock),
         }
     }
 }
 
-/// The same with owners as people are shown them: nobody can free a lock with what the page knows.
-pub(super) fn shortened(mut lock: LockReport) -> LockReport {
+impl LockList {
+    fn new(latest: &PollResult, read_only: bool) -> Self {
+        let snapshot = latest.snapshot.as_ref();
+        let card = |lock: &LockReport| LockCard::new(lock.clone(), read_only);
+        Self {
+            locks: snapshot.map(|snapshot| snapshot.locks.values().map(card).collect()),
+            more: snapshot.is_some_and(|snapshot| snapshot.more),
+            error: latest.error.clone(),
+        }
+    }
+}
+
+/// Abbreviates the owner ids, so that the page's data cannot be used to release a lock.
+pub(super) fn with_abbreviated_owners(mut lock: LockReport) -> LockReport {
     for holder in &mut lock.holders {
         holder.owner = abbreviated(&holder.owner);
-        holder.candidate = holder.candidate.as_ref().map(shown);
+        holder.candidate = holder.candidate.as_ref().map(sanitized);
     }
     for waiter in &mut lock.waiters {
         waiter.owner = abbreviated(&waiter.owner);
@@ -154,72 +192,73 @@ pub(super) fn shortened(mut lock: LockReport) -> LockReport {
     lock
 }
 
-/// What there is now.
-async fn locks(From(state): From<State>, Query(asked): Query<Asked>) -> Result<Json<Shown>, Refusal> {
-    let mut seen = state.views.watch(asked.pattern(&state)?)?;
-    let seen = seen
-        .wait_for(|seen| seen.view.is_some() || seen.trouble.is_some())
+/// `GET /api/locks`: the current locks.
+async fn locks(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
+    let mut latest = subscribe(state, uri)?;
+    let latest = latest
+        .wait_for(|latest| latest.snapshot.is_some() || latest.error.is_some())
         .await;
-    match seen {
-        Ok(seen) => Ok(Json(Shown::new(&seen, state.freeing.is_none()))),
-        Err(_) => Err(Refusal::new(
+    match latest {
+        Ok(latest) => json_response(&LockList::new(&latest, state.unlocker.is_none())),
+        Err(_) => Err(Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
-            "The console stops",
+            "The console is shutting down",
             "start it again",
         )),
     }
 }
 
-/// The same as it changes, as events named `locks`.
-async fn events(From(state): From<State>, Query(asked): Query<Asked>) -> Result<impl IntoResponse, Refusal> {
-    let mut seen = state.views.watch(asked.pattern(&state)?)?;
-    seen.mark_changed();
-    let read_only = state.freeing.is_none();
-    let events = stream::unfold((seen, state.stop), move |(mut seen, stop)| async move {
+/// `GET /api/locks/events`: the locks after each change, as server-sent events named `locks`.
+fn events(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
+    let mut latest = subscribe(state, uri)?;
+    latest.mark_changed();
+    let read_only = state.unlocker.is_none();
+    let events = stream::unfold((latest, state.stop.clone()), move |(mut latest, stop)| async move {
         loop {
-            // Ends with the console, so that an open page does not keep it from stopping.
-            stop.run_until_cancelled(seen.changed()).await?.ok()?;
-            let shown = {
-                let seen = seen.borrow_and_update();
-                if seen.view.is_none() && seen.trouble.is_none() {
+            // End the stream on shutdown, so that an open page does not delay the exit.
+            stop.run_until_cancelled(latest.changed()).await?.ok()?;
+            let list = {
+                let latest = latest.borrow_and_update();
+                if latest.snapshot.is_none() && latest.error.is_none() {
                     continue;
                 }
-                Shown::new(&seen, read_only)
+                LockList::new(&latest, read_only)
             };
-            let event = Event::default().event("locks").json_data(shown).ok()?;
-            return Some((Ok::<_, Infallible>(event), (seen, stop)));
+            let event = Event::default().event("locks").data(to_json(&list).ok()?);
+            return Some((Ok::<_, Infallible>(event), (latest, stop)));
         }
     });
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(STILL_HERE)))
+    Ok(Sse::new(events)
+        .keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL))
+        .into_response())
 }
 
-/// Frees a lock by force.
-async fn unlock(
-    From(state): From<State>,
-    Extension(Peer(peer)): Extension<Peer>,
-    headers: HeaderMap,
-    wish: Result<Json<Wish>, JsonRejection>,
-) -> Result<Json<Freed>, Refusal> {
-    state.page_token.check(&headers)?;
+/// `POST /api/unlock`: force-unlocks a lock.
+async fn unlock(state: Arc<ConsoleState>, mut request: Request) -> Result<Response, Problem> {
+    let peer = request.extensions().get().copied();
+    let Peer(peer) = peer.ok_or_else(|| Problem::internal("the client's address is unknown"))?;
+    let headers = request.headers().clone();
+    // Read the body even if the request is refused. Closing a connection with unread data could lose the response.
+    DefaultBodyLimit::max(MAX_BODY_BYTES).apply(&mut request);
+    let body = Json::<UnlockRequest>::from_request(request, &()).await;
+    state.csrf_token.check(&headers)?;
     if !headers.contains_key(header::ORIGIN) {
-        let detail = "only the console's own page can do that, and browsers say where it is from";
-        return Err(Refusal::new(StatusCode::FORBIDDEN, "The origin is missing", detail));
-    }
-    let Some(freeing) = state.freeing.clone() else {
-        let detail = "it was started with --read-only";
-        return Err(Refusal::new(
+        let detail = "force unlock is allowed only from the console's page in a browser";
+        return Err(Problem::new(
             StatusCode::FORBIDDEN,
-            "Nothing can be freed from this console",
+            "The Origin header is missing",
             detail,
         ));
+    }
+    let Some(unlocker) = state.unlocker.clone() else {
+        let detail = "the console was started with --read-only";
+        return Err(Problem::new(StatusCode::FORBIDDEN, "Force unlock is disabled", detail));
     };
-    let Json(wish) = wish
-        .map_err(|rejection| Refusal::new(rejection.status(), "The request cannot be used", rejection.body_text()))?;
-    // Carried through even if the page goes away: what is done is recorded.
-    let work = tokio::spawn(async move { freeing.free(&state, peer, &wish).await });
-    let freed = work.await.map_err(|_| {
-        let detail = "whether something was freed is not known; look again";
-        Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "The console is at fault", detail)
-    })??;
-    Ok(Json(freed))
+    let Json(body) =
+        body.map_err(|rejection| Problem::new(rejection.status(), "Invalid request", rejection.body_text()))?;
+    // A separate task completes the unlock and its audit record even if the client disconnects.
+    let (sender, result) = oneshot::channel();
+    spawn(async move { drop(sender.send(unlocker.force_unlock(&state, peer, &body).await)) });
+    let unknown = |_| Problem::internal("the lock may or may not have been released; check its state");
+    json_response(&result.await.map_err(unknown)??)
 }

@@ -1,8 +1,6 @@
-//! The page and its files, all from inside the program.
+//! The page and its static files, compiled into the program.
 
-use super::refusal::Refusal;
-use axum::extract::Path;
-use axum::http::{StatusCode, header};
+use axum::http::header;
 use axum::response::{IntoResponse, Response};
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -20,24 +18,18 @@ const FILES: [(&str, &str, &str); 5] = [
     ("paper.css", STYLE, include_str!("../../assets/paper.css")),
 ];
 
-/// One of the page's files.
-pub(super) async fn asset(Path(name): Path<String>) -> Response {
-    file(&name)
-}
-
-pub(super) fn file(name: &str) -> Response {
-    match FILES.iter().find(|(known, ..)| *known == name) {
-        // Asked for again each time: a new version of the program must not meet an old script.
-        Some((_, kind, text)) => (
-            [(header::CONTENT_TYPE, *kind), (header::CACHE_CONTROL, "no-cache")],
-            *text,
-        )
-            .into_response(),
-        None => Refusal::new(
-            StatusCode::NOT_FOUND,
-            "There is nothing here",
-            "the page has no such file",
-        )
-        .into_response(),
-    }
+/// The static file at a URL path, if there is one.
+pub(super) fn file(path: &str) -> Option<Response> {
+    let name = if path == "/" {
+        "page.html"
+    } else {
+        path.strip_prefix("/assets/")?
+    };
+    let (_, content_type, content) = FILES.into_iter().find(|(known, ..)| *known == name)?;
+    // `no-cache` keeps browsers from running an old script against a new version of the program.
+    let headers = [
+        (header::CONTENT_TYPE, content_type),
+        (header::CACHE_CONTROL, "no-cache"),
+    ];
+    Some((headers, content).into_response())
 }

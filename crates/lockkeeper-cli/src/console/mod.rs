@@ -1,32 +1,33 @@
-//! The page for operators: every lock and synchronizer that matches a pattern, as it changes, and a way to free one by force.
+//! The web console: shows locks and synchronizers live, and lets operators force-unlock them.
 //!
-//! - `access`: who may ask: the right host, our own page, and who knows the password
-//! - `api`: what the page asks
-//! - `assets`: the page itself, all from inside the program
-//! - `encryption`: TLS for the page
-//! - `freeing`: what it takes to free a lock by force, and the record of it
-//! - `page_token`: which requests come from a page of ours
-//! - `refusal`: answers that are none
-//! - `views`: one observation for all who watch the same pattern
+//! - `access`: checks of the host, the origin and the password
+//! - `api`: the HTTP endpoints
+//! - `assets`: the page and its static files
+//! - `csrf`: protection against cross-site request forgery
+//! - `pollers`: one poller per pattern, shared by all open pages
+//! - `problem`: error responses
+//! - `tls`: the TLS handshake
+//! - `unlock`: force unlock and its audit log
 
 mod access;
 mod api;
 mod assets;
-mod encryption;
-mod freeing;
-mod page_token;
-mod refusal;
-mod views;
+mod csrf;
+mod pollers;
+mod problem;
+#[cfg(feature = "tls")]
+mod tls;
+mod unlock;
 
 use self::access::Access;
-use self::encryption::Encryption;
-use self::freeing::Freeing;
-use self::page_token::PageToken;
-use self::views::Views;
+use self::csrf::CsrfToken;
+use self::pollers::Pollers;
+use self::unlock::Unlocker;
 use crate::arguments::{CONSOLE_TOKEN_VARIABLE, ConsoleArguments, ServerError};
 use crate::exit::Exit;
+use crate::runtime::spawn;
 use lockkeeper::Keeper;
-use lockkeeper_http::{GracefulShutdown, Hosts, Limits, serve, serve_over};
+use lockkeeper_http::{Handshake, Hosts, Limits, serve, serve_over};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -35,49 +36,49 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// For the answers that are under way at the end.
-const LAST_WORDS: Duration = Duration::from_secs(2);
-/// Connections at the same time: a page has two or three.
-const CONNECTIONS: usize = 128;
-/// A secret that people choose is no shorter than this.
-const SHORTEST_SECRET: usize = 12;
+/// How long the shutdown waits for responses in flight, and then for the keeper.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of open connections. One page uses two or three.
+const MAX_CONNECTIONS: usize = 128;
+/// Minimum length of a password or token that the user chooses.
+const MIN_SECRET_LENGTH: usize = 12;
 
-/// Why there is no console.
+/// The console could not start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConsoleError {
-    /// The port is not to be had.
+    /// The listening address is unavailable.
     #[error("cannot listen on {address}: {problem}; choose another with --listen")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The I/O error.
         problem: std::io::Error,
     },
-    /// The certificate or its key.
+    /// The certificate or its key is unusable.
     #[error("cannot use {}: {problem}", path.display())]
     Certificate {
         /// The file.
         path: PathBuf,
-        /// What is the matter with it.
+        /// Why the file is unusable.
         problem: String,
     },
-    /// The password file.
+    /// The password file is unusable.
     #[error(transparent)]
     Password(#[from] ServerError),
-    /// A password or token that can be guessed.
-    #[error("{0} is shorter than {SHORTEST_SECRET} characters")]
+    /// The password or token is too short.
+    #[error("{0} is shorter than {MIN_SECRET_LENGTH} characters")]
     Short(&'static str),
-    /// The server of the locks.
+    /// The lock server failed, or the pattern is invalid.
     #[error(transparent)]
     Locks(#[from] lockkeeper::Error),
-    /// The system.
-    #[error("the system refused: {0}")]
+    /// A system call failed.
+    #[error("system error: {0}")]
     System(#[from] std::io::Error),
 }
 
 impl ConsoleError {
-    /// The exit code for it.
+    /// The exit code for this error.
     #[must_use]
     pub fn exit(&self) -> Exit {
         match self {
@@ -87,86 +88,89 @@ impl ConsoleError {
     }
 }
 
-/// What the handlers share.
-#[derive(Clone, Debug)]
-struct State {
+/// The state that all requests share.
+struct ConsoleState {
     keeper: Keeper,
     /// The server's address, without a password.
-    url: Arc<str>,
-    pattern: Arc<str>,
-    views: Views,
-    access: Arc<Access>,
-    page_token: Arc<PageToken>,
-    /// `None` if nothing can be freed here.
-    freeing: Option<Arc<Freeing>>,
+    url: String,
+    pattern: String,
+    pollers: Pollers,
+    access: Access,
+    csrf_token: CsrfToken,
+    /// `None` with `--read-only`.
+    unlocker: Option<Arc<Unlocker>>,
     stop: CancellationToken,
 }
 
-/// A page that is served.
+/// A running console.
 #[derive(Debug)]
 pub struct Console {
     address: String,
     new_token: Option<String>,
     stop: CancellationToken,
-    serving: JoinHandle<GracefulShutdown>,
+    serving: JoinHandle<()>,
     keeper: Keeper,
 }
 
 impl Console {
-    /// Starts to serve. When this returns, the page is there.
+    /// Starts the console. It accepts connections when this returns.
     ///
     /// # Errors
     ///
-    /// If the port, the password or the certificate cannot be used, or the pattern is none.
+    /// The address, the password, the token, the certificate or the pattern is unusable.
     pub async fn start(arguments: &ConsoleArguments, url: String, keeper: Keeper) -> Result<Self, ConsoleError> {
         let password = arguments.password()?;
         if password
             .as_ref()
-            .is_some_and(|password| password.reveal().len() < SHORTEST_SECRET)
+            .is_some_and(|password| password.reveal().len() < MIN_SECRET_LENGTH)
         {
-            return Err(ConsoleError::Short("the page's password"));
+            return Err(ConsoleError::Short("the console's password"));
         }
         let chosen = std::env::var(CONSOLE_TOKEN_VARIABLE)
             .ok()
             .filter(|token| !token.is_empty());
-        if chosen.as_ref().is_some_and(|token| token.len() < SHORTEST_SECRET) {
+        if chosen.as_ref().is_some_and(|token| token.len() < MIN_SECRET_LENGTH) {
             return Err(ConsoleError::Short(CONSOLE_TOKEN_VARIABLE));
         }
         keeper.scan(&arguments.pattern)?;
-        let encryption = Encryption::read(arguments.tls_cert.as_deref(), arguments.tls_key.as_deref())?;
-        let is_encrypted = encryption.is_some();
+        // In a build without TLS, the argument check has already refused these options.
+        let handshake: Option<Handshake> = match (&arguments.tls_cert, &arguments.tls_key) {
+            #[cfg(feature = "tls")]
+            (Some(certificate), Some(key)) => Some(tls::handshake(certificate, key)?),
+            _ => None,
+        };
+        let is_encrypted = handshake.is_some();
         let listener = TcpListener::bind(arguments.listen).await;
         let listener = listener.map_err(|problem| ConsoleError::Listen {
             address: arguments.listen,
             problem,
         })?;
         let address = listener.local_addr()?;
-        let new_token = (chosen.is_none() && !arguments.read_only).then(page_token::random_text);
+        let new_token = (chosen.is_none() && !arguments.read_only).then(csrf::random_token);
         let token = chosen.or_else(|| new_token.clone());
         let stop = CancellationToken::new();
-        let state = State {
-            views: Views::new(&keeper, arguments.limit, arguments.every, &stop),
+        let state = ConsoleState {
+            pollers: Pollers::new(&keeper, arguments.limit, arguments.every, &stop),
             keeper: keeper.clone(),
-            url: url.into(),
-            pattern: arguments.pattern.as_str().into(),
-            access: Arc::new(Access::new(
-                Hosts::new(address, &arguments.hosts),
-                password,
-                is_encrypted,
-            )),
-            page_token: Arc::new(PageToken::new()),
-            freeing: token
+            url,
+            pattern: arguments.pattern.clone(),
+            access: Access::new(Hosts::new(address, &arguments.hosts), password, is_encrypted),
+            csrf_token: CsrfToken::new(),
+            unlocker: token
                 .filter(|_| !arguments.read_only)
-                .map(|token| Arc::new(Freeing::new(token))),
+                .map(|token| Arc::new(Unlocker::new(token))),
             stop: stop.clone(),
         };
-        let (router, limits, until) = (api::router(state), Limits::new(CONNECTIONS), stop.clone());
-        let serving = match encryption {
-            Some(encryption) => tokio::spawn(async move {
-                serve_over(|stream| encryption.accept(stream), listener, router, limits, until).await
-            }),
-            None => tokio::spawn(serve(listener, router, limits, until)),
+        let (router, limits) = (api::router(Arc::new(state)), Limits::new(MAX_CONNECTIONS));
+        let accepting = match handshake {
+            Some(handshake) => serve_over(handshake, listener, router, limits, stop.clone()),
+            None => serve(listener, router, limits, stop.clone()),
         };
+        let serving = spawn(async {
+            let connections = accepting.await;
+            // Connections that are still open after the timeout are closed when the process exits.
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, connections.shutdown()).await;
+        });
         let scheme = if is_encrypted { "https" } else { "http" };
         Ok(Self {
             address: format!("{scheme}://{address}/"),
@@ -177,25 +181,22 @@ impl Console {
         })
     }
 
-    /// Where the page is.
+    /// The URL of the page.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// The token that frees locks by force, if a new one was made.
+    /// The force-unlock token, if the console generated one.
     #[must_use]
     pub fn new_token(&self) -> Option<&str> {
         self.new_token.as_deref()
     }
 
-    /// Ends it: nobody is accepted any more, and answers that are under way have a moment.
+    /// Stops accepting connections, and briefly waits for the responses in flight.
     pub async fn stop(self) {
         self.stop.cancel();
-        if let Ok(graceful) = self.serving.await {
-            // Whoever still reads then is cut off with the process.
-            let _ = tokio::time::timeout(LAST_WORDS, graceful.shutdown()).await;
-        }
-        self.keeper.close_within(LAST_WORDS).await;
+        let _ = self.serving.await;
+        self.keeper.close_within(SHUTDOWN_TIMEOUT).await;
     }
 }

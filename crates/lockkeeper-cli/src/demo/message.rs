@@ -1,28 +1,28 @@
-//! What the processes of a sale say to each other: one line of JSON each, over the child's standard input and output.
+//! The messages between the demo and its workers: lines of JSON on the worker's standard input and output.
 
+use super::error::DemoError;
 use super::plan::Plan;
 use super::tally::Tally;
-use super::trouble::Trouble;
 use serde::{Deserialize, Serialize};
 
-/// To a child.
+/// A message to a worker.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Order {
-    /// First: what to do. The child connects and says that it is ready.
+pub(super) enum ToWorker {
+    /// The first message. The worker connects and replies with `Ready`.
     Prepare(Plan),
-    /// Then, when all are ready: let the buyers in.
+    /// Starts the buyers. It is sent when all workers are ready.
     Begin,
 }
 
-/// From a child.
+/// A message from a worker.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum News {
-    /// Connected, waiting for the word.
+pub(super) enum FromWorker {
+    /// The worker is connected and waits for `Begin`.
     Ready,
-    /// So many requests have ended.
+    /// The number of requests completed so far.
     Done(u64),
-    /// All have, with this result. Nothing follows.
+    /// All requests are complete. This is the last message.
     Finished(Tally),
-    /// It went wrong. Nothing follows.
-    Failed(Trouble),
+    /// The worker failed. This is the last message.
+    Failed(DemoError),
 }

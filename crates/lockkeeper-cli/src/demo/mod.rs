@@ -1,62 +1,60 @@
 //! `lockkeeper demo`: sells a stock of tickets to many buyers at once, once for each strategy.
 //!
-//! A purchase reads the stored count of tickets, thinks for a millisecond, and writes the count less one. All
-//! strategies do just that, with the same time to think; they differ in how they keep the buyers apart
-//! (see `strategy`).
+//! A purchase reads the number of tickets, works for a millisecond, and writes the number minus one. The strategies
+//! differ only in how they synchronize the buyers.
 //!
-//! ```text
-//! mod      the command                     sale     one strategy's sale
-//! buyers   all buyers of one process       customer one of them         strategy  how they buy
-//! stock    the stored count: in memory, or a hash on a server
-//! crew     child processes                 worker   this program as one  message   what they say
-//! tally    what came of it
-//! ```
+//! - `sale`: runs one strategy's sale
+//! - `shop`, `buyer`: all buyers of one process, and the state of one buyer
+//! - `strategy`: the four ways to buy
+//! - `stock`: the number of tickets, in memory or in a hash on a server
+//! - `pool`, `worker`, `message`: worker processes and their protocol
+//! - `tally`: counts the results
 //!
-//! The figures:
+//! The reported figures:
 //!
-//! - **sold**: purchases whose buyer was told "yours".
-//! - **oversold**: those beyond the stock.
-//! - **lost updates**: sold, less what the stored count went down by. Each is a write that another one undid.
-//! - **wait**: from a buyer's first wish to the beginning of the reading that decided the purchase.
-//! - **round trips per sale**: everything that was sent to the server (with none: steps of the embedded engine and
-//!   of the stock in memory), for the lock and for the stock, refused purchases included, by tickets sold.
-//! - **seconds**: from the first buyer's entry to the last one's leaving; starting and connecting do not count.
+//! - **sold**: purchases that were confirmed to the buyer.
+//! - **oversold**: tickets sold beyond the initial stock.
+//! - **lost updates**: tickets sold, minus the decrease of the stored number. Each is an overwritten write.
+//! - **wait**: the time from the start of a purchase until the read that decided it.
+//! - **round trips per sale**: all requests for the lock and the stock, including those of refused purchases, divided
+//!   by the tickets sold. Without a server, each step of the embedded engine or of the stock counts as a request.
+//! - **seconds**: the time from the first buyer's start to the last buyer's end, without startup and connecting.
 
-mod buyers;
-mod crew;
-mod customer;
+mod backoff;
+mod buyer;
+mod error;
 mod message;
-mod patience;
 mod plan;
+mod pool;
 mod progress;
 mod sale;
+mod shop;
 mod stock;
 mod strategy;
 mod tally;
-mod trouble;
 mod worker;
 
 use crate::arguments::{DemoArguments, Server, Strategy};
-use crate::commands::complain;
+use crate::commands::print_error;
 use crate::exit::Exit;
 use crate::output::{Paint, write_sale_line, write_sales};
+use crate::runtime::block_on;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-/// The hidden word that makes this program a child of the demo.
-const BUYERS: &str = "__buyers";
+/// The hidden subcommand that runs this program as a worker.
+const WORKER_SUBCOMMAND: &str = "__buyers";
 
-/// Plays the part of a child process of the demo, if the command line says that this process is one. To be called
-/// first in `main`.
+/// Runs as a demo worker if the command line asks for it. Call this first in `main`.
 #[must_use]
 pub fn helper() -> Option<ExitCode> {
     let part = std::env::args_os().nth(1)?;
-    (part == BUYERS).then(worker::live)
+    (part == WORKER_SUBCOMMAND).then(worker::main)
 }
 
 /// Runs the demo and prints its table, or one line of JSON after each sale.
 ///
-/// Fails if a strategy that promises to keep buyers apart has sold a ticket twice or forgotten a sale.
+/// Fails if any strategy other than `none` oversold or lost an update.
 #[must_use]
 pub fn run(arguments: &DemoArguments) -> Exit {
     let server = arguments
@@ -66,22 +64,22 @@ pub fn run(arguments: &DemoArguments) -> Exit {
     let server = match server.transpose() {
         Ok(server) => server,
         Err(problem) => {
-            complain(problem);
+            print_error(problem);
             return Exit::Usage;
         }
     };
     if arguments.processes > 1 && server.is_none() {
-        complain("--processes needs --redis: the embedded engine lives inside one process");
+        print_error("--processes needs --redis: the embedded engine lives inside one process");
         return Exit::Usage;
     }
     let runtime = match runtime() {
         Ok(runtime) => runtime,
         Err(problem) => {
-            complain(problem);
+            print_error(problem);
             return Exit::Failure;
         }
     };
-    runtime.block_on(sell_all(arguments, server.as_ref()))
+    block_on(&runtime, sell_all(arguments, server.as_ref()))
 }
 
 fn runtime() -> io::Result<tokio::runtime::Runtime> {
@@ -95,10 +93,10 @@ async fn sell_all(arguments: &DemoArguments, server: Option<&Server>) -> Exit {
         match sale::sell(arguments, server, strategy).await {
             Ok(sold) => {
                 for note in sold.notes {
-                    complain(note);
+                    print_error(note);
                 }
                 if strategy != Strategy::None && sold.report.went_wrong() {
-                    complain(format_args!("{} did not keep the buyers apart", strategy.name()));
+                    print_error(format_args!("{} oversold tickets or lost updates", strategy.name()));
                     exit = Exit::Failure;
                 }
                 let lines = &mut io::stdout().lock();
@@ -111,9 +109,9 @@ async fn sell_all(arguments: &DemoArguments, server: Option<&Server>) -> Exit {
                 }
                 reports.push(sold.report);
             }
-            Err(trouble) => {
-                complain(format_args!("{}: {trouble}", strategy.name()));
-                exit = trouble.exit();
+            Err(error) => {
+                print_error(format_args!("{}: {error}", strategy.name()));
+                exit = error.exit();
                 break;
             }
         }

@@ -1,22 +1,22 @@
-//! Who does what: one plan for each process.
+//! Divides a sale among processes.
 
 use crate::arguments::Strategy;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-/// What one process has to do. Travels to a child as a line of JSON; the password goes by the environment.
+/// One process's share of a sale. A worker receives it as JSON, and gets the password from its environment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Plan {
-    /// The server's address, without a password; none for the embedded engine.
+    /// The server's URL without the password, or `None` for the embedded engine.
     pub(super) server: Option<String>,
-    /// Begins every key of this sale.
+    /// The prefix of all keys of this sale.
     pub(super) prefix: String,
     strategy: String,
     /// The process's number.
     pub(super) process: u64,
-    /// Buyers at the same time.
+    /// The number of concurrent buyers.
     pub(super) buyers: u64,
-    /// Purchases to try, by all buyers together.
+    /// The number of purchase attempts, across all buyers.
     pub(super) requests: u64,
 }
 
@@ -38,7 +38,7 @@ impl Plan {
         Strategy::from_str(&self.strategy, false).ok()
     }
 
-    /// The sale shared among processes as evenly as it goes; fewer if there is not a buyer and a request for each.
+    /// Divides the sale evenly. Uses fewer processes if one would otherwise have no buyer or no request.
     pub(super) fn share(&self, processes: u64) -> Vec<Self> {
         let processes = processes.min(self.buyers).min(self.requests).max(1);
         let part = |whole: u64, number: u64| whole / processes + u64::from(number < whole % processes);
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_survives_the_way_to_a_child() {
+    fn a_plan_survives_serialization() {
         let text = serde_json::to_string(&plan(1, 2)).expect("text");
         let back: Plan = serde_json::from_str(&text).expect("a plan");
         assert_eq!((back.strategy(), &back), (Some(Strategy::Spin), &plan(1, 2)));

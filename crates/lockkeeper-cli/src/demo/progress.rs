@@ -1,4 +1,4 @@
-//! A bar while a sale goes on; on a terminal only.
+//! The progress bar of a sale, shown only on a terminal.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::{self, IsTerminal};
@@ -30,7 +30,7 @@ impl Progress {
 }
 
 impl Drop for Progress {
-    /// The table follows: it must not share a line with a bar.
+    /// Clears the bar, so that the result table starts on an empty line.
     fn drop(&mut self) {
         self.0.finish_and_clear();
     }

@@ -1,44 +1,50 @@
-//! One strategy's sale from the first ticket to the report.
+//! Runs one strategy's sale and builds its report.
 
-use super::buyers::{Shop, mutex_name};
-use super::crew::Crew;
+use super::error::DemoError;
 use super::plan::Plan;
+use super::pool::WorkerPool;
 use super::progress::Progress;
+use super::shop::{Shop, mutex_name};
 use super::stock::{EmbeddedStock, RedisStock};
 use super::tally::Tally;
-use super::trouble::Trouble;
 use crate::arguments::{DemoArguments, Server, Strategy};
-use crate::commands::complain;
+use crate::commands::print_error;
 use crate::output::SaleReport;
+use crate::runtime::spawn;
+use futures_util::future::LocalBoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-const SHOW_EVERY: Duration = Duration::from_millis(100);
-/// Well within the life of the keys.
-const KEEP_EVERY: Duration = Duration::from_secs(60);
-/// How long the end of a sale waits for a server that does not answer: the keys expire by themselves.
-const TIDYING: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the stock's expiry is extended. It is much shorter than the key's lifetime.
+const EXTEND_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+/// Timeout for deleting the keys after a sale. If that fails, they expire.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A report, and what it has no column for.
+/// A sale's report, and warnings that the table has no column for.
 #[derive(Debug)]
-pub(super) struct Sold {
+pub(super) struct SaleResult {
     pub(super) report: SaleReport,
     pub(super) notes: Vec<String>,
 }
 
 /// Sells the stock once.
-pub(super) async fn sell(wanted: &DemoArguments, server: Option<&Server>, strategy: Strategy) -> Result<Sold, Trouble> {
+pub(super) async fn sell(
+    arguments: &DemoArguments,
+    server: Option<&Server>,
+    strategy: Strategy,
+) -> Result<SaleResult, DemoError> {
     let plan = Plan::new(
         server.map(|server| server.url.clone()),
         format!("lockkeeper-demo:{:016x}", fastrand::u64(..)),
         strategy,
-        wanted.buyers.into(),
-        wanted.requests,
+        arguments.buyers.into(),
+        arguments.requests,
     );
-    let progress = Progress::new(strategy.name(), wanted.requests);
-    let sale = Sale {
-        wanted,
+    let progress = Progress::new(strategy.name(), arguments.requests);
+    let sale = SaleRunner {
+        arguments,
         strategy,
         progress,
     };
@@ -48,88 +54,91 @@ pub(super) async fn sell(wanted: &DemoArguments, server: Option<&Server>, strate
     }
 }
 
-struct Sale<'a> {
-    wanted: &'a DemoArguments,
+struct SaleRunner<'a> {
+    arguments: &'a DemoArguments,
     strategy: Strategy,
     progress: Progress,
 }
 
-impl Sale<'_> {
-    async fn embedded(&self, plan: Plan) -> Result<Sold, Trouble> {
-        let stock = EmbeddedStock::new(self.wanted.stock);
+impl SaleRunner<'_> {
+    async fn embedded(&self, plan: Plan) -> Result<SaleResult, DemoError> {
+        let stock = EmbeddedStock::new(self.arguments.stock);
         let shop = Shop::embedded(plan, stock.clone())?;
         let done = Arc::new(AtomicU64::new(0));
-        let (tally, time) = self.watch(shop.serve(Arc::clone(&done)), &done, None).await?;
+        let (tally, time) = self.watch(Box::pin(shop.serve(Arc::clone(&done))), &done, None).await?;
         Ok(self.result(&tally, stock.left(), time))
     }
 
-    async fn on_server(&self, plan: Plan, server: &Server) -> Result<Sold, Trouble> {
+    async fn on_server(&self, plan: Plan, server: &Server) -> Result<SaleResult, DemoError> {
         let stock = RedisStock::new(server, &plan.prefix)?;
-        // A server that is not there is told at once; only one that goes away later is waited for.
-        stock.greet().await?;
-        // What Lockkeeper remembers of the mutex for some minutes.
+        // Fail at once if the server is down at the start. Only later outages are retried.
+        stock.check_connection().await?;
+        // The mutex's helper keys, which would otherwise remain for several minutes.
         let records = ["token", "yield"].map(|record| format!("lockkeeper_{record}:{{{}}}", mutex_name(&plan.prefix)));
         let sold = self.on_stock(plan, server, &stock).await;
-        let removed = tokio::time::timeout(TIDYING, stock.remove(&records)).await;
+        let removed = tokio::time::timeout(CLEANUP_TIMEOUT, stock.remove(&records)).await;
         if !matches!(removed, Ok(Ok(()))) {
-            complain("the keys of the sale could not be removed; they expire within 15 minutes");
+            print_error("the keys of the sale could not be removed; they expire within 15 minutes");
         }
         sold
     }
 
-    async fn on_stock(&self, plan: Plan, server: &Server, stock: &RedisStock) -> Result<Sold, Trouble> {
-        stock.fill(self.wanted.stock).await?;
+    async fn on_stock(&self, plan: Plan, server: &Server, stock: &RedisStock) -> Result<SaleResult, DemoError> {
+        stock.fill(self.arguments.stock).await?;
         let done = Arc::new(AtomicU64::new(0));
-        let (tally, time) = if self.wanted.processes > 1 {
-            let crew = Crew::gather(plan.share(self.wanted.processes.into()), server).await?;
-            self.watch(crew.work(Arc::clone(&done)), &done, Some(stock)).await?
+        let (tally, time) = if self.arguments.processes > 1 {
+            let pool = WorkerPool::start(plan.share(self.arguments.processes.into()), server).await?;
+            self.watch(Box::pin(pool.work(Arc::clone(&done))), &done, Some(stock))
+                .await?
         } else {
             let shop = Shop::connect(plan, server).await?;
-            self.watch(shop.serve(Arc::clone(&done)), &done, Some(stock)).await?
+            self.watch(Box::pin(shop.serve(Arc::clone(&done))), &done, Some(stock))
+                .await?
         };
         Ok(self.result(&tally, stock.left().await?, time))
     }
 
-    /// Shows how the work gets on, and keeps the stock's key alive meanwhile.
+    /// Runs `work` while it updates the progress bar and extends the stock's expiry.
     async fn watch(
         &self,
-        work: impl Future<Output = Result<Tally, Trouble>>,
+        mut work: LocalBoxFuture<'_, Result<Tally, DemoError>>,
         done: &AtomicU64,
         stock: Option<&RedisStock>,
-    ) -> Result<(Tally, Duration), Trouble> {
+    ) -> Result<(Tally, Duration), DemoError> {
         let start = Instant::now();
-        let mut work = std::pin::pin!(work);
-        let mut show = tokio::time::interval(SHOW_EVERY);
+        let mut show = tokio::time::interval(PROGRESS_INTERVAL);
         let mut kept = Instant::now();
         loop {
             tokio::select! {
                 tally = &mut work => return Ok((tally?, start.elapsed())),
-                _ = tokio::signal::ctrl_c() => return Err(Trouble::Interrupted),
+                _ = tokio::signal::ctrl_c() => return Err(DemoError::Interrupted),
                 _ = show.tick() => self.progress.show(done.load(Ordering::Relaxed)),
             }
             if let Some(stock) = stock
-                && kept.elapsed() > KEEP_EVERY
+                && kept.elapsed() > EXTEND_EXPIRY_INTERVAL
             {
                 kept = Instant::now();
                 let stock = stock.clone();
-                // The buyers notice trouble with the server themselves.
-                tokio::spawn(async move { stock.keep().await });
+                // The buyers report server errors, so this result can be ignored.
+                spawn(async move { drop(stock.extend_expiry().await) });
             }
         }
     }
 
-    fn result(&self, tally: &Tally, left: u64, time: Duration) -> Sold {
+    fn result(&self, tally: &Tally, left: u64, time: Duration) -> SaleResult {
         let name = self.strategy.name();
-        let report = tally.report(self.strategy, self.wanted.stock, self.wanted.requests, left, time);
+        let report = tally.report(self.strategy, self.arguments.stock, self.arguments.requests, left, time);
         let mut notes = Vec::new();
         if tally.gave_up > 0 {
             let count = tally.gave_up;
-            notes.push(format!("{name}: {count} requests never got their turn and gave up"));
+            notes.push(format!("{name}: {count} requests gave up because of contention"));
         }
-        let missing = self.wanted.stock.saturating_sub(left).saturating_sub(tally.sold);
+        let missing = self.arguments.stock.saturating_sub(left).saturating_sub(tally.sold);
         if missing > 0 {
-            notes.push(format!("{name}: {missing} tickets left the stock and reached no buyer"));
+            notes.push(format!(
+                "{name}: {missing} tickets were deducted from the stock but not confirmed to a buyer"
+            ));
         }
-        Sold { report, notes }
+        SaleResult { report, notes }
     }
 }

@@ -1,4 +1,4 @@
-//! What came of the purchases, and the report made of it.
+//! Counts the outcomes of purchases and builds the report.
 
 use crate::arguments::Strategy;
 use crate::output::SaleReport;
@@ -6,10 +6,10 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// An hour: longer waits count as this.
-const LONGEST_WAIT_US: u64 = 3_600_000_000;
+/// The histogram's upper bound, one hour. Longer waits are clamped to it.
+const MAX_WAIT_US: u64 = 3_600_000_000;
 
-/// Waits in microseconds, to three digits. Travels as pairs of value and count.
+/// A histogram of waits in microseconds, with three significant digits. Serialized as pairs of value and count.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "Vec<(u64, u64)>", into = "Vec<(u64, u64)>")]
 struct Waits(Histogram<u64>);
@@ -17,7 +17,7 @@ struct Waits(Histogram<u64>);
 impl Default for Waits {
     fn default() -> Self {
         // The bounds are constants that the histogram accepts.
-        Self(Histogram::new_with_bounds(1, LONGEST_WAIT_US, 3).expect("constant bounds"))
+        Self(Histogram::new_with_bounds(1, MAX_WAIT_US, 3).expect("constant bounds"))
     }
 }
 
@@ -42,21 +42,21 @@ impl From<Waits> for Vec<(u64, u64)> {
 
 /// How a purchase ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
-    /// The buyer was told "yours".
+pub(super) enum PurchaseOutcome {
+    /// The buyer got a ticket.
     Sold,
-    /// The buyer was told "sold out".
+    /// No tickets were left.
     SoldOut,
-    /// The buyer never got a turn within the bounds of the strategy.
+    /// The buyer reached the strategy's limit on time or attempts.
     GaveUp,
 }
 
-/// What came of some purchases.
+/// The combined results of several purchases.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Tally {
-    /// Sales that buyers were told of.
+    /// Sales that were confirmed to a buyer.
     pub(super) sold: u64,
-    /// Requests that never got a turn.
+    /// Requests that gave up.
     pub(super) gave_up: u64,
     /// Requests to the server, or steps of the embedded engine and its stock.
     pub(super) round_trips: u64,
@@ -64,27 +64,27 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// Counts one purchase, and how long the buyer waited for the turn in which it was decided.
-    pub(super) fn count(&mut self, outcome: Outcome, waited: Duration) {
+    /// Counts one purchase and its wait.
+    pub(super) fn count(&mut self, outcome: PurchaseOutcome, waited: Duration) {
         match outcome {
-            Outcome::Sold => self.sold += 1,
-            Outcome::GaveUp => self.gave_up += 1,
-            Outcome::SoldOut => {}
+            PurchaseOutcome::Sold => self.sold += 1,
+            PurchaseOutcome::GaveUp => self.gave_up += 1,
+            PurchaseOutcome::SoldOut => {}
         }
         let waited = u64::try_from(waited.as_micros()).unwrap_or(u64::MAX);
         self.waits.0.saturating_record(waited);
     }
 
-    /// Takes another tally in.
+    /// Adds another tally to this one.
     pub(super) fn add(&mut self, other: &Self) {
         self.sold += other.sold;
         self.gave_up += other.gave_up;
         self.round_trips += other.round_trips;
-        // Both have the same bounds, the only thing that can be wrong here.
+        // This cannot panic, because both histograms have the same bounds.
         self.waits.0 += &other.waits.0;
     }
 
-    /// The report, from what buyers were told and what the stock says in the end.
+    /// Builds the report from this tally and the number of tickets `left` in the stock.
     #[allow(clippy::cast_precision_loss)] // Counts of a demo are far below 2^53.
     pub(super) fn report(
         &self,
@@ -118,15 +118,15 @@ mod tests {
     fn tally(sold: u64) -> Tally {
         let mut tally = Tally::default();
         for number in 1..=sold {
-            tally.count(Outcome::Sold, Duration::from_micros(number * 10));
+            tally.count(PurchaseOutcome::Sold, Duration::from_micros(number * 10));
         }
-        tally.count(Outcome::SoldOut, Duration::ZERO);
+        tally.count(PurchaseOutcome::SoldOut, Duration::ZERO);
         tally.round_trips = 2 * sold;
         tally
     }
 
     #[test]
-    fn oversold_is_beyond_the_stock_and_lost_is_what_the_stock_never_felt() {
+    fn oversold_tickets_and_lost_updates_are_counted() {
         let report = |sold, left| {
             let report = tally(sold).report(Strategy::None, 100, 300, left, Duration::from_secs(2));
             (report.sold, report.oversold, report.lost_updates)
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn tallies_merge_after_a_journey_as_if_counted_in_one_place() {
+    fn deserialized_tallies_add_up() {
         let travelled: Tally =
             serde_json::from_str(&serde_json::to_string(&tally(40)).expect("text")).expect("a tally");
         let mut whole = tally(60);

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::io::{self, IsTerminal};
 
-/// Whether to colour a stream. `NO_COLOR` counts unless it is empty, as no-color.org has it.
+/// Whether to colour a stream. A non-empty `NO_COLOR` disables colour, as no-color.org specifies.
 #[must_use]
 pub fn colour_wanted(is_terminal: bool) -> bool {
     let variable = |name| std::env::var_os(name);
@@ -18,45 +18,45 @@ fn decide(is_terminal: bool, no_colour: bool, terminal: Option<&std::ffi::OsStr>
     is_terminal && !no_colour && terminal.is_none_or(|kind| kind != "dumb")
 }
 
-/// A box of paints, or an empty one.
+/// Adds ANSI colours to text, if colour is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Paint(bool);
 
 impl Paint {
-    /// Colours if asked.
+    /// Enables or disables colour explicitly.
     #[must_use]
     pub fn new(coloured: bool) -> Self {
         Self(coloured)
     }
 
-    /// As standard output can take it.
+    /// Enables colour if standard output supports it.
     #[must_use]
     pub fn for_output() -> Self {
         Self(colour_wanted(io::stdout().is_terminal()))
     }
 
-    /// Whether it has any paint.
+    /// Whether colour is enabled.
     #[must_use]
     pub fn is_coloured(self) -> bool {
         self.0
     }
 
-    /// Good news.
+    /// For success.
     pub fn green(self, text: impl Display) -> String {
         self.wrap("32", text)
     }
 
-    /// Bad news.
+    /// For errors.
     pub fn red(self, text: impl Display) -> String {
         self.wrap("31", text)
     }
 
-    /// Something to look at.
+    /// For warnings and busy locks.
     pub fn yellow(self, text: impl Display) -> String {
         self.wrap("33", text)
     }
 
-    /// Headings.
+    /// For headings.
     pub fn bold(self, text: impl Display) -> String {
         self.wrap("1", text)
     }

@@ -1,31 +1,31 @@
-//! What `doctor` prints.
+//! The output of `doctor`.
 
 use super::colour::Paint;
-use super::text::{shown, write_json};
+use super::text::{sanitized, write_json};
 use serde::Serialize;
 use std::io::{self, Write};
 
-/// The row of the promise table.
+/// The deployment's row in the guide's table of guarantees.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct RowReport {
-    /// Its sign in the table.
+pub struct GuaranteeReport {
+    /// The row's id, such as `P1`.
     pub id: String,
-    /// What the deployment is.
+    /// A description of the deployment.
     pub deployment: String,
-    /// What it promises.
+    /// The guarantee that locks have there.
     pub promise: String,
-    /// What breaks it.
+    /// The failures that break the guarantee.
     pub breaks: String,
 }
 
 /// One finding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct FindingReport {
-    /// What it is, in words that stay the same.
+    /// A stable identifier, such as `eviction`.
     pub id: String,
     /// `note`, `warning` or `serious`.
     pub severity: String,
-    /// What is so.
+    /// The condition that was found.
     pub found: String,
     /// Why it matters.
     pub why: String,
@@ -40,9 +40,9 @@ pub struct DiagnosisReport {
     pub server: String,
     /// Program and version.
     pub version: String,
-    /// What it promises at best, if that is known.
-    pub row: Option<RowReport>,
-    /// The worst first.
+    /// The best guarantee that the server can give, if it is known.
+    pub guarantee: Option<GuaranteeReport>,
+    /// The findings, most severe first.
     pub findings: Vec<FindingReport>,
 }
 
@@ -51,12 +51,12 @@ struct Servers<'a> {
     servers: &'a [DiagnosisReport],
 }
 
-/// Prints what was found: one JSON object, or paragraphs for people.
+/// Prints the diagnoses, as one JSON object or as text.
 ///
 /// # Errors
 ///
-/// The stream's own.
-pub fn write_diagnoses(out: &mut impl Write, servers: &[DiagnosisReport], json: bool, paint: Paint) -> io::Result<()> {
+/// Writing to `out` failed.
+pub fn write_diagnoses(out: &mut dyn Write, servers: &[DiagnosisReport], json: bool, paint: Paint) -> io::Result<()> {
     if json {
         return write_json(out, &Servers { servers });
     }
@@ -69,18 +69,23 @@ pub fn write_diagnoses(out: &mut impl Write, servers: &[DiagnosisReport], json: 
     Ok(())
 }
 
-fn write_server(out: &mut impl Write, server: &DiagnosisReport, paint: Paint) -> io::Result<()> {
-    writeln!(out, "{} {}", paint.bold(shown(&server.server)), shown(&server.version))?;
-    match &server.row {
-        Some(row) => {
-            writeln!(out, "  It is    {} ({})", row.deployment, row.id)?;
-            writeln!(out, "  Promise  {}", row.promise)?;
-            writeln!(out, "  Broken   by {}", row.breaks)?;
+fn write_server(out: &mut dyn Write, server: &DiagnosisReport, paint: Paint) -> io::Result<()> {
+    writeln!(
+        out,
+        "{} {}",
+        paint.bold(sanitized(&server.server)),
+        sanitized(&server.version)
+    )?;
+    match &server.guarantee {
+        Some(guarantee) => {
+            writeln!(out, "  Deployment  {} ({})", guarantee.deployment, guarantee.id)?;
+            writeln!(out, "  Guarantee   {}", guarantee.promise)?;
+            writeln!(out, "  Broken by   {}", guarantee.breaks)?;
         }
-        None => writeln!(out, "  It could not be found out what this server promises.")?,
+        None => writeln!(out, "  The guarantees of this server could not be determined.")?,
     }
     if server.findings.is_empty() {
-        return writeln!(out, "\n{}", paint.green("Nothing weakens it, as far as can be seen."));
+        return writeln!(out, "\n{}", paint.green("No problems found."));
     }
     for finding in &server.findings {
         let severity = match finding.severity.as_str() {
@@ -88,7 +93,7 @@ fn write_server(out: &mut impl Write, server: &DiagnosisReport, paint: Paint) ->
             "warning" => paint.yellow(&finding.severity),
             _ => paint.green(&finding.severity),
         };
-        writeln!(out, "\n{severity}: {} [{}]", shown(&finding.found), finding.id)?;
+        writeln!(out, "\n{severity}: {} [{}]", sanitized(&finding.found), finding.id)?;
         writeln!(out, "  {}", finding.why)?;
         writeln!(out, "  {}", finding.remedy)?;
     }
@@ -103,7 +108,7 @@ mod tests {
         DiagnosisReport {
             server: "127.0.0.1:6379".to_owned(),
             version: "redis 7.0\u{1b}[2J".to_owned(),
-            row: Some(RowReport {
+            guarantee: Some(GuaranteeReport {
                 id: "P1".to_owned(),
                 deployment: "one server".to_owned(),
                 promise: "something".to_owned(),
@@ -126,22 +131,22 @@ mod tests {
     }
 
     #[test]
-    fn people_read_what_is_so_why_and_what_to_do() {
+    fn text_has_the_finding_the_reason_and_the_remedy() {
         assert_eq!(
             printed(&report(), false),
-            "127.0.0.1:6379 redis 7.0\\u{1b}[2J\n  It is    one server (P1)\n  Promise  something\n  Broken   by a restart\n\n\
+            "127.0.0.1:6379 redis 7.0\\u{1b}[2J\n  Deployment  one server (P1)\n  Guarantee   something\n  Broken by   a restart\n\n\
              serious: it evicts [eviction]\n  Locks go.\n  Do not.\n"
         );
         let mut good = report();
         good.findings.clear();
-        assert!(printed(&good, false).ends_with("\nNothing weakens it, as far as can be seen.\n"));
+        assert!(printed(&good, false).ends_with("\nNo problems found.\n"));
     }
 
     #[test]
     fn json_has_the_documented_fields_in_order() {
         assert_eq!(
             printed(&report(), true),
-            "{\"servers\":[{\"server\":\"127.0.0.1:6379\",\"version\":\"redis 7.0\\u001b[2J\",\"row\":{\"id\":\"P1\",\
+            "{\"servers\":[{\"server\":\"127.0.0.1:6379\",\"version\":\"redis 7.0\\u001b[2J\",\"guarantee\":{\"id\":\"P1\",\
              \"deployment\":\"one server\",\"promise\":\"something\",\"breaks\":\"a restart\"},\"findings\":[{\"id\":\"eviction\",\
              \"severity\":\"serious\",\"found\":\"it evicts\",\"why\":\"Locks go.\",\"remedy\":\"Do not.\"}]}]}\n"
         );

@@ -1,23 +1,23 @@
-//! What `ls` and `watch` print.
+//! The output of `ls` and `watch`.
 
 use super::colour::Paint;
 use super::locks::{LockReport, LockState};
-use super::text::{shown, shown_within, write_json};
-use crate::observation::{Change, View};
+use super::text::{sanitized, sanitized_within, write_json};
+use crate::observation::{Change, Snapshot};
 use comfy_table::{Attribute, Cell, CellAlignment, Color, ContentArrangement, Table, presets};
 use serde::Serialize;
 use std::io::{self, Write};
 
-/// Holders and waiters that a row has room for.
-const LISTED: usize = 4;
-/// On fewer columns the table stands closer.
-const COMFORTABLE: u16 = 100;
-/// As much of an owner text as tells owners apart, and lets nobody free a lock with it.
-const SHORT: usize = 8;
-/// A UUID, a number of 64 bits, and what side of a lock it is.
-const LONGEST_OWNER: usize = 36 + 1 + 20 + 6;
-/// As many digits as tell holds of one process apart.
-const DIGITS: usize = 6;
+/// Maximum number of holders, and of waiters, in one row.
+const MAX_ENTRIES_PER_ROW: usize = 4;
+/// On a terminal with fewer columns, the table has less padding.
+const MIN_WIDE_COLUMNS: u16 = 100;
+/// Characters shown of an owner id: enough to distinguish owners, too few to release a lock.
+const OWNER_PREFIX_CHARS: usize = 8;
+/// Maximum length of an owner id: a UUID, a colon, a 64-bit number and `:write`.
+const MAX_OWNER_CHARS: usize = 36 + 1 + 20 + 6;
+/// Digits shown of an owner id's number: enough to distinguish the holds of one process.
+const OWNER_NUMBER_DIGITS: usize = 6;
 
 /// One line of `watch --json`.
 #[derive(Serialize)]
@@ -27,14 +27,20 @@ struct ChangeLine<'a> {
     lock: &'a LockReport,
 }
 
-/// Prints what was found: a table, which is kept within so many columns if that can be, or one JSON object a line.
+/// Prints the locks, as one line of JSON each or as a table that fits `columns` if possible.
 ///
 /// # Errors
 ///
-/// The stream's own.
-pub fn write_list(out: &mut impl Write, view: &View, json: bool, paint: Paint, columns: Option<u16>) -> io::Result<()> {
+/// Writing to `out` failed.
+pub fn write_list(
+    out: &mut dyn Write,
+    snapshot: &Snapshot,
+    json: bool,
+    paint: Paint,
+    columns: Option<u16>,
+) -> io::Result<()> {
     if json {
-        for lock in view.locks.values() {
+        for lock in snapshot.locks.values() {
             write_json(out, lock)?;
         }
         return Ok(());
@@ -45,17 +51,17 @@ pub fn write_list(out: &mut impl Write, view: &View, json: bool, paint: Paint, c
     if let Some(columns) = columns {
         table.set_content_arrangement(ContentArrangement::Dynamic);
         table.set_width(columns);
-        is_narrow = columns < COMFORTABLE;
+        is_narrow = columns < MIN_WIDE_COLUMNS;
     }
-    // The table counts its own colours when it measures columns; those of `Paint` it would take for text.
+    // Use the table's own colours. It would count the escape codes of `Paint` towards the column width.
     if paint.is_coloured() {
         table.enforce_styling()
     } else {
         table.force_no_tty()
     };
-    let headings = ["name", "kind", "state", "held by", "left", "waits", "token"];
+    let headings = ["name", "kind", "state", "held by", "left", "waiters", "token"];
     table.set_header(headings.map(|heading| Cell::new(heading).add_attribute(Attribute::Bold)));
-    for lock in view.locks.values() {
+    for lock in snapshot.locks.values() {
         table.add_row(row(lock));
     }
     if is_narrow {
@@ -69,20 +75,20 @@ pub fn write_list(out: &mut impl Write, view: &View, json: bool, paint: Paint, c
     for line in table.lines() {
         writeln!(out, "{}", line.trim_end())?;
     }
-    match (view.locks.len(), view.more) {
-        (count, true) => writeln!(out, "the first {count} that were met; there are more (--limit)"),
+    match (snapshot.locks.len(), snapshot.more) {
+        (count, true) => writeln!(out, "showing the first {count} found; there are more (--limit)"),
         (0, false) => writeln!(out, "nothing matches"),
-        (1, false) => writeln!(out, "1 in all"),
-        (count, false) => writeln!(out, "{count} in all"),
+        (1, false) => writeln!(out, "1 in total"),
+        (count, false) => writeln!(out, "{count} in total"),
     }
 }
 
-/// Prints what changed, one JSON object a line.
+/// Prints what changed, one JSON object per line.
 ///
 /// # Errors
 ///
-/// The stream's own.
-pub fn write_changes(out: &mut impl Write, changes: &[(Change, &LockReport)]) -> io::Result<()> {
+/// Writing to `out` failed.
+pub fn write_changes(out: &mut dyn Write, changes: &[(Change, &LockReport)]) -> io::Result<()> {
     for (change, lock) in changes {
         write_json(out, &ChangeLine { change: *change, lock })?;
     }
@@ -93,14 +99,14 @@ fn row(lock: &LockReport) -> Vec<Cell> {
     let (state, colour) = match lock.state {
         LockState::Held => ("held", Color::Yellow),
         LockState::Free => ("free", Color::Green),
-        LockState::Cooldown => ("resting", Color::Yellow),
+        LockState::Cooldown => ("cooldown", Color::Yellow),
         LockState::Set => ("set", Color::Reset),
     };
     let holders = lock.holders.iter().map(|holder| {
         let mut text = holder
             .candidate
             .as_deref()
-            .map_or_else(|| abbreviated(&holder.owner), shown);
+            .map_or_else(|| abbreviated(&holder.owner), sanitized);
         if holder.holds != 1 {
             text.push_str(&format!(" ({} holds)", holder.holds));
         }
@@ -110,50 +116,50 @@ fn row(lock: &LockReport) -> Vec<Cell> {
         text
     });
     let counts = lock.counts.iter().map(|(what, number)| format!("{number} {what}"));
-    let held_by = some_of(holders.chain(counts), lock.holders.len() + lock.counts.len());
+    let held_by = join_truncated(holders.chain(counts), lock.holders.len() + lock.counts.len());
     let ends = lock.holders.iter().map(|holder| left(holder.ttl_ms));
-    let ends = ends.chain(lock.cooldown_ms.map(|rest| left(Some(rest))));
-    let ends = Cell::new(ends.take(LISTED).collect::<Vec<_>>().join("\n"));
-    // A hold without an end does not free itself, whatever became of its holder.
-    let has_no_end = lock.holders.iter().any(|holder| holder.ttl_ms.is_none());
+    let ends = ends.chain(lock.cooldown_ms.map(|cooldown| left(Some(cooldown))));
+    let ends = Cell::new(ends.take(MAX_ENTRIES_PER_ROW).collect::<Vec<_>>().join("\n"));
+    // Without an expiry, the lock stays held even if its holder has crashed.
+    let never_expires = lock.holders.iter().any(|holder| holder.ttl_ms.is_none());
     let waiters = lock.waiters.iter().map(|waiter| abbreviated(&waiter.owner));
     let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();
     vec![
-        Cell::new(shown(&lock.name)),
+        Cell::new(sanitized(&lock.name)),
         Cell::new(match lock.layout.as_deref() {
             Some("plain") => "mutex (plain)",
             _ => &kind,
         }),
         Cell::new(state).fg(colour),
         Cell::new(held_by),
-        if has_no_end { ends.fg(Color::Red) } else { ends },
-        Cell::new(some_of(waiters, lock.waiters.len())),
+        if never_expires { ends.fg(Color::Red) } else { ends },
+        Cell::new(join_truncated(waiters, lock.waiters.len())),
         Cell::new(lock.token.map_or_else(String::new, |token| token.to_string())),
     ]
 }
 
-/// The first lines, and how many there are beside them.
-fn some_of(lines: impl Iterator<Item = String>, count: usize) -> String {
-    let mut lines: Vec<_> = lines.take(LISTED).collect();
-    if count > LISTED {
-        lines.push(format!("and {} more", count - LISTED));
+/// Joins the first lines, and adds how many were left out.
+fn join_truncated(lines: impl Iterator<Item = String>, count: usize) -> String {
+    let mut lines: Vec<_> = lines.take(MAX_ENTRIES_PER_ROW).collect();
+    if count > MAX_ENTRIES_PER_ROW {
+        lines.push(format!("and {} more", count - MAX_ENTRIES_PER_ROW));
     }
     lines.join("\n")
 }
 
-/// Whole seconds are enough for people, and a screen that is drawn anew changes only with them.
+/// Formats the time left in whole seconds, so that `watch` need not redraw more often.
 fn left(milliseconds: Option<u64>) -> String {
     match milliseconds {
         Some(left) => format!("{} s", left.div_ceil(1_000)),
-        None => "no end".to_owned(),
+        None => "no expiry".to_owned(),
     }
 }
 
-/// An owner text as people are shown it: the beginning, and that of the number behind a UUID.
+/// Abbreviates an owner id to the start of its UUID and the start of its number.
 #[must_use]
 pub fn abbreviated(owner: &str) -> String {
-    let owner = shown_within(LONGEST_OWNER, owner);
-    let Some((cut, _)) = owner.char_indices().nth(SHORT) else {
+    let owner = sanitized_within(MAX_OWNER_CHARS, owner);
+    let Some((cut, _)) = owner.char_indices().nth(OWNER_PREFIX_CHARS) else {
         return owner;
     };
     let number = owner.split_once(':').map(|(_, number)| number);
@@ -163,24 +169,24 @@ pub fn abbreviated(owner: &str) -> String {
     }
 }
 
-/// The number of a thread as it is, and the beginning of a random one; what follows the number stays.
+/// Shortens a long random number, but not a short one such as a Java thread id. Keeps any suffix.
 fn first_digits(number: &str) -> String {
     let digits = number.bytes().take_while(u8::is_ascii_digit).count();
-    if digits <= SHORT {
+    if digits <= OWNER_PREFIX_CHARS {
         return number.to_owned();
     }
-    format!("{}…{}", &number[..DIGITS], &number[digits..])
+    format!("{}…{}", &number[..OWNER_NUMBER_DIGITS], &number[digits..])
 }
 
 #[cfg(test)]
 mod tests {
     use super::{abbreviated, write_list};
-    use crate::observation::View;
+    use crate::observation::Snapshot;
     use crate::output::{HolderReport, LockReport, LockState, Paint, WaiterReport};
     use std::collections::BTreeMap;
 
     #[test]
-    fn owners_are_cut_so_that_nobody_can_free_a_lock_with_them() {
+    fn owner_ids_are_abbreviated() {
         assert_eq!(
             abbreviated("8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:42:write"),
             "8f0c5b1e…:42:write"
@@ -220,25 +226,25 @@ mod tests {
             cooldown_ms: None,
             token: Some(7),
         };
-        let view = View {
+        let snapshot = Snapshot {
             locks: BTreeMap::from([(lock.name.clone(), lock)]),
             more: false,
         };
         let mut bytes = Vec::new();
-        write_list(&mut bytes, &view, false, Paint::new(false), None).expect("memory");
+        write_list(&mut bytes, &snapshot, false, Paint::new(false), None).expect("memory");
         let text = String::from_utf8(bytes).expect("text");
         for part in [
             "a\\u{1b}[2J<b>",
             "8f0c5b1e…:42 (2 holds)",
             "30 s",
             "and 2 more",
-            "1 in all",
+            "1 in total",
         ] {
             assert!(text.contains(part), "{part} in {text}");
         }
         assert!(!text.contains('\u{1b}'), "{text}");
         let mut bytes = Vec::new();
-        write_list(&mut bytes, &view, false, Paint::new(false), Some(60)).expect("memory");
+        write_list(&mut bytes, &snapshot, false, Paint::new(false), Some(60)).expect("memory");
         let text = String::from_utf8(bytes).expect("text");
         assert!(text.lines().all(|line| line.chars().count() <= 60), "{text}");
     }

@@ -1,13 +1,13 @@
-//! What `show` and `unlock` print.
+//! The output of `show` and `unlock`.
 
 use super::colour::Paint;
-use super::text::{shown, write_json};
+use super::text::{sanitized, write_json};
 use lockkeeper::ObjectKind;
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-/// Held or free.
+/// The state of a lock or synchronizer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LockState {
@@ -15,35 +15,35 @@ pub enum LockState {
     Held,
     /// No holder.
     Free,
-    /// No holder, but taken until its period is over.
+    /// No holder, but a job lock reserves the name until its period ends.
     Cooldown,
-    /// There, and of a kind that nobody holds.
+    /// The key exists, but its kind has no holders. A latch is an example.
     Set,
 }
 
 /// One holder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HolderReport {
-    /// The owner text on the server.
+    /// The owner id on the server.
     pub owner: String,
-    /// How often it holds the lock (re-entry of peers that count on the server).
+    /// The hold count. It exceeds 1 if the client counts re-entry on the server, as Redisson does.
     pub holds: u64,
-    /// The time left, in milliseconds; `None` when the key has no end.
+    /// The time left in milliseconds, or `None` if the key has no expiry.
     pub ttl_ms: Option<u64>,
-    /// `read` or `write`, of a read-write lock.
+    /// `read` or `write`, for a read-write lock.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<&'static str>,
-    /// What the leader of an election tells of itself.
+    /// The leader's candidate name, for an election.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub candidate: Option<String>,
 }
 
-/// One waiter that the server knows of.
+/// One waiter that is recorded on the server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct WaiterReport {
-    /// The text under which it waits.
+    /// The waiter's owner id.
     pub owner: String,
-    /// The time left until it counts as dead unless it is heard of, in milliseconds.
+    /// Milliseconds until the waiter's entry expires, unless the waiter refreshes it.
     pub ttl_ms: Option<u64>,
 }
 
@@ -52,22 +52,22 @@ pub struct WaiterReport {
 pub struct LockReport {
     /// The lock's name.
     pub name: String,
-    /// The kind of object, such as `mutex`; nothing if there is no such key.
+    /// The kind of object, or `None` if the key does not exist.
     #[serde(serialize_with = "as_text")]
     pub kind: Option<ObjectKind>,
-    /// `redisson` or `plain`; not known of a lock that is free.
+    /// `redisson` or `plain`. Unknown for a free lock.
     pub layout: Option<String>,
-    /// Held or free.
+    /// The lock's state.
     pub state: LockState,
-    /// Who holds it.
+    /// The current holders.
     pub holders: Vec<HolderReport>,
-    /// Who waits, where the server knows that.
+    /// The waiters that are recorded on the server.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub waiters: Vec<WaiterReport>,
-    /// Numbers that belong to its kind, such as `available` permits.
+    /// Counters specific to the kind, such as `available` permits.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub counts: BTreeMap<&'static str, i64>,
-    /// How long it still rests, in milliseconds.
+    /// The remaining cooldown, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cooldown_ms: Option<u64>,
     /// The last fencing token given out, if it is still known.
@@ -79,88 +79,91 @@ fn as_text<S: Serializer>(kind: &Option<ObjectKind>, serializer: S) -> Result<S:
     kind.map(|kind| kind.to_string()).serialize(serializer)
 }
 
-/// What a forced unlock did.
+/// The result of a force unlock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct UnlockReport {
     /// The lock as it was found; its state is the one after the unlock.
     #[serde(flatten)]
     pub lock: LockReport,
-    /// Whether there was something to free.
+    /// Whether anything was released.
     pub freed: bool,
     /// The reason given.
     pub reason: Option<String>,
 }
 
-/// Prints a lock: one JSON object, or lines for people.
+/// Prints a lock, as one JSON object or as text.
 ///
 /// # Errors
 ///
-/// The stream's own.
-pub fn write_lock(out: &mut impl Write, lock: &LockReport, json: bool, paint: Paint) -> io::Result<()> {
+/// Writing to `out` failed.
+pub fn write_lock(out: &mut dyn Write, lock: &LockReport, json: bool, paint: Paint) -> io::Result<()> {
     if json {
         return write_json(out, lock);
     }
     let state = match lock.state {
         LockState::Held => paint.yellow("held"),
         LockState::Free => paint.green("free"),
-        LockState::Cooldown => paint.yellow("resting"),
+        LockState::Cooldown => paint.yellow("cooldown"),
         LockState::Set => paint.yellow("set"),
     };
-    writeln!(out, "{} {state}", paint.bold(shown(&lock.name)))?;
+    writeln!(out, "{} {state}", paint.bold(sanitized(&lock.name)))?;
     match (&lock.kind, &lock.layout) {
         (Some(kind), Some(layout)) => writeln!(out, "  kind    {kind} ({layout} layout)")?,
         (Some(kind), None) => writeln!(out, "  kind    {kind}")?,
-        // A free lock leaves no trace of what it was.
+        // The server does not record the kind of a free lock.
         (None, _) => {}
     }
     for holder in &lock.holders {
         write_holder(out, holder, "holder")?;
     }
     if let Some(milliseconds) = lock.cooldown_ms {
-        writeln!(out, "  rests   for {}", seconds(milliseconds))?;
+        writeln!(out, "  free in {}", seconds(milliseconds))?;
     }
     for waiter in &lock.waiters {
-        let left = waiter
-            .ttl_ms
-            .map(|left| format!(": counts as dead in {}", seconds(left)));
-        writeln!(out, "  waiter  {}{}", shown(&waiter.owner), left.unwrap_or_default())?;
+        let left = waiter.ttl_ms.map(|left| format!(": expires in {}", seconds(left)));
+        writeln!(
+            out,
+            "  waiter  {}{}",
+            sanitized(&waiter.owner),
+            left.unwrap_or_default()
+        )?;
     }
     for (what, number) in &lock.counts {
         writeln!(out, "  {what}  {number}")?;
     }
     match lock.token {
         Some(token) => writeln!(out, "  token   {token}"),
-        None => writeln!(out, "  token   none known"),
+        None => writeln!(out, "  token   unknown"),
     }
 }
 
-/// Prints a forced unlock: one JSON object, or lines for people.
+/// Prints the result of a force unlock, as one JSON object or as text.
 ///
 /// # Errors
 ///
-/// The stream's own.
-pub fn write_unlock(out: &mut impl Write, unlock: &UnlockReport, json: bool, paint: Paint) -> io::Result<()> {
+/// Writing to `out` failed.
+pub fn write_unlock(out: &mut dyn Write, unlock: &UnlockReport, json: bool, paint: Paint) -> io::Result<()> {
     if json {
         return write_json(out, unlock);
     }
-    let name = paint.bold(shown(&unlock.lock.name));
+    let name = paint.bold(sanitized(&unlock.lock.name));
     if !unlock.freed {
-        return writeln!(out, "{name} was free already");
+        return writeln!(out, "{name} was already free");
     }
     writeln!(out, "{name} {}", paint.green("freed"))?;
     for holder in &unlock.lock.holders {
         write_holder(out, holder, "was held by")?;
     }
     match &unlock.reason {
-        Some(reason) => writeln!(out, "  reason  {}", shown(reason)),
+        Some(reason) => writeln!(out, "  reason  {}", sanitized(reason)),
         None => Ok(()),
     }
 }
 
-fn write_holder(out: &mut impl Write, holder: &HolderReport, label: &str) -> io::Result<()> {
+fn write_holder(out: &mut dyn Write, holder: &HolderReport, label: &str) -> io::Result<()> {
     let left = match holder.ttl_ms {
         Some(milliseconds) => format!("{} left", seconds(milliseconds)),
-        None => "no end".to_owned(),
+        None => "no expiry".to_owned(),
     };
     let holds = if holder.holds == 1 {
         "1 hold".to_owned()
@@ -168,9 +171,9 @@ fn write_holder(out: &mut impl Write, holder: &HolderReport, label: &str) -> io:
         format!("{} holds", holder.holds)
     };
     let mode = holder.mode.map(|mode| format!(", {mode}s")).unwrap_or_default();
-    writeln!(out, "  {label}  {}: {holds}{mode}, {left}", shown(&holder.owner))?;
+    writeln!(out, "  {label}  {}: {holds}{mode}, {left}", sanitized(&holder.owner))?;
     match &holder.candidate {
-        Some(candidate) => writeln!(out, "  leader  {}", shown(candidate)),
+        Some(candidate) => writeln!(out, "  leader  {}", sanitized(candidate)),
         None => Ok(()),
     }
 }
@@ -222,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn people_read_lines_without_control_characters() {
+    fn text_has_no_control_characters() {
         assert_eq!(
             printed(|out| write_lock(out, &held(), false, Paint::new(false))),
             "order:1001 held\n  kind    mutex (redisson layout)\n  \
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_some_kinds_have_is_told_of_them_alone() {
+    fn kind_specific_fields_are_printed_if_present() {
         let mut lock = held();
         lock.kind = Some(ObjectKind::FairMutex);
         lock.state = LockState::Cooldown;
@@ -245,9 +248,9 @@ mod tests {
         lock.counts = BTreeMap::from([("acquired", 2), ("available", -1)]);
         assert_eq!(
             printed(|out| write_lock(out, &lock, false, Paint::new(false))),
-            "order:1001 resting\n  kind    fair mutex (redisson layout)\n  \
-             holder  a\\u{1b}[2J:7: 2 holds, writes, 29.004 s left\n  leader  node\\r7\n  rests   for 1.500 s\n  \
-             waiter  b:8: counts as dead in 5.000 s\n  acquired  2\n  available  -1\n  token   1790000000000001\n"
+            "order:1001 cooldown\n  kind    fair mutex (redisson layout)\n  \
+             holder  a\\u{1b}[2J:7: 2 holds, writes, 29.004 s left\n  leader  node\\r7\n  free in 1.500 s\n  \
+             waiter  b:8: expires in 5.000 s\n  acquired  2\n  available  -1\n  token   1790000000000001\n"
         );
         let json = printed(|out| write_lock(out, &lock, true, Paint::new(false)));
         assert!(
@@ -260,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forced_unlock_says_whom_it_hit_and_why() {
+    fn a_force_unlock_reports_the_holders_and_the_reason() {
         let mut unlock = UnlockReport {
             lock: held(),
             freed: true,
@@ -278,7 +281,7 @@ mod tests {
         unlock.freed = false;
         assert_eq!(
             printed(|out| write_unlock(out, &unlock, false, Paint::new(false))),
-            "order:1001 was free already\n"
+            "order:1001 was already free\n"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! What is printed: tables for people, JSON for programs.
+//! Output formats: text and tables for people, JSON for programs.
 
 mod colour;
 mod diagnosis;
@@ -9,9 +9,9 @@ mod terminal;
 mod text;
 
 pub use colour::{Paint, colour_wanted};
-pub use diagnosis::{DiagnosisReport, FindingReport, RowReport, write_diagnoses};
+pub use diagnosis::{DiagnosisReport, FindingReport, GuaranteeReport, write_diagnoses};
 pub use listing::{abbreviated, write_changes, write_list};
 pub use locks::{HolderReport, LockReport, LockState, UnlockReport, WaiterReport, write_lock, write_unlock};
 pub use sales::{SaleReport, write_sale_line, write_sales};
 pub use terminal::screen;
-pub use text::{shown, write_json};
+pub use text::{sanitized, to_json, write_json};

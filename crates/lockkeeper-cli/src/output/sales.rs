@@ -1,4 +1,4 @@
-//! What `demo` prints.
+//! The output of `demo`.
 
 use super::colour::Paint;
 use super::text::write_json;
@@ -11,9 +11,9 @@ use std::io::{self, Write};
 pub struct SaleReport {
     /// The strategy's name.
     pub strategy: String,
-    /// Tickets there were.
+    /// Tickets at the start.
     pub stock: u64,
-    /// Purchases tried.
+    /// Purchase attempts.
     pub requests: u64,
     /// Tickets sold.
     pub sold: u64,
@@ -21,20 +21,20 @@ pub struct SaleReport {
     pub oversold: u64,
     /// Sales whose decrement was overwritten by another.
     pub lost_updates: u64,
-    /// How long it took.
+    /// The duration of the sale.
     pub seconds: f64,
-    /// Requests a second.
+    /// Requests per second.
     pub requests_per_second: f64,
-    /// The median wait for a turn, in microseconds.
+    /// The median wait, in microseconds.
     pub wait_p50_us: u64,
-    /// The wait that 99 in 100 stayed below, in microseconds.
+    /// The 99th percentile of the wait, in microseconds.
     pub wait_p99_us: u64,
     /// Round trips to the engine for each ticket sold.
     pub round_trips_per_sale: f64,
 }
 
 impl SaleReport {
-    /// Whether tickets were sold twice or sales forgotten.
+    /// Whether tickets were oversold or updates were lost.
     #[must_use]
     pub fn went_wrong(&self) -> bool {
         self.oversold > 0 || self.lost_updates > 0
@@ -45,8 +45,8 @@ impl SaleReport {
 ///
 /// # Errors
 ///
-/// The stream's own.
-pub fn write_sale_line(out: &mut impl Write, sale: &SaleReport) -> io::Result<()> {
+/// Writing to `out` failed.
+pub fn write_sale_line(out: &mut dyn Write, sale: &SaleReport) -> io::Result<()> {
     write_json(out, sale)
 }
 
@@ -54,8 +54,8 @@ pub fn write_sale_line(out: &mut impl Write, sale: &SaleReport) -> io::Result<()
 ///
 /// # Errors
 ///
-/// The stream's own.
-pub fn write_sales(out: &mut impl Write, sales: &[SaleReport], paint: Paint) -> io::Result<()> {
+/// Writing to `out` failed.
+pub fn write_sales(out: &mut dyn Write, sales: &[SaleReport], paint: Paint) -> io::Result<()> {
     let headings = [
         "strategy",
         "requests",
@@ -70,7 +70,7 @@ pub fn write_sales(out: &mut impl Write, sales: &[SaleReport], paint: Paint) -> 
     ];
     let mut table = Table::new();
     table.load_style(presets::UTF8_HORIZONTAL_ONLY);
-    // The table counts its own colours when it measures columns; those of `Paint` it would take for text.
+    // Use the table's own colours. It would count the escape codes of `Paint` towards the column width.
     if paint.is_coloured() {
         table.enforce_styling()
     } else {

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
-/// Its columns and rows; `None` if there is no terminal, or it does not know.
+/// The terminal's columns and rows, or `None` if there is no terminal or its size is unknown.
 #[must_use]
 pub fn screen() -> Option<(u16, u16)> {
     if !io::stdout().is_terminal() {

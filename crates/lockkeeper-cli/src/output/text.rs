@@ -1,43 +1,42 @@
-//! Text from elsewhere: what people are shown of it is neither obeyed by a terminal, nor hidden, nor endless.
+//! Makes untrusted text safe to print: escapes control and invisible characters, and limits the length.
 
 use serde::Serialize;
 use serde_json::ser::{CompactFormatter, Formatter, Serializer};
 use std::fmt::{Display, Write as _};
 use std::io::{self, Write};
 
-/// The longest text that people are shown, in characters.
-const LONGEST: usize = 4_000;
+/// Maximum number of characters that are printed of one value.
+const MAX_CHARS: usize = 4_000;
 
-/// A text as people are shown it. All output for people goes through here.
+/// Escapes and truncates untrusted text. All human-readable output must use this.
 #[must_use]
-pub fn shown(text: impl Display) -> String {
-    shown_within(LONGEST, text)
+pub fn sanitized(text: impl Display) -> String {
+    sanitized_within(MAX_CHARS, text)
 }
 
-/// As [`shown`], with at most so many characters of the text.
-pub(super) fn shown_within(longest: usize, text: impl Display) -> String {
+/// Like [`sanitized`], but truncates after `max_chars` characters.
+pub(super) fn sanitized_within(max_chars: usize, text: impl Display) -> String {
     let text = text.to_string();
-    let mut shown = String::with_capacity(text.len().min(longest));
-    for (number, letter) in text.chars().enumerate() {
-        if number == longest {
-            shown.push('…');
+    let mut sanitized = String::with_capacity(text.len().min(max_chars));
+    for (number, character) in text.chars().enumerate() {
+        if number == max_chars {
+            sanitized.push('…');
             break;
         }
-        if is_hidden(letter) {
-            shown.extend(letter.escape_default());
+        if is_hidden(character) {
+            sanitized.extend(character.escape_default());
         } else {
-            shown.push(letter);
+            sanitized.push(character);
         }
     }
-    shown
+    sanitized
 }
 
-/// Whether a terminal or a browser would obey it, or show nothing: control characters, line separators, what changes the direction of
-/// text, and what has no width.
-fn is_hidden(letter: char) -> bool {
-    letter.is_control()
+/// Whether the character is a control character, a line separator, a bidirectional mark, or has zero width.
+fn is_hidden(character: char) -> bool {
+    character.is_control()
         || matches!(
-            letter,
+            character,
             '\u{ad}'
                 | '\u{61c}'
                 | '\u{180e}'
@@ -50,33 +49,44 @@ fn is_hidden(letter: char) -> bool {
         )
 }
 
-/// Prints one line of JSON. It may come to a terminal as well, so strings are escaped there in JSON's own way, which changes nothing of
-/// their meaning.
+/// Prints one line of JSON, escaped as by [`to_json`].
 ///
 /// # Errors
 ///
-/// The stream's own.
-pub fn write_json(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
-    value.serialize(&mut Serializer::with_formatter(&mut *out, Visible))?;
-    writeln!(out)
+/// Writing to `out` failed.
+pub fn write_json(out: &mut dyn Write, value: &impl Serialize) -> io::Result<()> {
+    writeln!(out, "{}", to_json(value)?)
+}
+
+/// Serializes a value as compact JSON that is safe for a terminal.
+///
+/// Control and invisible characters become `\u` escapes, which do not change the parsed value.
+///
+/// # Errors
+///
+/// The value cannot be represented as JSON.
+pub fn to_json(value: &impl Serialize) -> io::Result<String> {
+    let mut json = Vec::new();
+    value.serialize(&mut Serializer::with_formatter(&mut json, EscapingFormatter))?;
+    String::from_utf8(json).map_err(io::Error::other)
 }
 
 /// Compact JSON whose strings have no hidden characters.
-struct Visible;
+struct EscapingFormatter;
 
-impl Formatter for Visible {
+impl Formatter for EscapingFormatter {
     fn write_string_fragment<W: ?Sized + Write>(&mut self, out: &mut W, fragment: &str) -> io::Result<()> {
         if !fragment.contains(is_hidden) {
             return CompactFormatter.write_string_fragment(out, fragment);
         }
         let mut escaped = String::with_capacity(fragment.len() + 8);
-        for letter in fragment.chars() {
-            if is_hidden(letter) {
-                for unit in letter.encode_utf16(&mut [0; 2]) {
+        for character in fragment.chars() {
+            if is_hidden(character) {
+                for unit in character.encode_utf16(&mut [0; 2]) {
                     write!(escaped, "\\u{unit:04x}").map_err(io::Error::other)?;
                 }
             } else {
-                escaped.push(letter);
+                escaped.push(character);
             }
         }
         out.write_all(escaped.as_bytes())
@@ -85,19 +95,19 @@ impl Formatter for Visible {
 
 #[cfg(test)]
 mod tests {
-    use super::{LONGEST, shown, write_json};
+    use super::{MAX_CHARS, sanitized, write_json};
 
     #[test]
-    fn what_is_hidden_is_seen_and_the_rest_stays() {
+    fn only_invisible_characters_are_escaped() {
         for (text, expected) in [
             ("a\u{1b}[2J\nb\u{9b}", "a\\u{1b}[2J\\nb\\u{9b}"),
             ("\u{202e}gnp.exe\u{2069}", "\\u{202e}gnp.exe\\u{2069}"),
             ("\"C:\\x\" é 漢 🦀", "\"C:\\x\" é 漢 🦀"),
         ] {
-            assert_eq!(shown(text), expected);
+            assert_eq!(sanitized(text), expected);
         }
-        let long = shown("x".repeat(1_000_000));
-        assert!(long.ends_with("x…") && long.chars().count() == LONGEST + 1);
+        let long = sanitized("x".repeat(1_000_000));
+        assert!(long.ends_with("x…") && long.chars().count() == MAX_CHARS + 1);
     }
 
     #[test]

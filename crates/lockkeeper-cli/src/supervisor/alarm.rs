@@ -1,4 +1,4 @@
-//! A timer on the deadline clock, and sleeping until something happens.
+//! A timer on the deadline clock, and a wait on several file descriptors.
 
 use super::moment::Moment;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -9,7 +9,7 @@ use rustix::time::{
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// Goes off at a moment, also right after the machine slept past it (a time limit of `poll` would not).
+/// A timer that also counts the time in which the machine is suspended, unlike the timeout of `poll`.
 #[derive(Debug)]
 pub(super) struct Alarm(OwnedFd);
 
@@ -21,7 +21,7 @@ impl Alarm {
         )?))
     }
 
-    /// Sets it, also anew when it has gone off; `None` switches it off. A moment in the past goes off at once.
+    /// Arms the timer, or disarms it with `None`. A moment in the past fires at once.
     pub(super) fn set(&self, moment: Option<Moment>) -> io::Result<()> {
         let off = Timespec { tv_sec: 0, tv_nsec: 0 };
         let at = moment.map_or(off, Moment::timespec);
@@ -43,7 +43,7 @@ impl AsFd for Alarm {
     }
 }
 
-/// Sleeps until one of them can be read or has ended.
+/// Blocks until one of the sources is readable or closed.
 pub(super) fn sleep(sources: &[&dyn AsFd]) -> io::Result<()> {
     let descriptors = sources.iter().map(|source| source.as_fd());
     let mut descriptors: Vec<_> = descriptors

@@ -1,7 +1,7 @@
-//! The helper that becomes the command.
+//! The helper process that prepares itself and then executes the command.
 
 use super::inherited;
-use crate::commands::complain;
+use crate::commands::print_error;
 use crate::exit::Exit;
 use nix::sys::signal::{SigSet, Signal};
 use rustix::process::{Signal as RawSignal, getppid, set_parent_process_death_signal};
@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-/// Prepares this process, waits at the gate and becomes the command. Returns only if that fails.
+/// Prepares this process, waits for the start signal and executes the command. Returns only on failure.
 pub(super) fn become_command(words: &[OsString]) -> ExitCode {
     match prepare(words) {
         Ok(Prepared {
@@ -18,9 +18,9 @@ pub(super) fn become_command(words: &[OsString]) -> ExitCode {
             command: [program, arguments @ ..],
         }) => {
             let problem = Command::new(program).args(arguments).exec();
-            // The parent reads the number; without a parent there is nobody to tell.
+            // Report errno to the parent. This fails only if the parent is gone.
             let _ = report.write_all(&problem.raw_os_error().unwrap_or(0).to_ne_bytes());
-            complain(format_args!("cannot run {}: {problem}", program.display()));
+            print_error(format_args!("cannot run {}: {problem}", program.display()));
             if problem.kind() == ErrorKind::NotFound {
                 Exit::NotFound.into()
             } else {
@@ -42,14 +42,14 @@ fn prepare(words: &[OsString]) -> io::Result<Prepared<'_>> {
     };
     let mut gate = inherited::take(number(gate)?, false)?;
     let report = inherited::take(number(report)?, true)?;
-    // The kernel's own guard for this one process; the guardian minds the whole group.
+    // The kernel kills this one process if the parent dies. The guardian covers the rest of the group.
     set_parent_process_death_signal(Some(RawSignal::KILL))?;
     let parent = number(parent)?;
     if getppid().is_none_or(|now| now.as_raw_nonzero().get() != parent) {
         return Err(io::Error::other("the parent is gone"));
     }
     gate.read_exact(&mut [0])?;
-    // Last, so that a signal that came in the meantime meets the command's defaults and not half a preparation.
+    // Unblock last, so that a pending signal does not interrupt the preparation.
     unblock(blocked)?;
     Ok(Prepared { report, command })
 }

@@ -3,20 +3,20 @@
 use crate::exit::Exit;
 use std::io::{self, ErrorKind};
 
-/// How a command ended, and whether it was made to.
+/// How a command ended, and whether the supervisor or the user ended it.
 #[derive(Debug)]
-pub struct Ended {
-    /// How.
-    pub how: How,
+pub struct CommandEnd {
+    /// The exit status.
+    pub termination: Termination,
     /// Whether the hold was lost before it ended.
     pub lost: bool,
-    /// Whether a signal that ends programs was passed on to it, or ended it from the keyboard.
+    /// Whether a terminating signal was forwarded to the command, or the command was interrupted from the keyboard.
     pub asked_to_end: bool,
 }
 
 /// How a command ended.
 #[derive(Debug)]
-pub enum How {
+pub enum Termination {
     /// It returned this code.
     Exited(u8),
     /// It was ended by this signal.
@@ -25,16 +25,16 @@ pub enum How {
     NotStarted(io::Error),
 }
 
-impl Ended {
-    /// The exit code for it: a loss counts more than what the command said when it was stopped.
+impl CommandEnd {
+    /// The program's exit code. A lost lock takes precedence over the command's own status.
     #[must_use]
     pub fn exit(&self) -> Exit {
-        match &self.how {
-            How::NotStarted(problem) if problem.kind() == ErrorKind::NotFound => Exit::NotFound,
-            How::NotStarted(_) => Exit::NotExecutable,
+        match &self.termination {
+            Termination::NotStarted(problem) if problem.kind() == ErrorKind::NotFound => Exit::NotFound,
+            Termination::NotStarted(_) => Exit::NotExecutable,
             _ if self.lost => Exit::Lost,
-            How::Exited(code) => Exit::Command(*code),
-            How::Signalled(signal) => Exit::Signalled(*signal),
+            Termination::Exited(code) => Exit::Command(*code),
+            Termination::Signalled(signal) => Exit::Signalled(*signal),
         }
     }
 }

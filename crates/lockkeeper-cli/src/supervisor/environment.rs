@@ -1,14 +1,14 @@
-//! What a command is told about its hold.
+//! The environment variables that describe the held locks to the command.
 
 use super::moment::Moment;
 use std::ffi::OsString;
 
-/// The hold as it stood at the start. `lockkeeper run --help` describes the variables.
+/// The state of the locks when the command starts. `lockkeeper run --help` describes the variables.
 #[derive(Clone, Debug)]
 pub struct HoldEnvironment {
-    /// What is held, in the order in which it was asked for.
+    /// The held locks, in the order of the command line.
     pub names: Vec<HeldName>,
-    /// When the hold ends unless renewed.
+    /// When the first lock is lost unless it is renewed.
     pub deadline: Moment,
 }
 
@@ -17,9 +17,9 @@ pub struct HoldEnvironment {
 pub struct HeldName {
     /// The lock's name.
     pub name: String,
-    /// The fencing token, where the hold excludes others.
+    /// The fencing token, if the lock is exclusive.
     pub token: Option<u64>,
-    /// The owner text on the server.
+    /// The owner id on the server.
     pub owner: String,
 }
 
@@ -34,7 +34,7 @@ impl HoldEnvironment {
             ("LOCKKEEPER_REMAINING".to_owned(), remaining.to_string()),
         ];
         for (index, held) in self.names.iter().enumerate() {
-            // Only several names are counted.
+            // The variables are numbered only if there are several names.
             let number = match self.names.len() {
                 1 => String::new(),
                 _ => format!("_{}", index + 1),

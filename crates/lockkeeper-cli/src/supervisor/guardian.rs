@@ -1,5 +1,7 @@
-//! The guardian: a small process that kills the command's group when we die, or when we stand still for so long that
-//! the hold may be over. It takes the grandchildren too, which the kernel's parent-death signal does not reach.
+//! The guardian: a small process that kills the command's group if the supervisor cannot.
+//!
+//! It acts when the supervisor dies, or stalls until the lock may have expired. Unlike the kernel's parent-death
+//! signal, it also reaches grandchildren.
 
 use super::alarm::{self, Alarm};
 use super::{helper, moment::Moment};
@@ -12,17 +14,17 @@ use std::io::{self, ErrorKind, PipeWriter, Read, Write};
 use std::process::{Child, ExitCode, Stdio};
 use std::time::Duration;
 
-/// Started anew so often if somebody kills it.
-const LIVES: u32 = 5;
+/// How many guardians are started in total, if they keep being killed.
+const MAX_STARTS: u32 = 5;
 
-/// Our end of the guardian.
+/// The supervisor's handle to the guardian process.
 #[derive(Debug)]
 pub(super) struct Guardian {
     group: Pid,
     process: Child,
     limits: PipeWriter,
-    told: Option<Moment>,
-    lives: u32,
+    sent_deadline: Option<Moment>,
+    starts_left: u32,
 }
 
 impl Guardian {
@@ -32,59 +34,60 @@ impl Guardian {
             group,
             process,
             limits,
-            told: None,
-            lives: LIVES,
+            sent_deadline: None,
+            starts_left: MAX_STARTS,
         })
     }
 
-    /// Moves the moment after which the group must not run.
+    /// Sets the moment at which the guardian kills the group.
     pub(super) fn limit(&mut self, kill_at: Moment) {
-        if self.told == Some(kill_at) {
+        if self.sent_deadline == Some(kill_at) {
             return;
         }
         let milliseconds = u64::try_from(kill_at.time_since_boot().as_millis()).unwrap_or(u64::MAX);
-        // Fails if the guardian has died (it is replaced when its end is noticed) or stands still with a full pipe;
-        // it is told again at the next look.
-        let told = self.limits.write_all(&milliseconds.to_ne_bytes());
-        self.told = told.is_ok().then_some(kill_at);
+        // The write fails if the guardian has died (`check` replaces it), or has stalled and its pipe is full. The next
+        // call retries.
+        let written = self.limits.write_all(&milliseconds.to_ne_bytes());
+        self.sent_deadline = written.is_ok().then_some(kill_at);
     }
 
-    /// Replaces a guardian that has died. False when there is none any more.
+    /// Restarts the guardian if it has died. Returns `false` once no restarts are left.
     pub(super) fn check(&mut self) -> io::Result<bool> {
-        if self.lives == 0 || self.process.try_wait()?.is_none() {
-            return Ok(self.lives > 0);
+        if self.starts_left == 0 || self.process.try_wait()?.is_none() {
+            return Ok(self.starts_left > 0);
         }
-        self.lives -= 1;
-        if self.lives > 0 {
+        self.starts_left -= 1;
+        if self.starts_left > 0 {
             (self.process, self.limits) = spawn(self.group)?;
-            self.told = None;
+            self.sent_deadline = None;
         }
-        Ok(self.lives > 0)
+        Ok(self.starts_left > 0)
     }
 
-    /// Sends it away. The group must have ended, but not been waited for yet, so that its number is still its own.
+    /// Ends the guardian. Call this after the command exits but before it is reaped, so that its group id is not
+    /// reused.
     pub(super) fn dismiss(mut self) -> io::Result<()> {
-        // By force: it might stand still, and would take our closing of the pipe for our death.
+        // Use SIGKILL: the guardian may be stopped, and it would take a closed pipe for the supervisor's death.
         self.process.kill()?;
         self.process.wait().map(drop)
     }
 }
 
 fn spawn(group: Pid) -> io::Result<(Child, PipeWriter)> {
-    let (orders, limits) = io::pipe()?;
+    let (messages, limits) = io::pipe()?;
     fcntl_setfl(&limits, OFlags::NONBLOCK)?;
-    let process = helper::part(helper::GUARDIAN)
+    let process = helper::command(helper::GUARDIAN)
         .arg(group.as_raw_nonzero().to_string())
         .current_dir("/")
-        .stdin(orders)
+        .stdin(messages)
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()?;
     Ok((process, limits))
 }
 
-/// The guardian's own life.
-pub(super) fn keep_watch(words: &[OsString]) -> ExitCode {
+/// The guardian's entry point.
+pub(super) fn main(words: &[OsString]) -> ExitCode {
     let group = words
         .first()
         .and_then(|word| word.to_str())
@@ -94,12 +97,12 @@ pub(super) fn keep_watch(words: &[OsString]) -> ExitCode {
         return Exit::Failure.into();
     };
     let _ = rustix::thread::set_name(c"lockkeeper");
-    // Neither the terminal nor a signal to our parent's group may take the guardian away first.
+    // Leave the session and block all signals, so that the guardian survives whatever kills the supervisor's group.
     let apart = setsid()
         .map_err(io::Error::from)
         .and_then(|_| Ok(SigSet::all().thread_block()?));
     let watched = apart.and_then(|()| watch(group));
-    // The end of the pipe, or a guardian that cannot watch: either way nobody answers for the group any more.
+    // The pipe closed or the guardian failed. In both cases the group is no longer supervised.
     let _ = kill_process_group(group, Signal::KILL);
     if watched.is_ok() {
         Exit::Success.into()
@@ -111,15 +114,15 @@ pub(super) fn keep_watch(words: &[OsString]) -> ExitCode {
 fn watch(group: Pid) -> io::Result<()> {
     let alarm = Alarm::new()?;
     fcntl_setfl(io::stdin(), OFlags::NONBLOCK)?;
-    let mut orders = io::stdin().lock();
+    let mut messages = io::stdin().lock();
     let mut limit = None;
     loop {
-        alarm::sleep(&[&orders, &alarm])?;
-        // Orders first: after a standstill of our own the newest limit counts, not the one that went off.
-        while let Some(order) = read_order(&mut orders)? {
-            match order {
-                Order::End => return Ok(()),
-                Order::Limit(moment) => limit = Some(moment),
+        alarm::sleep(&[&messages, &alarm])?;
+        // Read the pipe first. If the guardian itself stalled, the deadline may have been extended meanwhile.
+        while let Some(message) = read_message(&mut messages)? {
+            match message {
+                GuardianMessage::End => return Ok(()),
+                GuardianMessage::Limit(moment) => limit = Some(moment),
             }
         }
         if limit.is_some_and(|moment| Moment::now() >= moment) {
@@ -130,19 +133,19 @@ fn watch(group: Pid) -> io::Result<()> {
     }
 }
 
-enum Order {
+enum GuardianMessage {
     Limit(Moment),
     End,
 }
 
-/// The next order that is there. One write is one order, whole, since it is shorter than a pipe's unit.
-fn read_order(orders: &mut impl Read) -> io::Result<Option<Order>> {
+/// Reads the next message, if there is one. A message is shorter than `PIPE_BUF`, so it arrives whole.
+fn read_message(messages: &mut impl Read) -> io::Result<Option<GuardianMessage>> {
     let mut number = [0; 8];
-    match orders.read_exact(&mut number) {
-        Ok(()) => Ok(Some(Order::Limit(Moment::since_boot(Duration::from_millis(
+    match messages.read_exact(&mut number) {
+        Ok(()) => Ok(Some(GuardianMessage::Limit(Moment::since_boot(Duration::from_millis(
             u64::from_ne_bytes(number),
         ))))),
-        Err(problem) if problem.kind() == ErrorKind::UnexpectedEof => Ok(Some(Order::End)),
+        Err(problem) if problem.kind() == ErrorKind::UnexpectedEof => Ok(Some(GuardianMessage::End)),
         Err(problem) if problem.kind() == ErrorKind::WouldBlock => Ok(None),
         Err(problem) => Err(problem),
     }

@@ -1,7 +1,7 @@
-//! This program, started again in a part of its own.
+//! Re-executes this program, as a helper process or to hide a password.
 
 use super::{child, guardian};
-use crate::arguments::{Hidden, inheritable};
+use crate::arguments::{CleanCommandLine, inheritable};
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -10,16 +10,16 @@ use std::process::{Command, ExitCode};
 pub(super) const CHILD: &str = "__child";
 pub(super) const GUARDIAN: &str = "__guardian";
 
-/// This very program, even if its file was replaced in the meantime.
-fn ourselves() -> Command {
+/// A command that runs this executable, even if its file has been replaced.
+fn current_program() -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("lockkeeper");
     command
 }
 
-/// This program as a helper that neither needs nor passes on the server's password.
-pub(super) fn part(name: &str) -> Command {
-    let mut command = ourselves();
+/// A command that runs this program as the helper `name`, without the server's password in its environment.
+pub(super) fn command(name: &str) -> Command {
+    let mut command = current_program();
     command.arg(name);
     for (variable, value) in inheritable() {
         match value {
@@ -30,7 +30,7 @@ pub(super) fn part(name: &str) -> Command {
     command
 }
 
-/// Plays the part of a helper, if the command line says that this process is one. To be called first in `main`.
+/// Runs as a helper process if the command line asks for it. Call this first in `main`.
 #[must_use]
 pub fn helper() -> Option<ExitCode> {
     let mut words = std::env::args_os().skip(1);
@@ -39,17 +39,16 @@ pub fn helper() -> Option<ExitCode> {
     if part == OsStr::new(CHILD) {
         Some(child::become_command(&words))
     } else if part == OsStr::new(GUARDIAN) {
-        Some(guardian::keep_watch(&words))
+        Some(guardian::main(&words))
     } else {
         None
     }
 }
 
-/// Starts the program again with other words, the first one being its name, and what is secret in the environment.
-/// Returns only if that fails.
+/// Re-executes the program with the cleaned arguments, and the passwords in its environment. Returns only on failure.
 #[must_use]
-pub fn start_again((words, secrets): &Hidden) -> io::Error {
-    let mut command = ourselves();
+pub fn re_execute((words, secrets): &CleanCommandLine) -> io::Error {
+    let mut command = current_program();
     if let Some((name, rest)) = words.split_first() {
         command.arg0(name).args(rest);
     }

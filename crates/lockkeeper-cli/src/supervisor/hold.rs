@@ -1,39 +1,43 @@
-//! What the supervisor asks of a hold.
+//! The supervisor's view of a held lock.
 
 use super::moment::Moment;
 use std::time::Duration;
 
-/// How a hold stands.
+/// Whether the lock is still held, and when the command must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// Held. Both moments rise with each renewal.
+pub enum HoldStatus {
+    /// The lock is held. Each renewal extends both moments.
     Held {
-        /// The deadline: not to be believed from here on, so the command gets TERM.
+        /// The holder's deadline. The command gets SIGTERM at this moment.
         stop_at: Moment,
-        /// The command must be gone by then, since the key may expire on the server: it gets KILL.
+        /// The command gets SIGKILL at this moment, because the key may soon expire on the server.
         kill_at: Moment,
     },
-    /// Lost: TERM at once, KILL at the moment given.
+    /// The lock is lost. The command gets SIGTERM at once.
     Lost {
-        /// As above; in the past if the lock may have another holder already.
+        /// When the command gets SIGKILL. It is in the past if the lock may already have another holder.
         kill_at: Moment,
     },
 }
 
 /// The hold under which a command runs.
 ///
-/// Asked at the start, after each [`Waker::wake`](super::Waker::wake), before a stopped command goes on, and from time
-/// to time, so that renewals need no notice of their own. A loss wants a wake.
+/// The supervisor queries it at the start, after each [`Waker::wake`](super::Waker::wake), before it resumes a stopped
+/// command, and periodically. So a renewal needs no notification, but a loss must wake the supervisor.
 pub trait Hold {
-    /// How it stands now. Must not block, and must judge by the clock, since everything else stood still while the
-    /// program was stopped.
-    fn standing(&self) -> Standing;
+    /// The current status. Must not block. Must check the clock, because no other state is updated while the program is
+    /// stopped.
+    fn status(&self) -> HoldStatus;
 }
 
-const SHORTEST_LOOK: Duration = Duration::from_millis(20);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// When to ask again, to see renewals well before the deadline last heard of.
-pub(super) fn next_look(now: Moment, stop_at: Moment) -> Moment {
+/// When to query the hold again: early enough to see a renewal before the last known deadline.
+pub(super) fn next_check(now: Moment, stop_at: Moment) -> Moment {
     let half = now.until(stop_at) / 2;
-    if half < SHORTEST_LOOK { stop_at } else { now.after(half) }
+    if half < MIN_CHECK_INTERVAL {
+        stop_at
+    } else {
+        now.after(half)
+    }
 }

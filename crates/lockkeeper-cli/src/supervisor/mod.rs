@@ -1,44 +1,51 @@
-//! Runs a command while a hold lasts, as if it were run directly: in its own process group, with the terminal,
-//! with signals passed on, and never beyond the hold.
+//! Runs a command while a lock is held, and stops it when the lock is lost.
+//!
+//! The command behaves as if it had been started directly. It has its own process group, can use the terminal, and
+//! receives the signals that are sent to the supervisor.
 //!
 //! ```text
-//! lockkeeper ── guardian          own session; kills the group when lockkeeper dies or stands still
+//! lockkeeper ── guardian          own session; kills the group when lockkeeper dies or stalls
 //!      └─────── COMMAND ── ...    own process group; the terminal is lent to it
 //! ```
 //!
-//! Order of use, all on the main thread: [`Supervisor::prepare`] before any other thread exists (they must
-//! inherit the signal mask) and before the lock is asked for; [`Supervisor::wait_for`] while another thread gets
-//! the lock; [`Supervisor::run`]; [`Supervisor::pause_until`] before the next time, if there is one.
+//! Call these in order, on the main thread:
 //!
-//! There is no `unsafe` here, and so no code between fork and exec. What must be done in the child is done by
-//! this program itself, started again as a helper (see [`helper`]), which then becomes the command.
+//! 1. [`Supervisor::prepare`], before the lock is requested and before any other thread starts. Threads must inherit
+//!    the signal mask.
+//! 2. [`Supervisor::wait_for`], while another thread acquires the lock.
+//! 3. [`Supervisor::run`].
+//! 4. [`Supervisor::pause_until`], if another run follows.
+//!
+//! Running code between fork and exec would need `unsafe`. Instead, the child is this program in a [`helper`] mode,
+//! which does the preparation and then executes the command.
 
 mod alarm;
 mod child;
 mod ended;
 mod environment;
+mod event_loop;
 mod guardian;
 mod helper;
 mod hold;
 mod inherited;
 mod launch;
 mod moment;
-mod outcome;
-mod reach;
+mod permission;
+mod promise;
 mod signals;
 mod terminal;
 mod waker;
-mod watch;
 
-pub use ended::{Ended, How};
+pub use ended::{CommandEnd, Termination};
 pub use environment::{HeldName, HoldEnvironment};
-pub use helper::{helper, start_again};
-pub use hold::{Hold, Standing};
+pub use helper::{helper, re_execute};
+pub use hold::{Hold, HoldStatus};
 pub use moment::Moment;
-pub use outcome::{Outcome, Promise, Waited};
+pub use promise::{Promise, Promised, Waited};
 pub use waker::Waker;
 
 use alarm::Alarm;
+use event_loop::EventLoop;
 use guardian::Guardian;
 use launch::Launch;
 use nix::sys::signal::Signal;
@@ -46,10 +53,10 @@ use signals::Signals;
 use std::ffi::OsString;
 use std::io;
 use terminal::Terminal;
-use watch::Watch;
 
-/// Supervises one command. Belongs to the main thread: the kernel kills the command when the *thread* that
-/// started it ends.
+/// Supervises one command at a time.
+///
+/// Use it on the main thread, because the kernel kills the command when the *thread* that started it exits.
 #[derive(Debug)]
 pub struct Supervisor {
     signals: Signals,
@@ -58,12 +65,14 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// Blocks the signals that will be passed on, and collects them instead. To be called before any other thread
-    /// is started and before the lock is asked for, so that no signal can end the program in between.
+    /// Blocks the signals that will be forwarded, and starts collecting them.
+    ///
+    /// Call this before any other thread starts and before the lock is requested. Then no signal can end the program
+    /// while it holds the lock.
     ///
     /// # Errors
     ///
-    /// The system's, such as no file descriptors left.
+    /// A system call failed, for example for lack of file descriptors.
     pub fn prepare() -> io::Result<Self> {
         Ok(Self {
             signals: Signals::prepare()?,
@@ -72,47 +81,47 @@ impl Supervisor {
         })
     }
 
-    /// Makes the supervisor look at its hold again, from any thread.
+    /// A handle with which any thread can make the supervisor query its hold again.
     #[must_use]
     pub fn waker(&self) -> Waker {
         self.waker.clone()
     }
 
-    /// A value to come from another thread, for [`Supervisor::wait_for`].
+    /// Creates a one-shot channel from another thread to [`Supervisor::wait_for`].
     #[must_use]
-    pub fn promise<T>(&self) -> (Promise<T>, Outcome<T>) {
-        outcome::promise(self.waker())
+    pub fn promise<T>(&self) -> (Promise<T>, Promised<T>) {
+        promise::promise(self.waker())
     }
 
-    /// Waits for a value from another thread, such as the lock, and ends early with a signal that would have
-    /// ended the program. ^Z stops the program as usual.
+    /// Waits for a value from another thread, such as the acquired lock.
+    ///
+    /// A terminating signal interrupts the wait. Ctrl-Z suspends the program as usual.
     ///
     /// # Errors
     ///
-    /// The system's.
-    pub fn wait_for<T>(&self, outcome: &Outcome<T>) -> io::Result<Waited<T>> {
+    /// A system call failed.
+    pub fn wait_for<T>(&self, promised: &Promised<T>) -> io::Result<Waited<T>> {
         self.alarm.set(None)?;
         loop {
             self.waker.clear();
-            if let Some(waited) = outcome.look() {
+            if let Some(waited) = promised.try_receive() {
                 return Ok(waited);
             }
-            if let Some(signal) = self.ending_signal()? {
+            if let Some(signal) = self.terminating_signal()? {
                 return Ok(Waited::Interrupted(signal));
             }
             alarm::sleep(&[&self.signals, &self.waker])?;
         }
     }
 
-    /// Waits with nothing held and nothing running, such as between two terms. Ends early with a signal that would have ended the
-    /// program.
+    /// Sleeps until `moment`, for example between two terms. A terminating signal interrupts the sleep.
     ///
     /// # Errors
     ///
-    /// The system's.
+    /// A system call failed.
     pub fn pause_until(&self, moment: Moment) -> io::Result<Waited<()>> {
         while Moment::now() < moment {
-            if let Some(signal) = self.ending_signal()? {
+            if let Some(signal) = self.terminating_signal()? {
                 return Ok(Waited::Interrupted(signal));
             }
             self.alarm.set(Some(moment))?;
@@ -123,26 +132,26 @@ impl Supervisor {
 
     /// Runs the command until it ends, by itself or because the hold was lost.
     ///
-    /// The terminal is lent to the command if our standard input is the terminal and we are in its foreground.
-    /// Signals are passed on to its process group. When the hold is lost the group gets TERM at once and KILL at
-    /// the moment that the hold names.
+    /// The command gets the terminal if standard input is the terminal and the supervisor is in the foreground. Signals
+    /// are forwarded to its process group. If the lock is lost, the group gets SIGTERM at once, and SIGKILL at the
+    /// hold's `kill_at`.
     ///
     /// # Errors
     ///
-    /// The system's, when no process can be started. The command is then not running.
+    /// A system call failed, such as starting a process. The command is then not running.
     pub fn run(
         &mut self,
         words: &[OsString],
         environment: &[(OsString, OsString)],
         hold: &impl Hold,
-    ) -> io::Result<Ended> {
+    ) -> io::Result<CommandEnd> {
         let launch = Launch::start(words, environment, &self.signals)?;
         let guardian = match Guardian::start(launch.group()) {
             Ok(guardian) => guardian,
             Err(problem) => return launch.abandon().and(Err(problem)),
         };
         let terminal = Terminal::controlling();
-        Watch::new(
+        EventLoop::new(
             &self.signals,
             &self.waker,
             &self.alarm,
@@ -154,8 +163,8 @@ impl Supervisor {
         .run()
     }
 
-    /// A signal that ends the program, if one came. Obeys ^Z on the way.
-    fn ending_signal(&self) -> io::Result<Option<i32>> {
+    /// Returns a pending signal that terminates the program. Handles a pending Ctrl-Z by suspending.
+    fn terminating_signal(&self) -> io::Result<Option<i32>> {
         while let Some(signal) = self.signals.next()? {
             match signal {
                 Signal::SIGTSTP => {

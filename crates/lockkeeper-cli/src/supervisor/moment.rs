@@ -8,7 +8,7 @@ use std::time::Duration;
 pub struct Moment(Duration);
 
 impl Moment {
-    /// Now.
+    /// The current moment.
     #[must_use]
     pub fn now() -> Self {
         let time = clock_gettime(ClockId::Boottime);
@@ -17,31 +17,31 @@ impl Moment {
         Self(Duration::new(seconds, nanoseconds))
     }
 
-    /// The moment this long after the machine was started.
+    /// The moment `time` after boot.
     #[must_use]
     pub fn since_boot(time: Duration) -> Self {
         Self(time)
     }
 
-    /// How long after the machine was started.
+    /// The time from boot to this moment.
     #[must_use]
     pub fn time_since_boot(self) -> Duration {
         self.0
     }
 
-    /// This much later.
+    /// The moment `time` after this one.
     #[must_use]
     pub fn after(self, time: Duration) -> Self {
         Self(self.0.saturating_add(time))
     }
 
-    /// From here to a later moment; zero if that has passed.
+    /// The time from this moment to `later`, or zero if `later` is earlier.
     #[must_use]
     pub fn until(self, later: Self) -> Duration {
         later.0.saturating_sub(self.0)
     }
 
-    /// As the kernel's timers take it. Never zero, which would switch a timer off.
+    /// Converts to a timer value. It is never zero, which would disarm the timer.
     pub(super) fn timespec(self) -> Timespec {
         let time = self.0.max(Duration::from_nanos(1));
         Timespec {

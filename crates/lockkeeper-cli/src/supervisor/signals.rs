@@ -1,7 +1,7 @@
-//! Signals: blocked from the start, and read like messages.
+//! Blocks signals at startup and reads them from a `signalfd`.
 //!
-//! Nothing is caught or ignored, so nothing has to be undone in the child but the mask, and a signal that the caller
-//! ignored (`nohup`) stays ignored in us and in the command.
+//! No signal is caught or ignored, so the child only has to restore the mask. A signal that the caller ignored, as
+//! `nohup` does, stays ignored in the supervisor and in the command.
 
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal, kill};
@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
-/// Passed on to the command's group.
-const PASSED_ON: [Signal; 9] = [
+/// The signals that are forwarded to the command's group.
+const FORWARDED: [Signal; 9] = [
     Signal::SIGHUP,
     Signal::SIGINT,
     Signal::SIGQUIT,
@@ -29,28 +29,28 @@ const PASSED_ON: [Signal; 9] = [
 #[derive(Debug)]
 pub(super) struct Signals {
     descriptor: SignalFd,
-    /// What we blocked on top of what the caller had blocked.
+    /// The signals that were blocked in addition to the inherited mask.
     added: SigSet,
-    /// Read while looking for something else.
+    /// Signals that were read but not yet handled.
     set_aside: RefCell<VecDeque<Signal>>,
     can_stop: bool,
 }
 
 impl Signals {
-    /// Blocks and collects. Threads started later inherit the mask.
+    /// Blocks the signals and opens the `signalfd`. Threads that start later inherit the mask.
     pub(super) fn prepare() -> io::Result<Self> {
         let ignored = Ignored::read()?;
         if ignored.contains(Signal::SIGCHLD) {
-            heed_children()?;
+            install_sigchld_handler()?;
         }
         let mut wanted = SigSet::empty();
-        for signal in PASSED_ON.into_iter().filter(|signal| !ignored.contains(*signal)) {
+        for signal in FORWARDED.into_iter().filter(|signal| !ignored.contains(*signal)) {
             wanted.add(signal);
         }
-        // Blocked signals arrive here even if they are ignored, which is right for these.
+        // These two are needed even if the caller ignored them. A blocked signal is queued in either case.
         wanted.add(Signal::SIGCHLD);
         wanted.add(Signal::SIGCONT);
-        // Blocked, it lets us take the terminal back from the background. It never arrives.
+        // Blocking SIGTTOU allows reclaiming the terminal from the background. The signal is then never sent.
         wanted.add(Signal::SIGTTOU);
         let before = SigSet::thread_get_mask()?;
         wanted.thread_block()?;
@@ -67,7 +67,7 @@ impl Signals {
         })
     }
 
-    /// What the child has to unblock to be as if we were not there.
+    /// The signals that the child must unblock to restore the inherited mask.
     pub(super) fn added(&self) -> &SigSet {
         &self.added
     }
@@ -80,7 +80,7 @@ impl Signals {
         self.read()
     }
 
-    /// Gives one back, to be the next again.
+    /// Puts a signal back, so that `next` returns it again.
     pub(super) fn put_back(&self, signal: Option<Signal>) {
         if let Some(signal) = signal {
             self.set_aside.borrow_mut().push_front(signal);
@@ -103,8 +103,9 @@ impl Signals {
         }
     }
 
-    /// Stops our whole process group, as ^Z does, and returns when somebody has continued us: true. False if the
-    /// system does not let us stop, since nobody could continue us.
+    /// Stops the supervisor's process group, as Ctrl-Z does, and returns `true` after it is continued.
+    ///
+    /// Returns `false` if the stop is ignored, as in an orphaned group that no shell would continue.
     pub(super) fn stop_ourselves(&self) -> io::Result<bool> {
         if !self.can_stop {
             return Ok(false);
@@ -112,7 +113,7 @@ impl Signals {
         let mut stop = SigSet::empty();
         stop.add(Signal::SIGTSTP);
         kill(Pid::from_raw(0), Signal::SIGTSTP)?;
-        // The stop happens inside this call, to all threads; we come back continued, or at once if we must not stop.
+        // All threads stop inside this call. It returns after SIGCONT, or at once if the kernel ignores the stop.
         stop.thread_unblock()?;
         stop.thread_block()?;
         let mut continued = false;
@@ -133,7 +134,7 @@ impl AsFd for Signals {
     }
 }
 
-/// The signals that our caller made us ignore.
+/// The signals that were ignored when the program started.
 struct Ignored(u64);
 
 impl Ignored {
@@ -150,12 +151,12 @@ impl Ignored {
     }
 }
 
-/// A caller that ignores SIGCHLD would make the kernel throw our children's exit codes away. Any handler stops that;
-/// this one never runs, because the signal is blocked.
-fn heed_children() -> io::Result<()> {
+/// Installs a handler for SIGCHLD, because the kernel discards the exit status of children while it is ignored. The
+/// handler never runs, because the signal is blocked.
+fn install_sigchld_handler() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let _context = runtime.enter();
-    // The stream is of no use, and the handler outlives it.
+    // The handler stays installed after the stream is dropped.
     drop(tokio::signal::unix::signal(tokio::signal::unix::SignalKind::child())?);
     Ok(())
 }

@@ -11,9 +11,9 @@ pub(super) struct Terminal {
     device: File,
     ours: Pid,
     lent: bool,
-    /// Whether the command is to have it whenever we are in the foreground.
+    /// Whether the command should get the terminal whenever the supervisor is in the foreground.
     wanted: bool,
-    /// Its modes when it was lent first.
+    /// The terminal's modes before it was first lent.
     modes: Option<Termios>,
 }
 
@@ -21,7 +21,8 @@ impl Terminal {
     /// The terminal, if there is one.
     pub(super) fn controlling() -> Option<Self> {
         let device = File::options().read(true).write(true).open("/dev/tty").ok()?;
-        // With other input (a pipeline) the terminal stays with us and our neighbours, until the command asks for it.
+        // If standard input is not the terminal, as in a pipeline, the pipeline keeps the terminal until the command
+        // accesses it.
         let wanted = tcgetpgrp(io::stdin()).is_ok();
         Some(Self {
             device,
@@ -32,17 +33,17 @@ impl Terminal {
         })
     }
 
-    /// Whether our group has it, so that we may lend it.
+    /// Whether the supervisor's group is in the foreground, and so may lend the terminal.
     pub(super) fn is_ours(&self) -> bool {
         tcgetpgrp(&self.device).is_ok_and(|group| group == self.ours)
     }
 
-    /// The command asked for it, by being stopped for touching it from the background.
+    /// Notes that the command needs the terminal: it was stopped for accessing it from the background.
     pub(super) fn want(&mut self) {
         self.wanted = true;
     }
 
-    /// Lends it, if it is wanted and ours.
+    /// Moves `group` to the foreground, if it needs the terminal and the supervisor has it.
     pub(super) fn lend(&mut self, group: Pid) {
         if !self.wanted || !self.is_ours() {
             return;
@@ -53,7 +54,7 @@ impl Terminal {
         self.lent = tcsetpgrp(&self.device, group).is_ok();
     }
 
-    /// Takes it back, if it was lent. SIGTTOU is blocked, so this works from the background.
+    /// Reclaims the terminal if it was lent. This works from the background because SIGTTOU is blocked.
     pub(super) fn take_back(&mut self) {
         if std::mem::take(&mut self.lent) {
             // Fails only when the terminal is gone.
@@ -61,7 +62,7 @@ impl Terminal {
         }
     }
 
-    /// Puts the modes back that a command which was killed could not put back itself.
+    /// Restores the terminal's modes, which a killed command could not do itself.
     pub(super) fn restore_modes(&self) {
         if let Some(modes) = &self.modes
             && self.is_ours()

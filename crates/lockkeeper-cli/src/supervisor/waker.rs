@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
-/// Makes the supervisor look again. Cheap to clone and to call; wakes are merged and never lost.
+/// Wakes the supervisor. It is cheap to clone and to call. Wake-ups may be merged, but are never lost.
 #[derive(Clone, Debug)]
 pub struct Waker(Arc<OwnedFd>);
 
@@ -20,11 +20,11 @@ impl Waker {
 
     /// Wakes the supervisor.
     pub fn wake(&self) {
-        // The one refusal is a full counter, and then the wake is there already.
+        // The only other error is a full counter, and then a wake-up is already pending.
         while write(&*self.0, &1_u64.to_ne_bytes()) == Err(Errno::INTR) {}
     }
 
-    /// Takes the wakes that are there: to be done *before* looking at what they are about.
+    /// Consumes pending wake-ups. Call this *before* checking the state, so that no wake-up is lost.
     pub(super) fn clear(&self) {
         let mut count = [0; 8];
         while read(&*self.0, &mut count) == Err(Errno::INTR) {}

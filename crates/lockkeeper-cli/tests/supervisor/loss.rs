@@ -1,8 +1,8 @@
-//! A hold that is lost takes its command along.
+//! A lost lock stops the command.
 
 use crate::Test;
 use crate::processes::{eventually, runs};
-use crate::stage::{AMPLE, Lease, Stage, text};
+use crate::stage::{LONG_LEASE, Lease, Stage, text};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, chown};
 use std::fs::{self, Permissions};
@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 pub(crate) const TESTS: &[Test] = &[
     ("a_loss_sends_term_and_ends_with_79", a_loss_sends_term_and_ends_with_79),
     (
-        "who_ignores_term_is_killed_when_the_key_can_expire",
-        who_ignores_term_is_killed_when_the_key_can_expire,
+        "a_command_that_ignores_term_is_killed_before_the_key_expires",
+        a_command_that_ignores_term_is_killed_before_the_key_expires,
     ),
     (
         "the_rest_of_the_group_goes_with_the_command",
@@ -28,8 +28,8 @@ pub(crate) const TESTS: &[Test] = &[
         a_renewed_hold_outlives_many_leases,
     ),
     (
-        "a_supervisor_that_stands_still_does_not_let_the_command_run_on",
-        standing_still,
+        "the_guardian_kills_the_command_of_a_stalled_supervisor",
+        stalled_supervisor,
     ),
     (
         "a_command_that_became_another_user_is_reported",
@@ -38,7 +38,7 @@ pub(crate) const TESTS: &[Test] = &[
 ];
 
 fn a_loss_sends_term_and_ends_with_79() {
-    let stage = Stage::new(AMPLE, 15_000);
+    let stage = Stage::new(LONG_LEASE, 15_000);
     let running = stage.script("trap 'echo cleaned; exit 0' TERM; echo >ready; while :; do sleep 0.02; done");
     stage.await_file("ready");
     stage.touch("lose");
@@ -49,9 +49,9 @@ fn a_loss_sends_term_and_ends_with_79() {
     );
 }
 
-fn who_ignores_term_is_killed_when_the_key_can_expire() {
+fn a_command_that_ignores_term_is_killed_before_the_key_expires() {
     let margin = 300;
-    let stage = Stage::new(AMPLE, margin);
+    let stage = Stage::new(LONG_LEASE, margin);
     let running = stage.script("trap '' TERM; sleep 300 & echo $$ $! >ready; wait");
     let processes = stage.await_processes("ready");
     let start = Instant::now();
@@ -66,7 +66,7 @@ fn who_ignores_term_is_killed_when_the_key_can_expire() {
 }
 
 fn the_rest_of_the_group_goes_with_the_command() {
-    let stage = Stage::new(AMPLE, 15_000);
+    let stage = Stage::new(LONG_LEASE, 15_000);
     // The grandchild ignores TERM, and its parent ends long before the time for KILL.
     let script = "sh -c 'trap \"\" TERM; echo >grandchild; exec sleep 300' & echo $! >ready; wait";
     let running = stage.script(script);
@@ -96,7 +96,7 @@ fn a_renewed_hold_outlives_many_leases() {
     assert!(start.elapsed() >= Duration::from_secs(2));
 }
 
-fn standing_still() {
+fn stalled_supervisor() {
     let stage = Stage::new(Lease::Renewed(600), 100);
     let running = stage.script("sleep 300 & echo $$ $! >ready; wait");
     let processes = stage.await_processes("ready");
@@ -112,7 +112,7 @@ fn standing_still() {
     assert_eq!(running.code(), Some(79));
 }
 
-/// The system lets nobody but root signal a process of another user, so such a command goes on: at least that is said.
+/// Only root can signal a process of another user. Such a command keeps running, and the supervisor warns about it.
 fn a_command_that_became_another_user_is_reported() {
     const OURS: &str = "65534";
     const OTHER: u32 = 65_533;
@@ -120,15 +120,15 @@ fn a_command_that_became_another_user_is_reported() {
         println!("SKIPPED: only root can prepare a command that changes its user");
         return;
     }
-    let stage = Stage::new(AMPLE, 300);
+    let stage = Stage::new(LONG_LEASE, 300);
     fs::set_permissions(stage.path("."), Permissions::from_mode(0o777)).expect("a folder for all");
-    // Such as sudo: owned by another user, and run as that one.
+    // A setuid program of another user, like sudo.
     let changes_user = stage.path("changes-user");
     fs::copy("/usr/bin/setpriv", &changes_user).expect("copied");
     chown(&changes_user, Some(Uid::from_raw(OTHER)), None).expect("given away");
     fs::set_permissions(&changes_user, Permissions::from_mode(0o4755)).expect("setuid");
     let user = format!("--reuid={OTHER}");
-    let running = stage.start_below(
+    let running = stage.start_through(
         &["setpriv", "--reuid", OURS, "--regid", OURS, "--clear-groups"],
         &[
             changes_user.to_str().expect("text"),
@@ -139,26 +139,26 @@ fn a_command_that_became_another_user_is_reported() {
         ],
     );
     let process = stage.await_processes("ready")[0];
-    let told = |text: &str| {
+    let await_message = |text: &str| {
         let start = Instant::now();
         while !stage.read("stderr").contains(text) && start.elapsed() < Duration::from_secs(10) {
             std::thread::sleep(Duration::from_millis(10));
         }
     };
     running.signal(Signal::SIGTERM);
-    told("SIGTERM");
+    await_message("SIGTERM");
     stage.touch("lose");
-    told("goes on without the lock");
+    await_message("continues without the lock");
     let ran_on = runs(process);
     kill(Pid::from_raw(process), Signal::SIGKILL).expect("root may");
     let output = running.end();
-    let told = text(&output.stderr);
+    let stderr = text(&output.stderr);
     assert!(ran_on && output.status.code() == Some(79), "{output:?}");
     let process = process.to_string();
-    let lines: Vec<_> = told.lines().filter(|line| line.contains(&process)).collect();
-    assert_eq!(lines.len(), 2, "{told}");
+    let lines: Vec<_> = stderr.lines().filter(|line| line.contains(&process)).collect();
+    assert_eq!(lines.len(), 2, "{stderr}");
     assert!(
-        lines[0].contains("SIGTERM") && lines[1].contains("goes on without the lock"),
-        "{told}"
+        lines[0].contains("SIGTERM") && lines[1].contains("continues without the lock"),
+        "{stderr}"
     );
 }

@@ -1,25 +1,25 @@
-//! Supervises real commands under a rehearsed hold: no server, and no other part of the program.
+//! Tests the supervisor with real commands under a simulated lock, without a server.
 //!
-//! The supervisor starts helpers by running the current program again, so this program is, by its first word, a
-//! helper, a stand-in for `lockkeeper run`, the first process of a terminal session, or the tests.
+//! The supervisor starts helpers by re-executing the current program. So the first argument selects what this binary
+//! runs: a helper, a stand-in for `lockkeeper run`, the leader of a terminal session, or the tests.
 
-mod guarding;
+mod guardian;
 mod loss;
-mod passing;
+mod password;
 mod pausing;
 mod processes;
-mod rehearsal;
 mod screen;
-mod secrecy;
 mod signals;
 mod stage;
+mod stand_in;
 mod terminal;
+mod transparency;
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// What a test is: it fails by panicking.
+/// A test's name and function. The function fails by panicking.
 type Test = (&'static str, fn());
 
 fn main() -> ExitCode {
@@ -28,20 +28,20 @@ fn main() -> ExitCode {
     }
     let words: Vec<_> = std::env::args_os().skip(1).collect();
     match words.split_first() {
-        Some((part, rest)) if part == rehearsal::PART => return rehearsal::play(rest),
-        Some((part, rest)) if part == screen::PART => return screen::open_session(rest),
-        Some((part, _)) if part == secrecy::PART => return secrecy::show_ourselves(),
+        Some((part, rest)) if part == stand_in::SUBCOMMAND => return stand_in::main(rest),
+        Some((part, rest)) if part == screen::SUBCOMMAND => return screen::open_session(rest),
+        Some((part, _)) if part == password::SUBCOMMAND => return password::show_ourselves(),
         _ => {}
     }
-    hear_interrupts().expect("the system lets signals be heard");
+    handle_interrupts().expect("the signal handlers are installed");
     let tests = [
-        passing::TESTS,
+        transparency::TESTS,
         signals::TESTS,
         loss::TESTS,
-        guarding::TESTS,
+        guardian::TESTS,
         terminal::TESTS,
         pausing::TESTS,
-        secrecy::TESTS,
+        password::TESTS,
     ]
     .concat();
     let trials = tests.into_iter().map(|(name, test): Test| {
@@ -53,9 +53,10 @@ fn main() -> ExitCode {
     libtest_mimic::run(&Arguments::from_args(), trials.collect()).exit_code()
 }
 
-/// A shell starts what runs in its background with interrupts ignored, and every program that is started from there inherits that. One
-/// that hears them itself starts others as from a terminal, which is what these tests are about.
-fn hear_interrupts() -> std::io::Result<()> {
+/// Installs handlers for SIGINT and SIGQUIT, so that child processes start with the default action for both.
+///
+/// A shell starts background jobs with these signals ignored, and the commands under test would inherit that.
+fn handle_interrupts() -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let (mut interrupts, mut quits) = {
         let _inside = runtime.enter();

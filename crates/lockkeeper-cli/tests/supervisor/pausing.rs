@@ -1,8 +1,8 @@
-//! A pause with nothing held and nothing running, when the command has ended.
+//! The pause after a command has exited, as between two terms.
 
 use crate::Test;
 use crate::processes::{eventually, runs};
-use crate::stage::{AMPLE, Running, Stage};
+use crate::stage::{LONG_LEASE, Running, Stage};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ fn pausing(stage: &Stage, milliseconds: u64) -> Running {
 }
 
 fn the_pause_lasts_as_long_as_it_was_meant_to() {
-    let stage = Stage::new(AMPLE, 50);
+    let stage = Stage::new(LONG_LEASE, 50);
     let start = Instant::now();
     let running = pausing(&stage, 2_000);
     assert_eq!(running.code(), Some(5));
@@ -32,7 +32,7 @@ fn the_pause_lasts_as_long_as_it_was_meant_to() {
 }
 
 fn a_signal_ends_the_pause() {
-    let stage = Stage::new(AMPLE, 50);
+    let stage = Stage::new(LONG_LEASE, 50);
     let running = pausing(&stage, 100_000);
     running.signal(Signal::SIGTERM);
     assert_eq!(running.code(), Some(143));

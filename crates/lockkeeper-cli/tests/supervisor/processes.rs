@@ -5,13 +5,13 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 /// Long enough for a busy machine; a test that waits this long has failed.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Waits until something can be seen.
+/// Polls until the condition holds. Panics on a timeout.
 pub(crate) fn eventually(what: &str, mut seen: impl FnMut() -> bool) {
     let start = Instant::now();
     while !seen() {
-        assert!(start.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        assert!(start.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }
@@ -23,7 +23,7 @@ fn status(process: i32) -> Option<(char, i32)> {
     Some((fields.next()?.chars().next()?, fields.next()?.parse().ok()?))
 }
 
-/// Whether it is there and not only waiting to be waited for.
+/// Whether the process exists and is not a zombie.
 pub(crate) fn runs(process: i32) -> bool {
     status(process).is_some_and(|(state, _)| !matches!(state, 'Z' | 'X'))
 }
@@ -33,7 +33,7 @@ pub(crate) fn is_stopped(process: i32) -> bool {
     status(process).is_some_and(|(state, _)| state == 'T')
 }
 
-/// Whether it has ended and nobody waited for it.
+/// Whether the process has exited and was not reaped.
 pub(crate) fn is_zombie(process: i32) -> bool {
     status(process).is_some_and(|(state, _)| state == 'Z')
 }
@@ -61,7 +61,7 @@ pub(crate) fn children(parent: i32) -> Vec<i32> {
         .collect()
 }
 
-/// The guardian of a supervisor, once it is one.
+/// The supervisor's guardian, once it has started its own session.
 pub(crate) fn guardian(supervisor: i32) -> Option<i32> {
     children(supervisor).into_iter().find(|process| {
         let words = fs::read(format!("/proc/{process}/cmdline")).unwrap_or_default();

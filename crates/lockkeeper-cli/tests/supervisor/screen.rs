@@ -1,6 +1,6 @@
 //! A terminal session on a pseudo-terminal.
 
-use crate::processes::{PATIENCE, session_members};
+use crate::processes::{TIMEOUT, session_members};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rustix::process::setsid;
@@ -13,10 +13,10 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-pub(crate) const PART: &str = "__session";
+pub(crate) const SUBCOMMAND: &str = "__session";
 const PROMPT: &str = "prompt> ";
 
-/// `PART TERMINAL COMMAND...`: becomes the command, as the leader of a session on the terminal.
+/// `SUBCOMMAND TERMINAL COMMAND...`: executes the command as the leader of a session on the terminal.
 pub(crate) fn open_session(words: &[OsString]) -> ExitCode {
     let [terminal, program, arguments @ ..] = words else {
         return ExitCode::from(2);
@@ -42,7 +42,7 @@ pub(crate) struct Screen {
     keyboard: File,
     shown: Arc<Mutex<String>>,
     session: Child,
-    /// How much of what was shown has been looked at.
+    /// How many bytes of the output `expect` has consumed.
     read: usize,
 }
 
@@ -53,7 +53,7 @@ impl Screen {
         unlockpt(&device).expect("unlocked");
         let name = ptsname(&device, Vec::new()).expect("a name");
         let session = Command::new(std::env::current_exe().expect("our path"))
-            .args([PART, name.to_str().expect("text")])
+            .args([SUBCOMMAND, name.to_str().expect("text")])
             .args(command)
             .env("PS1", PROMPT)
             .env("TERM", "dumb")
@@ -87,7 +87,7 @@ impl Screen {
         Self::open(&["bash", "--norc", "--noprofile", "-i"])
     }
 
-    /// Gives the shell a command, once it asks for one: what is typed while a job ends may be lost.
+    /// Types a command after the next prompt, because input may be lost while a job exits.
     pub(crate) fn command(&mut self, line: &str) {
         self.expect(PROMPT);
         self.type_line(line);
@@ -101,7 +101,7 @@ impl Screen {
         self.type_keys(&format!("{line}\n"));
     }
 
-    /// Waits until this is shown, after what was expected before.
+    /// Waits until `text` appears after the previous match.
     pub(crate) fn expect(&mut self, text: &str) {
         let start = Instant::now();
         loop {
@@ -112,7 +112,7 @@ impl Screen {
                     return;
                 }
                 assert!(
-                    start.elapsed() < PATIENCE,
+                    start.elapsed() < TIMEOUT,
                     "not shown: {text:?} in\n{}",
                     &shown[self.read..]
                 );
@@ -121,7 +121,7 @@ impl Screen {
         }
     }
 
-    /// The code of the last command, asked of the shell.
+    /// Checks the exit code of the last command through the shell.
     pub(crate) fn expect_code(&mut self, code: i32) {
         self.command("echo code-$?-");
         self.expect(&format!("code-{code}-"));

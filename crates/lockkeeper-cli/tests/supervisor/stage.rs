@@ -1,7 +1,7 @@
-//! One rehearsal: a supervisor with a command, and what can be seen of them.
+//! The fixture that starts a supervisor with a command and observes both.
 
 use crate::processes::eventually;
-use crate::rehearsal;
+use crate::stand_in;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ pub(crate) enum Lease {
 }
 
 /// Longer than any test.
-pub(crate) const AMPLE: Lease = Lease::Renewed(120_000);
+pub(crate) const LONG_LEASE: Lease = Lease::Renewed(120_000);
 
 pub(crate) struct Stage {
     folder: TempDir,
@@ -47,13 +47,13 @@ impl Stage {
         fs::read_to_string(self.path(name)).unwrap_or_default()
     }
 
-    /// Waits until the command has written a file to the end (`echo` ends it with a line).
+    /// Waits until the command has written a file that ends with a newline.
     pub(crate) fn await_file(&self, name: &str) -> String {
         eventually(name, || self.read(name).ends_with('\n'));
         self.read(name)
     }
 
-    /// Waits for a file with process numbers.
+    /// Waits for a file with process ids.
     pub(crate) fn await_processes(&self, name: &str) -> Vec<i32> {
         let numbers = self.await_file(name);
         numbers
@@ -62,7 +62,7 @@ impl Stage {
             .collect()
     }
 
-    /// The words that start a supervisor with this command.
+    /// The command line that starts a supervisor with this command.
     pub(crate) fn words(&self, command: &[&str]) -> Vec<String> {
         let (mode, lease) = match self.lease {
             Lease::Renewed(lease) => ("renewed", lease),
@@ -71,7 +71,7 @@ impl Stage {
         let program = std::env::current_exe().expect("our path");
         let ours = [
             program.to_str().expect("text").to_owned(),
-            rehearsal::PART.to_owned(),
+            stand_in::SUBCOMMAND.to_owned(),
             self.folder.path().to_str().expect("text").to_owned(),
             lease.to_string(),
             self.margin.to_string(),
@@ -82,9 +82,9 @@ impl Stage {
             .collect()
     }
 
-    /// Starts the command, below another program if one is given.
-    pub(crate) fn start_below(&self, above: &[&str], command: &[&str]) -> Running {
-        let words: Vec<String> = above
+    /// Starts the supervisor through the wrapper program `wrapper`, if that is not empty.
+    pub(crate) fn start_through(&self, wrapper: &[&str], command: &[&str]) -> Running {
+        let words: Vec<String> = wrapper
             .iter()
             .map(|word| (*word).to_owned())
             .chain(self.words(command))
@@ -104,8 +104,8 @@ impl Stage {
     }
 
     pub(crate) fn start(&self, command: &[&str]) -> Running {
-        // The tests themselves may run below `nohup`, whose ignored hangup would be inherited.
-        self.start_below(&["env", "--default-signal=HUP"], command)
+        // The tests may run under `nohup`, and the supervisor must not inherit its ignored SIGHUP.
+        self.start_through(&["env", "--default-signal=HUP"], command)
     }
 
     /// Starts a script; it runs in the folder.
@@ -114,7 +114,7 @@ impl Stage {
     }
 }
 
-/// A supervisor at work. Killed by number if a test fails.
+/// A running supervisor. It is killed on drop.
 pub(crate) struct Running {
     child: Child,
     folder: PathBuf,
@@ -134,7 +134,7 @@ impl Running {
         input.write_all(text.as_bytes()).expect("typed");
     }
 
-    /// Waits for the end, bounded. Output goes to files, since a pipe would stay open as long as any grandchild.
+    /// Waits for the exit, with a timeout. Output goes to files, because a grandchild could keep a pipe open.
     pub(crate) fn end(mut self) -> Output {
         let mut status = None;
         eventually("the supervisor's end", || {

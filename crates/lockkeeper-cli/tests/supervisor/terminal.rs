@@ -3,7 +3,7 @@
 use crate::Test;
 use crate::processes::{eventually, is_stopped, runs};
 use crate::screen::Screen;
-use crate::stage::{AMPLE, Lease, Stage};
+use crate::stage::{LONG_LEASE, Lease, Stage};
 
 pub(crate) const TESTS: &[Test] = &[
     ("the_command_has_the_terminal", the_command_has_the_terminal),
@@ -35,7 +35,7 @@ pub(crate) const TESTS: &[Test] = &[
 const SUSPEND: &str = "\u{1a}";
 const INTERRUPT: &str = "\u{3}";
 
-/// The supervisor's words for a shell, with a script in the folder's file.
+/// Writes the script to a file, and returns the shell command that runs it under a supervisor.
 fn line(stage: &Stage, script: &str) -> String {
     let path = stage.path("script");
     std::fs::write(&path, format!("cd {}\n{script}\n", stage.path("").display())).expect("written");
@@ -43,7 +43,7 @@ fn line(stage: &Stage, script: &str) -> String {
 }
 
 fn the_command_has_the_terminal() {
-    let stage = Stage::new(AMPLE, 100);
+    let stage = Stage::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     screen.command(&line(
         &stage,
@@ -56,9 +56,9 @@ fn the_command_has_the_terminal() {
 }
 
 fn an_interrupt_key_reaches_the_command_once() {
-    let stage = Stage::new(AMPLE, 100);
+    let stage = Stage::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
-    // A file ends it and not a line: shells may lose what is typed around a signal, also without us.
+    // The script waits for a file instead of input, because shells may lose input that is typed around a signal.
     let script = "trap 'echo int >>ints' INT; echo ready-$((3 + 4)); until [ -e go ]; do sleep 0.01; done; exit 5";
     screen.command(&line(&stage, script));
     screen.expect("ready-7");
@@ -75,7 +75,7 @@ fn an_interrupt_key_reaches_the_command_once() {
 }
 
 fn the_suspend_key_stops_the_job_and_it_can_go_on() {
-    let stage = Stage::new(AMPLE, 100);
+    let stage = Stage::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     let script = "sleep 300 & echo $PPID $$ $! >ready; read word; echo \"word:$word:\"; kill $!; exit 5";
     screen.command(&line(&stage, script));
@@ -106,11 +106,11 @@ fn a_job_suspended_past_its_lease_never_goes_on() {
     eventually("the end of the lease", || !runs(command));
     screen.command("fg");
     screen.expect_code(79);
-    assert_eq!(stage.read("work"), work, "it worked on after the hold was over");
+    assert_eq!(stage.read("work"), work, "the command ran after the lease expired");
 }
 
 fn background() {
-    let stage = Stage::new(AMPLE, 100);
+    let stage = Stage::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     screen.command(&format!(
         "{} &",
@@ -127,14 +127,14 @@ fn background() {
 }
 
 fn pipeline() {
-    let stage = Stage::new(AMPLE, 100);
+    let stage = Stage::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     let script = "read piped; echo ready-$((3 + 4)); read typed </dev/tty; echo \"both:$piped:$typed:\"";
     screen.command(&format!("echo data | {} | cat", line(&stage, script)));
     screen.expect("ready-7");
     screen.type_line("hello");
     screen.expect("both:data:hello:");
-    // While it does not ask, keys go to the whole pipeline, and are passed on.
+    // Until the command accesses the terminal, Ctrl-C signals the whole pipeline, and the supervisor forwards it.
     screen.command(&format!(
         "sleep 300 | {}",
         line(&stage, "echo again-$((3 + 4)); exec sleep 300")
@@ -145,7 +145,7 @@ fn pipeline() {
 }
 
 fn the_wait_can_be_suspended() {
-    let stage = Stage::new(AMPLE, 100);
+    let stage = Stage::new(LONG_LEASE, 100);
     stage.touch("busy");
     let mut screen = Screen::shell();
     let words = line(&stage, "exit 5");
@@ -166,7 +166,7 @@ fn the_wait_can_be_suspended() {
 }
 
 fn the_modes_come_back() {
-    let stage = Stage::new(AMPLE, 50);
+    let stage = Stage::new(LONG_LEASE, 50);
     let words = line(&stage, "trap '' TERM; stty raw -echo; echo >ready; exec sleep 300");
     // No job control here: such a shell would put the modes back itself.
     let mut screen = Screen::open(&["sh", "-c", &format!("{words}; echo code-$?-; stty -a; echo all-shown")]);
@@ -179,7 +179,7 @@ fn the_modes_come_back() {
 }
 
 fn nobody_to_continue() {
-    let stage = Stage::new(AMPLE, 100);
+    let stage = Stage::new(LONG_LEASE, 100);
     let words = line(&stage, "echo ready-$((3 + 4)); read word; echo \"word:$word:\"; exit 5");
     let mut screen = Screen::open(&["sh", "-c", &format!("{words}; echo code-$?-")]);
     screen.expect("ready-7");

@@ -1,27 +1,27 @@
-//! The stock inside this process. Each step is atomic, as a server's would be; what lies between two steps is not.
+//! The stock in memory. As on a server, each step is atomic, but a sequence of steps is not.
 
-use super::{Sale, Sight, Stock};
-use crate::demo::trouble::Trouble;
+use super::{Sale, Stock, StockReading};
+use crate::demo::error::DemoError;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 #[derive(Debug, Default)]
-struct Shelf {
+struct StockState {
     left: u64,
     fence: u64,
     /// Rises with every write.
     version: u64,
     /// The last sale of each buyer.
     sales: HashMap<String, u64>,
-    /// Value and end of the hand-written lock.
+    /// The value and expiry of the spin lock.
     lock: Option<(String, Instant)>,
     steps: u64,
 }
 
-impl Shelf {
-    fn sight(&self, buyer: &str) -> Sight {
-        Sight {
+impl StockState {
+    fn reading(&self, buyer: &str) -> StockReading {
+        StockReading {
             left: self.left,
             last: self.sales.get(buyer).copied().unwrap_or(0),
         }
@@ -36,29 +36,29 @@ impl Shelf {
 
 /// A stock that lives in memory.
 #[derive(Clone, Debug)]
-pub(in crate::demo) struct EmbeddedStock(Arc<Mutex<Shelf>>);
+pub(in crate::demo) struct EmbeddedStock(Arc<Mutex<StockState>>);
 
 impl EmbeddedStock {
     pub(in crate::demo) fn new(left: u64) -> Self {
-        Self(Arc::new(Mutex::new(Shelf {
+        Self(Arc::new(Mutex::new(StockState {
             left,
-            ..Shelf::default()
+            ..StockState::default()
         })))
     }
 
     /// Tickets left.
     pub(in crate::demo) fn left(&self) -> u64 {
-        self.shelf().left
+        self.state().left
     }
 
-    fn shelf(&self) -> MutexGuard<'_, Shelf> {
+    fn state(&self) -> MutexGuard<'_, StockState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts a step, and lets other tasks run now and then, as waiting for a server would.
     async fn step(&self) {
         tokio::task::consume_budget().await;
-        self.shelf().steps += 1;
+        self.state().steps += 1;
     }
 }
 
@@ -66,72 +66,72 @@ impl Stock for EmbeddedStock {
     /// The version that was read.
     type Watch = u64;
 
-    async fn look(&self, buyer: &str, token: u64, _until: Option<Instant>) -> Result<Option<Sight>, Trouble> {
+    async fn read(&self, buyer: &str, token: u64, _until: Option<Instant>) -> Result<Option<StockReading>, DemoError> {
         self.step().await;
-        let mut shelf = self.shelf();
+        let mut state = self.state();
         if token > 0 {
-            if token < shelf.fence {
+            if token < state.fence {
                 return Ok(None);
             }
-            shelf.fence = token;
+            state.fence = token;
         }
-        Ok(Some(shelf.sight(buyer)))
+        Ok(Some(state.reading(buyer)))
     }
 
-    async fn overwrite(&self, left: u64) -> Result<(), Trouble> {
+    async fn overwrite(&self, left: u64) -> Result<(), DemoError> {
         self.step().await;
-        self.shelf().left = left;
+        self.state().left = left;
         Ok(())
     }
 
-    async fn record(&self, sale: &Sale<'_>, _until: Option<Instant>) -> Result<bool, Trouble> {
+    async fn record(&self, sale: &Sale<'_>, _until: Option<Instant>) -> Result<bool, DemoError> {
         self.step().await;
-        let mut shelf = self.shelf();
-        let last = shelf.sight(sale.buyer).last;
+        let mut state = self.state();
+        let last = state.reading(sale.buyer).last;
         if last == sale.number {
             return Ok(true);
         }
-        if last != sale.previous || sale.token < shelf.fence {
+        if last != sale.previous || sale.token < state.fence {
             return Ok(false);
         }
-        shelf.write(sale);
+        state.write(sale);
         Ok(true)
     }
 
-    async fn watch(&self, buyer: &str) -> Result<(Sight, u64), Trouble> {
+    async fn watch(&self, buyer: &str) -> Result<(StockReading, u64), DemoError> {
         self.step().await;
-        let shelf = self.shelf();
-        Ok((shelf.sight(buyer), shelf.version))
+        let state = self.state();
+        Ok((state.reading(buyer), state.version))
     }
 
-    async fn commit(&self, watch: u64, sale: &Sale<'_>) -> Result<bool, Trouble> {
+    async fn commit(&self, watch: u64, sale: &Sale<'_>) -> Result<bool, DemoError> {
         self.step().await;
-        let mut shelf = self.shelf();
-        let unchanged = shelf.version == watch;
+        let mut state = self.state();
+        let unchanged = state.version == watch;
         if unchanged {
-            shelf.write(sale);
+            state.write(sale);
         }
         Ok(unchanged)
     }
 
-    async fn take_lock(&self, value: &str, life: Duration) -> Result<bool, Trouble> {
+    async fn try_lock(&self, value: &str, ttl: Duration) -> Result<bool, DemoError> {
         self.step().await;
         let now = Instant::now();
-        let mut shelf = self.shelf();
-        let taken = shelf.lock.as_ref().is_some_and(|(_, end)| *end > now);
+        let mut state = self.state();
+        let taken = state.lock.as_ref().is_some_and(|(_, end)| *end > now);
         if !taken {
-            shelf.lock = Some((value.to_owned(), now + life));
+            state.lock = Some((value.to_owned(), now + ttl));
         }
         Ok(!taken)
     }
 
-    async fn free_lock(&self, value: &str, _until: Option<Instant>) -> Result<(), Trouble> {
+    async fn unlock(&self, value: &str, _until: Option<Instant>) -> Result<(), DemoError> {
         self.step().await;
-        self.shelf().lock.take_if(|(holder, _)| holder == value);
+        self.state().lock.take_if(|(holder, _)| holder == value);
         Ok(())
     }
 
     fn round_trips(&self) -> u64 {
-        self.shelf().steps
+        self.state().steps
     }
 }

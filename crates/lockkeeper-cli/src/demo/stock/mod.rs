@@ -1,23 +1,23 @@
-//! The tickets: one stored count that every sale lowers by one, in steps that a strategy must keep apart.
+//! The stock: a stored number of tickets that each sale decrements.
 //!
-//! Every write sets the count to what the writer had read, less one. Nothing here makes that safe; that is the
-//! strategy's work. What is here is made to survive a server that is killed and comes back with its data: each sale
-//! has a number of its own, the stock remembers the last number of each buyer, and so a write whose answer was lost
-//! can be repeated, and is counted once.
+//! A write stores the number that the buyer read, minus one. That is a race, and preventing it is the strategy's job.
+//!
+//! The stock tolerates a server that is killed and restarts with its data. Each sale has a sequence number, and the
+//! stock stores each buyer's last one. So a write whose reply was lost can be retried and still counts once.
 
+mod connection;
 mod embedded;
-mod link;
 mod redis;
 
 pub(super) use embedded::EmbeddedStock;
 pub(super) use redis::RedisStock;
 
-use super::trouble::Trouble;
+use super::error::DemoError;
 use std::time::{Duration, Instant};
 
-/// What a buyer sees in the stock.
+/// The result of reading the stock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Sight {
+pub(super) struct StockReading {
     /// Tickets left.
     pub(super) left: u64,
     /// The number of this buyer's last recorded sale; 0 before the first.
@@ -29,9 +29,9 @@ pub(super) struct Sight {
 pub(super) struct Sale<'a> {
     /// The buyer's name.
     pub(super) buyer: &'a str,
-    /// The number of this sale, among all that this buyer ever tried.
+    /// The buyer's sequence number for this sale.
     pub(super) number: u64,
-    /// The number of the buyer's last sale as seen before: written only if it is still that.
+    /// The buyer's last recorded sequence number. The write succeeds only if the stock still has this number.
     pub(super) previous: u64,
     /// Tickets left after it.
     pub(super) left: u64,
@@ -39,41 +39,44 @@ pub(super) struct Sale<'a> {
     pub(super) token: u64,
 }
 
-/// The steps on a stock. Each is one round trip. All but [`watch`](Stock::watch) and [`commit`](Stock::commit) are
-/// repeated while the server does not answer, which is safe for each of them.
+/// The operations on a stock, each one round trip.
+///
+/// All except [`watch`](Stock::watch) and [`commit`](Stock::commit) are idempotent, and are retried while the server is
+/// unreachable.
 pub(super) trait Stock: Clone + Send + Sync + 'static {
-    /// A read under which a write can be made conditional.
+    /// The state of a `WATCH`, which makes a later write conditional.
     type Watch: Send;
 
-    /// Reads the stock. With a token, `None` if a higher one was here before; and no lower one can write after.
+    /// Reads the stock. Returns `None` if `token` is not 0 and the stock has seen a higher one.
     ///
-    /// The reading counts for fencing too: a late write with an old token must not slip in between the
-    /// reading and the writing of the next holder.
-    fn look(
+    /// The read also fences off lower tokens. Otherwise a previous holder's delayed write could land between this
+    /// holder's read and write.
+    fn read(
         &self,
         buyer: &str,
         token: u64,
         until: Option<Instant>,
-    ) -> impl Future<Output = Result<Option<Sight>, Trouble>> + Send;
+    ) -> impl Future<Output = Result<Option<StockReading>, DemoError>> + Send;
 
-    /// Sets the count, whatever it was, and remembers nobody.
-    fn overwrite(&self, left: u64) -> impl Future<Output = Result<(), Trouble>> + Send;
+    /// Sets the number unconditionally, without recording a buyer.
+    fn overwrite(&self, left: u64) -> impl Future<Output = Result<(), DemoError>> + Send;
 
-    /// Sets the count and remembers the sale; `true` also if this very sale was recorded before. `false` if a
-    /// higher token was here or the buyer's last sale is another: nothing was changed then.
-    fn record(&self, sale: &Sale<'_>, until: Option<Instant>) -> impl Future<Output = Result<bool, Trouble>> + Send;
+    /// Sets the number and records the sale. Returns `true` if the sale is recorded, now or by an earlier attempt.
+    ///
+    /// Returns `false` and changes nothing if the stock has seen a higher token, or if `sale.previous` does not match.
+    fn record(&self, sale: &Sale<'_>, until: Option<Instant>) -> impl Future<Output = Result<bool, DemoError>> + Send;
 
     /// Reads the stock and watches it for changes.
-    fn watch(&self, buyer: &str) -> impl Future<Output = Result<(Sight, Self::Watch), Trouble>> + Send;
+    fn watch(&self, buyer: &str) -> impl Future<Output = Result<(StockReading, Self::Watch), DemoError>> + Send;
 
-    /// Records the sale if the stock has not changed since; tells whether it did.
-    fn commit(&self, watch: Self::Watch, sale: &Sale<'_>) -> impl Future<Output = Result<bool, Trouble>> + Send;
+    /// Records the sale unless the stock changed after `watch`. Returns whether it was recorded.
+    fn commit(&self, watch: Self::Watch, sale: &Sale<'_>) -> impl Future<Output = Result<bool, DemoError>> + Send;
 
-    /// `SET value NX PX life` on the lock of the hand-written kind; tells whether it is ours.
-    fn take_lock(&self, value: &str, life: Duration) -> impl Future<Output = Result<bool, Trouble>> + Send;
+    /// Tries to acquire the spin lock with `SET NX PX`. Returns whether the caller holds it.
+    fn try_lock(&self, value: &str, ttl: Duration) -> impl Future<Output = Result<bool, DemoError>> + Send;
 
-    /// Deletes that lock if it has this value.
-    fn free_lock(&self, value: &str, until: Option<Instant>) -> impl Future<Output = Result<(), Trouble>> + Send;
+    /// Deletes the spin lock if it has this value.
+    fn unlock(&self, value: &str, until: Option<Instant>) -> impl Future<Output = Result<(), DemoError>> + Send;
 
     /// How many requests were sent so far.
     fn round_trips(&self) -> u64;

@@ -1,42 +1,42 @@
 //! The stock on a server: a hash that any number of processes share.
 
-use super::link::{Link, Request, Script};
-use super::{Sale, Sight, Stock};
+use super::connection::{ReconnectingConnection, Script, StockRequest, decode};
+use super::{Sale, Stock, StockReading};
 use crate::arguments::Server;
-use crate::demo::trouble::Trouble;
+use crate::demo::error::DemoError;
 use redis::Pipeline;
 use redis::aio::MultiplexedConnection;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// How long keys stay if nobody is left to remove them.
-const LIFE: Duration = Duration::from_secs(15 * 60);
-/// A watch belongs to a connection, so each buyer needs one; more buyers than this take turns.
-const WATCHING_CONNECTIONS: usize = 64;
+/// Lifetime of the stock's key, in case the demo is killed before it deletes it.
+const KEY_TTL: Duration = Duration::from_secs(15 * 60);
+/// Each `WATCH` needs a dedicated connection. Buyers beyond this limit wait for one.
+const MAX_WATCH_CONNECTIONS: usize = 64;
 
-static LOOK: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/look.lua")));
+static READ: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/read.lua")));
 static RECORD: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/record.lua")));
-static FREE: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/free.lua")));
+static RELEASE: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/release.lua")));
 
 /// A stock on a server.
 #[derive(Clone, Debug)]
-pub(in crate::demo) struct RedisStock(Arc<Shared>);
+pub(in crate::demo) struct RedisStock(Arc<RedisStockInner>);
 
 #[derive(Debug)]
-struct Shared {
-    link: Link,
+struct RedisStockInner {
+    connection: ReconnectingConnection,
     stock: String,
     lock: String,
     idle: Mutex<Vec<MultiplexedConnection>>,
     permits: Arc<Semaphore>,
 }
 
-/// A watch, and the connection that it belongs to: goes back for others to use when the watch is over.
+/// A connection with an active `WATCH`. Dropping it returns the connection to the pool.
 #[derive(Debug)]
 pub(in crate::demo) struct ConnectionWatch {
     connection: Option<MultiplexedConnection>,
-    shared: Arc<Shared>,
+    shared: Arc<RedisStockInner>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -48,70 +48,70 @@ impl Drop for ConnectionWatch {
     }
 }
 
-impl Shared {
+impl RedisStockInner {
     fn idle(&self) -> MutexGuard<'_, Vec<MultiplexedConnection>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl RedisStock {
-    /// Speaks to the stock whose keys begin with this.
-    pub(in crate::demo) fn new(server: &Server, prefix: &str) -> Result<Self, Trouble> {
-        Ok(Self(Arc::new(Shared {
-            link: Link::new(server)?,
+    /// Creates a client for the stock whose keys begin with `prefix`.
+    pub(in crate::demo) fn new(server: &Server, prefix: &str) -> Result<Self, DemoError> {
+        Ok(Self(Arc::new(RedisStockInner {
+            connection: ReconnectingConnection::new(server)?,
             stock: format!("{prefix}:stock"),
             lock: format!("{prefix}:spin"),
             idle: Mutex::new(Vec::new()),
-            permits: Arc::new(Semaphore::new(WATCHING_CONNECTIONS)),
+            permits: Arc::new(Semaphore::new(MAX_WATCH_CONNECTIONS)),
         })))
     }
 
-    /// Asks the server for nothing, once.
-    pub(in crate::demo) async fn greet(&self) -> Result<(), Trouble> {
-        self.0.link.connect().await.map(drop)
+    /// Checks that the server is reachable, without retries.
+    pub(in crate::demo) async fn check_connection(&self) -> Result<(), DemoError> {
+        self.0.connection.connect().await.map(drop)
     }
 
-    /// Puts the tickets there.
-    pub(in crate::demo) async fn fill(&self, left: u64) -> Result<(), Trouble> {
+    /// Stores the initial number of tickets.
+    pub(in crate::demo) async fn fill(&self, left: u64) -> Result<(), DemoError> {
         let mut commands = Pipeline::new();
         commands.hset(&self.0.stock, "left", left).ignore();
         self.expiring(&mut commands);
-        self.ask(commands).await
+        self.query(commands).await.map(drop)
     }
 
-    /// Keeps the keys from expiring while the sale goes on.
-    pub(in crate::demo) async fn keep(&self) -> Result<(), Trouble> {
+    /// Extends the stock's expiry.
+    pub(in crate::demo) async fn extend_expiry(&self) -> Result<(), DemoError> {
         let mut commands = Pipeline::new();
         self.expiring(&mut commands);
-        self.ask(commands).await
+        self.query(commands).await.map(drop)
     }
 
     /// Tickets left.
-    pub(in crate::demo) async fn left(&self) -> Result<u64, Trouble> {
+    pub(in crate::demo) async fn left(&self) -> Result<u64, DemoError> {
         let mut commands = Pipeline::new();
         commands.hget(&self.0.stock, "left");
-        let (left,): (Option<u64>,) = self.ask(commands).await?;
-        left.ok_or(Trouble::Gone)
+        let (left,): (Option<u64>,) = decode(self.query(commands).await?)?;
+        left.ok_or(DemoError::Gone)
     }
 
-    /// Removes the keys, and these of somebody else's.
-    pub(in crate::demo) async fn remove(&self, also: &[String]) -> Result<(), Trouble> {
+    /// Deletes the stock's keys and the keys in `also`.
+    pub(in crate::demo) async fn remove(&self, also: &[String]) -> Result<(), DemoError> {
         let mut commands = Pipeline::new();
         commands.del(&[&self.0.stock, &self.0.lock]).ignore();
         commands.del(also).ignore();
-        self.ask(commands).await
+        self.query(commands).await.map(drop)
     }
 
     fn expiring(&self, commands: &mut Pipeline) {
         commands
             .cmd("PEXPIRE")
             .arg(&self.0.stock)
-            .arg(LIFE.as_millis().to_string())
+            .arg(KEY_TTL.as_millis().to_string())
             .ignore();
     }
 
-    async fn ask<T: redis::FromRedisValue>(&self, commands: Pipeline) -> Result<T, Trouble> {
-        self.0.link.ask(&Request::Commands(commands), None).await
+    async fn query(&self, commands: Pipeline) -> Result<redis::Value, DemoError> {
+        self.0.connection.query(&StockRequest::Commands(commands), None).await
     }
 
     fn reading(&self, buyer: &str, commands: &mut Pipeline) {
@@ -119,9 +119,9 @@ impl RedisStock {
     }
 }
 
-fn sight((left, last): (Option<u64>, Option<u64>)) -> Result<Sight, Trouble> {
-    Ok(Sight {
-        left: left.ok_or(Trouble::Gone)?,
+fn reading((left, last): (Option<u64>, Option<u64>)) -> Result<StockReading, DemoError> {
+    Ok(StockReading {
+        left: left.ok_or(DemoError::Gone)?,
         last: last.unwrap_or(0),
     })
 }
@@ -129,31 +129,36 @@ fn sight((left, last): (Option<u64>, Option<u64>)) -> Result<Sight, Trouble> {
 impl Stock for RedisStock {
     type Watch = ConnectionWatch;
 
-    async fn look(&self, buyer: &str, token: u64, until: Option<Instant>) -> Result<Option<Sight>, Trouble> {
+    async fn read(&self, buyer: &str, token: u64, until: Option<Instant>) -> Result<Option<StockReading>, DemoError> {
         if token == 0 {
             let mut commands = Pipeline::new();
             self.reading(buyer, &mut commands);
-            let (values,) = self.0.link.ask(&Request::Commands(commands), until).await?;
-            return sight(values).map(Some);
+            let (values,) = decode(
+                self.0
+                    .connection
+                    .query(&StockRequest::Commands(commands), until)
+                    .await?,
+            )?;
+            return reading(values).map(Some);
         }
         let arguments = vec![token.to_string(), buyer.to_owned()];
-        let request = Request::Script(&LOOK, &self.0.stock, arguments);
-        let values: Option<Vec<u64>> = self.0.link.ask(&request, until).await?;
-        match values.ok_or(Trouble::Gone)?.as_slice() {
-            &[left, last] => Ok(Some(Sight { left, last })),
+        let request = StockRequest::Script(&READ, &self.0.stock, arguments);
+        let values: Option<Vec<u64>> = decode(self.0.connection.query(&request, until).await?)?;
+        match values.ok_or(DemoError::Gone)?.as_slice() {
+            &[left, last] => Ok(Some(StockReading { left, last })),
             _ => Ok(None),
         }
     }
 
-    async fn overwrite(&self, left: u64) -> Result<(), Trouble> {
+    async fn overwrite(&self, left: u64) -> Result<(), DemoError> {
         let mut commands = Pipeline::new();
         commands.hset(&self.0.stock, "left", left).ignore();
-        // A late copy must not leave a key behind for ever.
+        // A delayed request could recreate the key, so it must set the expiry too.
         self.expiring(&mut commands);
-        self.ask(commands).await
+        self.query(commands).await.map(drop)
     }
 
-    async fn record(&self, sale: &Sale<'_>, until: Option<Instant>) -> Result<bool, Trouble> {
+    async fn record(&self, sale: &Sale<'_>, until: Option<Instant>) -> Result<bool, DemoError> {
         let arguments = vec![
             sale.left.to_string(),
             sale.buyer.to_owned(),
@@ -161,36 +166,36 @@ impl Stock for RedisStock {
             sale.previous.to_string(),
             sale.token.to_string(),
         ];
-        let request = Request::Script(&RECORD, &self.0.stock, arguments);
-        let recorded: Option<u8> = self.0.link.ask(&request, until).await?;
-        Ok(recorded.ok_or(Trouble::Gone)? == 1)
+        let request = StockRequest::Script(&RECORD, &self.0.stock, arguments);
+        let recorded: Option<u8> = decode(self.0.connection.query(&request, until).await?)?;
+        Ok(recorded.ok_or(DemoError::Gone)? == 1)
     }
 
-    async fn watch(&self, buyer: &str) -> Result<(Sight, ConnectionWatch), Trouble> {
+    async fn watch(&self, buyer: &str) -> Result<(StockReading, ConnectionWatch), DemoError> {
         let permits = Arc::clone(&self.0.permits);
         let permit = permits.acquire_owned().await;
-        let permit = permit.map_err(|closed| Trouble::Refused(closed.to_string()))?;
+        let permit = permit.map_err(|closed| DemoError::Refused(closed.to_string()))?;
         let idle = self.0.idle().pop();
         let mut connection = match idle {
             Some(connection) => connection,
-            None => self.0.link.connect().await?,
+            None => self.0.connection.connect().await?,
         };
         let mut commands = Pipeline::new();
-        // An earlier watch that came to nothing must not fail this one.
+        // An abandoned `WATCH` on this connection must not fail the new transaction.
         commands.cmd("UNWATCH").ignore();
         commands.cmd("WATCH").arg(&self.0.stock).ignore();
         self.reading(buyer, &mut commands);
-        let request = Request::Commands(commands);
-        let (values,) = self.0.link.send_over(&mut connection, &request).await?;
+        let request = StockRequest::Commands(commands);
+        let (values,) = decode(self.0.connection.send_over(&mut connection, &request).await?)?;
         let watch = ConnectionWatch {
             connection: Some(connection),
             shared: Arc::clone(&self.0),
             _permit: permit,
         };
-        Ok((sight(values)?, watch))
+        Ok((reading(values)?, watch))
     }
 
-    async fn commit(&self, mut watch: ConnectionWatch, sale: &Sale<'_>) -> Result<bool, Trouble> {
+    async fn commit(&self, mut watch: ConnectionWatch, sale: &Sale<'_>) -> Result<bool, DemoError> {
         let mut commands = Pipeline::new();
         commands.atomic();
         commands
@@ -201,17 +206,17 @@ impl Stock for RedisStock {
             .arg(sale.buyer)
             .arg(sale.number)
             .ignore();
-        let request = Request::Commands(commands);
-        // Without an answer the connection is in an unknown state: it is dropped, not put back.
+        let request = StockRequest::Commands(commands);
+        // After an error the connection's state is unknown, so it does not return to the pool.
         let Some(mut connection) = watch.connection.take() else {
             return Ok(false);
         };
-        let written: Option<()> = self.0.link.send_over(&mut connection, &request).await?;
+        let written: Option<()> = decode(self.0.connection.send_over(&mut connection, &request).await?)?;
         watch.connection = Some(connection);
         Ok(written.is_some())
     }
 
-    async fn take_lock(&self, value: &str, life: Duration) -> Result<bool, Trouble> {
+    async fn try_lock(&self, value: &str, ttl: Duration) -> Result<bool, DemoError> {
         let mut commands = Pipeline::new();
         commands
             .cmd("SET")
@@ -219,20 +224,19 @@ impl Stock for RedisStock {
             .arg(value)
             .arg("NX")
             .arg("PX")
-            .arg(life.as_millis().to_string());
-        // If the answer to an earlier copy was lost, the lock may be ours already.
+            .arg(ttl.as_millis().to_string());
+        // An earlier attempt whose reply was lost may have acquired the lock already.
         commands.cmd("GET").arg(&self.0.lock);
-        let (_, holder): (redis::Value, Option<String>) = self.ask(commands).await?;
+        let (_, holder): (redis::Value, Option<String>) = decode(self.query(commands).await?)?;
         Ok(holder.as_deref() == Some(value))
     }
 
-    async fn free_lock(&self, value: &str, until: Option<Instant>) -> Result<(), Trouble> {
-        let request = Request::Script(&FREE, &self.0.lock, vec![value.to_owned()]);
-        let _: u8 = self.0.link.ask(&request, until).await?;
-        Ok(())
+    async fn unlock(&self, value: &str, until: Option<Instant>) -> Result<(), DemoError> {
+        let request = StockRequest::Script(&RELEASE, &self.0.lock, vec![value.to_owned()]);
+        self.0.connection.query(&request, until).await.map(drop)
     }
 
     fn round_trips(&self) -> u64 {
-        self.0.link.trips()
+        self.0.connection.trips()
     }
 }

@@ -1,4 +1,4 @@
-//! Four ways to buy a ticket. Each reads the stock, thinks, and writes; they differ in how they keep others out.
+//! Four ways to buy a ticket. Each reads the stock and then writes it; they differ in how they synchronize buyers.
 
 pub(super) mod mutex;
 pub(super) mod none;

@@ -1,23 +1,23 @@
-//! Nothing keeps the others out: what everybody writes first and regrets later.
+//! No synchronization: concurrent buyers overwrite each other's updates.
 
-use crate::demo::customer::{Customer, Purchase, think};
+use crate::demo::buyer::{Buyer, Purchase, think};
+use crate::demo::error::DemoError;
 use crate::demo::stock::Stock;
-use crate::demo::tally::Outcome;
-use crate::demo::trouble::Trouble;
+use crate::demo::tally::PurchaseOutcome;
 use std::time::Instant;
 
 /// Read, decrement, write back.
-pub(in crate::demo) async fn buy<S: Stock>(stock: &S, customer: &mut Customer) -> Result<Purchase, Trouble> {
-    let asked = Instant::now();
-    let sight = stock.look(customer.name(), 0, None).await?;
-    let waited = asked.elapsed();
-    let left = sight.map_or(0, |sight| sight.left);
+pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<Purchase, DemoError> {
+    let started = Instant::now();
+    let reading = stock.read(buyer.name(), 0, None).await?;
+    let waited = started.elapsed();
+    let left = reading.map_or(0, |reading| reading.left);
     let outcome = if left == 0 {
-        Outcome::SoldOut
+        PurchaseOutcome::SoldOut
     } else {
         think().await;
         stock.overwrite(left - 1).await?;
-        Outcome::Sold
+        PurchaseOutcome::Sold
     };
     Ok(Purchase { outcome, waited })
 }

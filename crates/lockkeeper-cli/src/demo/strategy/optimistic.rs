@@ -1,55 +1,56 @@
-//! Nobody is kept out; a write fails if the stock has changed since it was read.
+//! Optimistic concurrency: there is no lock, and a write fails if the stock changed after the read.
 
-use crate::demo::customer::{Customer, Purchase, think};
-use crate::demo::patience::Patience;
+use crate::demo::backoff::Backoff;
+use crate::demo::buyer::{Buyer, Purchase, think};
+use crate::demo::error::DemoError;
 use crate::demo::stock::Stock;
-use crate::demo::tally::Outcome;
-use crate::demo::trouble::Trouble;
+use crate::demo::tally::PurchaseOutcome;
 use std::time::{Duration, Instant};
 
-const TRIES: u32 = 100;
+const MAX_ATTEMPTS: u32 = 100;
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
-const LONGEST_PAUSE: Duration = Duration::from_millis(64);
+const MAX_PAUSE: Duration = Duration::from_millis(64);
 
-/// WATCH, read, think, MULTI, write, EXEC; if that fails a growing pause and another try, up to a hundred times.
-pub(in crate::demo) async fn buy<S: Stock>(stock: &S, customer: &mut Customer) -> Result<Purchase, Trouble> {
-    let asked = Instant::now();
-    let mut patience = Patience::new();
+/// WATCH, read, think, MULTI, write, EXEC. After a conflict, retries with exponential backoff.
+pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<Purchase, DemoError> {
+    let started = Instant::now();
+    let mut backoff = Backoff::new();
     let mut pause = FIRST_PAUSE;
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
-        let (sight, watch) = match stock.watch(customer.name()).await {
+        let (reading, watch) = match stock.watch(buyer.name()).await {
             Ok(seen) => seen,
-            Err(trouble) => {
-                patience.rest(trouble).await?;
+            Err(error) => {
+                backoff.wait_after(error).await?;
                 continue;
             }
         };
-        let waited = asked.elapsed();
+        let waited = started.elapsed();
         let done = |outcome| Ok(Purchase { outcome, waited });
-        if customer.recognises(sight) {
-            return done(Outcome::Sold);
+        if buyer.recognises(reading) {
+            return done(PurchaseOutcome::Sold);
         }
-        // A try without an answer saw tickets; the stock has changed since, so a late copy of it fails.
-        if sight.left == 0 {
-            return done(Outcome::SoldOut);
+        // An unanswered attempt read a positive number. The stock has changed since, so that attempt can no longer
+        // commit.
+        if reading.left == 0 {
+            return done(PurchaseOutcome::SoldOut);
         }
-        if tries >= TRIES && !customer.is_unclear() {
-            return done(Outcome::GaveUp);
+        if attempts >= MAX_ATTEMPTS && !buyer.is_outcome_unknown() {
+            return done(PurchaseOutcome::GaveUp);
         }
         think().await;
-        match stock.commit(watch, &customer.take_one(sight, 0)).await {
+        match stock.commit(watch, &buyer.prepare_sale(reading, 0)).await {
             Ok(written) => {
-                customer.told(written);
+                buyer.confirm(written);
                 if written {
-                    return done(Outcome::Sold);
+                    return done(PurchaseOutcome::Sold);
                 }
             }
-            Err(trouble) => patience.rest(trouble).await?,
+            Err(error) => backoff.wait_after(error).await?,
         }
-        tries += 1;
-        // Any part of the pause is as good as another; equal pauses would bring the same buyers together again.
+        attempts += 1;
+        // Full jitter, because equal pauses would make the same buyers collide again.
         tokio::time::sleep(pause.mul_f64(fastrand::f64())).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        pause = (pause * 2).min(MAX_PAUSE);
     }
 }

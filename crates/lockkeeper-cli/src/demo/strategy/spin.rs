@@ -1,84 +1,88 @@
-//! The lock that many services write by hand: `SET NX PX` with a value of one's own, asked for again every 40 ms,
-//! freed by compare-and-delete. It has no fencing token and tells nobody when it is free.
+//! A typical hand-written lock: `SET NX PX` with a unique value, retried every 40 ms, and released by
+//! compare-and-delete. It has no fencing token and does not wake waiters.
 //!
-//! With no server the same lock lives beside the stock in this process, and each buyer asks for it just as often.
-//! (The library's mutex with a polling wait would be no fair picture: its callers of one process stand in one line.)
+//! Without a server, the lock lives in memory next to the stock, and each buyer polls it at the same rate. The
+//! library's mutex in polling mode would not be comparable, because the callers of one process share a wait queue.
 
-use crate::demo::customer::{Customer, LONGEST_WAIT, Purchase, think};
-use crate::demo::patience::Patience;
+use crate::demo::backoff::Backoff;
+use crate::demo::buyer::{Buyer, MAX_WAIT, Purchase, think};
+use crate::demo::error::DemoError;
 use crate::demo::stock::Stock;
-use crate::demo::tally::Outcome;
-use crate::demo::trouble::Trouble;
+use crate::demo::tally::PurchaseOutcome;
 use std::time::{Duration, Instant};
 
-const PAUSE: Duration = Duration::from_millis(40);
-const LIFE: Duration = Duration::from_secs(10);
-/// Kept back at the end of the lock's life.
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
+const KEY_TTL: Duration = Duration::from_secs(10);
+/// The holder stops relying on the lock this long before it expires.
 const MARGIN: Duration = Duration::from_millis(500);
-/// Locks taken for one purchase that all ended before the work was done.
-const LOCKS: u32 = 10;
+/// A purchase gives up after it has acquired and lost the lock this many times.
+const MAX_ACQUISITIONS: u32 = 10;
 
 /// Lock, read, think, write, unlock.
-pub(in crate::demo) async fn buy<S: Stock>(stock: &S, customer: &mut Customer) -> Result<Purchase, Trouble> {
-    let asked = Instant::now();
-    let mut patience = Patience::new();
-    for _ in 0..LOCKS {
-        let value = customer.fresh_value();
-        let Some(until) = lock(stock, &value, asked + LONGEST_WAIT).await? else {
+pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<Purchase, DemoError> {
+    let started = Instant::now();
+    let mut backoff = Backoff::new();
+    for _ in 0..MAX_ACQUISITIONS {
+        let value = buyer.fresh_value();
+        let Some(until) = lock(stock, &value, started + MAX_WAIT).await? else {
             break;
         };
-        let waited = asked.elapsed();
-        let work = under_lock(stock, customer, until).await;
-        let freed = stock.free_lock(&value, Some(until)).await;
+        let waited = started.elapsed();
+        let work = under_lock(stock, buyer, until).await;
+        let freed = stock.unlock(&value, Some(until)).await;
         match work {
             Ok(Some(outcome)) => {
-                // A lock that cannot be freed ends by itself: no reason to take the ticket back.
+                // If the server is unreachable for the release, the lock expires. The purchase is still valid.
                 return match freed {
-                    Err(trouble) if !trouble.is_transient() => Err(trouble),
+                    Err(error) if !error.is_transient() => Err(error),
                     _ => Ok(Purchase { outcome, waited }),
                 };
             }
             Ok(None) => {}
-            Err(trouble) => patience.rest(trouble).await?,
+            Err(error) => backoff.wait_after(error).await?,
         }
     }
-    if customer.is_unclear() {
+    if buyer.is_outcome_unknown() {
         let text = "the outcome of a sale is not known".to_owned();
-        return Err(Trouble::Unreachable(text));
+        return Err(DemoError::Unreachable(text));
     }
     Ok(Purchase {
-        outcome: Outcome::GaveUp,
-        waited: asked.elapsed(),
+        outcome: PurchaseOutcome::GaveUp,
+        waited: started.elapsed(),
     })
 }
 
-/// Takes the lock and tells until when it can be relied on; `None` if it was never free in time.
-async fn lock<S: Stock>(stock: &S, value: &str, limit: Instant) -> Result<Option<Instant>, Trouble> {
+/// Acquires the lock and returns its deadline, or `None` if it stayed busy until `limit`.
+async fn lock<S: Stock>(stock: &S, value: &str, limit: Instant) -> Result<Option<Instant>, DemoError> {
     while Instant::now() < limit {
         let sent = Instant::now();
-        // An answer that came after a long outage is of no use any more.
-        let until = sent + LIFE - MARGIN;
-        if stock.take_lock(value, LIFE).await? && Instant::now() < until {
+        // A grant is useless if its reply arrives after the deadline, as it may after an outage.
+        let until = sent + KEY_TTL - MARGIN;
+        if stock.try_lock(value, KEY_TTL).await? && Instant::now() < until {
             return Ok(Some(until));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(None)
 }
 
 /// `None` if the sale was not recorded and has to be tried again.
-async fn under_lock<S: Stock>(stock: &S, customer: &mut Customer, until: Instant) -> Result<Option<Outcome>, Trouble> {
-    let Some(sight) = stock.look(customer.name(), 0, Some(until)).await? else {
+async fn under_lock<S: Stock>(
+    stock: &S,
+    buyer: &mut Buyer,
+    until: Instant,
+) -> Result<Option<PurchaseOutcome>, DemoError> {
+    let Some(reading) = stock.read(buyer.name(), 0, Some(until)).await? else {
         return Ok(None);
     };
-    if customer.recognises(sight) {
-        return Ok(Some(Outcome::Sold));
+    if buyer.recognises(reading) {
+        return Ok(Some(PurchaseOutcome::Sold));
     }
-    if sight.left == 0 {
-        return Ok(Some(Outcome::SoldOut));
+    if reading.left == 0 {
+        return Ok(Some(PurchaseOutcome::SoldOut));
     }
     think().await;
-    let recorded = stock.record(&customer.take_one(sight, 0), Some(until)).await?;
-    customer.told(recorded);
-    Ok(recorded.then_some(Outcome::Sold))
+    let recorded = stock.record(&buyer.prepare_sale(reading, 0), Some(until)).await?;
+    buyer.confirm(recorded);
+    Ok(recorded.then_some(PurchaseOutcome::Sold))
 }

@@ -1,4 +1,4 @@
--- Writes a sale once, however often it is sent, unless a higher token was here.
+-- Records a sale idempotently, unless the stock has seen a higher fencing token.
 -- KEYS[1]  the stock: a hash of left, fence, and for each buyer the number of the last sale
 -- ARGV[1]  tickets left after it     ARGV[2]  the buyer     ARGV[3]  the number of this sale
 -- ARGV[4]  the number of the buyer's last sale as the writer saw it     ARGV[5]  the token, or 0

@@ -1,0 +1,97 @@
+//! Timeouts and retries for a server that is down or does not reply.
+
+use std::time::Duration;
+
+use lockkeeper::{Effect, Error, Keeper};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::acquisition::{LockRequest, LockType};
+use super::print_error;
+use super::server::{REPLY_TIMEOUT, connect_for};
+use crate::arguments::Server;
+
+/// The pause between two attempts.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long to retry connecting without `--wait`. It matches the library's default for an unreachable server.
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the clean-up may take beyond `--wait`.
+pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Paces retries. It remembers the last error, so that a repeated error is printed once.
+#[derive(Debug, Default)]
+pub(super) struct Retries(Option<String>);
+
+impl Retries {
+    /// Prints the error unless it is a repeat, then pauses for no longer than `left`.
+    pub(super) async fn wait_after(&mut self, error: &Error, left: Option<Duration>) {
+        let message = error.to_string();
+        if self.0.as_ref() != Some(&message) {
+            print_error(format_args!("{message}; retrying"));
+            self.0 = Some(message);
+        }
+        sleep(RETRY_PAUSE.min(left.unwrap_or(RETRY_PAUSE))).await;
+    }
+}
+
+/// Runs `work` until the optional deadline. Returns `None` on a timeout.
+pub(super) async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline, work).await.ok(),
+        None => Some(work.await),
+    }
+}
+
+/// The error for a server that did not reply before the deadline.
+pub(super) fn no_reply(doing: &'static str, effect: Effect) -> Error {
+    Error::Unreachable {
+        doing,
+        detail: "timed out waiting for the reply".to_owned(),
+        effect,
+    }
+}
+
+impl LockRequest {
+    /// Whether only one attempt is made.
+    fn is_single_attempt(&self) -> bool {
+        let is_job_lock = matches!(self.lock_type, LockType::JobLock { .. });
+        self.wait.map_or(is_job_lock, |wait| wait.is_zero())
+    }
+
+    /// The deadline for connecting and acquiring, if there is one. A single attempt gets the time for one reply.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let limit = if self.is_single_attempt() {
+            Some(REPLY_TIMEOUT)
+        } else {
+            self.wait
+        };
+        limit.and_then(|limit| Instant::now().checked_add(limit))
+    }
+}
+
+/// Connects, with retries until the request's deadline. Subtracts the elapsed time from its `wait`.
+pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -> Result<Keeper, Error> {
+    let started = Instant::now();
+    let deadline = match request.lock_type {
+        LockType::Leadership { .. } => None,
+        _ => request.deadline().or(started.checked_add(DEFAULT_CONNECT_TIMEOUT)),
+    };
+    let mut retries = Retries::default();
+    let mut last = None;
+    let keeper = loop {
+        let error = match with_deadline(deadline, connect_for(server, request.wait)).await {
+            Some(Ok(keeper)) => break keeper,
+            Some(Err(error)) => error,
+            None => return Err(last.unwrap_or_else(|| no_reply("connecting", Effect::None))),
+        };
+        if request.is_single_attempt() || !error.is_retryable() {
+            return Err(error);
+        }
+        let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        retries.wait_after(&error, left).await;
+        last = Some(error);
+    };
+    request.wait = request.wait.map(|wait| wait.saturating_sub(started.elapsed()));
+    Ok(keeper)
+}

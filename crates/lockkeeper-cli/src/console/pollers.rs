@@ -1,0 +1,107 @@
+//! One polling task per pattern, shared by all pages that show the pattern.
+
+use super::problem::Problem;
+use crate::observation::{Observation, Snapshot};
+use crate::output::sanitized;
+use crate::runtime::spawn;
+use axum::http::StatusCode;
+use lockkeeper::Keeper;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// Maximum number of patterns that are polled at once.
+const MAX_PATTERNS: usize = 16;
+
+/// The latest result of polling a pattern.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct PollResult {
+    /// `None` until a poll succeeds.
+    pub(super) snapshot: Option<Snapshot>,
+    /// The error of the last poll, if it failed.
+    pub(super) error: Option<String>,
+}
+
+/// The polling tasks, by pattern.
+#[derive(Clone, Debug)]
+pub(super) struct Pollers {
+    keeper: Keeper,
+    limit: u32,
+    every: Duration,
+    stop: CancellationToken,
+    watched: Arc<Mutex<HashMap<String, watch::Sender<PollResult>>>>,
+}
+
+impl Pollers {
+    pub(super) fn new(keeper: &Keeper, limit: u32, every: Duration, stop: &CancellationToken) -> Self {
+        Self {
+            keeper: keeper.clone(),
+            limit,
+            every,
+            stop: stop.clone(),
+            watched: Arc::default(),
+        }
+    }
+
+    /// Subscribes to a pattern. Polling starts with the first subscriber and stops after the last one leaves.
+    pub(super) fn watch(&self, pattern: &str) -> Result<watch::Receiver<PollResult>, Problem> {
+        let mut watched = self.watched();
+        if let Some(sender) = watched.get(pattern) {
+            return Ok(sender.subscribe());
+        }
+        if watched.len() >= MAX_PATTERNS {
+            return Err(Problem::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                "Too many patterns are watched",
+                format!("at most {MAX_PATTERNS} at a time; close a page, or watch the same pattern"),
+            ));
+        }
+        let observation = Observation::new(self.keeper.clone(), pattern, self.limit, self.every)?;
+        let (sender, receiver) = watch::channel(PollResult::default());
+        watched.insert(pattern.to_owned(), sender.clone());
+        let (pollers, pattern) = (self.clone(), pattern.to_owned());
+        spawn(async move {
+            let stop = pollers.stop.clone();
+            stop.run_until_cancelled(pollers.observe(&pattern, observation, &sender))
+                .await;
+        });
+        Ok(receiver)
+    }
+
+    /// Polls for as long as there are subscribers.
+    async fn observe(&self, pattern: &str, mut observation: Observation, sender: &watch::Sender<PollResult>) {
+        loop {
+            let latest = match observation.poll().await {
+                Ok(snapshot) => PollResult {
+                    snapshot: Some(snapshot.clone()),
+                    error: None,
+                },
+                Err(error) => PollResult {
+                    snapshot: sender.borrow().snapshot.clone(),
+                    error: Some(sanitized(error)),
+                },
+            };
+            sender.send_if_modified(|present| {
+                let is_new = *present != latest;
+                *present = latest;
+                is_new
+            });
+            tokio::select! {
+                () = observation.pause() => {}
+                () = sender.closed() => {}
+            }
+            let mut watched = self.watched();
+            // Checked under the mutex, so that a new subscriber either keeps this task alive or starts a new one.
+            if sender.receiver_count() == 0 {
+                watched.remove(pattern);
+                return;
+            }
+        }
+    }
+
+    fn watched(&self) -> MutexGuard<'_, HashMap<String, watch::Sender<PollResult>>> {
+        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

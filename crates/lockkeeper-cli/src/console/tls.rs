@@ -1,0 +1,31 @@
+//! TLS for the console.
+
+use super::ConsoleError;
+use lockkeeper_http::{Handshake, Transport};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use std::path::Path;
+use std::sync::Arc;
+use tokio_rustls::TlsAcceptor;
+
+/// Reads the certificate and its key, and returns the TLS handshake that uses them.
+pub(super) fn handshake(certificate: &Path, key: &Path) -> Result<Handshake, ConsoleError> {
+    let unusable = |path: &Path, problem: String| ConsoleError::Certificate {
+        path: path.to_owned(),
+        problem,
+    };
+    let chain = CertificateDer::pem_file_iter(certificate)
+        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+        .map_err(|problem| unusable(certificate, problem.to_string()))?;
+    let secret = PrivateKeyDer::from_pem_file(key).map_err(|problem| unusable(key, problem.to_string()))?;
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let settings = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret))
+        .map_err(|problem| unusable(certificate, problem.to_string()))?;
+    let acceptor = TlsAcceptor::from(Arc::new(settings));
+    Ok(Box::new(move |stream| {
+        let accepting = acceptor.accept(stream);
+        Box::pin(async move { Some(Box::new(accepting.await.ok()?) as Box<dyn Transport>) })
+    }))
+}

@@ -1,0 +1,230 @@
+//! Force unlock from the page, with an audit log.
+//!
+//! A request needs the token and a reason. The lock must still have the holders that the operator saw.
+
+use super::ConsoleState;
+use super::api::with_abbreviated_owners;
+use super::csrf::constant_time_eq;
+use super::problem::Problem;
+use crate::commands::show::report;
+use crate::commands::unlock::{force_unlock, mutex};
+use crate::output::{LockReport, write_json};
+use axum::http::StatusCode;
+use lockkeeper::{Error, Inspection, Keeper, ObjectKind};
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+use tokio::sync::Semaphore;
+
+/// Maximum length of the reason.
+const MAX_REASON_BYTES: usize = 500;
+/// Delays the response to a wrong token, to slow down guessing.
+const FAILURE_DELAY: Duration = Duration::from_millis(500);
+/// Maximum number of responses that are delayed at once. Further wrong tokens get status 429.
+const MAX_DELAYED_FAILURES: usize = 2;
+/// One wrong token is logged per interval. The others are only counted.
+const WRONG_TOKEN_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Authorizes, performs and logs force unlocks.
+pub(super) struct Unlocker {
+    token: String,
+    delayed_failures: Semaphore,
+    unlogged: Mutex<UnloggedAttempts>,
+}
+
+/// Counts the attempts with a wrong token that were not logged.
+#[derive(Default)]
+struct UnloggedAttempts {
+    count: u64,
+    /// When a wrong token was last logged.
+    last: Option<Instant>,
+}
+
+impl std::fmt::Debug for Unlocker {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Freeing").finish_non_exhaustive()
+    }
+}
+
+/// The body of a force-unlock request.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct UnlockRequest {
+    /// The lock's name.
+    name: String,
+    /// The kind that the operator saw.
+    kind: String,
+    /// The abbreviated owner ids that the operator saw.
+    holders: Vec<String>,
+    /// The reason, for the audit log.
+    reason: String,
+    /// The token that was printed at the start.
+    token: String,
+    /// Whether the operator confirmed the warning that the holder may still be working.
+    confirmed: bool,
+}
+
+/// The response to a force-unlock request.
+#[derive(Debug, Serialize)]
+pub(super) struct UnlockResponse {
+    /// The lock before the unlock.
+    #[serde(flatten)]
+    lock: LockReport,
+    /// Whether anything was released.
+    freed: bool,
+}
+
+/// One line of the audit log.
+#[derive(Serialize)]
+struct AuditRecord<'a> {
+    at: String,
+    event: &'static str,
+    outcome: &'a str,
+    name: &'a str,
+    kind: &'a str,
+    holders: &'a [String],
+    reason: &'a str,
+    peer: SocketAddr,
+    /// The number of attempts with a wrong token that were not logged since the previous line.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    wrong_tokens: Option<u64>,
+}
+
+impl Unlocker {
+    pub(super) fn new(token: String) -> Self {
+        Self {
+            token,
+            delayed_failures: Semaphore::new(MAX_DELAYED_FAILURES),
+            unlogged: Mutex::default(),
+        }
+    }
+
+    /// Force-unlocks the lock or refuses the request, and logs the outcome to standard error.
+    ///
+    /// Logging of wrong tokens is rate-limited, so that a client without the token cannot flood the log.
+    pub(super) async fn force_unlock(
+        &self,
+        state: &ConsoleState,
+        peer: SocketAddr,
+        request: &UnlockRequest,
+    ) -> Result<UnlockResponse, Problem> {
+        let outcome = match self.check_token(request).await {
+            Ok(()) => self.try_unlock(state, request).await,
+            Err(problem) if !self.should_log_wrong_token() => return Err(problem),
+            Err(problem) => Err(problem),
+        };
+        let summary = match &outcome {
+            Ok(freed) if freed.freed => "freed".to_owned(),
+            Ok(_) => "was already free".to_owned(),
+            Err(problem) => format!("refused: {}", problem.title),
+        };
+        let record = AuditRecord {
+            at: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+            event: "force-unlock",
+            outcome: &summary,
+            name: &request.name,
+            kind: &request.kind,
+            holders: &request.holders,
+            reason: request.reason.trim(),
+            peer,
+            wrong_tokens: Some(std::mem::take(&mut self.unlogged().count)).filter(|count| *count > 0),
+        };
+        // A closed standard error must not fail the unlock.
+        let _ = write_json(&mut std::io::stderr().lock(), &record);
+        outcome
+    }
+
+    /// Whether to log this wrong token. If not, counts it.
+    fn should_log_wrong_token(&self) -> bool {
+        let mut unlogged = self.unlogged();
+        if unlogged
+            .last
+            .is_some_and(|last| last.elapsed() < WRONG_TOKEN_LOG_INTERVAL)
+        {
+            unlogged.count += 1;
+            return false;
+        }
+        unlogged.last = Some(Instant::now());
+        true
+    }
+
+    fn unlogged(&self) -> std::sync::MutexGuard<'_, UnloggedAttempts> {
+        self.unlogged.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn try_unlock(&self, state: &ConsoleState, request: &UnlockRequest) -> Result<UnlockResponse, Problem> {
+        check(request)?;
+        let found = state.keeper.inspect(&request.name).await?;
+        let lock = with_abbreviated_owners(report(&found));
+        let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();
+        if kind != request.kind || !lock.holders.iter().map(|holder| &holder.owner).eq(&request.holders) {
+            return Err(holder_changed());
+        }
+        if !found.kind.is_some_and(ObjectKind::has_holders) {
+            return Err(Problem::new(
+                StatusCode::CONFLICT,
+                "This kind of object has no holders",
+                format!("a {kind} cannot be force-unlocked; nothing was changed"),
+            ));
+        }
+        let freed = unlock_inspected_holder(&state.keeper, &found).await?;
+        let freed = freed.ok_or_else(holder_changed)?;
+        Ok(UnlockResponse { lock, freed })
+    }
+
+    async fn check_token(&self, request: &UnlockRequest) -> Result<(), Problem> {
+        if constant_time_eq(&request.token, &self.token) {
+            return Ok(());
+        }
+        let Ok(_permit) = self.delayed_failures.try_acquire() else {
+            let detail = "too many wrong tokens; retry in a moment";
+            return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "Too many attempts", detail));
+        };
+        tokio::time::sleep(FAILURE_DELAY).await;
+        Err(Problem::new(
+            StatusCode::FORBIDDEN,
+            "The token is wrong",
+            "use the token that the console printed at startup; nothing was unlocked",
+        ))
+    }
+}
+
+/// Checks the reason and the confirmation.
+fn check(request: &UnlockRequest) -> Result<(), Problem> {
+    let reason = request.reason.trim();
+    if reason.is_empty() || reason.len() > MAX_REASON_BYTES {
+        return Err(Problem::new(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "Reason required",
+            format!("give a reason of at most {MAX_REASON_BYTES} bytes; nothing was unlocked"),
+        ));
+    }
+    if !request.confirmed {
+        return Err(Problem::new(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "Confirmation required",
+            "the holder may still be working; nothing was unlocked",
+        ));
+    }
+    Ok(())
+}
+
+/// Force-unlocks the inspected object. For a mutex, returns `None` and changes nothing if its holder has changed.
+async fn unlock_inspected_holder(keeper: &Keeper, found: &Inspection) -> Result<Option<bool>, Error> {
+    match (found.kind, &*found.holders) {
+        (Some(ObjectKind::Mutex | ObjectKind::FairMutex), [holder]) => {
+            let was_held = mutex(keeper, found).force_unlock_from(&holder.owner).await?;
+            Ok(was_held.then_some(true))
+        }
+        _ => force_unlock(keeper, found).await.map(Some),
+    }
+}
+
+fn holder_changed() -> Problem {
+    Problem::new(
+        StatusCode::CONFLICT,
+        "The holder has changed",
+        "check the current holder before you retry; nothing was unlocked",
+    )
+}

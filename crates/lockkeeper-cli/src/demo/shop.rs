@@ -1,0 +1,145 @@
+//! Runs the buyers of one process.
+
+use super::buyer::{Buyer, Purchase};
+use super::error::DemoError;
+use super::plan::Plan;
+use super::stock::{EmbeddedStock, RedisStock, Stock};
+use super::strategy::{mutex, none, optimistic, spin};
+use super::tally::Tally;
+use crate::arguments::{Server, Strategy};
+use crate::commands::server::connect;
+use crate::runtime::Task;
+use lockkeeper::{Keeper, Mutex};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex as Shared, OnceLock, PoisonError};
+use tokio::task::JoinSet;
+
+/// The stock and the keeper that the buyers of one process share.
+#[derive(Debug)]
+pub(super) struct Shop<S> {
+    plan: Plan,
+    strategy: Strategy,
+    stock: S,
+    keeper: Option<Keeper>,
+}
+
+/// The name of the mutex of a sale.
+pub(super) fn mutex_name(prefix: &str) -> String {
+    format!("{prefix}:mutex")
+}
+
+impl Shop<EmbeddedStock> {
+    /// Creates a shop on the embedded engine.
+    pub(super) fn embedded(plan: Plan, stock: EmbeddedStock) -> Result<Self, DemoError> {
+        let strategy = strategy(&plan)?;
+        let keeper = (strategy == Strategy::Mutex).then(Keeper::embedded);
+        Ok(Self {
+            plan,
+            strategy,
+            stock,
+            keeper,
+        })
+    }
+}
+
+impl Shop<RedisStock> {
+    /// Connects to a stock on a server, which other processes may share.
+    pub(super) async fn connect(plan: Plan, server: &Server) -> Result<Self, DemoError> {
+        let strategy = strategy(&plan)?;
+        let stock = RedisStock::new(server, &plan.prefix)?;
+        stock.check_connection().await?;
+        let keeper = match strategy {
+            Strategy::Mutex => Some(connect(server).await?),
+            _ => None,
+        };
+        Ok(Self {
+            plan,
+            strategy,
+            stock,
+            keeper,
+        })
+    }
+}
+
+fn strategy(plan: &Plan) -> Result<Strategy, DemoError> {
+    plan.strategy()
+        .ok_or_else(|| DemoError::Process("unknown strategy".to_owned()))
+}
+
+impl<S: Stock> Shop<S> {
+    /// Runs all buyers to completion. `done` counts the completed requests.
+    ///
+    /// # Errors
+    ///
+    /// The first error that retries did not resolve. The other buyers are then cancelled.
+    pub(super) async fn serve(self, done: Arc<AtomicU64>) -> Result<Tally, DemoError> {
+        let mutex = self
+            .keeper
+            .as_ref()
+            .map(|keeper| keeper.mutex(mutex_name(&self.plan.prefix)));
+        let requests = Arc::new(AtomicU64::new(self.plan.requests));
+        // The buyers share one tally, because a histogram per buyer would take too much memory.
+        let tally = Arc::new(Shared::new(Tally::default()));
+        let first_error = Arc::new(OnceLock::new());
+        let mut buyers = JoinSet::new();
+        for number in 0..self.plan.buyers {
+            let buyer = run_buyer(
+                self.strategy,
+                self.stock.clone(),
+                mutex.clone(),
+                Buyer::new(self.plan.process, number),
+                Arc::clone(&requests),
+                Arc::clone(&tally),
+                Arc::clone(&done),
+            );
+            let first_error = Arc::clone(&first_error);
+            buyers.spawn::<Task>(Box::pin(async move {
+                if let Err(error) = buyer.await {
+                    first_error.get_or_init(|| error);
+                }
+            }));
+        }
+        while let Some(buyer) = buyers.join_next().await {
+            buyer.map_err(|error| DemoError::Process(error.to_string()))?;
+            if let Some(error) = first_error.get() {
+                return Err(error.clone());
+            }
+        }
+        let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(keeper) = &self.keeper {
+            keeper.close().await;
+            tally.round_trips += keeper.round_trips();
+        }
+        tally.round_trips += self.stock.round_trips();
+        Ok(tally)
+    }
+}
+
+/// Runs one buyer, who makes purchases until no requests are left.
+async fn run_buyer<S: Stock>(
+    strategy: Strategy,
+    stock: S,
+    mutex: Option<Mutex>,
+    mut buyer: Buyer,
+    requests: Arc<AtomicU64>,
+    tally: Arc<Shared<Tally>>,
+    done: Arc<AtomicU64>,
+) -> Result<(), DemoError> {
+    let one_less = |left: u64| left.checked_sub(1);
+    while requests
+        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less)
+        .is_ok()
+    {
+        let Purchase { outcome, waited } = match (strategy, &mutex) {
+            (Strategy::None, _) => none::buy(&stock, &mut buyer).await?,
+            (Strategy::Optimistic, _) => optimistic::buy(&stock, &mut buyer).await?,
+            (Strategy::Spin, _) => spin::buy(&stock, &mut buyer).await?,
+            (Strategy::Mutex, Some(mutex)) => mutex::buy(&stock, mutex, &mut buyer).await?,
+            (Strategy::Mutex, None) => return Err(DemoError::Process("the mutex is missing".to_owned())),
+        };
+        let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+        tally.count(outcome, waited);
+        done.fetch_add(1, Ordering::Relaxed);
+    }
+    Ok(())
+}

@@ -1,0 +1,26 @@
+//! Runs futures on tokio behind trait objects.
+//!
+//! Tokio's scheduler code is compiled once for each type of future that it runs. Erasing the type shortens the build.
+
+use std::pin::{Pin, pin};
+
+use futures_util::future::BoxFuture;
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+
+/// The type of every task that the program spawns.
+pub(crate) type Task = BoxFuture<'static, ()>;
+
+/// Spawns a task on the current runtime.
+pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    tokio::spawn::<Task>(Box::pin(task))
+}
+
+/// Runs a future to completion on `runtime`, and blocks the calling thread meanwhile.
+pub(crate) fn block_on<T>(runtime: &Runtime, future: impl Future<Output = T>) -> T {
+    let mut output = None;
+    // On the heap, because the block below would hold two copies of a large future.
+    let future = Box::pin(future);
+    runtime.block_on::<Pin<&mut dyn Future<Output = ()>>>(pin!(async { output = Some(future.await) }));
+    output.expect("the future has completed")
+}

@@ -1,0 +1,433 @@
+//! `run --as` and `run --at-least` with real processes, and `show` and `unlock` for each kind of lock.
+
+use std::time::{Duration, Instant};
+
+use lockkeeper_testkit::RedisServer;
+
+use super::stage::{Background, code, run, show, until};
+
+/// Runs `true` under the lock without waiting, and returns the exit code.
+fn try_run(server: &RedisServer, options: &[&str], name: &str) -> i32 {
+    let words = [&["run", "--wait", "0"], options, &[name, "--", "true"]].concat();
+    code(&run(server, &words))
+}
+
+#[test]
+fn a_fair_lock_is_taken_in_order_and_shows_who_waits() {
+    let server = RedisServer::start();
+    let fair = ["--as", "fair"];
+    let holder = Background::start(&server, &fair, "line").started();
+    assert_eq!(try_run(&server, &fair, "line"), 75);
+    let second = Background::start(&server, &fair, "line");
+    until("the second waits", || {
+        show(&server, "line")["waiters"]
+            .as_array()
+            .is_some_and(|line| line.len() == 1)
+    });
+    let third = Background::start(&server, &fair, "line");
+    until("the third waits", || {
+        show(&server, "line")["waiters"]
+            .as_array()
+            .is_some_and(|line| line.len() == 2)
+    });
+    let found = show(&server, "line");
+    assert_eq!(
+        (&found["kind"], &found["state"]),
+        (&"fair mutex".into(), &"held".into())
+    );
+    holder.finish_command();
+    let second = second.started();
+    assert!(!third.has_started(), "out of its turn");
+    second.finish_command();
+    let third = third.started();
+    third.finish_command();
+    for ended in [holder, second, third] {
+        assert_eq!(ended.ended().0.code(), Some(0));
+    }
+}
+
+#[test]
+fn readers_run_together_and_a_writer_alone() {
+    let server = RedisServer::start();
+    let (read, write) = (["--as", "read"], ["--as", "write"]);
+    let one = Background::start(&server, &read, "prices").started();
+    let two = Background::start(&server, &read, "prices").started();
+    assert_eq!(try_run(&server, &write, "prices"), 75);
+    let found = show(&server, "prices");
+    assert_eq!(
+        (&found["kind"], &found["state"]),
+        (&"read-write lock".into(), &"held".into())
+    );
+    let holders = found["holders"].as_array().unwrap();
+    assert_eq!(holders.len(), 2);
+    assert!(
+        holders
+            .iter()
+            .all(|holder| holder["mode"] == "read" && holder["ttl_ms"].as_u64() > Some(20_000))
+    );
+    for reader in [one, two] {
+        reader.finish_command();
+        assert_eq!(reader.ended().0.code(), Some(0));
+    }
+    let writer = Background::start(&server, &write, "prices").started();
+    assert_eq!(
+        (try_run(&server, &read, "prices"), try_run(&server, &write, "prices")),
+        (75, 75)
+    );
+    assert_eq!(show(&server, "prices")["holders"][0]["mode"], "write");
+    let output = run(&server, &["unlock", "--force", "prices"]);
+    assert_eq!(code(&output), 0, "{output:?}");
+    assert_eq!(try_run(&server, &read, "prices"), 0);
+    drop(writer);
+}
+
+#[test]
+fn permits_limit_concurrent_commands() {
+    let server = RedisServer::start();
+    let permit = ["--as", "permit", "--permits", "2"];
+    let one = Background::start(&server, &permit, "workers").started();
+    let two = Background::start(&server, &permit, "workers").started();
+    assert_eq!(try_run(&server, &permit, "workers"), 75);
+    // Without `--permits`, the existing number applies.
+    assert_eq!(try_run(&server, &["--as", "permit"], "workers"), 75);
+    let found = show(&server, "workers");
+    assert_eq!((&found["kind"], &found["state"]), (&"semaphore".into(), &"held".into()));
+    assert_eq!(found["holders"].as_array().unwrap().len(), 2);
+    assert_eq!(
+        (&found["counts"]["available"], &found["counts"]["acquired"]),
+        (&0.into(), &2.into())
+    );
+    let three = Background::start(&server, &permit, "workers");
+    one.finish_command();
+    let three = three.started();
+    for ended in [one, two, three] {
+        ended.finish_command();
+        assert_eq!(ended.ended().0.code(), Some(0));
+    }
+    let found = show(&server, "workers");
+    assert_eq!(
+        (&found["counts"]["available"], &found["state"]),
+        (&2.into(), &"free".into())
+    );
+}
+
+#[test]
+fn unset_permits_are_reported_at_once() {
+    let server = RedisServer::start();
+    let unset = "no permits are set; --permits N sets them";
+    let waiting = Background::start(&server, &["--as", "permit"], "workers");
+    until("the warning", || waiting.errors().contains(unset));
+    let output = run(
+        &server,
+        &["run", "--as", "permit", "--wait", "0", "workers", "--", "true"],
+    );
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!((code(&output), printed.matches(unset).count()), (75, 1), "{printed}");
+    // Setting the permits unblocks the waiter. There are enough for both processes, in either order.
+    assert_eq!(try_run(&server, &["--as", "permit", "--permits", "2"], "workers"), 0);
+    waiting.finish_command();
+    assert_eq!(waiting.ended().0.code(), Some(0));
+}
+
+#[test]
+fn each_kind_explains_why_it_is_busy() {
+    let server = RedisServer::start();
+    let by_one: [(&[&str], &[&str], &str); 6] = [
+        (&["--as", "mutex"], &["--as", "mutex"], "another client holds it"),
+        (&["--as", "fair"], &["--as", "fair"], "another client holds it"),
+        (
+            &["--as", "write"],
+            &["--as", "read"],
+            "a writer holds it or is waiting for it",
+        ),
+        (
+            &["--as", "read"],
+            &["--as", "write"],
+            "readers or another writer hold it",
+        ),
+        (
+            &["--as", "permit", "--permits", "1"],
+            &["--as", "permit"],
+            "no permit is available",
+        ),
+        (
+            &["--at-least", "5m"],
+            &["--at-least", "5m"],
+            "the job is running or has already run in this period",
+        ),
+    ];
+    for (place, (held, asked, printed)) in by_one.into_iter().enumerate() {
+        let name = format!("name-{place}");
+        let holder = Background::start(&server, held, &name).started();
+        for wait in ["0", "2s"] {
+            let words = [&["run", "--wait", wait], asked, &[&name, "--", "true"]].concat();
+            let output = run(&server, &words);
+            let text = String::from_utf8_lossy(&output.stderr).into_owned();
+            assert_eq!(code(&output), 75, "{asked:?}: {text}");
+            assert!(text.contains(printed) && text.lines().count() == 1, "{asked:?}: {text}");
+        }
+        holder.finish_command();
+        assert_eq!(holder.ended().0.code(), Some(0));
+    }
+}
+
+#[test]
+fn a_name_may_begin_with_a_dash() {
+    let server = RedisServer::start();
+    let output = run(
+        &server,
+        &["run", "--name=-x", "--", "sh", "-c", "echo $LOCKKEEPER_NAME"],
+    );
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "-x\n", "{output:?}");
+    assert_eq!(code(&run(&server, &["show", "--", "-x"])), 0);
+}
+
+#[test]
+fn only_exclusive_locks_have_a_token() {
+    let server = RedisServer::start();
+    let script = "echo ${LOCKKEEPER_TOKEN-none}";
+    for (kind, has_token) in [
+        ("mutex", true),
+        ("fair", true),
+        ("write", true),
+        ("read", false),
+        ("permit", false),
+    ] {
+        let words = ["run", "--as", kind, "--permits", "1", kind, "--", "sh", "-c", script];
+        let words: Vec<_> = words
+            .into_iter()
+            .filter(|word| kind == "permit" || !["--permits", "1"].contains(word))
+            .collect();
+        let output = run(&server, &words);
+        assert_eq!(code(&output), 0, "{output:?}");
+        let token = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(token.trim().parse::<u64>().is_ok(), has_token, "{kind}: {token}");
+    }
+}
+
+#[test]
+fn a_name_of_another_kind_is_reported() {
+    let server = RedisServer::start();
+    let holder = Background::start(&server, &[], "mine").started();
+    for kind in ["read", "write", "permit"] {
+        let output = run(&server, &["run", "--as", kind, "mine", "--", "true"]);
+        assert_eq!(code(&output), 1, "{output:?}");
+        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(text.contains("choose another name"), "{text}");
+    }
+    holder.finish_command();
+    assert_eq!(holder.ended().0.code(), Some(0));
+}
+
+#[test]
+fn a_job_runs_once_per_period_and_exits_before_the_cooldown_ends() {
+    let server = RedisServer::start();
+    for layout in ["redisson", "plain"] {
+        let options = ["--layout", layout, "--at-least", "3s"];
+        let words = [&["run"], &options[..], &[layout, "--", "true"]].concat();
+        let before = Instant::now();
+        assert_eq!(code(&run(&server, &words)), 0);
+        assert!(
+            before.elapsed() < Duration::from_secs(3),
+            "the program does not wait for the cooldown"
+        );
+        let found = show(&server, layout);
+        assert_eq!((&found["kind"], &found["state"]), (&"mutex".into(), &"cooldown".into()));
+        assert!(found["holders"].as_array().unwrap().is_empty());
+        assert!(found["cooldown_ms"].as_u64().is_some_and(|left| left <= 3_000));
+        // Without `--wait`, a run during the cooldown exits at once.
+        let second = run(&server, &words);
+        assert_eq!(code(&second), 75, "{second:?}");
+        let text = String::from_utf8_lossy(&second.stderr).into_owned();
+        assert!(text.contains("in this period"), "{text}");
+        assert_eq!(try_run(&server, &["--layout", layout], layout), 75);
+        let patient = [&["run", "--wait", "10s"], &options[..], &[layout, "--", "true"]].concat();
+        assert_eq!(code(&run(&server, &patient)), 0);
+        assert!(before.elapsed() >= Duration::from_secs(3));
+        assert_eq!(code(&run(&server, &["unlock", "--force", layout])), 0);
+        assert_eq!(show(&server, layout)["state"], "free");
+    }
+}
+
+#[test]
+fn a_job_that_cannot_start_leaves_the_period_to_others() {
+    let server = RedisServer::start();
+    let output = run(
+        &server,
+        &["run", "--at-least", "1h", "job", "--", "no-such-command-anywhere"],
+    );
+    assert_eq!(code(&output), 127, "{output:?}");
+    assert_eq!(show(&server, "job")["state"], "free");
+}
+
+#[test]
+fn a_killed_job_costs_its_lease() {
+    let server = RedisServer::start();
+    let options = ["--at-least", "1h", "--fixed", "--lease", "2s"];
+    let job = Background::start(&server, &options, "job").started();
+    job.signal(nix::sys::signal::Signal::SIGKILL);
+    assert_eq!(try_run(&server, &options, "job"), 75);
+    until("the end of its lease", || try_run(&server, &options, "job") == 0);
+}
+
+#[test]
+fn show_lists_the_participants_of_a_barrier() {
+    let server = RedisServer::start();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let waiting = runtime.spawn({
+        let url = server.url();
+        async move {
+            let keeper = lockkeeper::Keeper::connect(&url).await.unwrap();
+            keeper.barrier("step", 2).wait().await
+        }
+    });
+    until("a waiting participant", || {
+        show(&server, "step")["counts"]["waiting"] == 1
+    });
+    let found = show(&server, "step");
+    assert_eq!((&found["kind"], &found["state"]), (&"barrier".into(), &"set".into()));
+    let waiters = found["waiters"].as_array().unwrap();
+    assert!(
+        waiters.len() == 1 && waiters[0]["ttl_ms"].as_u64() > Some(10_000),
+        "{found}"
+    );
+    // A barrier cannot be force-unlocked.
+    assert_eq!(code(&run(&server, &["unlock", "--force", "step"])), 1);
+    waiting.abort();
+    until("a broken barrier", || show(&server, "step")["counts"]["broken"] == 1);
+    assert!(show(&server, "step")["waiters"].is_null());
+}
+
+#[test]
+fn show_reports_objects_without_holders() {
+    let server = RedisServer::start();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let keeper = lockkeeper::Keeper::connect(&server.url()).await.unwrap();
+        keeper.latch("latch").try_set_count(3).await.unwrap();
+        keeper
+            .counting_semaphore("counting semaphore")
+            .try_set_permits(4)
+            .await
+            .unwrap();
+        keeper.barrier("barrier", 5).reset().await.unwrap();
+        let _: () = server.query(redis::cmd("RPUSH").arg("list").arg("x")).await;
+    });
+    for (kind, state, count) in [
+        ("latch", "set", Some(("count", 3))),
+        ("counting semaphore", "set", Some(("available", 4))),
+        ("barrier", "set", Some(("parties", 5))),
+        ("list", "set", None),
+    ] {
+        let found = show(&server, kind);
+        assert_eq!(
+            (&found["kind"], &found["state"]),
+            (&kind.into(), &state.into()),
+            "{found}"
+        );
+        if let Some((word, number)) = count {
+            assert_eq!(found["counts"][word], number, "{found}");
+        }
+        let output = run(&server, &["show", kind]);
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(text.contains(&format!("kind    {kind}")), "{text}");
+    }
+    assert_eq!(show(&server, "nothing")["state"], "free");
+}
+
+#[test]
+fn force_unlock_releases_permits_and_refuses_objects_without_holders() {
+    let server = RedisServer::start();
+    let permit = ["--as", "permit", "--permits", "2"];
+    let holders = [(); 2].map(|()| Background::start(&server, &permit, "workers").started());
+    let output = run(&server, &["unlock", "--force", "--json", "workers"]);
+    assert_eq!(code(&output), 0, "{output:?}");
+    let printed: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(
+        (&printed["freed"], printed["holders"].as_array().unwrap().len()),
+        (&true.into(), 2)
+    );
+    assert_eq!(show(&server, "workers")["counts"]["available"], 2);
+    assert_eq!(try_run(&server, &permit, "workers"), 0);
+    drop(holders);
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let keeper = lockkeeper::Keeper::connect(&server.url()).await.unwrap();
+        keeper.counting_semaphore("plain").try_set_permits(1).await.unwrap();
+        keeper.latch("latch").try_set_count(1).await.unwrap();
+        let _: () = server.query(redis::cmd("SET").arg("number").arg("5")).await;
+    });
+    for (name, way) in [
+        ("plain", "add_permits"),
+        ("latch", "count_down"),
+        ("number", "add_permits"),
+    ] {
+        let before = show(&server, name);
+        let output = run(&server, &["unlock", "--force", name]);
+        assert_eq!(code(&output), 1, "{output:?}");
+        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(text.contains(way), "{text}");
+        assert_eq!(show(&server, name), before);
+    }
+}
+
+/// Redisson 3.52.0 leaves a key behind for up to 20 seconds after each unlock, so there can be thousands.
+#[test]
+fn show_skips_the_unlock_latches_of_redisson() {
+    let server = RedisServer::start();
+    let kinds = ["mutex", "fair", "read", "write", "permit"];
+    let latch = |name: &str, number: usize| match name.contains('{') {
+        true => format!("redisson_unlock_latch:{name}:{number:032x}"),
+        false => format!("redisson_unlock_latch:{{{name}}}:{number:032x}"),
+    };
+    let names: Vec<String> = kinds
+        .iter()
+        .flat_map(|kind| [(*kind).to_owned(), format!("{{{kind}}}:2")])
+        .collect();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let mut all = redis::pipe();
+        for name in names.iter().map(String::as_str).chain(["free"]) {
+            for number in 0..1_000 {
+                let is_last = usize::from(number % 3 > 0);
+                all.cmd("SET")
+                    .arg(latch(name, number))
+                    .arg(is_last)
+                    .arg("PX")
+                    .arg(600_000)
+                    .ignore();
+            }
+        }
+        let _: () = all.query_async(&mut server.connection().await).await.unwrap();
+    });
+    assert_eq!(show(&server, "free")["state"], "free");
+    for name in &names {
+        let kind = kinds.iter().find(|kind| name.contains(**kind)).unwrap();
+        let options: &[&str] = match *kind {
+            "permit" => &["--as", "permit", "--permits", "2"],
+            _ => &["--as", kind],
+        };
+        let holder = Background::start(&server, options, name).started();
+        let found = show(&server, name);
+        assert_eq!(found["state"], "held", "{found}");
+        assert_eq!(found["holders"].as_array().unwrap().len(), 1, "{found}");
+        assert!(found["waiters"].is_null(), "{found}");
+        holder.finish_command();
+        assert_eq!(holder.ended().0.code(), Some(0));
+        assert_eq!(show(&server, name)["state"], "free");
+    }
+    // Inspecting such a key by its name reports its kind and no holders.
+    for number in [0, 1] {
+        let found = show(&server, &latch("mutex", number));
+        assert_eq!(
+            (&found["kind"], &found["state"]),
+            (&"redisson_unlock_latch".into(), &"set".into())
+        );
+        assert!(found["holders"].as_array().unwrap().is_empty(), "{found}");
+        assert_eq!(code(&run(&server, &["unlock", "--force", &latch("mutex", number)])), 1);
+    }
+    let left = runtime.block_on(server.keys());
+    let latches = left.iter().filter(|key| key.starts_with("redisson_unlock_latch:"));
+    assert_eq!(latches.count(), (names.len() + 1) * 1_000, "none was touched");
+}

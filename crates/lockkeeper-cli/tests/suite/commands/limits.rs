@@ -1,0 +1,104 @@
+//! `--wait` limits connecting, waiting and clean-up, even if the server does not respond.
+
+use std::time::{Duration, Instant};
+
+use lockkeeper_testkit::{Matcher, Proxy, RedisServer};
+use nix::sys::signal::Signal;
+
+use super::stage::{Background, Program, code, lockkeeper, run, until};
+
+/// The delay that a busy machine may add to a timeout. The faults under test add at least five seconds.
+const LEEWAY: Duration = Duration::from_millis(2_500);
+
+#[test]
+fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
+    const WAIT: Duration = Duration::from_secs(4);
+    let server = RedisServer::start();
+    // The options and the names to acquire. Another process holds the last name.
+    let cases: [(&[&str], &[&str]); 7] = [
+        (&[], &["mutex"]),
+        (&["--as", "fair"], &["fair"]),
+        (&["--as", "write"], &["write"]),
+        (&["--as", "permit", "--permits", "1"], &["permit"]),
+        (&[], &["a-free", "several"]),
+        (&["--layout", "plain"], &["a-free-plain", "several-plain"]),
+        (&["--as", "fair"], &["a-free-fair", "several-fair"]),
+    ];
+    let holders = cases.map(|(options, names)| Background::start(&server, options, names[names.len() - 1]));
+    let _holders = holders.map(Background::started);
+    let started = Instant::now();
+    let waiters = cases.map(|(options, names)| {
+        let options = [&["--wait", "4s"], options].concat();
+        Background::start_as(&server, "run", &options, names)
+    });
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    until("the waiters have subscribed", || {
+        runtime.block_on(server.pubsub_channels()).len() >= cases.len() - 1
+    });
+    server.freeze();
+    for (waiter, (options, names)) in waiters.into_iter().zip(cases) {
+        let (status, printed) = waiter.ended();
+        let took = started.elapsed();
+        assert!(took < WAIT + LEEWAY, "{options:?} {names:?} took {took:?}: {printed}");
+        assert!(matches!(status.code(), Some(69 | 75)), "{status:?}: {printed}");
+        // At most two lines: the error, and the warning about the incomplete clean-up.
+        assert!(printed.contains("expires"), "{options:?} {names:?}: {printed}");
+        assert!(printed.lines().count() <= 2, "{printed}");
+    }
+    server.thaw();
+}
+
+#[test]
+fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
+    let server = RedisServer::start();
+    let proxy = Proxy::start(server.address());
+    let url = proxy.url();
+    let try_run = |wait: &str, options: &[&str]| {
+        let started = Instant::now();
+        let words = [&["run", "--wait", wait], options, &["job", "--", "true"]].concat();
+        let output = lockkeeper(&server).env("LOCKKEEPER_URL", &url).args(words).output();
+        let output = output.unwrap();
+        assert_eq!(code(&output), 69, "{output:?}");
+        (started.elapsed(), output)
+    };
+    // Swallow traffic from the first script on, so that connecting still works.
+    let hole = proxy.on(Matcher::scripts()).black_hole();
+    for options in [&[][..], &["--as", "permit"], &["--as", "permit", "--permits", "2"]] {
+        for (wait, limit) in [("0", 2), ("500ms", 1)] {
+            let (took, output) = try_run(wait, options);
+            assert!(took < Duration::from_secs(limit) + LEEWAY, "{took:?}: {output:?}");
+        }
+    }
+    drop(hole);
+    proxy.clear();
+    let _hole = proxy.on(Matcher::any()).black_hole();
+    let (took, output) = try_run("3s", &[]);
+    assert!(took < Duration::from_millis(4_500), "{took:?}: {output:?}");
+    let (took, output) = try_run("100ms", &[]);
+    assert!(took < Duration::from_millis(1_500), "{took:?}: {output:?}");
+}
+
+#[test]
+fn a_signal_ends_a_sale_although_the_server_is_frozen() {
+    let server = RedisServer::start();
+    let mut sale = Program(
+        lockkeeper(&server)
+            .args(["demo", "--redis", &server.url(), "--strategy", "mutex"])
+            .args(["--stock", "900000", "--requests", "1000000"])
+            .stderr(std::process::Stdio::null())
+            .spawn()
+            .unwrap(),
+    );
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    until("something is sold", || {
+        let size: u64 = runtime.block_on(server.query(redis::cmd("DBSIZE").arg(&[] as &[&str])));
+        size >= 2
+    });
+    server.freeze();
+    let pid = nix::unistd::Pid::from_raw(i32::try_from(sale.0.id()).unwrap());
+    nix::sys::signal::kill(pid, Signal::SIGINT).unwrap();
+    until("the sale ended", || sale.0.try_wait().unwrap().is_some());
+    server.thaw();
+    assert_eq!(sale.0.wait().unwrap().code(), Some(130));
+    assert_eq!(code(&run(&server, &["ls"])), 0);
+}

@@ -1,0 +1,358 @@
+//! `run`, `show` and `unlock`.
+
+use std::io::{BufRead, BufReader, Write};
+use std::time::{Duration, Instant};
+
+use lockkeeper_testkit::RedisServer;
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use super::stage::{Background, code, lockkeeper, run, show, until};
+
+#[test]
+fn the_command_runs_under_the_lock_and_its_code_comes_back() {
+    let server = RedisServer::start();
+    let program = env!("CARGO_BIN_EXE_lockkeeper");
+    let script =
+        format!("{program} show --json job; echo \"$LOCKKEEPER_NAME $LOCKKEEPER_TOKEN $LOCKKEEPER_OWNER\"; exit 7");
+    let output = run(&server, &["run", "job", "--", "sh", "-c", &script]);
+    assert_eq!(code(&output), 7, "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let mut lines = text.lines();
+    let held: Value = serde_json::from_str(lines.next().unwrap()).unwrap();
+    assert_eq!((&held["name"], &held["kind"]), (&"job".into(), &"mutex".into()));
+    assert_eq!((&held["layout"], &held["state"]), (&"redisson".into(), &"held".into()));
+    let holder = &held["holders"][0];
+    assert_eq!(holder["holds"], 1);
+    assert!(holder["ttl_ms"].as_u64().unwrap() > 25_000);
+    let printed = format!("job {} {}", held["token"], holder["owner"].as_str().unwrap());
+    assert_eq!(lines.next().unwrap(), printed);
+    assert_eq!(show(&server, "job")["state"], "free");
+}
+
+#[test]
+fn a_command_that_cannot_run_frees_the_lock() {
+    let server = RedisServer::start();
+    for (command, expected) in [("no-such-command-anywhere", 127), ("/etc/passwd", 126)] {
+        let output = run(&server, &["run", "job", "--", command]);
+        assert_eq!(code(&output), expected, "{output:?}");
+        assert_eq!(show(&server, "job")["state"], "free");
+    }
+    let output = run(&server, &["run", "job", "--", "sh", "-c", "kill -TERM $$"]);
+    assert_eq!(code(&output), 143);
+}
+
+#[test]
+fn a_held_lock_is_not_acquired_in_time() {
+    let server = RedisServer::start();
+    for layout in ["redisson", "plain"] {
+        let holder = Background::start(&server, &["--layout", layout], layout).started();
+        let once = run(
+            &server,
+            &["run", "--wait", "0", "--layout", layout, layout, "--", "true"],
+        );
+        assert_eq!(code(&once), 75, "{once:?}");
+        let started = Instant::now();
+        let timed = run(
+            &server,
+            &["run", "--wait", "2s", "--layout", layout, layout, "--", "true"],
+        );
+        assert_eq!(code(&timed), 75, "{timed:?}");
+        assert!(started.elapsed() >= Duration::from_secs(2));
+        assert_eq!(show(&server, layout)["layout"], layout);
+        holder.finish_command();
+        assert_eq!(holder.ended().0.code(), Some(0));
+        let after = run(
+            &server,
+            &["run", "--wait", "0", "--layout", layout, layout, "--", "true"],
+        );
+        assert_eq!(code(&after), 0, "{after:?}");
+    }
+}
+
+#[test]
+fn a_waiting_command_starts_when_the_lock_is_freed() {
+    let server = RedisServer::start();
+    let holder = Background::start(&server, &[], "job").started();
+    let waiting = Background::start(&server, &[], "job");
+    holder.finish_command();
+    assert_eq!(holder.ended().0.code(), Some(0));
+    let second = waiting.started();
+    second.finish_command();
+    assert_eq!(second.ended().0.code(), Some(0));
+}
+
+#[test]
+fn a_signal_while_waiting_leaves_nothing() {
+    let server = RedisServer::start();
+    let holder = Background::start(&server, &[], "job").started();
+    let waiting = Background::start(&server, &[], "job");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    until("the waiter is subscribed", || {
+        !runtime.block_on(server.pubsub_channels()).is_empty()
+    });
+    waiting.signal(Signal::SIGTERM);
+    assert_eq!(waiting.ended().0.code(), Some(143));
+    holder.finish_command();
+    assert_eq!(holder.ended().0.code(), Some(0));
+    assert_eq!(show(&server, "job")["state"], "free");
+    assert!(runtime.block_on(server.pubsub_channels()).is_empty());
+}
+
+#[test]
+fn a_signal_is_forwarded_and_the_lock_released() {
+    let server = RedisServer::start();
+    let holder = Background::start(&server, &[], "job").started();
+    holder.signal(Signal::SIGTERM);
+    assert_eq!(holder.ended().0.code(), Some(143));
+    assert_eq!(show(&server, "job")["state"], "free");
+}
+
+#[test]
+fn a_force_unlock_stops_the_holder() {
+    let server = RedisServer::start();
+    let holder = Background::start(&server, &["--lease", "1500ms"], "job").started();
+    let output = run(&server, &["unlock", "--force", "--json", "--reason", "test", "job"]);
+    assert_eq!(code(&output), 0, "{output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!((&report["freed"], &report["state"]), (&true.into(), &"free".into()));
+    assert_eq!(report["holders"].as_array().unwrap().len(), 1);
+    // The test never lets the command finish. The next renewal detects the loss and stops it.
+    let (status, text) = holder.ended();
+    assert_eq!(status.code(), Some(79), "{text}");
+    let again = run(&server, &["unlock", "--force", "--json", "job"]);
+    let report: Value = serde_json::from_slice(&again.stdout).unwrap();
+    assert_eq!(report["freed"], false);
+    assert_eq!(code(&run(&server, &["unlock", "job"])), 64, "never without --force");
+}
+
+#[test]
+fn a_frozen_server_ends_the_command_before_its_key_can_expire() {
+    let server = RedisServer::start();
+    let holder = Background::start(&server, &["--lease", "1200ms"], "job").started();
+    let frozen = Instant::now();
+    server.freeze();
+    let (status, text) = holder.ended();
+    server.thaw();
+    assert_eq!(status.code(), Some(79), "{text}");
+    // The program does not spend its five-second release timeout on a lock that has expired.
+    assert!(frozen.elapsed() < Duration::from_secs(5), "{:?}", frozen.elapsed());
+}
+
+#[test]
+fn a_killed_program_leaves_neither_child_nor_grandchild() {
+    let server = RedisServer::start();
+    let folder = tempfile::tempdir().unwrap();
+    let script = format!(
+        "sleep 300 & echo $! > {0}/grandchild; echo $$ > {0}/child; touch {0}/ready; wait",
+        folder.path().display()
+    );
+    let mut program = lockkeeper(&server)
+        .args(["run", "job", "--", "sh", "-c", &script])
+        .spawn()
+        .unwrap();
+    until("the command started", || folder.path().join("ready").exists());
+    program.kill().unwrap();
+    program.wait().unwrap();
+    for whose in ["child", "grandchild"] {
+        let pid = std::fs::read_to_string(folder.path().join(whose)).unwrap();
+        let stat = format!("/proc/{}/stat", pid.trim());
+        until("the process is gone", || match std::fs::read_to_string(&stat) {
+            Ok(text) => text.rsplit(')').next().unwrap_or("").trim_start().starts_with('Z'),
+            Err(_) => true,
+        });
+    }
+}
+
+#[test]
+fn an_unreachable_server_is_69_and_bad_usage_64() {
+    let server = RedisServer::start();
+    let address = server.url();
+    server.stop();
+    for words in [
+        vec!["run", "--wait", "0", "job", "--", "true"],
+        vec!["run", "--at-least", "5m", "job", "--", "true"],
+        vec!["show", "job"],
+        vec!["unlock", "--force", "job"],
+    ] {
+        let mut command = lockkeeper(&server);
+        let output = command.env("LOCKKEEPER_URL", &address).args(&words).output().unwrap();
+        assert_eq!(code(&output), 69, "{output:?}");
+    }
+    for words in [
+        vec!["run", "job"],
+        vec!["run", "--lease", "0", "job", "--", "true"],
+        vec!["run", "--as", "fair", "--at-least", "2s", "job", "--", "true"],
+        vec!["run", "--wait", "soon", "job", "--", "true"],
+        vec!["run", "--url", "http://127.0.0.1", "job", "--", "true"],
+    ] {
+        assert_eq!(code(&run(&server, &words)), 64, "{words:?}");
+    }
+}
+
+#[test]
+fn a_server_that_is_down_at_the_start_is_waited_for() {
+    let server = RedisServer::start();
+    server.stop();
+    let started = Instant::now();
+    let given_up = run(&server, &["run", "--wait", "1200ms", "job", "--", "true"]);
+    assert_eq!(code(&given_up), 69, "{given_up:?}");
+    assert!(started.elapsed() >= Duration::from_millis(1_200), "{given_up:?}");
+    for (command, options) in [("run", &[][..]), ("run", &["--wait", "20s"]), ("elect", &[])] {
+        let patient = Background::start_as(&server, command, options, &["job"]);
+        until("a first refusal", || patient.errors().contains("retrying"));
+        server.restart_empty();
+        let patient = patient.started();
+        let printed = patient.errors();
+        assert_eq!(printed.matches("retrying").count(), 1, "printed once: {printed}");
+        patient.finish_command();
+        if command == "elect" {
+            patient.signal(Signal::SIGTERM);
+            patient.ended();
+        } else {
+            assert_eq!(patient.ended().0.code(), Some(0));
+        }
+        server.stop();
+    }
+    // Only a signal ends a candidate's wait.
+    let standby = Background::start_as(&server, "elect", &[], &["job"]);
+    until("a first refusal", || standby.errors().contains("retrying"));
+    standby.signal(Signal::SIGTERM);
+    assert_eq!(standby.ended().0.code(), Some(143));
+}
+
+#[test]
+fn passwords_are_taken_and_never_shown() {
+    const CANARY: &str = "canary-7f3a";
+    let server = RedisServer::builder().password(CANARY).start();
+    let address = format!("redis://{}", server.address());
+    let mut command = lockkeeper(&server);
+    let right = command
+        .env("LOCKKEEPER_URL", &address)
+        .env("LOCKKEEPER_PASSWORD", CANARY)
+        .args(["run", "job", "--", "true"])
+        .output()
+        .unwrap();
+    assert_eq!(code(&right), 0, "{right:?}");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), format!("{CANARY}\n")).unwrap();
+    let mut command = lockkeeper(&server);
+    let from_file = command
+        .env("LOCKKEEPER_URL", &address)
+        .args(["show", "--password-file", file.path().to_str().unwrap(), "job"])
+        .output()
+        .unwrap();
+    assert_eq!(code(&from_file), 0, "{from_file:?}");
+    let mut command = lockkeeper(&server);
+    let wrong = command
+        .env("LOCKKEEPER_URL", &address)
+        .env("LOCKKEEPER_PASSWORD", format!("{CANARY}-wrong"))
+        .env("RUST_LOG", "trace")
+        .args(["show", "job"])
+        .output()
+        .unwrap();
+    assert_ne!(code(&wrong), 0);
+    for output in [&right, &from_file, &wrong] {
+        let text = format!(
+            "{}{}",
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr)
+        );
+        assert!(!text.contains(CANARY), "{text}");
+    }
+}
+
+#[test]
+fn the_command_does_not_inherit_the_servers_password() {
+    const CANARY: &str = "canary-7f3a";
+    let server = RedisServer::builder().password(CANARY).start();
+    let plain = format!("redis://{}/", server.address());
+    let secret = format!("redis://:{CANARY}@{}/", server.address());
+    let in_url = format!("--url={secret}");
+    for command in [&["run"][..], &["elect", "--once"]] {
+        for (options, url, password) in [
+            (&[][..], &plain, CANARY),
+            (&[], &secret, ""),
+            (&[&*in_url], &plain, ""),
+            (&[&*in_url], &secret, CANARY),
+        ] {
+            let output = lockkeeper(&server)
+                .env("LOCKKEEPER_URL", url)
+                .env("LOCKKEEPER_PASSWORD", password)
+                .args([command, options, &["job", "--", "sh", "-c", "env | grep LOCKKEEPER"]].concat())
+                .output()
+                .unwrap();
+            assert_eq!(code(&output), 0, "{output:?}");
+            let printed = String::from_utf8(output.stdout).unwrap();
+            assert!(printed.contains(&format!("LOCKKEEPER_URL={plain}\n")), "{printed}");
+            assert!(
+                !printed.contains(CANARY) && !printed.contains("LOCKKEEPER_PASSWORD"),
+                "{printed}"
+            );
+        }
+    }
+}
+
+/// Text from the server is escaped, because a terminal would interpret control and bidirectional characters.
+#[test]
+fn server_data_cannot_control_the_terminal() {
+    const STRANGE: &str = "\u{1b}[2J\u{9b}2J\u{202e}gnp.exe\u{7f}";
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("redis://{}/", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for stream in listener.incoming().map_while(Result::ok) {
+            std::thread::spawn(move || {
+                let response = format!("-ERR {STRANGE}\r\n");
+                let mut lines = BufReader::new(stream.try_clone().unwrap())
+                    .split(b'\n')
+                    .map_while(Result::ok);
+                // Each request begins with the number of its parts.
+                while lines.any(|line| line.starts_with(b"*")) {
+                    if (&stream).write_all(response.as_bytes()).is_err() {
+                        break;
+                    }
+                }
+            });
+        }
+    });
+    let is_clean = |bytes: &[u8]| {
+        let text = String::from_utf8(bytes.to_vec()).unwrap();
+        let hidden = ['\u{1b}', '\u{7f}', '\u{9b}', '\u{202e}'];
+        assert!(!text.contains(hidden), "{text:?}");
+        text
+    };
+    let server = RedisServer::start();
+    for words in [
+        &["show", "x"][..],
+        &["ls"],
+        &["doctor"],
+        &["scripts", "load"],
+        &["run", "--wait", "0", "x", "--", "true"],
+    ] {
+        let output = lockkeeper(&server)
+            .env("LOCKKEEPER_URL", &url)
+            .args(words)
+            .output()
+            .unwrap();
+        assert!(is_clean(&output.stderr).contains("gnp.exe"), "{output:?}");
+    }
+    // Names are escaped too, in text and in JSON. The parsed JSON value is unchanged.
+    let _holder = Background::start(&server, &[], STRANGE).started();
+    for words in [
+        &["show", "--json", STRANGE][..],
+        &["show", STRANGE],
+        &["ls"],
+        &["ls", "--json"],
+    ] {
+        let output = run(&server, words);
+        let text = is_clean(&output.stdout);
+        assert!(text.contains("gnp.exe"), "{text}");
+        if words.contains(&"--json") {
+            let printed: Value = serde_json::from_str(text.trim()).unwrap();
+            assert_eq!(printed["name"], STRANGE);
+        }
+    }
+    let usage = run(&server, &["run", "--wait", STRANGE, "x", "--", "true"]);
+    assert_eq!(code(&usage), 64);
+    is_clean(&usage.stderr);
+}

@@ -1,0 +1,166 @@
+//! `run` with several NAMEs: all of them are held, or none.
+
+use lockkeeper_testkit::RedisServer;
+
+use super::stage::{Background, code, run, show, until};
+
+const KINDS: [&[&str]; 6] = [
+    &["--as", "mutex"],
+    &["--as", "fair"],
+    &["--as", "read"],
+    &["--as", "write"],
+    &["--as", "permit", "--permits", "1"],
+    &["--layout", "plain"],
+];
+
+/// Runs `true` under the locks without waiting, and returns the exit code.
+fn try_run(server: &RedisServer, options: &[&str], names: &[&str]) -> i32 {
+    let words = [&["run", "--wait", "0"], options, names, &["--", "true"]].concat();
+    code(&run(server, &words))
+}
+
+/// The options of a lock that conflicts with `kind`.
+fn against<'a>(kind: &'a [&'a str]) -> &'a [&'a str] {
+    if kind.contains(&"read") {
+        &["--as", "write"]
+    } else {
+        kind
+    }
+}
+
+#[test]
+fn several_names_are_taken_together() {
+    let server = RedisServer::start();
+    let holder = Background::start_as(&server, "run", &[], &["b", "a"]).started();
+    let owners = ["a", "b"].map(|name| {
+        let found = show(&server, name);
+        assert_eq!((&found["kind"], &found["state"]), (&"mutex".into(), &"held".into()));
+        found["holders"][0]["owner"].clone()
+    });
+    assert_eq!(owners[0], owners[1]);
+    assert_eq!(try_run(&server, &[], &["a"]), 75);
+    assert_eq!(try_run(&server, &[], &["c", "b"]), 75);
+    assert_eq!(show(&server, "c")["state"], "free");
+    let next = Background::start_as(&server, "run", &[], &["a", "c"]);
+    holder.finish_command();
+    assert_eq!(holder.ended().0.code(), Some(0));
+    let next = next.started();
+    assert_eq!(show(&server, "b")["state"], "free");
+
+    // If one lock is force-unlocked, all count as lost.
+    assert_eq!(code(&run(&server, &["unlock", "--force", "c"])), 0);
+    assert_eq!(next.ended().0.code(), Some(79));
+    until("the other name to be free", || show(&server, "a")["state"] == "free");
+}
+
+#[test]
+fn of_every_kind_all_are_held_or_none() {
+    for kind in KINDS {
+        let server = RedisServer::start();
+        let all = ["x", "y", "z"];
+        // If any one name is busy, the others are released before the program exits.
+        for busy in all {
+            let holder = Background::start(&server, against(kind), busy).started();
+            assert_eq!(try_run(&server, kind, &all), 75, "{kind:?} {busy}");
+            for name in all {
+                let is_held = show(&server, name)["state"] == "held";
+                assert_eq!(is_held, name == busy, "{kind:?} {busy}");
+            }
+            holder.finish_command();
+            assert_eq!(holder.ended().0.code(), Some(0));
+        }
+        let holder = Background::start_as(&server, "run", kind, &all).started();
+        for name in all {
+            assert_eq!(try_run(&server, against(kind), &[name]), 75, "{kind:?}");
+        }
+        let waiting = Background::start_as(&server, "run", against(kind), &["z", "x"]);
+        holder.finish_command();
+        assert_eq!(holder.ended().0.code(), Some(0));
+        let waiting = waiting.started();
+        assert_eq!(try_run(&server, kind, &["y"]), 0, "{kind:?}");
+        waiting.finish_command();
+        assert_eq!(waiting.ended().0.code(), Some(0));
+        for name in all {
+            assert_ne!(show(&server, name)["state"], "held", "{kind:?}");
+        }
+    }
+}
+
+#[test]
+fn a_wait_that_ends_holds_none() {
+    for kind in KINDS {
+        let server = RedisServer::start();
+        let holder = Background::start(&server, against(kind), "y").started();
+        let words = [&["run", "--wait", "2s"], kind, &["x", "y", "--", "true"]].concat();
+        let output = run(&server, &words);
+        assert_eq!(code(&output), 75, "{kind:?}: {output:?}");
+        assert_ne!(show(&server, "x")["state"], "held", "{kind:?}");
+        // A signal ends the wait as well.
+        let waiting = Background::start_as(&server, "run", kind, &["x", "y"]);
+        if !kind.contains(&"mutex") {
+            until("the first of them", || show(&server, "x")["state"] == "held");
+        }
+        waiting.signal(nix::sys::signal::Signal::SIGTERM);
+        assert!(!waiting.ended().0.success());
+        until("its release", || show(&server, "x")["state"] != "held");
+        holder.finish_command();
+        assert_eq!(holder.ended().0.code(), Some(0));
+    }
+}
+
+#[test]
+fn callers_in_any_order_never_deadlock() {
+    for kind in KINDS {
+        let server = RedisServer::start();
+        let sets = [["a", "b"], ["b", "c"], ["c", "a"]];
+        let callers: Vec<_> = (0..9)
+            .map(|number| {
+                let caller = Background::start_as(&server, "run", kind, &sets[number % 3]);
+                caller.finish_command();
+                caller
+            })
+            .collect();
+        for caller in callers {
+            assert_eq!(caller.ended().0.code(), Some(0), "{kind:?}");
+        }
+    }
+}
+
+#[test]
+fn each_name_has_its_own_variables() {
+    let server = RedisServer::start();
+    let script = "echo $LOCKKEEPER_NAME_1,$LOCKKEEPER_NAME_2,${LOCKKEEPER_NAME-none} \
+                  ${LOCKKEEPER_TOKEN_1-none} ${LOCKKEEPER_TOKEN_2-none}";
+    for (kind, has_tokens) in [("mutex", true), ("fair", true), ("read", false)] {
+        let output = run(
+            &server,
+            &["run", "--as", kind, "two", "one", "two", "--", "sh", "-c", script],
+        );
+        assert_eq!(code(&output), 0, "{output:?}");
+        let text = String::from_utf8(output.stdout).unwrap();
+        let words: Vec<_> = text.split_whitespace().collect();
+        assert_eq!(words[0], "two,one,none");
+        let tokens: Vec<Option<u64>> = words[1..].iter().map(|token| token.parse().ok()).collect();
+        for (name, token) in ["two", "one"].into_iter().zip(&tokens) {
+            assert_eq!(token.is_some(), has_tokens, "{kind}: {text}");
+            if has_tokens {
+                assert_eq!(show(&server, name)["token"].as_u64(), *token, "{kind}: {text}");
+            }
+        }
+    }
+}
+
+#[test]
+fn options_that_need_a_single_name_are_bad_usage() {
+    let server = RedisServer::start();
+    for (words, printed) in [
+        (&["--at-least", "5m"][..], "one NAME"),
+        (&["--fixed", "--as", "fair"], "leave --fixed out"),
+    ] {
+        let words = [&["run"], words, &["a", "b", "--", "true"]].concat();
+        let output = run(&server, &words);
+        assert_eq!(code(&output), 64, "{output:?}");
+        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(text.contains(printed), "{text}");
+    }
+}

@@ -1,0 +1,184 @@
+//! `ls`, `watch` and the console on Sentinel, on a cluster and on a quorum.
+
+use super::listing::listed;
+use super::stage::{Console, JAVA, TIMEOUT, execute, exists};
+use super::unlock::{send, unlock_request};
+use super::watching::{next, watching};
+use lockkeeper::{Error, Keeper, Lease, MutexGuard};
+use lockkeeper_testkit::{Process, RedisCluster, RedisServer, ReplicatedGroup, independent_masters, wait_until};
+use redis::cmd;
+use serde_json::Value;
+use std::time::Duration;
+
+/// Longer than any of these tests.
+const LEASE: Duration = Duration::from_secs(600);
+
+async fn lock(keeper: &Keeper, name: &str) -> MutexGuard {
+    let mutex = keeper.mutex(name).lease(Lease::fixed(LEASE));
+    mutex.lock().await.expect("it is free")
+}
+
+/// Reads the owner id directly from a server.
+async fn owner(server: &RedisServer, name: &str) -> String {
+    let owners: Vec<String> = server.query(cmd("HKEYS").arg(name)).await;
+    let [owner] = &owners[..] else {
+        panic!("one holder of {name}: {owners:?}")
+    };
+    owner.clone()
+}
+
+#[track_caller]
+fn assert_is_reported(lock: &Value, guard: &MutexGuard, owner: &str) {
+    assert_eq!(
+        (&lock["kind"], &lock["state"]),
+        (&"mutex".into(), &"held".into()),
+        "{lock}"
+    );
+    let holders = lock["holders"].as_array().expect("holders");
+    assert_eq!((holders.len(), &holders[0]["owner"]), (1, &owner.into()), "{lock}");
+    assert_eq!(lock["token"], guard.token().get(), "{lock}");
+    let left = holders[0]["ttl_ms"].as_u64().expect("a time left");
+    let lease = u64::try_from(LEASE.as_millis()).expect("short");
+    // The key of a fixed lease lives slightly longer than the lease.
+    assert!((lease / 2..=lease + lease / 50).contains(&left), "{left} of {lease} ms");
+}
+
+/// Skips the output of `watch` until it reports `change` for `name`.
+async fn wait_for_change(watch: &mut Process, change: &str, name: &str) -> Value {
+    wait_until(&format!("{change}: {name}"), TIMEOUT, async || {
+        let (what, lock) = next(watch).await;
+        if what == change && lock["name"] == name {
+            Ok(lock)
+        } else {
+            Err(lock)
+        }
+    })
+    .await
+}
+
+/// Lists, watches and force-unlocks locks at `url`. `at` returns the indices of the servers that store a name.
+async fn is_seen_and_freed(url: &str, at: impl AsyncFn(&str) -> Vec<usize>, servers: &[&RedisServer]) {
+    let keeper = Keeper::connect(url).await.expect("a deployment");
+    let names = ["order:1", "order:2", "order:3"];
+    let mut guards = Vec::new();
+    for name in names {
+        guards.push(lock(&keeper, name).await);
+    }
+    let found = listed(url, &["order:*"]);
+    assert_eq!(found.keys().collect::<Vec<_>>(), names);
+    for (name, guard) in names.iter().zip(&guards) {
+        for place in at(name).await {
+            assert_is_reported(&found[*name], guard, &owner(servers[place], name).await);
+        }
+    }
+
+    let mut watch = watching(url, &["--json", "order:*"]);
+    for name in names {
+        wait_for_change(&mut watch, "added", name).await;
+    }
+    let fourth = lock(&keeper, "order:4").await;
+    let seen = wait_for_change(&mut watch, "added", "order:4").await;
+    assert_eq!(seen["token"], fourth.token().get());
+    fourth.unlock().await.expect("held");
+    wait_for_change(&mut watch, "removed", "order:4").await;
+
+    let console = Console::at(url, &["--pattern", "order:*"], &[]).await;
+    let page = console.open();
+    for (name, guard) in names.iter().zip(guards) {
+        let unlock_request = unlock_request(&console, name).await;
+        let response = send(&console, &page, &unlock_request, |_| {});
+        assert_eq!(
+            (response.status, &response.json()["freed"]),
+            (200, &true.into()),
+            "{response:?}"
+        );
+        for place in at(name).await {
+            assert!(!exists(servers[place], name).await, "{name} is freed everywhere");
+        }
+        wait_for_change(&mut watch, "removed", name).await;
+        let late = guard.unlock().await;
+        assert!(
+            matches!(late, Err(Error::Lost(_) | Error::NotHeld)),
+            "the holder has lost the lock: {late:?}"
+        );
+    }
+    wait_until("the console sees it", TIMEOUT, async || {
+        let view = console.request("GET", "/api/locks", &[], None).json();
+        if view["locks"] == Value::Array(Vec::new()) {
+            Ok(())
+        } else {
+            Err(view)
+        }
+    })
+    .await;
+    assert!(listed(url, &["order:*"]).is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sentinel_before_and_after_a_failover() {
+    let group = ReplicatedGroup::start().await;
+    let url = group.url();
+    is_seen_and_freed(&url, async |_| vec![0], &[&group.nodes()[0]]).await;
+
+    let mut watch = watching(&url, &["--json", "order:*"]);
+    let console = Console::at(&url, &[], &[]).await;
+    let page = console.open();
+    execute(&group.nodes()[0], &["HSET", "order:before", JAVA, "1"]).await;
+    wait_for_change(&mut watch, "added", "order:before").await;
+    let new = group.fail_over().await;
+    execute(&group.nodes()[new], &["HSET", "order:after", JAVA, "1"]).await;
+    wait_for_change(&mut watch, "added", "order:after").await;
+    let unlock_request = unlock_request(&console, "order:after").await;
+    let response = wait_until("freed on the new master", TIMEOUT, async || {
+        let response = send(&console, &page, &unlock_request, |_| {});
+        if response.status == 200 {
+            Ok(response)
+        } else {
+            Err(response)
+        }
+    })
+    .await;
+    assert_eq!(response.json()["freed"], true);
+    assert!(!exists(&group.nodes()[new], "order:after").await);
+    wait_for_change(&mut watch, "removed", "order:after").await;
+    assert!(listed(&url, &["order:after"]).is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_masters_of_a_cluster() {
+    let cluster = RedisCluster::start(3, false).await;
+    let masters: Vec<_> = cluster.nodes().collect();
+    let at = async |name: &str| vec![cluster.first_master_of(cluster.slot(name).await)];
+    is_seen_and_freed(&cluster.url(), at, &masters).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quorum_whole_and_without_one_of_its_masters() {
+    let (masters, url) = independent_masters(3);
+    let places: Vec<_> = masters.iter().collect();
+    is_seen_and_freed(&url, async |_| vec![0, 1, 2], &places).await;
+    masters[0].kill();
+    is_seen_and_freed(&url, async |_| vec![1, 2], &places).await;
+}
+
+/// Another client wrote an object that a quorum does not support. The console lists it, and explains why it cannot
+/// unlock it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_object_unsupported_on_a_quorum_is_refused_with_the_reason() {
+    let (masters, url) = independent_masters(3);
+    for master in &masters {
+        execute(master, &["HSET", "prices", "mode", "read", JAVA, "1"]).await;
+        execute(master, &["PEXPIRE", "prices", "600000"]).await;
+    }
+    assert_eq!(listed(&url, &[])["prices"]["kind"], "read-write lock");
+    let console = Console::at(&url, &[], &[]).await;
+    let page = console.open();
+    let unlock_request = unlock_request(&console, "prices").await;
+    let response = send(&console, &page, &unlock_request, |_| {});
+    assert_eq!(response.status, 422, "{response:?}");
+    let detail = response.json()["detail"].to_string();
+    assert!(detail.contains("is not supported on this deployment: "), "{detail}");
+    for master in &masters {
+        assert!(exists(master, "prices").await);
+    }
+}

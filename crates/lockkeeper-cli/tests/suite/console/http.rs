@@ -1,0 +1,237 @@
+//! The console's access control and its HTTP API.
+
+use super::stage::{Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, begin, execute, run, text, write_redisson_objects};
+use lockkeeper_testkit::RedisServer;
+use std::io::{BufRead, BufReader};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_kind_is_listed_without_full_owner_ids() {
+    let server = RedisServer::start();
+    write_redisson_objects(&server).await;
+    let console = Console::start(&server, &[]).await;
+    let response = console.request("GET", "/api/locks", &[], None);
+    assert_eq!(response.status, 200, "{response:?}");
+    let view = response.json();
+    let locks = view["locks"].as_array().expect("locks");
+    let seen: Vec<_> = locks
+        .iter()
+        .map(|lock| {
+            let text = |field: &str| lock[field].as_str().expect("text");
+            (
+                text("name"),
+                text("kind"),
+                lock["can_unlock"].as_bool().expect("a bool"),
+            )
+        })
+        .collect();
+    assert_eq!(
+        seen,
+        [
+            (MARKUP, "mutex", true),
+            ("hand-written", "mutex", true),
+            ("order:1", "mutex", true),
+            ("permits", "semaphore", true),
+            ("prices", "read-write lock", true),
+            ("queue", "fair mutex", true),
+        ]
+    );
+    assert_eq!(locks[2]["holders"][0]["owner"], JAVA_SHOWN);
+    assert_eq!(locks[5]["waiters"][0]["owner"], "8f0c5b1e…:43");
+    assert!(
+        !response.body.contains(JAVA) && !response.body.contains("0c8a5c2d7e11"),
+        "{response:?}"
+    );
+    assert!(!response.body.contains("b5d1c9c04c0f11ef"), "{response:?}");
+    let some = console.request("GET", "/api/locks?pattern=order:*", &[], None).json();
+    assert_eq!(some["locks"].as_array().expect("locks").len(), 1);
+    let none = console.request("GET", &format!("/api/locks?pattern={}", "x".repeat(2_000)), &[], None);
+    assert_eq!(none.status, 400, "{none:?}");
+    assert_eq!(console.request("GET", "/api/unlock", &[], None).status, 405);
+    assert_eq!(console.request("GET", "/assets/../Cargo.toml", &[], None).status, 404);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_are_streamed_and_responses_have_security_headers() {
+    let server = RedisServer::start();
+    let console = Console::start(&server, &["--pattern", "order:*"]).await;
+    let stream = begin(console.authority(), "GET", "/api/locks/events", &[], None);
+    let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
+    let mut seen = |text: &str| {
+        lines
+            .by_ref()
+            .take(500)
+            .find(|line| line.starts_with("data:") && line.contains(text))
+            .is_some()
+    };
+    assert!(seen("\"locks\":[]"));
+    execute(&server, &["HSET", "order:1", JAVA, "1"]).await;
+    assert!(seen("order:1"));
+    execute(&server, &["DEL", "order:1"]).await;
+    assert!(seen("\"locks\":[]"));
+    for path in ["/", "/assets/console.js", "/assets/paper.css", "/api/locks", "/nothing"] {
+        let response = console.request("GET", path, &[], None);
+        let policy = &response.headers["content-security-policy"];
+        assert!(
+            policy.starts_with("default-src 'none'; script-src 'self'; style-src 'self'"),
+            "{response:?}"
+        );
+        assert!(
+            policy.contains("frame-ancestors 'none'") && !policy.contains("unsafe"),
+            "{policy}"
+        );
+        assert_eq!(response.headers["x-content-type-options"], "nosniff");
+        assert_eq!(response.headers["referrer-policy"], "no-referrer");
+    }
+    let page = console.request("GET", "/", &[], None).body;
+    assert!(
+        !page.contains("://") && !page.contains(" style=") && !page.contains("<script>"),
+        "no external or inline resources: {page}"
+    );
+}
+
+/// Cross-site requests and DNS rebinding.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn other_sites_are_refused() {
+    let server = RedisServer::start();
+    let console = Console::start(&server, &["--host", "ops.example"]).await;
+    for host in ["evil.example", "127.0.0.1.evil.example", "10.1.2.3", ""] {
+        for path in ["/", "/api/locks", "/assets/console.js"] {
+            let response = console.request("GET", path, &[("host", host)], None);
+            assert_eq!(response.status, 421, "{host} {response:?}");
+        }
+    }
+    for host in ["localhost", "LOCALHOST:1", "[::1]:8377", "ops.example"] {
+        assert_eq!(
+            console.request("GET", "/", &[("host", host)], None).status,
+            200,
+            "{host}"
+        );
+    }
+    let twice = console.request("GET", "/", &[("host", "localhost"), ("host", "evil.example")], None);
+    assert!([400, 421].contains(&twice.status), "{twice:?}");
+    for site in ["cross-site", "same-site"] {
+        let headers = [("sec-fetch-site", site)];
+        assert_eq!(console.request("GET", "/api/locks", &headers, None).status, 403);
+        assert_eq!(
+            console.request("GET", "/", &headers, None).status,
+            200,
+            "a link leads to the page"
+        );
+    }
+    for origin in ["http://evil.example", "null", "http://localhost:1"] {
+        assert_eq!(
+            console.request("GET", "/api/locks", &[("origin", origin)], None).status,
+            403,
+            "{origin}"
+        );
+    }
+    for site in ["cross-site", "same-site"] {
+        let response = console.request("GET", "/api/session", &[("sec-fetch-site", site)], None);
+        assert_eq!(response.status, 403, "only the console's own page gets the token");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_password_protects_every_path() {
+    let server = RedisServer::start();
+    let password = [("LOCKKEEPER_CONSOLE_PASSWORD", "canary-bird-7")];
+    let console = Console::with_environment(&server, &[], &password).await;
+    for path in ["/", "/assets/console.js", "/api/locks", "/api/session"] {
+        let response = console.request("GET", path, &[], None);
+        assert_eq!(response.status, 401, "{response:?}");
+        assert!(
+            response.headers["www-authenticate"].starts_with("Basic "),
+            "{response:?}"
+        );
+        assert!(!response.headers.contains_key("set-cookie"), "{response:?}");
+    }
+    // "anybody:canary-bird-8", and "anybody:canary-bird-7".
+    let wrong = [("authorization", "Basic YW55Ym9keTpjYW5hcnktYmlyZC04")];
+    assert_eq!(console.request("GET", "/", &wrong, None).status, 401);
+    let right = [("authorization", "Basic YW55Ym9keTpjYW5hcnktYmlyZC03")];
+    assert_eq!(console.request("GET", "/", &right, None).status, 200);
+    assert!(!console.errors().contains("canary"));
+}
+
+/// Exit code 64 means that the options were refused. 69 means that they were accepted and the program tried to connect.
+#[test]
+fn a_public_address_requires_a_password_and_tls() {
+    let nowhere = "redis://127.0.0.1:1";
+    let started = |words: &[&str], password: Option<&str>| {
+        let mut command = super::stage::lockkeeper(nowhere);
+        command.stdin(std::process::Stdio::null()).arg("console").args(words);
+        if let Some(password) = password {
+            command.env("LOCKKEEPER_CONSOLE_PASSWORD", password);
+        }
+        let output = command.output().expect("the program");
+        (output.status.code(), text(&output.stderr))
+    };
+    for address in ["0.0.0.0:8377", "192.0.2.7:8377", "[::]:8377"] {
+        let (code, printed) = started(&["--listen", address], None);
+        assert!(code == Some(64) && printed.contains("needs a password"), "{printed}");
+        let (code, printed) = started(&["--listen", address, "--insecure-plain-http"], None);
+        assert!(code == Some(64) && printed.contains("needs a password"), "{printed}");
+        let (code, printed) = started(&["--listen", address], Some("canary-bird-7"));
+        assert!(
+            code == Some(64) && printed.contains("needs TLS") && !printed.contains("canary"),
+            "{printed}"
+        );
+        let (code, printed) = started(&["--listen", address, "--insecure-plain-http"], Some("canary-bird-7"));
+        assert_eq!(code, Some(69), "{printed}");
+    }
+    assert_eq!(started(&["--listen", "127.0.0.1:0"], None).0, Some(69));
+    assert_eq!(started(&["--listen", "[::1]:0"], None).0, Some(69));
+    assert_eq!(started(&["--console-password-file", "/nowhere"], None).0, Some(69));
+}
+
+#[test]
+fn short_secrets_and_missing_files_are_refused() {
+    let server = RedisServer::start();
+    for variable in ["LOCKKEEPER_CONSOLE_PASSWORD", "LOCKKEEPER_CONSOLE_TOKEN"] {
+        let mut command = super::stage::lockkeeper(&server.url());
+        command
+            .env(variable, "canary")
+            .args(["console", "--listen", "127.0.0.1:0"]);
+        let output = command.output().expect("the program");
+        assert_eq!(output.status.code(), Some(64), "{output:?}");
+        assert!(!text(&output.stderr).contains("canary"), "{output:?}");
+    }
+    let none = [
+        "console",
+        "--listen",
+        "127.0.0.1:0",
+        "--tls-cert",
+        "/nowhere",
+        "--tls-key",
+        "/nowhere",
+    ];
+    let output = run(&server.url(), &none);
+    assert_eq!(output.status.code(), Some(64), "{output:?}");
+    let output = run(
+        &server.url(),
+        &[
+            "console",
+            "--listen",
+            "127.0.0.1:0",
+            "--console-password-file",
+            "/nowhere",
+        ],
+    );
+    assert_eq!(output.status.code(), Some(64), "{output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn it_ends_with_an_open_page() {
+    let server = RedisServer::start();
+    let mut console = Console::start(&server, &[]).await;
+    let open = begin(console.authority(), "GET", "/api/locks/events", &[], None);
+    let mut lines = BufReader::new(open).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.starts_with("data:")));
+    console.process.terminate();
+    assert_eq!(console.process.wait(TIMEOUT).await.expect("it ends").code(), Some(0));
+    assert_eq!(
+        lines.filter(|line| line.starts_with("data:")).take(1_000).count() / 1_000,
+        0,
+        "the stream ends"
+    );
+}

@@ -1,0 +1,106 @@
+//! `lockkeeper ls`.
+
+use super::stage::{JAVA, JAVA_SHOWN, MARKUP, execute, run, text, write_redisson_objects};
+use lockkeeper::Keeper;
+use lockkeeper_testkit::{RedisCluster, RedisServer};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+pub(crate) fn listed(url: &str, words: &[&str]) -> BTreeMap<String, Value> {
+    let output = run(url, &[&["ls", "--json"], words].concat());
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    let lines = text(&output.stdout);
+    let objects = lines
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+    objects
+        .map(|object| (object["name"].as_str().expect("a name").to_owned(), object))
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redisson_objects_are_listed_with_their_kind() {
+    let server = RedisServer::start();
+    write_redisson_objects(&server).await;
+    let found = listed(&server.url(), &[]);
+    let kinds: Vec<_> = found
+        .iter()
+        .map(|(name, lock)| (name.as_str(), lock["kind"].as_str().expect("a kind")))
+        .collect();
+    assert_eq!(
+        kinds,
+        [
+            (MARKUP, "mutex"),
+            ("hand-written", "mutex"),
+            ("order:1", "mutex"),
+            ("permits", "semaphore"),
+            ("prices", "read-write lock"),
+            ("queue", "fair mutex"),
+        ]
+    );
+    let lock = &found["order:1"];
+    assert_eq!(
+        (&lock["holders"][0]["owner"], &lock["holders"][0]["holds"]),
+        (&JAVA.into(), &2.into())
+    );
+    assert_eq!(lock["token"], 7);
+    assert_eq!(found["hand-written"]["layout"], "plain");
+    assert_eq!(found["prices"]["holders"][0]["mode"], "read");
+    let waiters = found["queue"]["waiters"].as_array().expect("waiters");
+    let owners: Vec<_> = waiters
+        .iter()
+        .map(|waiter| waiter["owner"].as_str().expect("text"))
+        .collect();
+    assert_eq!(
+        owners,
+        [&*JAVA.replace(":42", ":43"), "9d0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:7"]
+    );
+    assert_eq!(listed(&server.url(), &["order:*"]).len(), 1);
+    assert_eq!(listed(&server.url(), &["--limit", "2"]).len(), 2);
+    assert!(listed(&server.url(), &["nobody:*"]).is_empty());
+
+    let table = text(&run(&server.url(), &["ls"]).stdout);
+    for part in [
+        JAVA_SHOWN,
+        "(2 holds)",
+        "8f0c5b1e…:43",
+        "600 s",
+        "1 acquired",
+        "6 in total",
+    ] {
+        assert!(table.contains(part), "{part} in {table}");
+    }
+    assert!(!table.contains(JAVA), "the table shows no full owner id: {table}");
+    assert!(text(&run(&server.url(), &["ls", "--limit", "2"]).stdout).contains("there are more (--limit)"));
+    assert_eq!(run("redis://127.0.0.1:1", &["ls"]).status.code(), Some(69));
+    assert_eq!(run(&server.url(), &["ls", ""]).status.code(), Some(64));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_cannot_draw_on_the_terminal() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "a\u{1b}[2J\nb", JAVA, "1"]).await;
+    let table = text(&run(&server.url(), &["ls"]).stdout);
+    assert!(
+        table.contains("a\\u{1b}[2J\\nb") && !table.contains('\u{1b}'),
+        "{table}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_master_of_a_cluster_is_listed() {
+    let cluster = RedisCluster::start(3, false).await;
+    let keeper = Keeper::connect(&cluster.url()).await.expect("a cluster");
+    let mut guards = Vec::new();
+    for number in 0..20 {
+        guards.push(
+            keeper
+                .mutex(format!("order:{number}"))
+                .lock()
+                .await
+                .expect("it is free"),
+        );
+    }
+    assert_eq!(listed(&cluster.url(), &["order:*"]).len(), 20);
+    drop(guards);
+}

@@ -1,0 +1,10 @@
+//! `ls`, `watch` and the console against real servers, over HTTP and in a browser.
+
+mod crowds;
+mod deployments;
+mod http;
+mod listing;
+mod page;
+mod stage;
+mod unlock;
+mod watching;

@@ -1,0 +1,261 @@
+//! Force unlock over HTTP: its requirements, its effect and its audit log.
+
+use super::stage::{
+    Console, JAVA, JAVA_SHOWN, Page, Response, TIMEOUT, execute, exists, holder, write_redisson_objects,
+};
+use lockkeeper_testkit::{RedisServer, wait_until};
+use serde_json::{Value, json};
+
+/// Builds the request that the page would send for a listed lock.
+pub(crate) async fn unlock_request(console: &Console, name: &str) -> Value {
+    let lock = wait_until("it is seen held", TIMEOUT, async || {
+        let view = console.request("GET", "/api/locks", &[], None).json();
+        let locks = view["locks"].as_array().expect("locks");
+        let found = locks
+            .iter()
+            .find(|lock| lock["name"] == name && lock["state"] != "free")
+            .cloned();
+        found.ok_or(view)
+    })
+    .await;
+    let holders = lock["holders"]
+        .as_array()
+        .expect("holders")
+        .iter()
+        .map(|holder| holder["owner"].clone());
+    json!({
+        "name": name, "kind": lock["kind"], "holders": holders.collect::<Vec<_>>(),
+        "reason": "its machine is gone", "token": console.token, "confirmed": true,
+    })
+}
+
+pub(crate) fn send(
+    console: &Console,
+    page: &Page,
+    unlock_request: &Value,
+    change: impl FnOnce(&mut Vec<(&str, String)>),
+) -> Response {
+    let mut headers = vec![
+        ("content-type", "application/json".to_owned()),
+        ("x-lockkeeper-page", page.token.clone()),
+        ("origin", console.origin().to_owned()),
+        ("sec-fetch-site", "same-origin".to_owned()),
+    ];
+    change(&mut headers);
+    let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    console.request("POST", "/api/unlock", &headers, Some(&unlock_request.to_string()))
+}
+
+/// The audit log, parsed from standard error.
+pub(crate) fn records(console: &Console) -> Vec<Value> {
+    console
+        .errors()
+        .lines()
+        .map(|line| serde_json::from_str(line).expect("JSON"))
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_of_another_process_is_freed_and_the_reason_recorded() {
+    let server = RedisServer::start();
+    let mut victim = holder(&server, &["--lease", "3s"], "job").await;
+    let console = Console::start(&server, &[]).await;
+    let page = console.open();
+    let unlock_request = unlock_request(&console, "job").await;
+    let response = send(&console, &page, &unlock_request, |_| {});
+    assert_eq!(response.status, 200, "{response:?}");
+    assert_eq!(response.json()["freed"], true);
+    assert!(!exists(&server, "job").await);
+    let ended = victim.wait(TIMEOUT).await.expect("the holder notices the loss");
+    assert_eq!(ended.code(), Some(79), "the holder stops its command");
+    let [record] = &records(&console)[..] else {
+        panic!("{}", console.errors())
+    };
+    assert_eq!(
+        (&record["event"], &record["outcome"], &record["name"], &record["reason"]),
+        (
+            &"force-unlock".into(),
+            &"freed".into(),
+            &"job".into(),
+            &"its machine is gone".into()
+        )
+    );
+    assert_eq!(record["holders"], unlock_request["holders"]);
+    assert!(
+        record["peer"].as_str().expect("a peer").starts_with("127.0.0.1:"),
+        "{record}"
+    );
+    assert!(!console.errors().contains(&console.token));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_kind_that_is_held_can_be_freed() {
+    let server = RedisServer::start();
+    write_redisson_objects(&server).await;
+    let console = Console::start(&server, &[]).await;
+    let page = console.open();
+    execute(&server, &["SET", "counted", "3"]).await;
+    for name in ["order:1", "queue", "prices", "hand-written"] {
+        let response = send(&console, &page, &unlock_request(&console, name).await, |_| {});
+        assert_eq!(
+            (response.status, &response.json()["freed"]),
+            (200, &true.into()),
+            "{name} {response:?}"
+        );
+        assert!(!exists(&server, name).await, "{name}");
+    }
+    // The held permit is added to the two available ones.
+    let response = send(&console, &page, &unlock_request(&console, "permits").await, |_| {});
+    assert_eq!(
+        (response.status, &response.json()["freed"]),
+        (200, &true.into()),
+        "{response:?}"
+    );
+    let left: String = server.query(redis::cmd("GET").arg("permits")).await;
+    assert_eq!(left, "3");
+    let response = send(&console, &page, &unlock_request(&console, "counted").await, |_| {});
+    assert_eq!(response.status, 409, "nobody holds a number: {response:?}");
+    assert!(exists(&server, "counted").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_invalid_request_unlocks_nothing() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "job", JAVA, "1"]).await;
+    execute(&server, &["PEXPIRE", "job", "600000"]).await;
+    let console = Console::start(&server, &[]).await;
+    let page = console.open();
+    let good = unlock_request(&console, "job").await;
+    let with = |field: &str, value: Value| {
+        let mut unlock_request = good.clone();
+        unlock_request[field] = value;
+        unlock_request
+    };
+    for (unlock_request, status) in [
+        (with("token", "0".repeat(32).into()), 403),
+        (with("token", "".into()), 403),
+        (with("reason", "".into()), 422),
+        (with("reason", " \t\n".into()), 422),
+        (with("reason", "x".repeat(501).into()), 422),
+        (with("confirmed", false.into()), 422),
+        (with("holders", json!(["9d0c5b1e…:1"])), 409),
+        (with("holders", json!([])), 409),
+        (with("kind", "fair mutex".into()), 409),
+        (with("name", "".into()), 400),
+        (with("other", 1.into()), 422),
+        (with("reason", Value::Null), 422),
+    ] {
+        let response = send(&console, &page, &unlock_request, |_| {});
+        assert_eq!(response.status, status, "{unlock_request} {response:?}");
+        assert_eq!(response.headers["content-type"], "application/problem+json");
+    }
+    let without =
+        |name: &'static str| move |headers: &mut Vec<(&str, String)>| headers.retain(|(known, _)| *known != name);
+    let other = |name: &'static str, value: &'static str| {
+        move |headers: &mut Vec<(&str, String)>| {
+            headers.retain(|(known, _)| *known != name);
+            headers.push((name, value.to_owned()));
+        }
+    };
+    for (response, status) in [
+        (send(&console, &page, &good, without("x-lockkeeper-page")), 403),
+        (send(&console, &page, &good, other("x-lockkeeper-page", "0")), 403),
+        (send(&console, &page, &good, without("origin")), 403),
+        (
+            send(&console, &page, &good, other("origin", "http://evil.example")),
+            403,
+        ),
+        (send(&console, &page, &good, other("origin", "null")), 403),
+        (send(&console, &page, &good, other("sec-fetch-site", "cross-site")), 403),
+        (send(&console, &page, &good, other("host", "evil.example")), 421),
+        (send(&console, &page, &good, other("content-type", "text/plain")), 415),
+        (
+            send(
+                &console,
+                &page,
+                &good,
+                other("content-type", "application/x-www-form-urlencoded"),
+            ),
+            415,
+        ),
+    ] {
+        assert_eq!(response.status, status, "{response:?}");
+    }
+    let response = send(&console, &page, &with("reason", "x".repeat(10_000).into()), |_| {});
+    assert_eq!(response.status, 413, "{response:?}");
+    assert!(exists(&server, "job").await, "no refused request unlocked it");
+
+    let outcomes = records(&console);
+    assert!(outcomes.iter().all(|record| {
+        record["outcome"]
+            .as_str()
+            .is_some_and(|text| text.starts_with("refused"))
+    }));
+    assert!(
+        outcomes
+            .iter()
+            .any(|record| record["outcome"] == "refused: The token is wrong")
+    );
+    assert_eq!(
+        send(&console, &page, &good, |_| {}).status,
+        200,
+        "the valid request succeeds"
+    );
+    assert!(!exists(&server, "job").await);
+}
+
+/// The lock may change hands between the listing and the click. The new holder keeps it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_holder_is_not_unlocked() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "job", JAVA, "1"]).await;
+    let console = Console::start(&server, &[]).await;
+    let page = console.open();
+    let unlock_request = unlock_request(&console, "job").await;
+    assert_eq!(unlock_request["holders"][0], JAVA_SHOWN);
+    execute(&server, &["DEL", "job"]).await;
+    execute(&server, &["HSET", "job", &JAVA.replace(":42", ":43"), "1"]).await;
+    let response = send(&console, &page, &unlock_request, |_| {});
+    assert_eq!(response.status, 409, "{response:?}");
+    assert!(exists(&server, "job").await);
+}
+
+/// A name or a reason cannot forge a line of the audit log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_audit_record_is_always_one_line() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "job\n\"x\"", JAVA, "1"]).await;
+    let console = Console::start(&server, &[]).await;
+    let page = console.open();
+    let mut unlock_request = unlock_request(&console, "job\n\"x\"").await;
+    unlock_request["reason"] = "gone\n{\"event\":\"force-unlock\"}\u{1b}[2J".into();
+    assert_eq!(send(&console, &page, &unlock_request, |_| {}).status, 200);
+    let records = records(&console);
+    assert_eq!((records.len(), &records[0]["reason"]), (1, &unlock_request["reason"]));
+    assert!(!console.errors().contains('\u{1b}'));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_console_that_only_reads_frees_nothing() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "job", JAVA, "1"]).await;
+    let console = Console::start(&server, &["--read-only"]).await;
+    let page = console.open();
+    let view = console.request("GET", "/api/locks", &[], None).json();
+    assert_eq!(view["locks"][0]["can_unlock"], false);
+    let unlock_request = unlock_request(&console, "job").await;
+    assert_eq!(send(&console, &page, &unlock_request, |_| {}).status, 403);
+    assert!(exists(&server, "job").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_can_be_chosen() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "job", JAVA, "1"]).await;
+    let token = [("LOCKKEEPER_CONSOLE_TOKEN", "chosen-by-the-operators")];
+    let console = Console::with_environment(&server, &[], &token).await;
+    let page = console.open();
+    let mut unlock_request = unlock_request(&console, "job").await;
+    unlock_request["token"] = token[0].1.into();
+    assert_eq!(send(&console, &page, &unlock_request, |_| {}).status, 200);
+}

@@ -1,0 +1,8 @@
+//! Tests that run the `lockkeeper` executable. They share one binary, because each test binary is linked separately.
+
+mod commands;
+#[cfg(feature = "console")]
+mod console;
+mod demo;
+mod operations;
+mod program;

@@ -1,0 +1,136 @@
+//! A stand-in for `lockkeeper run`: the real supervisor under a hold that lives in this process.
+//!
+//! Usage: `SUBCOMMAND FOLDER LEASE_MS MARGIN_MS (renewed|fixed) COMMAND...`.
+//!
+//! Files in the folder control the lock. `busy` prevents the acquisition, and `waiting` appears once the wait has
+//! begun. `lose` makes the lock lost. `pause` contains the milliseconds to wait after the command exits.
+
+use lockkeeper_cli::exit::Exit;
+use lockkeeper_cli::supervisor::{HeldName, Hold, HoldEnvironment, HoldStatus, Moment, Supervisor, Waited, Waker};
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+pub(crate) const SUBCOMMAND: &str = "__stand_in";
+pub(crate) const TOKEN: u64 = 1_790_000_000_000_001;
+pub(crate) const OWNER: &str = "6a1f:77";
+const TICK: Duration = Duration::from_millis(5);
+
+struct SimulatedHold {
+    status: Mutex<HoldStatus>,
+    lease: Duration,
+    margin: Duration,
+}
+
+struct Shared(Arc<SimulatedHold>);
+
+impl Hold for Shared {
+    fn status(&self) -> HoldStatus {
+        self.0.now()
+    }
+}
+
+impl SimulatedHold {
+    fn now(&self) -> HoldStatus {
+        *self.status.lock().expect("no panic")
+    }
+
+    fn granted(&self, now: Moment) -> HoldStatus {
+        let stop_at = now.after(self.lease);
+        HoldStatus::Held {
+            stop_at,
+            kill_at: stop_at.after(self.margin),
+        }
+    }
+
+    /// Extends the deadline unless it has passed. Reads the clock once, because the program may be stopped at any
+    /// point.
+    fn renew(&self) {
+        let mut status = self.status.lock().expect("no panic");
+        let now = Moment::now();
+        if matches!(*status, HoldStatus::Held { stop_at, .. } if now < stop_at) {
+            *status = self.granted(now);
+        }
+    }
+
+    fn lose(&self) {
+        *self.status.lock().expect("no panic") = HoldStatus::Lost {
+            kill_at: Moment::now().after(self.margin),
+        };
+    }
+}
+
+pub(crate) fn main(words: &[OsString]) -> ExitCode {
+    let [folder, lease, margin, mode, command @ ..] = words else {
+        return ExitCode::from(2);
+    };
+    let milliseconds = |word: &OsString| Duration::from_millis(word.to_str().expect("text").parse().expect("number"));
+    let (folder, renewed) = (PathBuf::from(folder), mode == "renewed");
+    let mut supervisor = Supervisor::prepare().expect("prepared");
+
+    let (promise, outcome) = supervisor.promise();
+    let (lease, margin, waker) = (milliseconds(lease), milliseconds(margin), supervisor.waker());
+    let pause = std::fs::read_to_string(folder.join("pause"))
+        .ok()
+        .map(|text| milliseconds(&text.into()));
+    thread::spawn(move || {
+        acquire(&folder);
+        let hold = SimulatedHold {
+            status: Mutex::new(HoldStatus::Lost { kill_at: Moment::now() }),
+            lease,
+            margin,
+        };
+        *hold.status.lock().expect("no panic") = hold.granted(Moment::now());
+        let hold = Arc::new(hold);
+        if promise.fulfil(Arc::clone(&hold)).is_ok() {
+            renew_until_lost(&hold, &folder, renewed, &waker);
+        }
+    });
+    let hold = match supervisor.wait_for(&outcome).expect("waited") {
+        Waited::Done(hold) => Shared(hold),
+        Waited::Interrupted(signal) => return Exit::Signalled(signal).into(),
+        Waited::Gone => return Exit::Failure.into(),
+    };
+
+    let deadline = Moment::now().after(hold.0.lease);
+    let environment = HoldEnvironment {
+        names: vec![HeldName {
+            name: "jobs:nightly".into(),
+            token: Some(TOKEN),
+            owner: OWNER.into(),
+        }],
+        deadline,
+    };
+    let ended = supervisor
+        .run(command, &environment.variables(), &hold)
+        .expect("supervised");
+    let Some(pause) = pause else {
+        return ended.exit().into();
+    };
+    match supervisor.pause_until(Moment::now().after(pause)).expect("paused") {
+        Waited::Done(()) => ended.exit().into(),
+        Waited::Interrupted(signal) => Exit::Signalled(signal).into(),
+        Waited::Gone => Exit::Lost.into(),
+    }
+}
+
+fn acquire(folder: &Path) {
+    while folder.join("busy").exists() {
+        std::fs::write(folder.join("waiting"), "").expect("written");
+        thread::sleep(TICK);
+    }
+}
+
+fn renew_until_lost(hold: &SimulatedHold, folder: &Path, renewed: bool, waker: &Waker) {
+    while !folder.join("lose").exists() {
+        if renewed {
+            hold.renew();
+        }
+        thread::sleep(TICK);
+    }
+    hold.lose();
+    waker.wake();
+}
