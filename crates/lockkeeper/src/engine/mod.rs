@@ -3,14 +3,17 @@
 //! A step is performed once, under a response limit, and answers with one of its replies or with a [`StepError`] that
 //! says whether it may have run. Repeating, waiting and cleaning up is the business of the services above.
 
-mod barrier;
 mod hand_off;
+mod hold;
 mod inspection;
+mod layout;
 mod listing;
 mod requests;
+mod script;
 mod signal;
 mod spec;
 mod step;
+mod store;
 mod target;
 
 pub(crate) mod embedded;
@@ -37,25 +40,28 @@ use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::error::{Effect, Error, LeaseError, NodeOutcome, NodeReport, Refusal, TlsFault, may_find_a_quorum, rounded};
 
-pub use barrier::BarrierState;
-pub(crate) use barrier::{BARRIER_REST, BROKEN_ROUNDS, BarrierAction, BarrierSeat, ParticipantState};
 pub(crate) use hand_off::{HandoffMessage, RemoteGrant};
+pub(crate) use hold::{
+    Acquire, Acquired, Busy, Cooldown, ForceRelease, QUEUE_POLL_INTERVAL, QueueEntry, Release, Released, Renew,
+    Renewed, Waiting,
+};
 pub use inspection::{Holder, Inspection, NodeInspection, QueuedWaiter};
+pub use layout::Layout;
+pub(crate) use layout::{
+    IDEMPOTENCY_TTL, NEVER, UNLOCK_LATCH, cooldown_marker, is_cooldown_marker, is_data, is_name, is_number,
+    is_unlock_latch,
+};
 pub(crate) use listing::{Cursor, KEYS_PER_STEP, Listing, Page};
+pub use object::BarrierState;
 pub(crate) use object::{
-    Action, BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX,
-    READER, SEMAPHORE, WRITER, job_lock_in, kind_of_found, mutex_in,
+    Action, BARRIER, BarrierAction, BarrierSeat, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK,
+    LATCH, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, MULTI_MUTEX, MUTEX, Operation, Outcome, ParticipantState, READER,
+    SEMAPHORE, WRITER, job_lock_in, kind_of_found, mutex_in,
 };
 pub(crate) use requests::InFlightRequests;
 pub(crate) use signal::{Channel, Message, OUTSIDE_TURN, Seen, SignalChange, SignalTable, Subscription, Topic};
 pub(crate) use spec::{ObjectSpec, OwnerIds};
-pub(crate) use step::{
-    Acquire, Acquired, Busy, Cooldown, ForceRelease, IDEMPOTENCY_TTL, Inspect, LATCH_END_TTL, LATCH_GONE, LATCH_OPENED,
-    LATCH_REMOVED, NEVER, NUMBER_RECORD_TTL, Operation, Outcome, QUEUE_POLL_INTERVAL, QUEUE_TTL, QueueEntry, Release,
-    Released, Renew, Renewed, Reply, Step, TypedStep, UNLOCK_LATCH, Waiting, cooldown_marker, is_cooldown_marker,
-    is_data, is_name, is_number, is_unlock_latch,
-};
-pub use target::Layout;
+pub(crate) use step::{Inspect, Reply, Step, TypedStep};
 pub(crate) use target::Target;
 
 /// A request without an answer for so long is more than a slow one: the server counts as not there.

@@ -4,9 +4,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 
 use super::Layout;
-use super::embedded::steps::Steps;
 use super::inspection::{Facts, Inspection};
-use super::redis::calls::Calls;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 
@@ -28,10 +26,6 @@ pub(crate) struct ObjectSpec {
     pub(crate) inspect: fn(&Facts) -> Option<Inspection>,
     /// Why several independent servers cannot keep it; `None` if they can.
     pub(crate) not_on_quorum: Option<&'static str>,
-    /// What each step does on the embedded engine.
-    pub(crate) steps: &'static dyn Steps,
-    /// What is sent to Redis for each step.
-    pub(crate) calls: &'static dyn Calls,
 }
 
 /// What the owner ids of an object look like.

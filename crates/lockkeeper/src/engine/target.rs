@@ -7,18 +7,6 @@ use super::spec::ObjectSpec;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 
-/// How a lock is laid out on the server, and so with whom it is shared.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum Layout {
-    /// Redisson's hash: Java services with Redisson and Rust services exclude and wake each other.
-    #[default]
-    Redisson,
-    /// One string, as `SET name value NX PX ms` makes it: shared with redis-py's `Lock`, redsync, bsm/redislock,
-    /// node-redlock and hand-written locks. Peers send no signal, so waiting also polls.
-    Plain,
-}
-
 /// Where one object lives: its name with the keys and the channel that follow from it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Target {

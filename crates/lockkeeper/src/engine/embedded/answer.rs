@@ -1,7 +1,7 @@
 //! The answers to operations that changed something, kept for a while so that a repeat changes nothing more.
 
-use super::keyspace::Value;
-use super::store::Store;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::Value;
 use crate::engine::{IDEMPOTENCY_TTL, Outcome};
 
 pub(crate) fn known(store: &mut Store<'_>, key: &str) -> Option<Outcome> {

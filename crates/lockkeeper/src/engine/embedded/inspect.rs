@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::keyspace::Value;
-use super::store::Store;
-use super::token;
 use crate::base::name::Name;
 use crate::engine::inspection::{Content, Facts, Permits};
 use crate::engine::object::{self, MUTEX};
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::Value;
+use crate::engine::store::token;
 use crate::engine::{Holder, Inspection, NEVER, QueuedWaiter, Target};
 
 pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {

@@ -6,11 +6,7 @@
 mod answer;
 mod clock;
 mod inspect;
-pub(crate) mod keyspace;
-pub(crate) mod steps;
-pub(crate) mod store;
 mod timeline;
-pub(crate) mod token;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -21,14 +17,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use self::clock::RuntimeClock;
-use self::keyspace::{Keyspace, Now};
-use self::store::Store;
 use self::timeline::Timeline;
 use super::{
     Answer, Cursor, Engine, ForceRelease, InFlightRequests, Inspect, Lane, Listing, Operation, Outcome, Renew, Reply,
     SignalChange, SignalTable, Step, StepError, StepFuture, Subscription, Target, Topic, TypedStep,
 };
 use crate::base::clock::{Clock, Moment};
+use crate::engine::object::steps_of;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::{Keyspace, Now};
 
 pub(crate) use self::timeline::Participant;
 
@@ -157,18 +154,18 @@ fn take(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
     Ok(match step {
         Step::Acquire(step) => {
             note_copy(&step.requests, store.now.at);
-            Reply::Acquired(step.target.spec.steps.acquire(store, &step)?)
+            Reply::Acquired(steps_of(step.target.spec).acquire(store, &step)?)
         }
         Step::Renew(entries) => {
             let mut renew = |entry: &Renew| {
                 note_copy(&entry.requests, store.now.at);
-                Ok(entry.target.spec.steps.renew(store, entry))
+                Ok(steps_of(entry.target.spec).renew(store, entry))
             };
             Reply::Renewed(entries.iter().map(&mut renew).collect())
         }
-        Step::Release(step) => Reply::Released(step.target.spec.steps.release(store, &step)?),
+        Step::Release(step) => Reply::Released(steps_of(step.target.spec).release(store, &step)?),
         Step::ForceRelease(ForceRelease(target)) => {
-            Reply::ForceReleased(target.spec.steps.force_release(store, &target)?)
+            Reply::ForceReleased(steps_of(target.spec).force_release(store, &target)?)
         }
         Step::Operate(step) => {
             note_copy(&step.requests, store.now.at);
@@ -186,7 +183,7 @@ fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError
     {
         return Ok(answer);
     }
-    let outcome = step.target.spec.steps.operate(store, step)?;
+    let outcome = steps_of(step.target.spec).operate(store, step)?;
     if let Some(key) = &kept {
         answer::keep(store, key, &outcome);
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::OBJECTS;
+use super::all_specs;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::token::Token;
@@ -22,7 +22,7 @@ pub(crate) fn inspect(name: &Name, facts: Facts) -> Inspection {
         },
         Content::Fields(fields) => match fields.get("mode") {
             Some(mode) => {
-                let spec = OBJECTS.iter().find(|spec| !mode.is_empty() && spec.mode == mode);
+                let spec = all_specs().find(|spec| !mode.is_empty() && spec.mode == mode);
                 // Another program may have such a field too.
                 spec.and_then(|spec| (spec.inspect)(&facts))
                     .unwrap_or_else(|| ObjectKind::Other("hash").into())
@@ -95,7 +95,7 @@ fn number(text: &str, facts: &Facts) -> Option<Inspection> {
         .filter(|_| is_known || facts.time_left.is_none())?;
     // Numbers are exact in every language below 2^53.
     let number = Some(number).filter(|number| number.to_string() == text && number.abs() < 1 << 53);
-    let mut kinds = OBJECTS.iter().map(|spec| spec.kind);
+    let mut kinds = all_specs().map(|spec| spec.kind);
     let kind = match &facts.permits {
         Some(_) => ObjectKind::Semaphore,
         None => kinds

@@ -3,6 +3,7 @@
 //! The embedded steps are the specification, and the scripts agree with them reply by reply.
 
 mod barrier;
+pub(crate) mod calls;
 mod counting_semaphore;
 mod election;
 mod fair_mutex;
@@ -17,18 +18,24 @@ mod rwlock;
 #[cfg(test)]
 pub(crate) mod samples;
 mod semaphore;
+mod steps;
 
-use super::spec::ObjectSpec;
-use super::{BarrierAction, Layout, OwnerIds};
+use std::sync::Arc;
+
+use self::calls::Calls;
+use self::steps::Steps;
+use super::{InFlightRequests, Layout, ObjectSpec, OwnerIds, Target};
 use crate::base::kind::ObjectKind;
+use crate::base::owner::Owner;
 
-pub(crate) use barrier::BARRIER;
+pub use barrier::BarrierState;
+pub(crate) use barrier::{BARRIER, BarrierAction, BarrierSeat, ParticipantState};
 pub(crate) use counting_semaphore::COUNTING_SEMAPHORE;
 pub(crate) use election::ELECTION;
 pub(crate) use fair_mutex::{FAIR_MUTEX, fair_queue};
 pub(crate) use fenced_mutex::FENCED_MUTEX;
 pub(crate) use inspect::inspect;
-pub(crate) use latch::LATCH;
+pub(crate) use latch::{LATCH, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED};
 pub(crate) use multi_mutex::MULTI_MUTEX;
 pub(crate) use mutex::{JOB_LOCK, MUTEX, queued};
 pub(crate) use number::kind_on_record;
@@ -81,23 +88,108 @@ impl Action {
     }
 }
 
-/// All objects.
-pub(crate) static OBJECTS: &[&ObjectSpec] = &[
-    &MUTEX,
-    &PLAIN_MUTEX,
-    &FENCED_MUTEX,
-    &FAIR_MUTEX,
-    &MULTI_MUTEX,
-    &JOB_LOCK,
-    &PLAIN_JOB_LOCK,
-    &READER,
-    &WRITER,
-    &SEMAPHORE,
-    &COUNTING_SEMAPHORE,
-    &ELECTION,
-    &LATCH,
-    &BARRIER,
+/// What an object does beside being held. An operation that changes something carries a mark, under which its answer is
+/// kept: the same mark again changes nothing and gets the same answer.
+#[derive(Clone, Debug)]
+pub(crate) struct Operation {
+    pub(crate) target: Arc<Target>,
+    pub(crate) action: Action,
+    pub(crate) mark: Owner,
+    pub(crate) requests: Arc<InFlightRequests>,
+}
+
+impl Operation {
+    pub(crate) fn new(target: &Arc<Target>, action: Action, mark: &Owner) -> Self {
+        Self {
+            target: Arc::clone(target),
+            action,
+            mark: mark.clone(),
+            requests: Arc::new(InFlightRequests::new()),
+        }
+    }
+}
+
+/// The answer to an operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Number(i64),
+    /// What who waits for a latch is told: the count or how it ended, and how many milliseconds it has left, if it is there and ends.
+    Latch {
+        count: i64,
+        time_left: Option<u64>,
+    },
+    /// What a party of a barrier is told.
+    ParticipantState(ParticipantState),
+    Barrier(BarrierState),
+    Permits {
+        available: i64,
+        acquired: i64,
+    },
+}
+
+impl Outcome {
+    /// What a participant of a barrier is told.
+    pub(crate) const fn standing(&self) -> ParticipantState {
+        match self {
+            Self::ParticipantState(standing) => *standing,
+            _ => ParticipantState::Left,
+        }
+    }
+
+    /// The number that most actions answer with.
+    pub(crate) const fn number(&self) -> i64 {
+        match self {
+            Self::Number(number) | Self::Latch { count: number, .. } => *number,
+            Self::ParticipantState(_) | Self::Barrier(_) => 0,
+            Self::Permits { available, .. } => *available,
+        }
+    }
+}
+
+/// An object: its spec, its steps on the embedded engine, and its script calls on Redis.
+type ObjectRow = (&'static ObjectSpec, &'static dyn Steps, &'static dyn Calls);
+
+/// All objects. Each step searches this table, so the mutex comes first.
+static OBJECTS: &[ObjectRow] = &[
+    row(&MUTEX, &mutex::MutexSteps),
+    (&PLAIN_MUTEX, &mutex::MutexSteps, &plain_mutex::PlainMutexSteps),
+    row(&FENCED_MUTEX, &fenced_mutex::FencedMutexSteps),
+    row(&FAIR_MUTEX, &fair_mutex::FairMutexSteps),
+    row(&MULTI_MUTEX, &multi_mutex::MultiMutexSteps),
+    row(&JOB_LOCK, &mutex::MutexSteps),
+    (&PLAIN_JOB_LOCK, &mutex::MutexSteps, &plain_mutex::PlainMutexSteps),
+    row(&READER, &rwlock::RwLockSteps),
+    row(&WRITER, &rwlock::RwLockSteps),
+    row(&SEMAPHORE, &semaphore::SemaphoreSteps),
+    row(&COUNTING_SEMAPHORE, &counting_semaphore::CountingSemaphoreSteps),
+    row(&ELECTION, &election::ElectionSteps),
+    row(&LATCH, &latch::LatchSteps),
+    row(&BARRIER, &barrier::BarrierSteps),
 ];
+
+const fn row(spec: &'static ObjectSpec, object: &'static (impl Steps + Calls)) -> ObjectRow {
+    (spec, object, object)
+}
+
+fn row_of(spec: &ObjectSpec) -> &'static ObjectRow {
+    let row = OBJECTS.iter().find(|row| row.0 == spec);
+    row.expect("every spec is listed in OBJECTS")
+}
+
+/// The specs of all objects.
+pub(crate) fn all_specs() -> impl Iterator<Item = &'static ObjectSpec> {
+    OBJECTS.iter().map(|row| row.0)
+}
+
+/// The object's steps on the embedded engine.
+pub(crate) fn steps_of(spec: &ObjectSpec) -> &'static dyn Steps {
+    row_of(spec).1
+}
+
+/// The object's script calls on Redis.
+pub(crate) fn calls_of(spec: &ObjectSpec) -> &'static dyn Calls {
+    row_of(spec).2
+}
 
 /// The mutex in this layout.
 pub(crate) const fn mutex_in(layout: Layout) -> &'static ObjectSpec {
@@ -119,7 +211,7 @@ pub(crate) const fn job_lock_in(layout: Layout) -> &'static ObjectSpec {
 /// `permits` for a number that has some beside it.
 pub(crate) fn kind_of_found(found: &str) -> ObjectKind {
     let mode = found.strip_prefix("hash ").filter(|mode| !mode.is_empty());
-    let spec = OBJECTS.iter().find(|spec| {
+    let spec = all_specs().find(|spec| {
         let has_permits = found == "permits" && spec.owner_ids == OwnerIds::Permits;
         Some(spec.mode) == mode || spec.kind.name() == found || has_permits
     });

@@ -3,10 +3,14 @@
 
 use std::time::Duration;
 
-use crate::engine::embedded::keyspace::Value;
-use crate::engine::embedded::store::Store;
 use crate::engine::spec::OwnerIds;
-use crate::engine::{Cause, NUMBER_RECORD_TTL, StepError, Target, is_name};
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::Value;
+use crate::engine::{Cause, StepError, Target, is_name};
+
+/// How long it is remembered what a number is, a semaphore or a latch, in milliseconds, from when it was last set, added to or counted
+/// down.
+pub(crate) const NUMBER_RECORD_TTL: u64 = 24 * 60 * 60 * 1000;
 
 /// The text of the number under the name, `None` if there is none. Whatever else is there is another kind.
 pub(crate) fn text(store: &mut Store<'_>, target: &Target) -> Result<Option<String>, StepError> {

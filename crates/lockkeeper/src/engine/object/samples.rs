@@ -8,8 +8,9 @@ use super::{MULTI_MUTEX, SEMAPHORE};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::redis::calls::{Part, Window};
-use crate::engine::redis::script::Script;
+use crate::engine::object::calls::{Part, Window};
+use crate::engine::object::calls_of;
+use crate::engine::script::Script;
 use crate::engine::{
     Acquire, Cooldown, ForceRelease, InFlightRequests, Inspect, ObjectSpec, Operation, Release, Renew, Step, Target,
     Waiting,
@@ -40,7 +41,7 @@ pub(crate) fn owner(spec: &ObjectSpec) -> Owner {
 
 /// One step of each sort, in an order in which the later ones find something.
 pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
-    let calls = target.spec.calls;
+    let calls = calls_of(target.spec);
     let asking = Acquire::new(target, owner, LEASE);
     let mut steps = vec![Step::Inspect(Inspect(target.name.clone()))];
     if calls.acquire(&asking, WINDOW).is_ok() {
@@ -102,10 +103,10 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
 /// The script of a step, and what is sent for it; `None` for an inspection, which is not an object's.
 pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
     let call = match step {
-        Step::Acquire(step) => step.target.spec.calls.acquire(step, WINDOW),
-        Step::Release(step) => step.target.spec.calls.release(step),
-        Step::ForceRelease(ForceRelease(target)) => target.spec.calls.force_release(target),
-        Step::Operate(step) => step.target.spec.calls.operate(step, WINDOW),
+        Step::Acquire(step) => calls_of(step.target.spec).acquire(step, WINDOW),
+        Step::Release(step) => calls_of(step.target.spec).release(step),
+        Step::ForceRelease(ForceRelease(target)) => calls_of(target.spec).force_release(target),
+        Step::Operate(step) => calls_of(step.target.spec).operate(step, WINDOW),
         Step::Renew(entries) => {
             let entry = &entries[0];
             let part = |target| Part {
@@ -114,7 +115,7 @@ pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
                 target,
             };
             let parts: Vec<_> = entry.target.parts().iter().map(part).collect();
-            let calls = entry.target.spec.calls;
+            let calls = calls_of(entry.target.spec);
             Ok((calls.renewal(entry.target.spec), calls.renew(&parts, WINDOW)))
         }
         Step::Inspect(_) => return None,

@@ -4,14 +4,15 @@
 use redis::{Cmd, Value};
 use tokio::time::Instant;
 
-use super::calls::Window;
 use super::confirming::ConfirmingCheckout;
 use super::connection::{Connection, Failure, Then};
 use super::quarantine::Quarantine;
 use super::refusal::server_refused;
 use super::reply::{Status, Told, not_understood, number, place, refused, time_left, told};
-use super::script::Script;
 use crate::base::clock::Moment;
+use crate::engine::object::calls::Window;
+use crate::engine::object::calls_of;
+use crate::engine::script::Script;
 use crate::engine::{Acquire, Acquired, Answer, Busy, Release, Released, Reply, StepError, Target};
 
 impl Window {
@@ -39,7 +40,7 @@ pub(super) async fn acquire(
         return Err(error);
     }
     let window = Window::of(connection, sent, until);
-    let (script, command) = step.target.spec.calls.acquire(step, window)?;
+    let (script, command) = calls_of(step.target.spec).acquire(step, window)?;
     let ticket = step.requests.sending(sent, window.use_by);
     // The wait for replicas comes last: it holds up what follows it.
     let then = || {
@@ -130,7 +131,7 @@ fn does_not_count(
 }
 
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
-    let (script, command) = step.target.spec.calls.release(step)?;
+    let (script, command) = calls_of(step.target.spec).release(step)?;
     let sent = connection.server().now();
     run(connection, script, &command, sent, |told| {
         Some(Reply::Released(match (told.status, told.rest) {
@@ -149,7 +150,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
 }
 
 pub(super) async fn force_release(connection: &Connection, target: &Target) -> Result<Answer, StepError> {
-    let (script, command) = target.spec.calls.force_release(target)?;
+    let (script, command) = calls_of(target.spec).force_release(target)?;
     let sent = connection.server().now();
     run(connection, script, &command, sent, |told| match told.status {
         Status::Done => Some(Reply::ForceReleased(true)),

@@ -8,10 +8,10 @@ use redis::{Cmd, Value};
 use super::connection::Connection;
 use super::hold::run;
 use super::reply::{Status, any_text, text, time_left};
-use super::script::{OPENING, Script};
 use crate::base::name::Name;
 use crate::engine::inspection::{Content, Facts, Permits};
 use crate::engine::object::{self, MUTEX};
+use crate::engine::script::{OPENING, Script};
 use crate::engine::{Answer, Holder, NEVER, QueueEntry, QueuedWaiter, Reply, StepError, Target};
 
 pub(super) static INSPECT: LazyLock<Script> = LazyLock::new(|| {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use redis::Value;
 use tokio::time::Instant;
 
-use super::calls::RENEW;
 use super::cluster::Survey;
 use super::config::RedisConfig;
 use super::connecting_error;
@@ -15,17 +14,19 @@ use super::connection::Connection;
 use super::inspect::INSPECT;
 use super::quarantine::LOOK;
 use super::replicas::replicas;
-use super::script::Script;
 use super::server::Server;
 use crate::base::clock::SystemClock;
-use crate::engine::object::OBJECTS;
+use crate::engine::object::all_specs;
+use crate::engine::object::calls::RENEW;
+use crate::engine::object::calls_of;
+use crate::engine::script::Script;
 use crate::engine::{Cause, StepError};
 use crate::error::Error;
 
 /// All scripts, each once.
 pub(super) fn all() -> Vec<&'static Script> {
     let mut scripts = vec![&*INSPECT, &*LOOK, &*RENEW];
-    for script in OBJECTS.iter().flat_map(|spec| spec.calls.scripts()) {
+    for script in all_specs().flat_map(|spec| calls_of(spec).scripts()) {
         if scripts.iter().all(|known| known.name() != script.name()) {
             scripts.push(script);
         }

@@ -6,7 +6,6 @@
 //! [`hold`], [`renewal`] and [`inspect`] turn steps into calls of the [objects](super::object)' scripts. [`signals`] listens.
 
 mod access;
-pub(crate) mod calls;
 pub(crate) mod cluster;
 mod config;
 mod confirming;
@@ -31,7 +30,6 @@ mod refusal;
 mod renewal;
 mod replicas;
 pub(crate) mod reply;
-pub(crate) mod script;
 mod sentinel;
 mod server;
 mod signals;
@@ -40,6 +38,8 @@ mod tls;
 mod uptime;
 mod version;
 
+#[cfg(test)]
+mod script_tests;
 #[cfg(test)]
 mod tests;
 

@@ -2,10 +2,11 @@
 
 use tokio::time::Instant;
 
-use super::calls::Window;
 use super::connection::Connection;
 use super::hold::run;
 use super::reply::Status;
+use crate::engine::object::calls::Window;
+use crate::engine::object::calls_of;
 use crate::engine::{Answer, Operation, Reply, StepError};
 
 pub(super) async fn operate(
@@ -15,7 +16,7 @@ pub(super) async fn operate(
 ) -> Result<Answer, StepError> {
     let sent = connection.server().now();
     let window = Window::of(connection, sent, until);
-    let calls = operation.target.spec.calls;
+    let calls = calls_of(operation.target.spec);
     let (script, command) = calls.operate(operation, window)?;
     let ticket = operation.requests.sending(sent, window.use_by);
     let settled = run(connection, script, &command, sent, |told| {

@@ -6,9 +6,10 @@
 use std::sync::LazyLock;
 
 use super::inspect::INSPECT;
-use super::script::Script;
 use crate::base::kind::ObjectKind;
-use crate::engine::object::OBJECTS;
+use crate::engine::object::all_specs;
+use crate::engine::object::calls_of;
+use crate::engine::script::Script;
 
 /// Commands that are needed whatever the object is.
 pub(crate) struct Base {
@@ -87,8 +88,8 @@ pub(crate) struct Needs {
 pub(crate) static OBJECT_NEEDS: LazyLock<Vec<Needs>> = LazyLock::new(|| {
     let mut all: Vec<Needs> = Vec::new();
     // A job lock needs what a mutex of its layout needs.
-    for spec in OBJECTS.iter().filter(|spec| spec.kind != ObjectKind::JobLock) {
-        let commands = spec.calls.scripts().into_iter().flat_map(Script::commands);
+    for spec in all_specs().filter(|spec| spec.kind != ObjectKind::JobLock) {
+        let commands = calls_of(spec).scripts().into_iter().flat_map(Script::commands);
         match all.iter_mut().find(|needs| needs.object == spec.to_string()) {
             Some(needs) => needs.commands.extend(commands),
             None => all.push(Needs {

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::connection::Connection;
 use super::reply::{Status, not_understood, number, refused, text, time_reply, told};
-use super::script::{OPENING, Script};
 use crate::base::lease::whole_milliseconds;
+use crate::engine::script::{OPENING, Script};
 use crate::engine::{Cause, StepError};
 
 pub(super) static LOOK: LazyLock<Script> =

@@ -4,11 +4,12 @@ use futures_util::future::join_all;
 use redis::Value;
 use tokio::time::Instant;
 
-use super::calls::{Call, Part, Window};
 use super::confirming::ConfirmingCheckout;
 use super::connection::{Connection, Failure};
 use super::reply::{Status, not_understood, place, refused, told};
 use crate::base::clock::Moment;
+use crate::engine::object::calls::{Call, Part, Window};
+use crate::engine::object::calls_of;
 use crate::engine::{Answer, Cause, Renew, Renewed, Reply, StepError};
 
 /// The most holds in one script, so that it does not keep the server from others for long.
@@ -19,7 +20,7 @@ type Terms = (&'static str, &'static str, u64, u64);
 
 fn terms_of(part: &Part<'_>) -> Terms {
     let (entry, spec) = (part.entry, part.target.spec);
-    let script = part.target.spec.calls.renewal(part.target.spec);
+    let script = calls_of(part.target.spec).renewal(part.target.spec);
     (script.name(), spec.mode, entry.lease, entry.longest.max(entry.lease))
 }
 
@@ -189,6 +190,6 @@ pub(super) fn first_renew_call(entries: &[Renew], window: Window) -> Call {
 
 fn renew_call(batch: &[Part<'_>], window: Window) -> Call {
     let target = batch[0].target;
-    let calls = target.spec.calls;
+    let calls = calls_of(target.spec);
     (calls.renewal(target.spec), calls.renew(batch, window))
 }

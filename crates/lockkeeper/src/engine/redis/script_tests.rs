@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::Arg;
+use redis::{Arg, Cmd};
 
-use super::*;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::object::{OBJECTS, samples};
+use crate::engine::object::{all_specs, samples};
 use crate::engine::redis::inspect::{INSPECT, inspect_call};
 use crate::engine::redis::loading::all;
 use crate::engine::redis::quarantine::look_call;
 use crate::engine::redis::renewal::first_renew_call;
+use crate::engine::script::Script;
 use crate::engine::{InFlightRequests, MULTI_MUTEX, ObjectSpec, READER, Renew, SEMAPHORE, Step, Target};
 
 /// What the header of a script declares for `KEYS` or `ARGV`: numbers, and where a range begins.
@@ -81,7 +81,7 @@ fn calls() -> Vec<Call> {
         (&*INSPECT, inspect_call(Name::new("a").unwrap()), None),
         (script, command, None),
     ];
-    for &spec in OBJECTS {
+    for spec in all_specs() {
         let several = spec == &MULTI_MUTEX;
         let target = if several {
             let names = ["a", "b", "c"].map(|name| Name::new(name).unwrap());

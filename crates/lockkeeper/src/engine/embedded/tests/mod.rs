@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::keyspace::{Keyspace, Now, Value};
 use super::{EmbeddedEngine, State};
 use crate::base::clock::{Clock, Moment};
+use crate::engine::store::keyspace::{Keyspace, Now, Value};
 
 /// A clock that stands still until it is set.
 #[derive(Debug, Default)]

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::BarrierSteps;
+use super::action::BARRIER_REST;
 use super::record::{Record, read};
 use crate::base::clock::Moment;
-use crate::engine::embedded::keyspace::Value;
-use crate::engine::embedded::steps::Steps;
-use crate::engine::embedded::store::Store;
+use crate::engine::object::steps::Steps;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::Value;
 use crate::engine::{
-    Action, BARRIER_REST, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, Operation, Outcome,
-    ParticipantState, StepError, Target,
+    Action, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, Operation, Outcome, ParticipantState, StepError,
+    Target,
 };
 
 /// The record of a party that left before it arrived: a place in a round that nobody remembers.

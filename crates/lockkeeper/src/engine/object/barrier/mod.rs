@@ -1,11 +1,14 @@
 //! The cyclic barrier. Redisson has none: the layout is ours.
 
+mod action;
 mod embedded;
 mod record;
 mod redis;
 
 use std::collections::BTreeMap;
 
+pub use self::action::BarrierState;
+pub(crate) use self::action::{BarrierAction, BarrierSeat, ParticipantState};
 use crate::base::kind::ObjectKind;
 use crate::engine::Layout;
 use crate::engine::inspection::{Facts, Inspection};
@@ -24,8 +27,6 @@ pub(crate) static BARRIER: ObjectSpec = ObjectSpec {
     not_on_quorum: Some(
         "a node that was away would go on with an old round, and majorities of different rounds may differ; use one server",
     ),
-    steps: &BarrierSteps,
-    calls: &BarrierSteps,
 };
 
 pub(super) struct BarrierSteps;

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::BARRIER;
-use crate::engine::embedded::keyspace::Value;
-use crate::engine::embedded::store::Store;
-use crate::engine::{BROKEN_ROUNDS, BarrierSeat, Cause, ParticipantState, StepError, Target};
+use super::action::BROKEN_ROUNDS;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::Value;
+use crate::engine::{BarrierSeat, Cause, ParticipantState, StepError, Target};
 
 #[derive(Clone)]
 pub(crate) struct Record {

@@ -1,12 +1,11 @@
 use redis::{Cmd, Value};
 
 use super::BarrierSteps;
-use crate::engine::redis::calls::{Call, Calls, Window};
-use crate::engine::redis::reply::number;
-use crate::engine::redis::script::{OPENING, Script, scripts};
+use super::action::BARRIER_REST;
+use crate::engine::object::calls::{Call, Calls, Window};
+use crate::engine::script::{OPENING, Script, scripts};
 use crate::engine::{
-    Action, BARRIER_REST, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, Operation, Outcome,
-    ParticipantState, StepError,
+    Action, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, Operation, Outcome, ParticipantState, StepError,
 };
 
 const SHARED: &str = include_str!("shared.lua");
@@ -74,6 +73,7 @@ impl Calls for BarrierSteps {
     }
 
     fn outcome(&self, action: Action, reply: &[Value]) -> Option<Outcome> {
+        let number = |value| redis::from_redis_value_ref(value).ok();
         let numbers: Vec<u64> = reply.iter().map(number).collect::<Option<_>>()?;
         Some(match (action, &*numbers) {
             (Action::Barrier(BarrierAction::Reset { .. }), [1]) => Outcome::Number(1),

@@ -2,10 +2,10 @@
 
 use super::CountingSemaphoreSteps;
 use crate::base::owner::Owner;
-use crate::engine::embedded::keyspace::Value;
-use crate::engine::embedded::steps::Steps;
-use crate::engine::embedded::store::Store;
 use crate::engine::object::semaphore::{add, available, number, operate, tell};
+use crate::engine::object::steps::Steps;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::Value;
 use crate::engine::{
     Acquire, Acquired, Busy, IDEMPOTENCY_TTL, Operation, Outcome, Release, Released, StepError, Target,
 };

@@ -9,8 +9,6 @@ use crate::engine::spec::ObjectSpec;
 
 pub(crate) static COUNTING_SEMAPHORE: ObjectSpec = ObjectSpec {
     kind: ObjectKind::CountingSemaphore,
-    steps: &CountingSemaphoreSteps,
-    calls: &CountingSemaphoreSteps,
     ..PERMITS
 };
 

@@ -1,9 +1,9 @@
 use redis::Value;
 
 use super::CountingSemaphoreSteps;
+use crate::engine::object::calls::{Call, Calls, Window};
 use crate::engine::object::semaphore::{self, SHARED, operate_call, scripts_of_both};
-use crate::engine::redis::calls::{Call, Calls, Window};
-use crate::engine::redis::script::{NUMBER, OPENING, RECORD, Script, scripts};
+use crate::engine::script::{NUMBER, OPENING, RECORD, Script, scripts};
 use crate::engine::{Acquire, Action, IDEMPOTENCY_TTL, Operation, Outcome, Release, StepError};
 
 scripts! { "counting_semaphore":

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use super::{ELECTION, ElectionSteps, TERM};
 use crate::base::owner::Owner;
-use crate::engine::embedded::keyspace::{Entry, Value};
-use crate::engine::embedded::steps::Steps;
-use crate::engine::embedded::store::Store;
-use crate::engine::embedded::token;
+use crate::engine::object::steps::Steps;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::{Entry, Value};
+use crate::engine::store::token;
 use crate::engine::{Acquire, Acquired, Busy, Cause, Release, Released, Renew, Renewed, StepError, Target};
 
 const ENDED: i64 = 0;

@@ -20,8 +20,6 @@ pub(crate) static ELECTION: ObjectSpec = ObjectSpec {
     server_queue: ServerQueue::None,
     member: None,
     not_on_quorum: Some("its terms would have to be numbered alike on all nodes; use a plain mutex, or one server"),
-    steps: &ElectionSteps,
-    calls: &ElectionSteps,
 };
 
 /// The field with the term.

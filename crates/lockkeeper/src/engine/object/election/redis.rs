@@ -1,6 +1,6 @@
 use super::ElectionSteps;
-use crate::engine::redis::calls::{Call, Calls, RENEW, Window, add_grant};
-use crate::engine::redis::script::{GRANT, OPENING, Script, scripts};
+use crate::engine::object::calls::{Call, Calls, RENEW, Window, add_grant};
+use crate::engine::script::{GRANT, OPENING, Script, scripts};
 use crate::engine::{Acquire, Release, StepError, Target};
 
 scripts! { "election":

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::FairMutexSteps;
 use crate::base::owner::Owner;
-use crate::engine::embedded::keyspace::{Entry, Value};
-use crate::engine::embedded::steps::Steps;
-use crate::engine::embedded::store::Store;
-use crate::engine::embedded::token;
 use crate::engine::object::mutex::{self, Hold};
+use crate::engine::object::steps::Steps;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::{Entry, Value};
+use crate::engine::store::token;
 use crate::engine::{
     Acquire, Acquired, Busy, Cause, Message, QueuedWaiter, Release, Released, Renew, Renewed, StepError, Target,
     Waiting,

@@ -13,8 +13,6 @@ pub(crate) static FAIR_MUTEX: ObjectSpec = ObjectSpec {
     local_callers: LocalCallers::Apart,
     server_queue: ServerQueue::InOrder,
     not_on_quorum: Some("its queue would have to be the same on all nodes; use a plain mutex, or one server"),
-    steps: &FairMutexSteps,
-    calls: &FairMutexSteps,
     ..HASH
 };
 

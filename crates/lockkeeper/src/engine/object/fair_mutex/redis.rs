@@ -1,8 +1,8 @@
 use redis::Cmd;
 
 use super::FairMutexSteps;
-use crate::engine::redis::calls::{Call, Calls, RENEW, Window, add_grant};
-use crate::engine::redis::script::{DATA, GRANT, OPENING, SIGNAL, Script, scripts};
+use crate::engine::object::calls::{Call, Calls, RENEW, Window, add_grant};
+use crate::engine::script::{DATA, GRANT, OPENING, SIGNAL, Script, scripts};
 use crate::engine::{Acquire, Release, StepError, Target};
 
 const SHARED: &str = include_str!("shared.lua");

@@ -1,8 +1,8 @@
 use super::FencedMutexSteps;
-use crate::engine::embedded::steps::Steps;
-use crate::engine::embedded::store::Store;
-use crate::engine::embedded::token;
 use crate::engine::object::mutex;
+use crate::engine::object::steps::Steps;
+use crate::engine::store::Store;
+use crate::engine::store::token;
 use crate::engine::{Acquire, Acquired, Release, Released, Renew, Renewed, StepError, Target};
 
 impl Steps for FencedMutexSteps {

@@ -13,8 +13,6 @@ pub(crate) static FENCED_MUTEX: ObjectSpec = ObjectSpec {
     not_on_quorum: Some(
         "Redisson's token would have to rise alike on all nodes; the tokens of a plain mutex rise from grant to grant",
     ),
-    steps: &FencedMutexSteps,
-    calls: &FencedMutexSteps,
     ..HASH
 };
 

@@ -1,7 +1,7 @@
 use super::FencedMutexSteps;
+use crate::engine::object::calls::{Call, Calls, RENEW, Window};
 use crate::engine::object::mutex::{self, MutexSteps, OUTSIDE};
-use crate::engine::redis::calls::{Call, Calls, RENEW, Window};
-use crate::engine::redis::script::{DATA, Script, scripts};
+use crate::engine::script::{DATA, Script, scripts};
 use crate::engine::{Acquire, Release, StepError, Target};
 
 scripts! { "fenced_mutex":

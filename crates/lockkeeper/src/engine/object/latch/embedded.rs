@@ -3,14 +3,13 @@
 //!
 //! Beside it our own record keeps how the latch last ended and when, so that a waiter whose message was lost still learns of it.
 
+use super::LATCH_END_TTL;
 use super::LatchSteps;
-use crate::engine::embedded::keyspace::Value;
-use crate::engine::embedded::steps::Steps;
-use crate::engine::embedded::store::Store;
 use crate::engine::object::number;
-use crate::engine::{
-    Action, Cause, LATCH_END_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome, StepError, Target,
-};
+use crate::engine::object::steps::Steps;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::Value;
+use crate::engine::{Action, Cause, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome, StepError, Target};
 
 const OPEN: i64 = 0;
 const CLOSED: i64 = 1;

@@ -21,8 +21,18 @@ pub(crate) static LATCH: ObjectSpec = ObjectSpec {
     not_on_quorum: Some(
         "a node that was away would go on with an old count, and majorities of different counts may differ; use one server",
     ),
-    steps: &LatchSteps,
-    calls: &LatchSteps,
 };
+
+/// What who waits for a latch is told beside its count: it was opened.
+pub(crate) const LATCH_OPENED: i64 = 0;
+
+/// It was removed.
+pub(crate) const LATCH_REMOVED: i64 = -1;
+
+/// It is gone, and no step of ours ended it.
+pub(crate) const LATCH_GONE: i64 = -2;
+
+/// How long it is remembered how a latch ended, in milliseconds: longer than a waiter goes without looking.
+pub(crate) const LATCH_END_TTL: u64 = 10 * 60 * 1000;
 
 pub(super) struct LatchSteps;

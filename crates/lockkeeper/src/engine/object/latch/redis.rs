@@ -1,10 +1,11 @@
 use redis::{Cmd, Value};
 
+use super::LATCH_END_TTL;
 use super::LatchSteps;
-use crate::engine::redis::calls::{Call, Calls, Window};
-use crate::engine::redis::reply::time_left;
-use crate::engine::redis::script::{NUMBER, OPENING, RECORD, Script, scripts};
-use crate::engine::{Action, IDEMPOTENCY_TTL, LATCH_END_TTL, NUMBER_RECORD_TTL, Operation, Outcome, StepError, Target};
+use crate::engine::object::calls::{Call, Calls, Window};
+use crate::engine::object::number::NUMBER_RECORD_TTL;
+use crate::engine::script::{NUMBER, OPENING, RECORD, Script, scripts};
+use crate::engine::{Action, IDEMPOTENCY_TTL, Operation, Outcome, StepError, Target};
 
 const SHARED: &str = include_str!("shared.lua");
 const CHANGE: &str = include_str!("shared_change.lua");
@@ -54,9 +55,9 @@ impl Calls for LatchSteps {
     fn outcome(&self, _: Action, reply: &[Value]) -> Option<Outcome> {
         match reply {
             [Value::Int(number)] => Some(Outcome::Number(*number)),
-            [Value::Int(count), left] => Some(Outcome::Latch {
+            [Value::Int(count), Value::Int(left)] => Some(Outcome::Latch {
                 count: *count,
-                time_left: time_left(left),
+                time_left: u64::try_from(*left).ok(),
             }),
             _ => None,
         }

@@ -2,10 +2,10 @@
 
 use super::MultiMutexSteps;
 use crate::base::owner::Owner;
-use crate::engine::embedded::steps::Steps;
-use crate::engine::embedded::store::Store;
-use crate::engine::embedded::token::{self, Block};
 use crate::engine::object::mutex::{self, Hold};
+use crate::engine::object::steps::Steps;
+use crate::engine::store::Store;
+use crate::engine::store::token::{self, Block};
 use crate::engine::{Acquire, Acquired, Busy, Cause, Release, Released, Renew, Renewed, StepError, Target};
 
 impl Steps for MultiMutexSteps {

@@ -10,8 +10,6 @@ use crate::engine::spec::ObjectSpec;
 pub(crate) static MULTI_MUTEX: ObjectSpec = ObjectSpec {
     kind: ObjectKind::MultiMutex,
     member: Some(&MUTEX),
-    steps: &MultiMutexSteps,
-    calls: &MultiMutexSteps,
     ..HASH
 };
 

@@ -3,9 +3,9 @@
 use redis::{Cmd, ToRedisArgs};
 
 use super::MultiMutexSteps;
+use crate::engine::object::calls::{Call, Calls, RENEW, Window, record_life};
 use crate::engine::object::mutex::OUTSIDE;
-use crate::engine::redis::calls::{Call, Calls, RENEW, Window, record_life};
-use crate::engine::redis::script::{DATA, OPENING, SIGNAL, Script, scripts};
+use crate::engine::script::{DATA, OPENING, SIGNAL, Script, scripts};
 use crate::engine::{Acquire, Release, StepError, Target};
 
 scripts! { "multi_mutex":

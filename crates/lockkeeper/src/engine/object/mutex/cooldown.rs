@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::hold::{Hold, free, hold};
 use crate::base::owner::Owner;
-use crate::engine::embedded::keyspace::{Entry, Value};
-use crate::engine::embedded::store::Store;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::{Entry, Value};
 use crate::engine::{Cooldown, Released, StepError, Target, cooldown_marker};
 
 /// Puts a mark in the place of the owner, for exactly as long as its rest has left; frees the name if that is over. A repeat

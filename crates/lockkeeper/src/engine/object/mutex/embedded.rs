@@ -3,9 +3,9 @@
 use super::hand_off::{self, Next};
 use super::hold::{Hold, end, force_release, hold, in_the_way, signal, take};
 use super::{MutexSteps, cooldown};
-use crate::engine::embedded::steps::Steps;
-use crate::engine::embedded::store::Store;
-use crate::engine::embedded::token::{self, Block};
+use crate::engine::object::steps::Steps;
+use crate::engine::store::Store;
+use crate::engine::store::token::{self, Block};
 use crate::engine::{
     Acquire, Acquired, Action, Busy, Layout, Message, Operation, Outcome, Release, Released, Renew, Renewed, StepError,
     Target,

@@ -12,10 +12,13 @@ use std::time::Duration;
 
 use super::hold::take;
 use crate::base::owner::Owner;
-use crate::engine::embedded::keyspace::{Now, Value};
-use crate::engine::embedded::store::Store;
-use crate::engine::embedded::token;
-use crate::engine::{HandoffMessage, QUEUE_POLL_INTERVAL, QUEUE_TTL, QueueEntry, QueuedWaiter, RemoteGrant, Target};
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::{Now, Value};
+use crate::engine::store::token;
+use crate::engine::{HandoffMessage, QUEUE_POLL_INTERVAL, QueueEntry, QueuedWaiter, RemoteGrant, Target};
+
+/// How long the line of a mutex is remembered if nobody takes a place in it, in milliseconds: longer than a waiter goes without looking.
+pub(crate) const QUEUE_TTL: u64 = 10 * 60 * 1000;
 
 /// How many entries one release looks at.
 const TRIES: usize = 16;

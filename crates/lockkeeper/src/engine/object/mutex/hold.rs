@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::base::owner::Owner;
-use crate::engine::embedded::keyspace::{Entry, Value};
-use crate::engine::embedded::store::Store;
 use crate::engine::object::number;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::{Entry, Value};
 use crate::engine::{Busy, Cause, Layout, Message, Released, StepError, Target, is_data, is_number};
 
 /// How many fair waiters are told at most, should none of them hear.

@@ -42,8 +42,6 @@ pub(super) const HASH: ObjectSpec = ObjectSpec {
     member: None,
     inspect: |_| None,
     not_on_quorum: None,
-    steps: &MutexSteps,
-    calls: &MutexSteps,
 };
 
 pub(super) struct MutexSteps;

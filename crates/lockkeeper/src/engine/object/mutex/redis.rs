@@ -1,6 +1,6 @@
 use super::MutexSteps;
-use crate::engine::redis::calls::{Call, Calls, RENEW, Window, add_grant, record_life};
-use crate::engine::redis::script::{DATA, GRANT, OPENING, SIGNAL, Script, scripts};
+use crate::engine::object::calls::{Call, Calls, RENEW, Window, add_grant, record_life};
+use crate::engine::script::{DATA, GRANT, OPENING, SIGNAL, Script, scripts};
 use crate::engine::{Acquire, Action, Cooldown, Operation, QueueEntry, Release, StepError, Target, cooldown_marker};
 
 const LOOK: &str = include_str!("shared_look.lua");

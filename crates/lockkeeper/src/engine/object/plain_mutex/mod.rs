@@ -22,7 +22,6 @@ pub(crate) static PLAIN_JOB_LOCK: ObjectSpec = ObjectSpec {
 const PLAIN: ObjectSpec = ObjectSpec {
     layout: Layout::Plain,
     channel: |name| name.prefixed("lockkeeper_channel"),
-    calls: &PlainMutexSteps,
     ..HASH
 };
 

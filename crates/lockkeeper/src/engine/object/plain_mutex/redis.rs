@@ -1,9 +1,9 @@
 use redis::Cmd;
 
 use super::PlainMutexSteps;
+use crate::engine::object::calls::{Call, Calls, Part, Window, add_grant, renew_command};
 use crate::engine::object::mutex::MutexSteps;
-use crate::engine::redis::calls::{Call, Calls, Part, Window, add_grant, renew_command};
-use crate::engine::redis::script::{GRANT, OPENING, RECORD, RENEWAL, Script, scripts};
+use crate::engine::script::{GRANT, OPENING, RECORD, RENEWAL, Script, scripts};
 use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target, cooldown_marker};
 
 scripts! { "plain_mutex":

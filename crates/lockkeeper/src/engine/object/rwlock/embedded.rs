@@ -7,9 +7,9 @@ use super::hash::{
 use super::turns::{self, LONG_WAIT, LOOK_AGAIN, MARK_BEYOND};
 use super::{READER, RwLockSteps, WRITER};
 use crate::base::owner::Owner;
-use crate::engine::embedded::steps::Steps;
-use crate::engine::embedded::store::Store;
-use crate::engine::embedded::token;
+use crate::engine::object::steps::Steps;
+use crate::engine::store::Store;
+use crate::engine::store::token;
 use crate::engine::{Acquire, Acquired, Busy, Cause, Release, Released, Renew, Renewed, StepError, Target};
 
 /// Message 0 wakes one waiter in each of Java's processes, 1 wakes all.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::owner::Owner;
-use crate::engine::embedded::keyspace::Value;
-use crate::engine::embedded::store::Store;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::Value;
 use crate::engine::{Cause, StepError, Target};
 
 /// How many read holds one step looks at. Each is a key of its own, and a hash may tell of any number.

@@ -39,8 +39,6 @@ const SIDE: ObjectSpec = ObjectSpec {
     not_on_quorum: Some(
         "the turns of its readers and writers would have to be the same on all nodes; use a plain mutex, or one server",
     ),
-    steps: &RwLockSteps,
-    calls: &RwLockSteps,
 };
 
 pub(super) struct RwLockSteps;

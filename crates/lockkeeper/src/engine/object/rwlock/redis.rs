@@ -2,8 +2,10 @@ use redis::Cmd;
 
 use super::{READER, RwLockSteps, WRITER};
 use crate::base::owner::Owner;
-use crate::engine::redis::calls::{Call, Calls, Part, RENEW, Window, add_grant, add_leases, add_owners, renew_command};
-use crate::engine::redis::script::{GRANT, OPENING, Script, scripts};
+use crate::engine::object::calls::{
+    Call, Calls, Part, RENEW, Window, add_grant, add_leases, add_owners, renew_command,
+};
+use crate::engine::script::{GRANT, OPENING, Script, scripts};
 use crate::engine::{Acquire, ObjectSpec, Release, StepError, Target};
 
 /// The state of the lock, and the turns that readers and writers take.

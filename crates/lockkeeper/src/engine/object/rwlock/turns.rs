@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 
 use super::hash::put_for;
 use crate::base::owner::Owner;
-use crate::engine::embedded::keyspace::Value;
-use crate::engine::embedded::store::Store;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::Value;
 use crate::engine::{QueuedWaiter, Target};
 
 /// How long the notice of a writer stands that is not heard of, in milliseconds.

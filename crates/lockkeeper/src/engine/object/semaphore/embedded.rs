@@ -4,8 +4,8 @@
 
 use super::SemaphoreSteps;
 use super::permits::{add, available, has_ended, ids, operate, put_ids, reclaim, tell};
-use crate::engine::embedded::steps::Steps;
-use crate::engine::embedded::store::Store;
+use crate::engine::object::steps::Steps;
+use crate::engine::store::Store;
 use crate::engine::{Acquire, Acquired, Busy, NEVER, Operation, Outcome, Release, Released, Renew, Renewed, StepError};
 
 impl Steps for SemaphoreSteps {

@@ -28,8 +28,6 @@ pub(super) const PERMITS: ObjectSpec = ObjectSpec {
     member: None,
     inspect: |_| None,
     not_on_quorum: Some("callers who each have another majority may together be more than its permits; use one server"),
-    steps: &SemaphoreSteps,
-    calls: &SemaphoreSteps,
 };
 
 pub(super) struct SemaphoreSteps;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::clock::Moment;
-use crate::engine::embedded::keyspace::{Now, Value};
-use crate::engine::embedded::store::Store;
 use crate::engine::object::number;
+use crate::engine::store::Store;
+use crate::engine::store::keyspace::{Now, Value};
 use crate::engine::{Action, Cause, Operation, Outcome, StepError, Target};
 use crate::error::Refusal;
 

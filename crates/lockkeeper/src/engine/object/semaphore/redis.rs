@@ -3,11 +3,10 @@
 use redis::{Cmd, Value};
 
 use super::SemaphoreSteps;
-use crate::engine::redis::calls::{Call, Calls, Part, Window, add_leases, add_owners};
-use crate::engine::redis::script::{NUMBER, OPENING, RECORD, Script, scripts};
-use crate::engine::{
-    Acquire, Action, IDEMPOTENCY_TTL, NUMBER_RECORD_TTL, ObjectSpec, Operation, Outcome, Release, StepError, Target,
-};
+use crate::engine::object::calls::{Call, Calls, Part, Window, add_leases, add_owners};
+use crate::engine::object::number::NUMBER_RECORD_TTL;
+use crate::engine::script::{NUMBER, OPENING, RECORD, Script, scripts};
+use crate::engine::{Acquire, Action, IDEMPOTENCY_TTL, ObjectSpec, Operation, Outcome, Release, StepError, Target};
 
 pub(crate) const SHARED: &str = include_str!("shared.lua");
 const CHANGE: &str = include_str!("shared_change.lua");

@@ -3,8 +3,8 @@
 use redis::{Cmd, Value};
 
 use super::super::reply::not_understood;
-use super::super::script::Script;
 use super::{Connection, Failure};
+use crate::engine::script::Script;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 

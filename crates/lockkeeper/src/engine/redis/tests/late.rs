@@ -6,7 +6,8 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::base::clock::Clock;
-use crate::engine::redis::calls::Window;
+use crate::engine::object::calls::Window;
+use crate::engine::object::calls_of;
 use crate::engine::redis::renewal::first_renew_call;
 use crate::engine::redis::reply::{Status, told};
 use crate::engine::{Cause, ForceRelease, Inspect, Release};
@@ -46,7 +47,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
             (now + limit, Status::Done),
         ] {
             let window = Window { use_by, limit };
-            let (script, command) = target.spec.calls.acquire(&asking(&target, &owner), window).unwrap();
+            let (script, command) = calls_of(target.spec).acquire(&asking(&target, &owner), window).unwrap();
             let (reply, _) = session.evaluate(script, &command, &Vec::new).await.unwrap();
             let told = told(&reply).unwrap();
             assert_eq!(told.status, status);

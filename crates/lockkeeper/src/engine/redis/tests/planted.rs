@@ -6,7 +6,7 @@ use redis::aio::MultiplexedConnection;
 use super::*;
 use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::embedded::tests::Foreign;
-use crate::engine::object::{OBJECTS, samples};
+use crate::engine::object::{all_specs, samples};
 use crate::engine::redis::loading::all;
 use crate::engine::{Busy, FAIR_MUTEX, ObjectSpec, SEMAPHORE, Waiting};
 
@@ -187,7 +187,7 @@ async fn no_planted_key_makes_a_script_run_long() {
     let mut found = Vec::new();
     for planted in PLANTED {
         let mut last: Option<String> = None;
-        for (number, &kind) in OBJECTS.iter().enumerate() {
+        for (number, kind) in all_specs().enumerate() {
             let target = |place: usize| samples::target(kind, Name::new(&format!("{number}:{place}")).unwrap());
             for place in 0..(planted.under)(&target(0)).len() {
                 let target = target(place);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::base::name::Name;
 use crate::engine::ObjectSpec;
-use crate::engine::object::{OBJECTS, samples};
+use crate::engine::object::{all_specs, samples};
 use crate::engine::redis::inspect::inspect_call;
 
 const NAME: &str = "NAME";
@@ -39,7 +39,7 @@ pub(super) fn channels(object: &str) -> BTreeSet<String> {
 
 /// The specs for one row of the permissions table.
 pub(super) fn specs(object: &str) -> Vec<&'static ObjectSpec> {
-    let specs = OBJECTS.iter().copied();
+    let specs = all_specs();
     let row = |spec: &ObjectSpec| spec.to_string().replace("job lock", "mutex");
     specs.filter(|spec| row(spec) == object).collect()
 }

@@ -6,7 +6,8 @@ use super::{
     BARRIER, COUNTING_SEMAPHORE, KINDS, LARGEST_BLOCK, LINE_NAMES, LONGEST_LEASE, Move, Moves, NAMES, Owner, READER,
     RWLOCK_KINDS, RWLOCK_NAMES, SEMAPHORE, Step, overlap,
 };
-use crate::engine::object::OBJECTS;
+use crate::engine::object::all_specs;
+use crate::engine::object::calls_of;
 use crate::engine::{
     Acquire, Action, BarrierAction, Cooldown, InFlightRequests, Inspect, LATCH, Operation, Release, Renew, Target,
     Waiting, job_lock_in,
@@ -167,12 +168,11 @@ impl Moves {
 
     /// One of the operations that an object tells for tests, at a name where they all meet.
     fn sample(&mut self) -> Step {
-        let specs: Vec<_> = OBJECTS
-            .iter()
-            .filter(|spec| !spec.calls.operations().is_empty())
+        let specs: Vec<_> = all_specs()
+            .filter(|spec| !calls_of(spec).operations().is_empty())
             .collect();
         let spec = specs[self.random.usize(0..specs.len())];
-        let operations = spec.calls.operations();
+        let operations = calls_of(spec).operations();
         let action = operations[self.random.usize(0..operations.len())];
         let mark = Owner::from_text(&format!("mark:{}", self.random.u64(0..1_000)));
         let target = Arc::new(Target::new(spec, self.shared.clone()));

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use redis::{Arg, Cmd};
 
 /// What every script begins with.
-const BASICS: &str = include_str!("scripts/shared/basics.lua");
+const BASICS: &str = include_str!("basics.lua");
 
 /// One script with its hash.
 #[derive(Debug)]
@@ -140,22 +140,22 @@ fn with_first(call: &Cmd, name: &str, first: &str) -> Cmd {
 }
 
 /// Parts of scripts that several objects share.
-pub(crate) const DATA: &str = include_str!("scripts/shared/data.lua");
-pub(crate) const GRANT: &str = include_str!("scripts/shared/grant.lua");
-pub(crate) const NUMBER: &str = include_str!("scripts/shared/number.lua");
-pub(crate) const OPENING: &str = include_str!("scripts/shared/opening.lua");
-pub(crate) const RECORD: &str = include_str!("scripts/shared/record.lua");
-pub(crate) const RENEWAL: &str = include_str!("scripts/shared/renewal.lua");
-pub(crate) const SIGNAL: &str = include_str!("scripts/shared/signal.lua");
+pub(crate) const DATA: &str = include_str!("data.lua");
+pub(crate) const GRANT: &str = include_str!("grant.lua");
+pub(crate) const NUMBER: &str = include_str!("number.lua");
+pub(crate) const OPENING: &str = include_str!("opening.lua");
+pub(crate) const RECORD: &str = include_str!("record.lua");
+pub(crate) const RENEWAL: &str = include_str!("renewal.lua");
+pub(crate) const SIGNAL: &str = include_str!("signal.lua");
 
 /// Declares the scripts of one folder, and a function that has all of them. Each is the file of its name, with parts that stand between its
 /// header and its body, and with parts behind it.
 macro_rules! scripts {
     ($folder:literal: $($constant:ident = $file:literal $(after ($($before:ident)+))? $(then $behind:ident)?;)+) => {
         $(
-            static $constant: std::sync::LazyLock<$crate::engine::redis::script::Script> =
+            static $constant: std::sync::LazyLock<$crate::engine::script::Script> =
                 std::sync::LazyLock::new(|| {
-                    $crate::engine::redis::script::Script::new(
+                    $crate::engine::script::Script::new(
                         concat!($folder, "/", $file),
                         &[$($($before),+)?],
                         &[include_str!(concat!($file, ".lua")), $($behind)?],
@@ -163,13 +163,9 @@ macro_rules! scripts {
                 });
         )+
 
-        pub(crate) fn all() -> Vec<&'static $crate::engine::redis::script::Script> {
+        pub(crate) fn all() -> Vec<&'static $crate::engine::script::Script> {
             vec![$(&*$constant),+]
         }
     };
 }
 pub(crate) use scripts;
-
-#[cfg(test)]
-#[path = "script_tests.rs"]
-mod tests;

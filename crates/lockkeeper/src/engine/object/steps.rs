@@ -1,4 +1,4 @@
-use super::store::Store;
+use crate::engine::store::Store;
 use crate::engine::{Acquire, Acquired, Operation, Outcome, Release, Released, Renew, Renewed, StepError, Target};
 
 /// What each step does to one kind of object. An object has those steps that its users can ask for; the others are refused.

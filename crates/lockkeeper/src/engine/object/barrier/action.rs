@@ -1,6 +1,6 @@
 //! What the steps of a cyclic barrier say and answer. Redisson has no barrier: the layout is ours.
 
-use super::Target;
+use crate::engine::Target;
 
 /// What a party of a barrier does, or somebody beside it. A party is known by the mark of its operations, which is its own
 /// from its arrival until it leaves; each of its steps may be repeated.

@@ -1,7 +1,10 @@
+pub(crate) mod keyspace;
+pub(crate) mod token;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::keyspace::{Entry, Keyspace, Now, Value};
+use self::keyspace::{Entry, Keyspace, Now, Value};
 use crate::base::clock::Moment;
 use crate::engine::{HandoffMessage, Message, SignalTable};
 

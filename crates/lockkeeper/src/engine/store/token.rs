@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
+use super::Store;
 use super::keyspace::Value;
-use super::store::Store;
 use crate::base::owner::Owner;
+use crate::engine::layout::NUMBER_LIMIT;
 use crate::engine::{Cause, Outcome, StepError, Target};
 use crate::error::Refusal;
-
-/// Tokens stay below this, so that they are exact in every language.
-const END: u64 = 1 << 53;
 
 /// How much longer than the lease a record lives, in milliseconds. Longer than any clock of a server steps back.
 const RECORD_OUTLIVES_LEASE: u64 = 10 * 60 * 1000;
@@ -70,7 +68,7 @@ pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> R
         first: (previous + 1).max(now.server_time),
         size: size.max(1),
     };
-    if block.first + u64::from(block.size) > END {
+    if block.first + u64::from(block.size) > NUMBER_LIMIT {
         return Err(exhausted(target));
     }
     Ok(block)
@@ -186,7 +184,7 @@ fn peer_token(store: &mut Store<'_>, target: &Target) -> Result<Option<u64>, Ste
     match store.get(&target.peer_token_key).map(|entry| &entry.value) {
         None => Ok(None),
         Some(Value::Text(digits)) if digits.bytes().all(|byte| byte.is_ascii_digit()) => match digits.parse() {
-            Ok(token) if token < END => Ok(Some(token)),
+            Ok(token) if token < NUMBER_LIMIT => Ok(Some(token)),
             _ => Err(exhausted(target)),
         },
         Some(_) => Err(exhausted(target)),

@@ -4,11 +4,11 @@ use std::sync::LazyLock;
 
 use redis::{Cmd, Value};
 
-use super::script::{RENEWAL, Script};
+use crate::engine::script::{RENEWAL, Script};
 use crate::engine::{Acquire, Action, ObjectSpec, Operation, Outcome, Release, Renew, StepError, Target};
 
 pub(crate) static RENEW: LazyLock<Script> =
-    LazyLock::new(|| Script::new("renew", &[], &[include_str!("scripts/renew.lua"), RENEWAL]));
+    LazyLock::new(|| Script::new("renew", &[], &[include_str!("renew.lua"), RENEWAL]));
 
 /// How much longer than the lease a token record lives, in milliseconds. Longer than any clock of a server steps back.
 const RECORD_OUTLIVES_LEASE: u64 = 10 * 60 * 1000;
