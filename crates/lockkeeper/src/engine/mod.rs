@@ -1,9 +1,9 @@
-//! The waist: atomic steps, batched renewal, signals and inspection. No waiting, no retry policy, no guard.
+//! The interface to the storage: atomic steps, batched renewal, signals and inspection.
 //!
-//! A step is performed once, under a response limit, and answers with one of its replies or with a [`StepError`] that
-//! says whether it may have run. Repeating, waiting and cleaning up is the business of the services above.
+//! An engine performs a step once, within a time limit. It returns a reply, or a [`StepError`] that says whether the
+//! step may have run. Retrying, waiting, clean-up and guards belong to the services above.
 
-mod hand_off;
+mod handoff;
 mod hold;
 mod inspection;
 mod layout;
@@ -28,11 +28,10 @@ mod tests;
 pub(crate) use object::{PLAIN_JOB_LOCK, PLAIN_MUTEX};
 
 use std::fmt;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::base::clock::{Clock, Moment};
@@ -40,7 +39,7 @@ use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::error::{Effect, Error, LeaseError, NodeOutcome, NodeReport, Refusal, TlsFault, may_find_a_quorum, rounded};
 
-pub(crate) use hand_off::{HandoffMessage, RemoteGrant};
+pub(crate) use handoff::{HandoffMessage, RemoteGrant};
 pub(crate) use hold::{
     Acquire, Acquired, Busy, Cooldown, ForceRelease, QUEUE_POLL_INTERVAL, QueueEntry, Release, Released, Renew,
     Renewed, Waiting,
@@ -59,79 +58,83 @@ pub(crate) use object::{
     SEMAPHORE, WRITER, job_lock_in, kind_of_found, mutex_in,
 };
 pub(crate) use requests::InFlightRequests;
-pub(crate) use signal::{Channel, Message, OUTSIDE_TURN, Seen, SignalChange, SignalTable, Subscription, Topic};
+pub(crate) use signal::{Channel, Message, Seen, SignalChange, SignalTable, Subscription, Topic};
 pub(crate) use spec::{ObjectSpec, OwnerIds};
 pub(crate) use step::{Inspect, Reply, Step, TypedStep};
 pub(crate) use target::Target;
 
-/// A request without an answer for so long is more than a slow one: the server counts as not there.
+/// A server that is silent for this long counts as unavailable rather than slow.
 pub(crate) const NO_REPLY_AFTER: Duration = Duration::from_millis(250);
 
-/// What a [`Cause::NoReply`] is told as.
+/// Formats the message for a [`Cause::NoReply`].
 pub(crate) fn no_reply(missing: &str, silence: Duration) -> String {
     format!("no {missing} for {:?}", rounded(silence))
 }
 
 /// A boxed future of an engine call.
-pub(crate) type StepFuture<'a> = Pin<Box<dyn Future<Output = Result<Answer, StepError>> + Send + 'a>>;
+pub(crate) type StepFuture<'a> = BoxFuture<'a, Result<Answer, StepError>>;
 
-/// What keeps the state.
+/// A backend that stores the objects and performs atomic steps on them.
 pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     /// The clock on which this engine's deadlines are counted.
     fn clock(&self) -> &Arc<dyn Clock>;
 
-    /// Performs one step, once. The answer comes within `limit`, or the error says whether it may have run.
+    /// Performs one step once, within `limit`. An error says whether the step may have run.
     ///
-    /// Dropping the future is safe for the connection; whether the step was sent is then unknown, and its [`InFlightRequests`]
-    /// tell until when it could still run.
+    /// Dropping the future is safe for the connection, but the step may have been sent. Its [`InFlightRequests`] record
+    /// until when it could still run.
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_>;
 
-    /// One small step through all keys, from `cursor` on: those that match the glob pattern, each at least once in the whole walk if
-    /// it is there all the time. An engine may also give keys that do not match.
+    /// Returns the next page of keys that match a glob pattern.
+    ///
+    /// A full scan returns each key that exists throughout it at least once. It may also return keys that do not match.
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a>;
 
-    /// Subscribes to what happens to an object. Dropping the last subscription of a topic unsubscribes.
+    /// Subscribes to a topic of an object. Dropping the last subscription of a topic unsubscribes.
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription;
 
-    /// Whether this engine can keep an object, or why not and what to use instead.
+    /// Checks that the engine supports an object. The error says why not, and what to use instead.
     fn supports(&self, _: &ObjectSpec) -> Result<(), &'static str> {
         Ok(())
     }
 
-    /// The present moment, after everything that was due by then: expiry and renewal of the embedded engine, which has no
-    /// thread of its own. Elsewhere it only reads the clock.
+    /// Runs all work that is due, and returns the current time.
+    ///
+    /// The embedded engine has no thread, so it expires and renews leases here. Other engines only read the clock.
     fn settle(&self) -> Moment {
         Moment::of(&**self.clock())
     }
 
-    /// Whether every step answers within the first poll, so that no runtime is needed to perform one.
+    /// Whether every step completes in its first poll, and so needs no runtime.
     fn is_immediate(&self) -> bool {
         false
     }
 
-    /// Which holds are renewed in one step: those of the same number. Each number has a step of its own, so that none waits for
-    /// the servers of others. One server needs no more than one.
+    /// Batch key for renewals: holds with the same key are renewed in one step.
+    ///
+    /// Separate steps keep a slow shard from delaying the others. A single server needs only one key.
     fn renewal_group(&self, _target: &Target) -> u16 {
         0
     }
 
-    /// Whether the release of a mutex hands the lock to the next process by a message: not where a grant must be confirmed by more than
-    /// the server that made it.
+    /// Whether releasing a mutex can hand it off to another process.
+    ///
+    /// Remote hand-off is impossible if a grant needs a confirmation beyond the server that made it.
     fn hands_off(&self) -> bool {
         false
     }
 
-    /// Counts the failovers: how often another server took over, which may not have all of the state. `None` if that never happens.
+    /// Counts failovers, after which the new master may lack some state. `None` if there are never any.
     fn failovers(&self) -> Option<watch::Receiver<u64>> {
         None
     }
 
-    /// How many requests have been sent to the state's keeper: round trips, or steps of the embedded engine.
+    /// Counts round trips to the servers, or steps of the embedded engine.
     fn round_trips(&self) -> u64;
 }
 
 impl dyn Engine {
-    /// Performs a step whose reply has a type.
+    /// Performs a step and returns its typed reply.
     pub(crate) async fn ask<S: TypedStep>(
         &self,
         lane: Lane,
@@ -142,27 +145,27 @@ impl dyn Engine {
     }
 }
 
-/// Which connection a step takes.
+/// Which connection a step uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
-    /// The one that belongs to the caller's runtime: acquire and unlock, with no change of thread.
+    /// The connection on the caller's runtime. It carries acquire and unlock without a thread switch.
     Foreground,
-    /// The one that belongs to the keeper's own thread: renewal, clean-up, and the head of a local queue.
+    /// The connection on the keeper's thread. It carries renewals, clean-up and the dispatcher's requests.
     Background,
 }
 
-/// A reply, with the times that belong to it.
+/// A reply and its timestamps.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer<R = Reply> {
     pub(crate) reply: R,
-    /// When the request that was answered was sent, on the deadline clock.
+    /// When the answered request was sent, on the deadline clock.
     pub(crate) sent: Moment,
-    /// The server's time in microseconds when it ran.
+    /// The server's time when the step ran, in microseconds.
     pub(crate) server_time: u64,
 }
 
 impl Answer {
-    /// The answer to a step of this type.
+    /// Converts the reply to the reply type of step `S`.
     pub(crate) fn of<S: TypedStep>(self) -> Result<Answer<S::Reply>, StepError> {
         Ok(Answer {
             reply: S::reply(self.reply)?,
@@ -172,7 +175,7 @@ impl Answer {
     }
 }
 
-/// Why a step has no reply.
+/// Why a step failed, and whether it may have run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StepError {
     pub(crate) cause: Cause,
@@ -184,36 +187,36 @@ pub(crate) struct StepError {
 pub(crate) enum Cause {
     /// No connection, or a broken one.
     Unreachable(String),
-    /// No reply yet, or no connection (the word says which), from a server that has been silent for so long. It may only be slow.
+    /// A timeout: what the client waited for, and how long the server has been silent. The server may only be slow.
     NoReply(&'static str, Duration),
-    /// The server saw the step after its use-by. The engine has learned the server's time from the refusal, so a repeat
-    /// is in order at once.
+    /// The request arrived after its use-by time. The reply corrected the engine's estimate of the server's clock, so
+    /// the step can be retried immediately.
     Late,
-    /// The other side is not trusted, or does not trust us.
+    /// TLS failed, usually because one side rejected the other's certificate.
     #[cfg_attr(
         not(feature = "tls"),
         expect(dead_code, reason = "nothing is encrypted in this build")
     )]
     Tls(TlsFault, String),
-    /// The server's own error.
+    /// The server replied with an error.
     Refused(Refusal, String),
-    /// The key holds something else (a word for what it is).
+    /// The key holds another kind of object, which the string names.
     WrongKind(String),
-    /// The key of one member of several does.
+    /// Like `WrongKind`, for the member of a multi mutex at this index.
     WrongMember(usize, String),
-    /// It was done, but fewer replicas than wanted confirmed it in time.
+    /// The step ran, but too few replicas confirmed it in time.
     Unconfirmed { confirmed: u32, wanted: u32 },
-    /// The server lost data or was replaced, and grants are held off for so long.
+    /// The server lost its data or was replaced. Grants resume after `left`.
     Quarantined { left: Duration },
-    /// The lease is longer than what a quarantine would wait for.
+    /// The lease could outlive a quarantine.
     LeaseTooLong { lease: Duration, longest: Duration },
-    /// The hold that was to be converted is not there.
+    /// The hold that the step should convert does not exist.
     NotHeld,
-    /// Too few of several independent servers could be counted.
+    /// Too few nodes of a quorum gave a usable reply.
     NoQuorum(NoQuorum),
 }
 
-/// What each of several independent servers said, and how many should have agreed.
+/// The result from each node of a quorum, and how many had to agree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NoQuorum {
     pub(crate) needed: usize,
@@ -235,17 +238,27 @@ impl StepError {
         }
     }
 
-    /// The object has no such step. The services never ask for one.
+    /// The error for a request that was never sent, because there was no usable connection.
+    pub(crate) fn not_sent(reason: impl Into<String>) -> Self {
+        Self::none(Cause::Unreachable(reason.into()))
+    }
+
+    /// The error for a step that the object does not have. The services never request such a step.
     pub(crate) fn not_offered(target: &Target) -> Self {
         Self::none(Cause::WrongKind(target.spec.kind.name().to_owned()))
     }
 
-    /// Whether the request may still be under way.
+    /// Whether the connection failed or timed out before a reply arrived.
     pub(crate) const fn is_unanswered(&self) -> bool {
         matches!(self.cause, Cause::Unreachable(_) | Cause::NoReply(..))
     }
 
-    /// Whether it only says that no reply came yet, after too short a time to call that an outage.
+    /// Whether the request can have no further effect, because it was answered or never sent.
+    pub(crate) fn is_final(&self) -> bool {
+        !self.is_unanswered() || self.effect == Effect::None
+    }
+
+    /// Whether the only problem is a silence that is too short to count as an outage.
     pub(crate) fn is_inconclusive(&self) -> bool {
         match &self.cause {
             Cause::NoReply(_, silence) => *silence < NO_REPLY_AFTER,
@@ -259,7 +272,7 @@ impl StepError {
         }
     }
 
-    /// Whether trying again may help without anybody's doing.
+    /// Whether a retry may succeed without an operator's intervention.
     pub(crate) fn is_transient(&self) -> bool {
         match &self.cause {
             Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Late | Cause::Quarantined { .. } => true,
@@ -270,7 +283,7 @@ impl StepError {
         }
     }
 
-    /// The error that a user sees, when nothing more is tried.
+    /// Converts to the public error, after the last retry.
     pub(crate) fn into_error(self, doing: &'static str, target: &Target) -> Error {
         match self.cause {
             Cause::WrongMember(member, _) => {
@@ -281,7 +294,7 @@ impl StepError {
         }
     }
 
-    /// As [`into_error`](Self::into_error), for a step that is not of one kind of object.
+    /// Like [`into_error`](Self::into_error), for a step that has a name but no target.
     pub(crate) fn into_error_of(self, doing: &'static str, name: &Name, wanted: ObjectKind) -> Error {
         match self.cause {
             Cause::WrongKind(found) | Cause::WrongMember(_, found) => Error::WrongKind {
@@ -293,23 +306,16 @@ impl StepError {
         }
     }
 
-    /// As [`into_error`](Self::into_error), for what is about no name.
+    /// Like [`into_error`](Self::into_error), for a request that concerns no name.
     pub(crate) fn into_nameless_error(self, doing: &'static str) -> Error {
         let effect = self.effect;
+        let unreachable = |detail| Error::Unreachable { doing, detail, effect };
         match self.cause {
             Cause::Unreachable(detail) | Cause::WrongKind(detail) | Cause::WrongMember(_, detail) => {
-                Error::Unreachable { doing, detail, effect }
+                unreachable(detail)
             }
-            Cause::NoReply(missing, silence) => Error::Unreachable {
-                doing,
-                detail: no_reply(missing, silence),
-                effect,
-            },
-            Cause::Late => Error::Unreachable {
-                doing,
-                detail: TOO_LATE.to_owned(),
-                effect,
-            },
+            Cause::NoReply(missing, silence) => unreachable(no_reply(missing, silence)),
+            Cause::Late => unreachable("too slow: every request arrived after its use-by time".to_owned()),
             Cause::Tls(fault, detail) => Error::Tls { fault, detail },
             Cause::Refused(refusal, detail) => Error::Refused {
                 refusal,
@@ -329,5 +335,3 @@ impl StepError {
         }
     }
 }
-
-const TOO_LATE: &str = "too slow: every request arrived after the time until which it was to be used";

@@ -1,25 +1,26 @@
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+//! Tracks unanswered requests, to decide when the release of an owner id is final.
 
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::base::clock::Moment;
 use crate::error::Effect;
 
-/// What was sent under one owner text: when the first copy left, and until when an unanswered one could still run.
+/// The requests that were sent under one owner id.
 ///
-/// A request that was sent cannot be called back. Each copy that could grant or renew carries a use-by in server time, so
-/// after the latest use-by of the unanswered ones nothing of this owner can come to life any more, and its text may be
-/// closed.
+/// A sent request cannot be recalled. So each request that could grant or renew carries a use-by time, after which the
+/// server rejects it. Once the use-by times of all unanswered requests have passed, a release revokes the owner id for
+/// good.
 #[derive(Debug)]
 pub(crate) struct InFlightRequests {
     first_sent: AtomicU64,
     latest_use_by: AtomicU64,
     in_flight: AtomicU32,
-    /// Some copy was given up without an answer.
+    /// The client stopped waiting for the reply to some request.
     abandoned: AtomicBool,
-    /// Some copy took effect, and does not count all the same.
+    /// Some request was granted, but the client rejected the grant.
     to_undo: AtomicBool,
-    /// Some copy did something on the server, or may have.
+    /// Some request had an effect on the server, or may have.
     touched: AtomicBool,
 }
 
@@ -35,8 +36,9 @@ impl InFlightRequests {
         }
     }
 
-    /// Notes that a copy is about to be sent; call [`InFlightRequest::answered`] once its reply is there. A copy whose ticket is
-    /// dropped instead stays open until its use-by.
+    /// Records a request that is about to be sent.
+    ///
+    /// Call [`InFlightRequest::answered`] when its reply arrives. Otherwise the request stays open until `use_by`.
     pub(crate) fn sending(&self, now: Moment, use_by: u64) -> InFlightRequest<'_> {
         self.in_flight.fetch_add(1, Ordering::AcqRel);
         self.first_sent.fetch_min(now.as_nanos(), Ordering::AcqRel);
@@ -47,14 +49,14 @@ impl InFlightRequests {
         }
     }
 
-    /// Lets the next copy count as the first one, if every earlier one was answered and did nothing.
+    /// Resets [`first_sent`](Self::first_sent) if all requests were answered. Call it only if none was granted.
     pub(crate) fn forget_answered(&self) {
         if self.open_until() == 0 {
             self.first_sent.store(u64::MAX, Ordering::Release);
         }
     }
 
-    /// When the oldest copy was sent.
+    /// When the oldest request was sent.
     pub(crate) fn first_sent(&self) -> Option<Moment> {
         match self.first_sent.load(Ordering::Acquire) {
             u64::MAX => None,
@@ -62,28 +64,28 @@ impl InFlightRequests {
         }
     }
 
-    /// Notes that a copy was answered, took effect, and does not count all the same: its text is to be closed.
+    /// Records a grant that the client rejected, such as an unconfirmed one. The owner id must be revoked.
     pub(crate) fn undo(&self) {
         self.to_undo.store(true, Ordering::Release);
     }
 
-    /// Whether something is on the server or may still come to be there, although no grant was told.
+    /// Whether the server has, or may still make, a grant that was not reported to the caller.
     pub(crate) fn is_open(&self) -> bool {
         self.open_until() > 0 || self.to_undo.load(Ordering::Acquire)
     }
 
-    /// Whether the server never had anything of this owner: no copy left, or each was refused without effect.
+    /// Whether nothing was sent, or every request was refused without effect.
     pub(crate) fn are_void(&self) -> bool {
         self.in_flight.load(Ordering::Acquire) == 0 && !self.touched.load(Ordering::Acquire)
     }
 
-    /// How long after an answer, given at this server time, a copy may still run; `None` if the answer was final.
+    /// How long after the server time `answered_at` a request may still run. `None` if none can.
     pub(crate) fn open_after(&self, answered_at: u64) -> Option<Duration> {
         let open_until = self.open_until();
         (open_until >= answered_at).then(|| Duration::from_micros(open_until - answered_at))
     }
 
-    /// The latest use-by of an unanswered copy, in microseconds of the server's time; 0 if every copy was answered.
+    /// The latest use-by time, in microseconds of server time. 0 if every request was answered.
     pub(crate) fn open_until(&self) -> u64 {
         if self.in_flight.load(Ordering::Acquire) > 0 || self.abandoned.load(Ordering::Acquire) {
             self.latest_use_by.load(Ordering::Acquire)
@@ -93,22 +95,22 @@ impl InFlightRequests {
     }
 }
 
-/// One copy on its way.
+/// One request in flight.
 #[derive(Debug)]
-#[must_use = "a ticket that is dropped counts as a copy that was never answered"]
+#[must_use = "a dropped request counts as never answered"]
 pub(crate) struct InFlightRequest<'a> {
     requests: &'a InFlightRequests,
     answered: bool,
 }
 
 impl InFlightRequest<'_> {
-    /// The reply came, so this copy can do nothing more.
+    /// Records the reply. The request can have no further effect.
     pub(crate) fn answered(mut self) {
         self.answered = true;
         self.requests.touched.store(true, Ordering::Release);
     }
 
-    /// The server refused it, with this effect.
+    /// Records that the server refused the request.
     pub(crate) fn refused(mut self, effect: Effect) {
         match effect {
             Effect::None => self.answered = true,
@@ -132,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answered_copy_closes_and_a_dropped_one_stays_open() {
+    fn an_answered_request_closes_and_a_dropped_one_stays_open() {
         let requests = InFlightRequests::new();
         requests.sending(Moment::from_nanos(5), 100).answered();
         assert_eq!(
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_left_or_was_refused_did_nothing() {
+    fn unsent_and_refused_requests_have_no_effect() {
         let requests = InFlightRequests::new();
         assert!(requests.are_void());
         let first = requests.sending(Moment::from_nanos(5), 100);
@@ -167,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_may_be_on_their_way_together() {
+    fn several_requests_may_be_in_flight() {
         let requests = InFlightRequests::new();
         let renewal = requests.sending(Moment::from_nanos(5), 100);
         let extension = requests.sending(Moment::from_nanos(6), 150);

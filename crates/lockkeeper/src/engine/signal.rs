@@ -1,3 +1,5 @@
+//! Signals: the subscriptions of this process, and the counters that wake its waiters.
+
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -8,49 +10,43 @@ use tokio::sync::Notify;
 use super::HandoffMessage;
 use crate::base::owner::Owner;
 
-/// One signal channel as seen by this process: a count of signals that only rises.
+/// This process's view of one pub/sub channel: a rising count of signals.
 ///
-/// Read [`count`](Self::count) before an attempt is sent, and wait only while it is unchanged: a signal that overtakes
-/// the busy reply on another connection is then never missed.
-#[derive(Debug)]
+/// Read [`count`](Self::count) before sending an attempt, and wait only while it is unchanged. A waiter then never
+/// misses a signal that overtakes the busy reply on another connection.
+#[derive(Debug, Default)]
 pub(crate) struct Channel {
     name: Arc<str>,
     count: AtomicU64,
     last: AtomicI64,
     messages: AtomicU64,
     zeros: AtomicU64,
-    /// The signals that concern a waiter with an entry in the queue of a mutex.
+    /// Counts only the signals for waiters that have an entry in the queue of a mutex.
     for_queue: AtomicU64,
     handoffs: Mutex<VecDeque<HandoffMessage>>,
     live: AtomicBool,
     changed: Notify,
 }
 
-/// What was signalled on a channel when somebody looked.
+/// A snapshot of a channel's signal count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     count: u64,
     in_queue: bool,
 }
 
-/// The most hand-off messages that are kept for a reader.
-const MOST_HANDOFFS: usize = 8;
+/// How many unread hand-off messages a channel keeps. The oldest is dropped first.
+const MAX_UNREAD_HANDOFFS: usize = 8;
 
-/// Stands for "none" among the messages.
+/// Stored as the last message if there was none, or if it was not a number.
 const NO_NUMBER: i64 = i64::MIN;
 
 impl Channel {
     fn new(name: &Arc<str>) -> Self {
         Self {
             name: Arc::clone(name),
-            count: AtomicU64::new(0),
             last: AtomicI64::new(NO_NUMBER),
-            messages: AtomicU64::new(0),
-            zeros: AtomicU64::new(0),
-            for_queue: AtomicU64::new(0),
-            handoffs: Mutex::default(),
-            live: AtomicBool::new(false),
-            changed: Notify::new(),
+            ..Self::default()
         }
     }
 
@@ -62,8 +58,9 @@ impl Channel {
         self.count.load(Ordering::Acquire)
     }
 
-    /// What was signalled so far, to wait for more. A waiter `in_queue` has an entry in the queue of a mutex, and is not woken by signals
-    /// for others.
+    /// Takes a snapshot of the signal count, to wait for a change.
+    ///
+    /// A waiter `in_queue` has an entry in the queue of a mutex. Signals for outside subscribers do not wake it.
     pub(crate) fn seen(&self, in_queue: bool) -> Seen {
         let counter = if in_queue { &self.for_queue } else { &self.count };
         Seen {
@@ -72,34 +69,34 @@ impl Channel {
         }
     }
 
-    /// Whether the subscription is confirmed and its connection was heard from lately: only then may a waiter rely on it.
+    /// Whether waiters can rely on the subscription: it is confirmed, and its connection responded recently.
     pub(crate) fn is_live(&self) -> bool {
         self.live.load(Ordering::Acquire)
     }
 
-    /// Marks the subscription as confirmed or doubtful. Either way whoever waits looks again.
+    /// Marks the subscription as live or not. Any change wakes the waiters, so that they retry.
     pub(crate) fn set_live(&self, live: bool) {
         if self.live.swap(live, Ordering::AcqRel) != live {
             self.signal();
         }
     }
 
-    /// The number that the last message brought, if one came and it was a number.
+    /// Returns the last message, if it was a number.
     pub(crate) fn last_message(&self) -> Option<i64> {
         Some(self.last.load(Ordering::Acquire)).filter(|message| *message != NO_NUMBER)
     }
 
-    /// How many messages came. Not every signal is one.
+    /// Counts messages. Unlike [`count`](Self::count), it excludes hand-offs and changes of liveness.
     pub(crate) fn messages(&self) -> u64 {
         self.messages.load(Ordering::Acquire)
     }
 
-    /// How many messages said 0, which others may have followed.
+    /// Counts the messages that were 0, so that a later message cannot hide one.
     pub(crate) fn zeros(&self) -> u64 {
         self.zeros.load(Ordering::Acquire)
     }
 
-    /// A message came.
+    /// Records a message and wakes all waiters. `None` is a message that is not a number.
     pub(crate) fn message(&self, message: Option<i64>) {
         self.note_message(message);
         self.signal();
@@ -113,18 +110,18 @@ impl Channel {
         self.messages.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// The lock is free, and waiters outside of the queue come first.
+    /// Wakes only the outside subscribers, for which the lock was left free.
     pub(crate) fn outside_turn(&self) {
         self.note_message(Some(0));
         self.count.fetch_add(1, Ordering::AcqRel);
         self.changed.notify_waiters();
     }
 
-    /// A hand-off message came: it is kept until the dispatcher reads it.
+    /// Stores a hand-off message for the dispatcher and wakes it.
     pub(crate) fn hand_off(&self, message: HandoffMessage) {
         {
             let mut handoffs = self.handoffs.lock().unwrap_or_else(PoisonError::into_inner);
-            if handoffs.len() == MOST_HANDOFFS {
+            if handoffs.len() == MAX_UNREAD_HANDOFFS {
                 handoffs.pop_front();
             }
             handoffs.push_back(message);
@@ -132,24 +129,24 @@ impl Channel {
         self.signal();
     }
 
-    /// The oldest hand-off message that was not read yet.
+    /// Takes the oldest unread hand-off message.
     pub(crate) fn next_handoff(&self) -> Option<HandoffMessage> {
         self.handoffs.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
     }
 
-    /// Something happened after which one must look again.
+    /// Wakes all waiters, so that they retry.
     pub(crate) fn signal(&self) {
         self.for_queue.fetch_add(1, Ordering::AcqRel);
         self.count.fetch_add(1, Ordering::AcqRel);
         self.changed.notify_waiters();
     }
 
-    /// Ends when the count differs from `seen`.
+    /// Waits until the count differs from `seen`.
     pub(crate) async fn changed(&self, seen: u64) {
         self.until(|| self.count() != seen).await;
     }
 
-    /// Ends when more was signalled than `seen`.
+    /// Waits for a signal that is newer than the snapshot.
     pub(crate) async fn signalled(&self, seen: Seen) {
         self.until(|| !self.is_unchanged(seen)).await;
     }
@@ -158,16 +155,15 @@ impl Channel {
         self.seen(seen.in_queue) == seen
     }
 
-    /// Ends when the subscription is live.
+    /// Waits until the subscription is live.
     pub(crate) async fn becomes_live(&self) {
         self.until(|| self.is_live()).await;
     }
 
     async fn until(&self, condition: impl Fn() -> bool) {
         loop {
+            // The future receives `notify_waiters` from its creation on, even before it is polled.
             let notified = self.changed.notified();
-            tokio::pin!(notified);
-            notified.as_mut().enable();
             if condition() {
                 return;
             }
@@ -176,15 +172,17 @@ impl Channel {
     }
 }
 
-/// What a process listens for at an object.
+/// An event of an object that a process can subscribe to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Topic {
-    /// The object was released or changed otherwise. Of several objects held together it is one member. Where the server serves waiters in
-    /// order, each of them has this topic for itself.
+    /// The object was released or otherwise changed.
+    ///
+    /// `member` selects one name of a multi mutex. `waiter` is set if the server wakes each waiter separately, in
+    /// order.
     Change { member: usize, waiter: Option<Owner> },
     /// The lock was handed off to this process.
     Handoff { process: Arc<str> },
-    /// Nothing is published here. Listeners are in the server's queue, which tells them from others.
+    /// Carries no messages. Queued processes subscribe to it, so the server can count the outside subscribers.
     Queue,
 }
 
@@ -196,17 +194,28 @@ impl Topic {
     };
 }
 
-/// What is published.
+/// A published message.
 #[derive(Debug)]
 pub(crate) enum Message {
     Number(i64),
-    /// The lock is free for waiters outside of the queue. To Redisson it is another way to write the number 0.
+    /// The lock is left free for outside subscribers. Redisson parses this message as the number 0.
     OutsideTurn,
     Handoff(HandoffMessage),
 }
 
-/// How [`Message::OutsideTurn`] is written.
-pub(crate) const OUTSIDE_TURN: &str = "00";
+/// The payload of [`Message::OutsideTurn`].
+const OUTSIDE_TURN: &str = "00";
+
+impl Message {
+    /// Parses a payload. An unknown one still wakes the waiters, but carries no number.
+    pub(crate) fn parse(payload: &str) -> Self {
+        match HandoffMessage::read(payload) {
+            Some(message) => Self::Handoff(message),
+            None if payload == OUTSIDE_TURN => Self::OutsideTurn,
+            None => Self::Number(payload.parse().unwrap_or(NO_NUMBER)),
+        }
+    }
+}
 
 impl From<i64> for Message {
     fn from(number: i64) -> Self {
@@ -214,8 +223,9 @@ impl From<i64> for Message {
     }
 }
 
-/// The channels in use, counted by their subscriptions. Shared by the engines; `on_first` and `on_last` tell the engine
-/// when to subscribe and when to unsubscribe.
+/// The channels in use, with their numbers of subscriptions.
+///
+/// The table calls the engine's `listener` when the engine must subscribe or unsubscribe.
 pub(crate) struct SignalTable {
     channels: Mutex<HashMap<Arc<str>, InUse>>,
     listener: Box<dyn Fn(SignalChange) + Send + Sync>,
@@ -224,7 +234,7 @@ pub(crate) struct SignalTable {
 /// A channel with the number of its subscriptions.
 type InUse = (Arc<Channel>, usize);
 
-/// A channel came into use or went out of use. Reported under the table's lock, in order.
+/// A channel got its first subscription or lost its last. Reported in order, under the table's lock.
 #[derive(Debug)]
 pub(crate) enum SignalChange {
     First(Arc<Channel>),
@@ -260,20 +270,16 @@ impl SignalTable {
         channels.get(name).map(|(channel, _)| Arc::clone(channel))
     }
 
-    /// How many subscriptions would hear a message.
+    /// Counts the subscriptions of a channel.
     pub(crate) fn listeners(&self, name: &str) -> u64 {
         let channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         channels.get(name).map_or(0, |(_, users)| *users as u64)
     }
 
-    /// Sends a message.
+    /// Delivers a message to this process's subscribers.
     pub(crate) fn publish(&self, name: &str, message: &Message) {
-        let channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some((channel, _)) = channels.get(name).cloned() else {
-            return;
-        };
-        // Waking may drop a task of an ended runtime, and with it a subscription: not under the lock.
-        drop(channels);
+        // The table must be unlocked here. Waking may drop a task of a stopped runtime, which then unsubscribes.
+        let Some(channel) = self.get(name) else { return };
         match message {
             Message::Number(number) => channel.message(Some(*number)),
             Message::OutsideTurn => channel.outside_turn(),
@@ -300,7 +306,7 @@ impl fmt::Debug for SignalTable {
     }
 }
 
-/// One use of a channel; dropping the last one unsubscribes.
+/// A subscription to a channel. Dropping the last one unsubscribes.
 #[derive(Debug)]
 pub(crate) struct Subscription {
     channel: Arc<Channel>,

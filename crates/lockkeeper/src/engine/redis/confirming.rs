@@ -1,158 +1,128 @@
-//! Writes that count only when replicas have them too.
+//! Grants and renewals that are valid only once replicas have confirmed them.
 //!
-//! `WAIT` tells how many replicas have everything that was written up to the command before it *on the same connection*, and it
-//! holds up that connection until then. So each such write has a connection for itself while it waits, and all other
-//! traffic goes on. How many replicas are wanted is configured: those that happen to be connected say nothing about those
-//! that a failover can promote.
+//! `WAIT` reports how many replicas have all earlier writes *of the same connection*, and blocks that connection
+//! meanwhile. So each such write gets a connection of its own, and other traffic continues. The required number of
+//! replicas is configured, because a failover may promote a replica that is not connected at the moment.
 
-use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
 
 use redis::{Cmd, Value};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
 
+use super::config::RedisConfig;
 use super::connection::Connection;
-use super::keeper_ended;
 use super::pool::Pool;
 use super::refusal::server_refused;
 use super::reply::number;
 use super::server::Server;
-use crate::engine::{Cause, StepError};
+use crate::engine::{Cause, Step, StepError};
 
-/// How many acquires may wait for replicas at the same time; further ones wait for their turn.
-const ACQUIRES: usize = 16;
+/// How many acquire requests may wait for replicas at the same time. Further ones are queued.
+const MAX_ACQUIRES: usize = 16;
 
-/// How many batches of renewals may. They have connections of their own, so that no acquire delays a renewal.
-const RENEWALS: usize = 4;
+/// The same for batches of renewals. The limit is separate so that acquire requests never delay a renewal.
+const MAX_RENEWALS: usize = 4;
 
-/// The connections of one keeper on which writes wait for replicas.
-#[derive(Debug)]
-pub(super) struct Confirming {
-    pool: Arc<Pool>,
-    acquires: Arc<Semaphore>,
-    renewals: Arc<Semaphore>,
-    wanted: u32,
-    limit: Duration,
+/// The connections on which writes wait for replicas.
+pub(super) struct ConfirmingPool {
+    pool: Pool,
+    acquires: Semaphore,
+    renewals: Semaphore,
 }
 
-/// What a connection is wanted for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
-    Acquire,
-    Renewal,
-}
-
-impl Confirming {
-    /// `None` if no replica is to confirm anything.
-    pub(super) fn new(server: &Arc<Server>, keeper: &Handle) -> Option<Arc<Self>> {
-        (server.config.replicas > 0).then(|| {
-            Arc::new(Self {
-                pool: Arc::new(Pool::new(server, keeper, ACQUIRES)),
-                acquires: Arc::new(Semaphore::new(ACQUIRES)),
-                renewals: Arc::new(Semaphore::new(RENEWALS)),
-                wanted: server.config.replicas,
-                limit: server.config.replica_limit,
-            })
+impl ConfirmingPool {
+    /// Returns `None` if no confirmation is configured.
+    pub(super) fn new(server: &Arc<Server>, keeper: &Handle) -> Option<Self> {
+        (server.config.replicas > 0).then(|| Self {
+            pool: Pool::new(server, keeper, MAX_ACQUIRES),
+            acquires: Semaphore::new(MAX_ACQUIRES),
+            renewals: Semaphore::new(MAX_RENEWALS),
         })
     }
 
-    /// A connection on which nothing is under way, if it can be had in time.
-    pub(super) async fn lend(&self, purpose: Purpose, until: Instant) -> Result<ConfirmingCheckout, StepError> {
+    /// Returns the concurrency limit for a step, or `None` if the step needs no confirmation.
+    pub(super) const fn slots_for(&self, step: &Step) -> Option<&Semaphore> {
+        match step {
+            Step::Acquire(_) => Some(&self.acquires),
+            Step::Renew(_) => Some(&self.renewals),
+            _ => None,
+        }
+    }
+
+    /// Waits for one of `slots`, then takes an idle connection or opens one.
+    pub(super) async fn checkout<'a>(
+        &'a self,
+        slots: &'a Semaphore,
+        until: Instant,
+    ) -> Result<PoolCheckout<'a>, StepError> {
         let began = Instant::now();
-        let room = match purpose {
-            Purpose::Acquire => &self.acquires,
-            Purpose::Renewal => &self.renewals,
-        };
-        let lending = async {
-            let permit = Arc::clone(room).acquire_owned().await;
-            let permit = permit.map_err(|_| keeper_ended())?;
+        let checkout = async {
+            // The semaphore is never closed.
+            let slot = slots.acquire().await.ok();
             let connection = match self.pool.take() {
                 Some(connection) => connection,
                 None => self.pool.open().await?,
             };
-            Ok(self.checkout(connection, Some(permit)))
+            Ok(self.wrap(connection, slot))
         };
-        timeout_at(until, lending).await.unwrap_or_else(|_| {
-            let missing = "free connection on which replicas could confirm";
-            Err(StepError::none(Cause::NoReply(missing, began.elapsed())))
-        })
+        let missing = "free connection on which replicas could confirm";
+        let timed_out = |_| StepError::none(Cause::NoReply(missing, began.elapsed()));
+        timeout_at(until, checkout).await.map_err(timed_out)?
     }
 
-    /// Opens a connection beside a silent one. Idle connections are closed, since they may be just as dead.
-    pub(super) async fn lend_another(&self, until: Instant) -> Result<ConfirmingCheckout, StepError> {
+    /// Opens a connection beside a silent one. Closes the idle connections, since they may be dead too.
+    pub(super) async fn checkout_new(&self) -> Result<PoolCheckout<'_>, StepError> {
         self.pool.clear();
-        let began = Instant::now();
-        match timeout_at(until, self.pool.open()).await {
-            Ok(connection) => Ok(self.checkout(connection?, None)),
-            Err(_) => Err(StepError::none(Cause::NoReply("connection", began.elapsed()))),
-        }
+        Ok(self.wrap(self.pool.open().await?, None))
     }
 
-    fn checkout(&self, connection: Connection, permit: Option<OwnedSemaphorePermit>) -> ConfirmingCheckout {
-        ConfirmingCheckout {
+    const fn wrap<'a>(&'a self, connection: Connection, slot: Option<SemaphorePermit<'a>>) -> PoolCheckout<'a> {
+        PoolCheckout {
             connection,
-            pool: Arc::clone(&self.pool),
-            wanted: self.wanted,
-            limit: self.limit,
-            _permit: permit,
+            pool: &self.pool,
+            _slot: slot,
         }
     }
 }
 
-/// A connection that was lent to one caller. Dropped, it is closed: something may still be under way on it.
-#[derive(Debug)]
-pub(super) struct ConfirmingCheckout {
-    connection: Connection,
-    pool: Arc<Pool>,
-    wanted: u32,
-    limit: Duration,
-    _permit: Option<OwnedSemaphorePermit>,
+/// A pooled connection in use. Dropping it closes the connection, which an unanswered `WAIT` may still block.
+pub(super) struct PoolCheckout<'a> {
+    pub(super) connection: Connection,
+    pool: &'a Pool,
+    _slot: Option<SemaphorePermit<'a>>,
 }
 
-impl ConfirmingCheckout {
-    /// Its caller is done. What had no answer may still hold it up: then it is closed.
-    pub(super) fn give_back(self, unanswered: bool) {
-        if !unanswered {
-            self.pool.put_back(self.connection);
-        }
+impl PoolCheckout<'_> {
+    /// Returns the connection to the pool after its request was answered.
+    pub(super) fn check_in(self) {
+        self.pool.put_back(self.connection);
     }
+}
 
-    /// The command that waits for the replicas, so that its answer comes before `until`.
-    pub(super) fn wait(&self, until: Instant) -> Cmd {
+/// The `WAIT` that follows a grant or renewal, if confirmation is configured. It times out before `until`.
+pub(super) fn wait_command(config: &RedisConfig, until: Instant) -> Option<Cmd> {
+    (config.replicas > 0).then(|| {
         let left = until.saturating_duration_since(Instant::now());
-        let limit = self.limit.min(left - left / 8);
+        let limit = config.replica_limit.min(left - left / 8);
+        // A timeout of 0 would wait forever.
+        let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1);
         let mut command = redis::cmd("WAIT");
-        // Zero would mean for ever.
+        command.arg(config.replicas).arg(limit_ms);
         command
-            .arg(self.wanted)
-            .arg(u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1));
-        command
-    }
-
-    /// What its answer means; nothing if enough replicas have confirmed.
-    pub(super) fn missing(&self, answer: &Value) -> Option<StepError> {
-        if let Value::ServerError(error) = answer {
-            return Some(StepError::possible(
-                server_refused(&self.pool.server().config, error).cause,
-            ));
-        }
-        let confirmed = number(answer).and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
-        (confirmed < self.wanted).then(|| {
-            StepError::possible(Cause::Unconfirmed {
-                confirmed,
-                wanted: self.wanted,
-            })
-        })
-    }
+    })
 }
 
-impl Deref for ConfirmingCheckout {
-    type Target = Connection;
-
-    fn deref(&self) -> &Connection {
-        &self.connection
+/// Checks that enough replicas confirmed. `reply` is the reply to [`wait_command`], if there was one.
+pub(super) fn check_confirmed(config: &RedisConfig, reply: Option<&Value>) -> Result<(), Cause> {
+    if let Some(Value::ServerError(error)) = reply {
+        return Err(server_refused(config, error).cause);
     }
+    let count = reply.and_then(number).unwrap_or(0);
+    let (confirmed, wanted) = (u32::try_from(count).unwrap_or(0), config.replicas);
+    if confirmed < wanted {
+        return Err(Cause::Unconfirmed { confirmed, wanted });
+    }
+    Ok(())
 }

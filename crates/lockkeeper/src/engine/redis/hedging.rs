@@ -1,8 +1,8 @@
 //! Hedged requests: a step is sent again on another connection if its first connection stays silent.
 //!
-//! A firewall can drop a connection without a reset, and the client cannot tell such a connection from a slow server. So the client keeps
-//! waiting for the first reply while it sends the same request elsewhere, and uses whichever reply comes first. A repeat changes nothing:
-//! each request carries an owner id or an idempotency key.
+//! A firewall can drop a connection without a reset, and the client cannot distinguish that from a slow server. So the
+//! client keeps waiting for the first reply while it sends the same request on another connection. It uses whichever
+//! reply arrives first. The repeat is harmless, because each request carries an owner id or an idempotency key.
 
 use std::ops::Deref;
 use std::pin::{Pin, pin};
@@ -11,42 +11,46 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, select};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::confirming::{Confirming, ConfirmingCheckout, Purpose};
+use super::confirming::{ConfirmingPool, PoolCheckout};
 use super::connection::Connection;
-use super::reconnecting::{Checkout, ReconnectingConnection};
+use super::reconnecting::{Checkout, MIN_HEDGE_DELAY, ReconnectingConnection};
 use super::{hold, inspect, operation, renewal};
 use crate::engine::{
     Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, NO_REPLY_AFTER, Released, Reply, Step, StepError,
 };
 
-/// The shortest silence after which another connection is tried. Replies are often this late on a busy machine.
-pub(super) const MIN_PATIENCE: Duration = Duration::from_millis(20);
+type HedgeResult = Result<Answer, StepError>;
 
-type Outcome = Result<Answer, StepError>;
+type PendingReply<'a> = Pin<&'a mut (dyn Future<Output = HedgeResult> + Send + 'a)>;
 
 /// Performs one step within `limit`.
 pub(super) async fn perform(
     reconnecting: &Arc<ReconnectingConnection>,
-    confirming: Option<&Arc<Confirming>>,
+    confirming: Option<&ConfirmingPool>,
     step: Step,
     limit: Duration,
-) -> Outcome {
+) -> HedgeResult {
     let until = Instant::now() + limit;
-    let route = Route::of(reconnecting, confirming, &step);
+    let confirming = confirming.and_then(|pool| Some((pool, pool.slots_for(&step)?)));
+    let route = StepRoute {
+        reconnecting,
+        confirming,
+    };
     let connection = route.connection(until).await?;
-    request(route, connection, &step, route.patience(&step, limit), until).await
+    request(route, connection, &step, route.hedge_delay(&step, limit), until).await
 }
 
-/// Sends a step and waits for the reply. If the connection is silent for as long as `patience`, the step is also sent on others.
+/// Sends a step and waits for the reply. If the connection is silent for `delay`, also sends it on others.
 async fn request(
-    route: Route<'_>,
+    route: StepRoute<'_>,
     connection: StepConnection<'_>,
     step: &Step,
-    patience: Duration,
+    delay: Duration,
     until: Instant,
-) -> Outcome {
+) -> HedgeResult {
     let sent = Instant::now();
     let replied = {
         let mut reply = pin!(send(&connection, step, until));
@@ -56,57 +60,61 @@ async fn request(
             tokio::select! {
                 biased;
                 outcome = &mut reply => break Some((outcome, true)),
-                () = sleep_until(until.min(now + patience)) => now = Instant::now(),
+                () = sleep_until(until.min(now + delay)) => now = Instant::now(),
             }
             if now >= until {
                 break None;
             }
             if connection.replies() == replies {
                 let is_repeated = AtomicBool::new(false);
-                let others = request_elsewhere(route, connection.id(), step, patience, until, &is_repeated);
+                let others = request_elsewhere(route, connection.id, step, delay, until, &is_repeated);
                 break timeout_at(until, first_reply(reply, others, &is_repeated)).await.ok();
             }
         }
     };
     let (outcome, is_own_reply) = replied.unwrap_or_else(|| {
-        // A busy client notices the end of the limit late.
-        let silence = route.reconnecting.server().silence(until - sent);
+        // Measured up to the limit rather than now, because a busy client notices the timeout late.
+        let silence = connection.server.silence(until - sent);
         (Err(StepError::possible(Cause::NoReply("answer", silence))), false)
     });
-    connection.give_back(!is_own_reply || is_unanswered(&outcome));
+    if is_own_reply && !is_unanswered(&outcome) {
+        connection.check_in();
+    }
     outcome
 }
 
-/// Sends the step on other connections until one of them replies. Boxed, since each may need others in turn.
+/// Sends the step on other connections until one replies. The caller cancels it at `until`.
+///
+/// The future is boxed because each of these requests is hedged in turn.
 fn request_elsewhere<'a>(
-    route: Route<'a>,
+    route: StepRoute<'a>,
     silent: u64,
     step: &'a Step,
-    patience: Duration,
+    delay: Duration,
     until: Instant,
     is_repeated: &'a AtomicBool,
-) -> BoxFuture<'a, Outcome> {
+) -> BoxFuture<'a, HedgeResult> {
     Box::pin(async move {
         loop {
             if let Some(connection) = route.another(silent, until).await {
                 is_repeated.store(true, Ordering::Relaxed);
-                let outcome = request(route, connection, step, patience * 2, until).await;
+                let outcome = request(route, connection, step, delay * 2, until).await;
                 if !is_unanswered(&outcome) {
                     return outcome;
                 }
             }
-            sleep(patience).await;
+            sleep(delay).await;
         }
     })
 }
 
-/// The first reply, and whether it belongs to the first request.
+/// Returns the first reply, and whether it belongs to the first request.
 async fn first_reply(
-    first: Pin<&mut (impl Future<Output = Outcome> + Send)>,
-    others: BoxFuture<'_, Outcome>,
+    first: PendingReply<'_>,
+    mut others: BoxFuture<'_, HedgeResult>,
     is_repeated: &AtomicBool,
-) -> (Outcome, bool) {
-    match select(first, others).await {
+) -> (HedgeResult, bool) {
+    match select(first, others.as_mut()).await {
         Either::Left((outcome, others)) if is_repeated.load(Ordering::Relaxed) => {
             (resolve_release(outcome, others).await, true)
         }
@@ -115,32 +123,24 @@ async fn first_reply(
     }
 }
 
-/// Finds out what "not there" means for a release that was sent twice: the other request may have ended the hold, and its reply may still
-/// be on its way.
-async fn resolve_release(outcome: Outcome, other: impl Future<Output = Outcome>) -> Outcome {
-    let Ok(Answer {
-        reply: Reply::Released(Released::NotThere),
-        sent,
-        server_time,
-    }) = outcome
-    else {
-        return outcome;
-    };
-    match timeout(MIN_PATIENCE, other).await {
-        Ok(Ok(answer)) => Ok(answer),
-        _ => Ok(Answer {
-            reply: Reply::Released(Released::Unclear),
-            sent,
-            server_time,
-        }),
+/// Interprets [`Released::NotThere`] for a release that was sent twice.
+///
+/// The other request may have released the lock, and its reply may still be in flight.
+async fn resolve_release(outcome: HedgeResult, other: PendingReply<'_>) -> HedgeResult {
+    let mut answer = outcome?;
+    if let Reply::Released(released @ Released::NotThere) = &mut answer.reply {
+        match timeout(MIN_HEDGE_DELAY, other).await {
+            Ok(Ok(other)) => return Ok(other),
+            _ => *released = Released::Unclear,
+        }
     }
+    Ok(answer)
 }
 
-async fn send(connection: &StepConnection<'_>, step: &Step, until: Instant) -> Outcome {
-    let (connection, checkout) = (&**connection, connection.checkout());
+async fn send(connection: &Connection, step: &Step, until: Instant) -> HedgeResult {
     match step {
-        Step::Acquire(acquire) => hold::acquire(connection, checkout, acquire, until).await,
-        Step::Renew(entries) => renewal::renew(connection, checkout, entries, until).await,
+        Step::Acquire(acquire) => hold::acquire(connection, acquire, until).await,
+        Step::Renew(entries) => renewal::renew(connection, entries, until).await,
         Step::Release(release) => hold::release(connection, release).await,
         Step::ForceRelease(ForceRelease(target)) => hold::force_release(connection, target).await,
         Step::Operate(operation) => operation::operate(connection, operation, until).await,
@@ -148,100 +148,69 @@ async fn send(connection: &StepConnection<'_>, step: &Step, until: Instant) -> O
     }
 }
 
-fn is_unanswered(outcome: &Outcome) -> bool {
-    match outcome {
-        Ok(Answer {
-            reply: Reply::Renewed(results),
-            ..
-        }) => results
+fn is_unanswered(outcome: &HedgeResult) -> bool {
+    match outcome.as_ref().map(|answer| &answer.reply) {
+        Ok(Reply::Renewed(results)) => results
             .iter()
             .any(|result| result.as_ref().is_err_and(StepError::is_unanswered)),
-        outcome => outcome.as_ref().is_err_and(StepError::is_unanswered),
+        reply => reply.is_err_and(StepError::is_unanswered),
     }
 }
 
 /// Where one step gets its connections from.
 #[derive(Clone, Copy)]
-struct Route<'a> {
+struct StepRoute<'a> {
     reconnecting: &'a Arc<ReconnectingConnection>,
     /// Set if replicas must confirm the step.
-    confirming: Option<(&'a Arc<Confirming>, Purpose)>,
+    confirming: Option<(&'a ConfirmingPool, &'a Semaphore)>,
 }
 
-impl<'a> Route<'a> {
-    fn of(reconnecting: &'a Arc<ReconnectingConnection>, confirming: Option<&'a Arc<Confirming>>, step: &Step) -> Self {
-        let purpose = match step {
-            Step::Acquire(_) => Some(Purpose::Acquire),
-            Step::Renew(_) => Some(Purpose::Renewal),
-            _ => None,
-        };
-        Self {
-            reconnecting,
-            confirming: confirming.zip(purpose),
-        }
-    }
-
+impl<'a> StepRoute<'a> {
     /// How long the first connection may be silent. Another one must still fit into the limit, and into the lease.
-    fn patience(self, step: &Step, limit: Duration) -> Duration {
+    fn hedge_delay(self, step: &Step, limit: Duration) -> Duration {
         let useful = match step {
             Step::Acquire(acquire) => limit.min(Duration::from_millis(acquire.lease)),
-            // A second request could free a lock that somebody else acquired in between.
+            // A second request could release a lock that another owner acquired in between.
             Step::ForceRelease(_) => return limit,
-            // The reply to a second request would blame others for the round that the first one broke.
+            // A second request would report that another participant broke the round.
             Step::Operate(operation) if operation.action == Action::Barrier(BarrierAction::Leave) => return limit,
             _ => limit,
         };
         match self.confirming {
             // The reply waits for the replicas, and nothing else uses the connection meanwhile.
             Some(_) => useful * 2 / 3,
-            None => (useful / 4).clamp(MIN_PATIENCE, NO_REPLY_AFTER),
+            None => (useful / 4).clamp(MIN_HEDGE_DELAY, NO_REPLY_AFTER),
         }
     }
 
     async fn connection(self, until: Instant) -> Result<StepConnection<'a>, StepError> {
         match self.confirming {
-            Some((confirming, purpose)) => confirming.lend(purpose, until).await.map(StepConnection::Confirming),
+            Some((pool, slots)) => pool.checkout(slots, until).await.map(StepConnection::Pooled),
             None => self.reconnecting.checkout(until).await.map(StepConnection::Shared),
         }
     }
 
-    /// Another connection than the silent one; `None` if there is none yet, or the silent one replied after all.
+    /// Returns another connection, or `None` if connecting failed or the silent one replied after all.
     async fn another(self, silent: u64, until: Instant) -> Option<StepConnection<'a>> {
-        let connection = match self.confirming {
-            Some((confirming, _)) => confirming.lend_another(until).await.map(StepConnection::Confirming),
-            None => self
-                .reconnecting
-                .checkout_beside(silent, until)
-                .await
-                .map(StepConnection::Shared),
-        };
-        let connection = connection.ok()?;
-        if connection.id() == silent {
-            connection.give_back(false);
-            return None;
+        if let Some((pool, _)) = self.confirming {
+            return pool.checkout_new().await.ok().map(StepConnection::Pooled);
         }
-        Some(connection)
+        let connection = self.reconnecting.reconnect(Some(silent), until).await.ok()?;
+        (connection.id != silent).then(|| StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
     }
 }
 
 /// A connection that carries one request of a step.
 enum StepConnection<'a> {
     Shared(Checkout<'a>),
-    Confirming(ConfirmingCheckout),
+    Pooled(PoolCheckout<'a>),
 }
 
 impl StepConnection<'_> {
-    const fn checkout(&self) -> Option<&ConfirmingCheckout> {
+    fn check_in(self) {
         match self {
-            Self::Shared(_) => None,
-            Self::Confirming(checkout) => Some(checkout),
-        }
-    }
-
-    fn give_back(self, unanswered: bool) {
-        match self {
-            Self::Shared(checkout) => checkout.give_back(unanswered),
-            Self::Confirming(checkout) => checkout.give_back(unanswered),
+            Self::Shared(checkout) => checkout.check_in(),
+            Self::Pooled(checkout) => checkout.check_in(),
         }
     }
 }
@@ -252,7 +221,7 @@ impl Deref for StepConnection<'_> {
     fn deref(&self) -> &Connection {
         match self {
             Self::Shared(checkout) => checkout,
-            Self::Confirming(checkout) => checkout,
+            Self::Pooled(checkout) => &checkout.connection,
         }
     }
 }

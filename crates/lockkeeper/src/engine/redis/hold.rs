@@ -4,40 +4,34 @@
 use redis::{Cmd, Value};
 use tokio::time::Instant;
 
-use super::confirming::ConfirmingCheckout;
-use super::connection::{Connection, Failure, Then};
-use super::quarantine::Quarantine;
-use super::refusal::server_refused;
-use super::reply::{Status, Told, not_understood, number, place, refused, time_left, told};
+use super::confirming::{check_confirmed, wait_command};
+use super::connection::quarantine::Quarantine;
+use super::connection::{Connection, FollowUps};
+use super::reply::{ScriptReply, Status, not_understood, number, place, time_left};
 use crate::base::clock::Moment;
 use crate::engine::object::calls::Window;
 use crate::engine::object::calls_of;
 use crate::engine::script::Script;
-use crate::engine::{Acquire, Acquired, Answer, Busy, Release, Released, Reply, StepError, Target};
+use crate::engine::{Acquire, Acquired, Answer, Busy, Cause, Release, Released, Reply, StepError, Target};
 
 impl Window {
     /// The window of a copy whose answer nobody awaits after `until`.
     pub(super) fn of(connection: &Connection, sent: Moment, until: Instant) -> Self {
         let left = until.saturating_duration_since(Instant::now());
-        let limit = u64::try_from(left.min(connection.server().config.response_limit).as_micros()).unwrap_or(0);
+        let limit = u64::try_from(left.min(connection.server.config.response_limit).as_micros()).unwrap_or(0);
         Self {
-            use_by: connection.offset().server_time(sent).saturating_add(limit),
+            use_by: connection.offset.server_time(sent).saturating_add(limit),
             limit,
         }
     }
 }
 
-/// Acquires the object. Where replicas must confirm that, `checkout` is the connection for it.
-pub(super) async fn acquire(
-    connection: &Connection,
-    checkout: Option<&ConfirmingCheckout>,
-    step: &Acquire,
-    until: Instant,
-) -> Result<Answer, StepError> {
-    let sent = connection.server().now();
-    let quarantine = connection.quarantine();
-    if let Some(error) = quarantine.and_then(|one| one.forbids(step.lease, connection.offset().server_time(sent))) {
-        return Err(error);
+/// Acquires the object.
+pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
+    let sent = connection.server.now();
+    let quarantine = connection.quarantine.as_ref();
+    if let Some(quarantine) = quarantine {
+        quarantine.check_acquire(step.lease, connection.offset.server_time(sent))?;
     }
     let window = Window::of(connection, sent, until);
     let (script, command) = calls_of(step.target.spec).acquire(step, window)?;
@@ -45,7 +39,7 @@ pub(super) async fn acquire(
     // The wait for replicas comes last: it holds up what follows it.
     let then = || {
         let record = quarantine.map(|_| Quarantine::read()).into_iter();
-        record.chain(checkout.map(|checkout| checkout.wait(until))).collect()
+        record.chain(wait_command(&connection.server.config, until)).collect()
     };
     let settled = run_then(connection, script, &command, &then, sent, |told| {
         Some(Reply::Acquired(match (told.status, told.rest) {
@@ -83,18 +77,18 @@ pub(super) async fn acquire(
             if matches!(
                 answer.reply,
                 Reply::Acquired(Acquired::Granted { .. } | Acquired::GrantedAll { .. })
-            ) && let Some(error) = does_not_count(connection, checkout, &after, answer.server_time)
+            ) && let Err(cause) = check_grant(connection, &after, answer.server_time)
             {
                 step.requests.undo();
-                return Err(error);
+                return Err(StepError::possible(cause));
             }
             Ok(answer)
         }
         Err(failure) => {
-            if failure.settled {
-                ticket.refused(failure.error.effect);
+            if failure.is_final() {
+                ticket.refused(failure.effect);
             }
-            Err(failure.error)
+            Err(failure)
         }
     }
 }
@@ -105,34 +99,18 @@ fn all_tokens(target: &Target, told: &[Value]) -> Option<Box<[u64]>> {
     (tokens.len() == target.members.len()).then_some(tokens)
 }
 
-/// Why a grant does not count, by the answers to what was sent behind it.
-fn does_not_count(
-    connection: &Connection,
-    checkout: Option<&ConfirmingCheckout>,
-    after: &[Value],
-    server_time: u64,
-) -> Option<StepError> {
+/// Checks a grant against the replies to its follow-ups: the quarantine record and `WAIT`.
+fn check_grant(connection: &Connection, after: &[Value], server_time: u64) -> Result<(), Cause> {
     let mut after = after.iter();
-    if let Some(quarantine) = connection.quarantine() {
-        let record = after.next()?;
-        if let Value::ServerError(error) = record {
-            // Whether the server still has its data cannot be told.
-            let cause = server_refused(&connection.server().config, error).cause;
-            return Some(StepError::possible(cause));
-        }
-        if let Some(error) = quarantine.judge(record, server_time) {
-            if !quarantine.is_marked(record) {
-                connection.give_up();
-            }
-            return Some(error);
-        }
+    if let Some(quarantine) = &connection.quarantine {
+        quarantine.check_grant(connection, after.next().unwrap_or(&Value::Nil), server_time)?;
     }
-    checkout?.missing(after.next()?)
+    check_confirmed(&connection.server.config, after.next())
 }
 
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
     let (script, command) = calls_of(step.target.spec).release(step)?;
-    let sent = connection.server().now();
+    let sent = connection.server.now();
     run(connection, script, &command, sent, |told| {
         Some(Reply::Released(match (told.status, told.rest) {
             (Status::Done, [receivers]) => Released::Freed {
@@ -146,19 +124,17 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
         }))
     })
     .await
-    .map_err(|failure| failure.error)
 }
 
 pub(super) async fn force_release(connection: &Connection, target: &Target) -> Result<Answer, StepError> {
     let (script, command) = calls_of(target.spec).force_release(target)?;
-    let sent = connection.server().now();
+    let sent = connection.server.now();
     run(connection, script, &command, sent, |told| match told.status {
         Status::Done => Some(Reply::ForceReleased(true)),
         Status::Not => Some(Reply::ForceReleased(false)),
         _ => None,
     })
     .await
-    .map_err(|failure| failure.error)
 }
 
 /// Runs one script and reads its reply; `read` knows what belongs to the step.
@@ -167,8 +143,8 @@ pub(super) async fn run(
     script: &Script,
     command: &Cmd,
     sent: Moment,
-    read: impl FnOnce(&Told<'_>) -> Option<Reply>,
-) -> Result<Answer, Failure> {
+    read: impl FnOnce(&ScriptReply<'_>) -> Option<Reply>,
+) -> Result<Answer, StepError> {
     let (answer, _) = run_then(connection, script, command, &Vec::new, sent, read).await?;
     Ok(answer)
 }
@@ -178,18 +154,14 @@ async fn run_then(
     connection: &Connection,
     script: &Script,
     command: &Cmd,
-    then: &Then<'_>,
+    then: &FollowUps<'_>,
     sent: Moment,
-    read: impl FnOnce(&Told<'_>) -> Option<Reply>,
-) -> Result<(Answer, Vec<Value>), Failure> {
+    read: impl FnOnce(&ScriptReply<'_>) -> Option<Reply>,
+) -> Result<(Answer, Vec<Value>), StepError> {
     let (value, after) = connection.evaluate(script, command, then).await?;
-    let told = told(&value).ok_or_else(not_understood)?;
-    connection
-        .offset()
-        .learn(told.server_time, sent, connection.server().now());
-    if let Some(error) = refused(&told) {
-        return Err(Failure { error, settled: true });
-    }
+    let told = ScriptReply::parse(&value)?;
+    connection.offset.learn(told.server_time, sent, connection.server.now());
+    told.check()?;
     let answer = Answer {
         reply: read(&told).ok_or_else(not_understood)?,
         sent,

@@ -24,14 +24,13 @@ const MOST_FIELDS: u32 = 10_000;
 
 pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answer, StepError> {
     let command = inspect_call(name.clone());
-    let sent = connection.server().now();
+    let sent = connection.server.now();
     run(connection, &INSPECT, &command, sent, |told| {
         (told.status == Status::Done).then_some(())?;
         let facts = read(told.rest, told.server_time / 1000)?;
         Some(Reply::Inspected(object::inspect(name, facts)))
     })
     .await
-    .map_err(|failure| failure.error)
 }
 
 pub(super) fn inspect_call(name: Name) -> Cmd {

@@ -19,7 +19,7 @@ pub(super) async fn list(
     until: Instant,
 ) -> Result<Page, StepError> {
     let connection = reconnecting.checkout(until).await?;
-    let moves = connection.server().failovers().map(|failovers| *failovers.borrow());
+    let moves = connection.server.failovers().map(|failovers| *failovers.borrow());
     if cursor.moves.is_some() && cursor.moves != moves {
         return Err(moved("the master has moved"));
     }
@@ -30,13 +30,10 @@ pub(super) async fn list(
         .arg(pattern)
         .arg("COUNT")
         .arg(KEYS_PER_STEP);
-    let reply = connection
-        .request(&command, until)
-        .await
-        .map_err(|failure| failure.error)?;
-    let (position, keys) = read(&reply).ok_or_else(|| not_understood().error)?;
+    let reply = connection.request(&command, until).await?;
+    let (position, keys) = read(&reply).ok_or_else(not_understood)?;
     let keys = without_others(&connection, keys, until).await?;
-    connection.give_back(false);
+    connection.check_in();
     let next = Cursor {
         position,
         moves,
@@ -50,10 +47,7 @@ pub(super) async fn list(
 async fn without_others(connection: &Connection, keys: Vec<String>, until: Instant) -> Result<Vec<String>, StepError> {
     let ask = async |questions: Pipeline| match questions.is_empty() {
         true => Ok(Vec::new()),
-        false => connection
-            .request_all(&questions, until)
-            .await
-            .map_err(|failure| failure.error),
+        false => connection.request_all(&questions, until).await,
     };
     let mut kinds = pipe();
     for key in &keys {

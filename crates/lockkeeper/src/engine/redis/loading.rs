@@ -11,8 +11,8 @@ use super::cluster::Survey;
 use super::config::RedisConfig;
 use super::connecting_error;
 use super::connection::Connection;
+use super::connection::quarantine::QUARANTINE_SCRIPT;
 use super::inspect::INSPECT;
-use super::quarantine::LOOK;
 use super::replicas::replicas;
 use super::server::Server;
 use crate::base::clock::SystemClock;
@@ -25,7 +25,7 @@ use crate::error::Error;
 
 /// All scripts, each once.
 pub(super) fn all() -> Vec<&'static Script> {
-    let mut scripts = vec![&*INSPECT, &*LOOK, &*RENEW];
+    let mut scripts = vec![&*INSPECT, &*QUARANTINE_SCRIPT, &*RENEW];
     for script in all_specs().flat_map(|spec| calls_of(spec).scripts()) {
         if scripts.iter().all(|known| known.name() != script.name()) {
             scripts.push(script);
@@ -151,7 +151,7 @@ pub async fn load_scripts_everywhere(nodes: Vec<RedisConfig>) -> Result<Vec<Load
             }
         };
         all.push(Loaded {
-            server: connection.endpoint_config().server(),
+            server: connection.endpoint.config.server(),
             error: load_into(&connection).await.err(),
         });
         for replica in replicas(&connection).await {
@@ -179,7 +179,7 @@ async fn load_into(connection: &Connection) -> Result<Vec<LuaScript>, Error> {
         let reply = connection
             .request(&command, until)
             .await
-            .map_err(|failure| connecting_error(failure.error))?;
+            .map_err(|failure| connecting_error(failure))?;
         if !matches!(&reply, Value::BulkString(hash) if hash == script.hash.as_bytes()) {
             let told = "the server gave a script another hash: something between changes what is sent".to_owned();
             return Err(connecting_error(StepError::none(Cause::Unreachable(told))));

@@ -1,16 +1,19 @@
-//! The Redis engine: one server, or the master among several, reached by three connections.
+//! The Redis engine: keeps the state on one server, or on the master of a Sentinel deployment.
 //!
-//! [`server`] is one keeper of the state, [`endpoint`] where it is at present, by a fixed address or by [`sentinel`]; [`connection`] one
-//! connection to it and [`reconnecting`] one that is made again when it is over; [`connections`] says which link a call takes, and
-//! [`confirming`] has connections on which replicas confirm. [`hedging`] performs a step, on a second connection if need be.
-//! [`hold`], [`renewal`] and [`inspect`] turn steps into calls of the [objects](super::object)' scripts. [`signals`] listens.
+//! A step travels through these modules:
+//!
+//! 1. [`RedisEngine`] chooses the [`reconnecting`] connection for the caller's runtime.
+//! 2. [`hedging`] enforces the time limit, and repeats the step on another connection if the first stays silent.
+//! 3. [`hold`] and its siblings turn the step into a call of an [object's](super::object) script.
+//! 4. [`connection`] sends the call, and [`reply`] parses the result.
+//!
+//! [`server`] holds what all connections share. Its [`endpoint`] is a fixed address or comes from [`sentinel`].
+//! [`confirming`] has the connections that wait for replicas, and [`signals`] has the pub/sub connection.
 
-mod access;
 pub(crate) mod cluster;
 mod config;
 mod confirming;
 mod connection;
-mod connections;
 mod diagnosis;
 mod endpoint;
 mod hedging;
@@ -18,13 +21,10 @@ mod hold;
 mod inspect;
 mod listing;
 mod loading;
-mod offset;
 mod operation;
 pub(crate) mod optimistic;
-mod parameters;
 mod permissions;
 mod pool;
-mod quarantine;
 mod reconnecting;
 mod refusal;
 mod renewal;
@@ -33,10 +33,7 @@ pub(crate) mod reply;
 mod sentinel;
 mod server;
 mod signals;
-#[cfg(feature = "tls")]
-mod tls;
 mod uptime;
-mod version;
 
 #[cfg(test)]
 mod script_tests;
@@ -44,22 +41,24 @@ mod script_tests;
 mod tests;
 
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub use self::config::RedisConfig;
 pub(crate) use self::config::{Deployment, QuorumConfig};
-use self::confirming::Confirming;
-use self::connections::Connections;
+use self::confirming::ConfirmingPool;
 pub use self::diagnosis::{Diagnosis, Finding, Guarantee, Severity, diagnose, diagnose_all};
 use self::hedging::perform;
 pub use self::loading::{Loaded, LuaScript, load_scripts, load_scripts_everywhere, scripts};
+use self::reconnecting::ReconnectingConnection;
 use self::server::Server;
-use self::uptime::Run;
+use self::uptime::ServerRun;
+use super::task::{run_on, spawn};
 use super::{
     Cause, Cursor, Engine, Lane, Listing, SignalTable, Step, StepError, StepFuture, Subscription, Target, Topic,
 };
@@ -67,17 +66,39 @@ use crate::base::clock::Clock;
 use crate::error::Error;
 
 /// Keeps the state on one Redis or Valkey server.
+///
+/// A connection is driven by the runtime that opened it, and stalls or closes with that runtime. So each runtime that
+/// calls the keeper gets a foreground connection, which needs no thread switch. Work that must continue regardless uses
+/// the background connection, on the keeper's own runtime.
 pub(crate) struct RedisEngine {
     server: Arc<Server>,
-    connections: Arc<Connections>,
-    confirming: Option<Arc<Confirming>>,
+    background: Arc<ReconnectingConnection>,
+    foreground: RwLock<Vec<Arc<ReconnectingConnection>>>,
+    confirming: Option<Arc<ConfirmingPool>>,
     signals: Arc<SignalTable>,
     updates: optimistic::Updates,
 }
 
 impl RedisEngine {
-    /// Connects at once, so that a bad URL, a server that is down and a wrong password are told here. Connections that
-    /// outlive the caller's runtime, and whatever is done with them, live on the runtime `keeper`.
+    /// Creates an engine that connects on first use. Its background work runs on `keeper`.
+    pub(super) fn new(config: RedisConfig, clock: Arc<dyn Clock>, keeper: Handle) -> Result<Arc<Self>, Error> {
+        let server = Arc::new(Server::new(config, clock)?);
+        let engine = Arc::new(Self {
+            background: ReconnectingConnection::new(&server, keeper.clone()),
+            foreground: RwLock::default(),
+            confirming: ConfirmingPool::new(&server, &keeper).map(Arc::new),
+            signals: signals::start(&server, &keeper),
+            updates: optimistic::Updates::new(&server, &keeper),
+            server,
+        });
+        if let Some(failovers) = engine.server.failovers() {
+            engine.server.watch(&keeper);
+            spawn(&keeper, reset_after_failovers(failovers, Arc::downgrade(&engine)));
+        }
+        Ok(engine)
+    }
+
+    /// Creates an engine and connects, so that a wrong address or password is reported immediately.
     ///
     /// # Errors
     /// [`Error::Unreachable`], [`Error::Tls`], [`Error::Refused`] or [`Error::Url`].
@@ -88,101 +109,90 @@ impl RedisEngine {
     ) -> Result<Arc<Self>, Error> {
         let engine = Self::new(config, clock, keeper)?;
         engine.reach().await.map_err(connecting_error)?;
-        if engine.confirming.is_none() && engine.server.failovers().is_some() {
-            engine.warn_of_second_masters(engine.connections.keeper());
+        if engine.confirming.is_none() && engine.server.config.has_sentinels() {
+            engine.warn_of_split_brain();
         }
         Ok(engine)
     }
 
-    /// Makes the background connection, if there is none. The caller may be on no runtime of tokio's.
-    pub(in crate::engine) async fn reach(&self) -> Result<(), StepError> {
-        let limit = self.server.config.connect_limit;
-        let reconnecting = Arc::clone(self.connections.background());
-        // The keeper's runtime always has a timer.
-        let connecting = self
-            .connections
-            .keeper()
-            .spawn(async move { reconnecting.connection(Instant::now() + limit * 2).await });
-        match connecting.await {
-            Ok(outcome) => outcome.map(drop),
-            Err(_) => Err(keeper_ended()),
-        }
+    /// Starts opening the background connection, if there is none. The caller needs no tokio runtime.
+    pub(super) fn reach(&self) -> BoxFuture<'static, Result<(), StepError>> {
+        let (background, limit) = (Arc::clone(&self.background), self.server.config.connect_limit);
+        self.on_keeper(async move { background.connection(Instant::now() + limit * 2).await.map(drop) })
     }
 
-    /// The present run of the server, asked for on a connection that is made if need be; `None` where that is not learned.
-    pub(in crate::engine) async fn run(&self, lane: Lane, until: Instant) -> Result<Option<Run>, StepError> {
-        let reconnecting = match Handle::try_current() {
-            Ok(current) => self.connections.choose(lane, &current),
-            Err(_) => Arc::clone(self.connections.background()),
-        };
-        reconnecting.connection(until).await?;
-        if !self.server.config.learns_uptime() {
-            return Ok(None);
+    /// Runs `work` on the keeper's runtime, which always has timers and I/O.
+    fn on_keeper<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, StepError>> + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, StepError>> {
+        let task = run_on(&self.background.runtime, work);
+        Box::pin(async move { task.await.map_err(|_| keeper_ended())? })
+    }
+
+    /// Chooses the connection for a call. Returns `None` if the caller is not on a tokio runtime.
+    fn choose(&self, lane: Lane) -> Option<Arc<ReconnectingConnection>> {
+        let runtime = Handle::try_current().ok()?;
+        let id = runtime.id();
+        if lane == Lane::Background || id == self.background.runtime.id() {
+            return Some(Arc::clone(&self.background));
         }
+        let find = |all: &[Arc<ReconnectingConnection>]| all.iter().find(|one| one.runtime.id() == id).cloned();
+        if let Some(found) = find(&self.foreground.read().unwrap_or_else(PoisonError::into_inner)) {
+            return Some(found);
+        }
+        let mut all = self.foreground.write().unwrap_or_else(PoisonError::into_inner);
+        if find(&all).is_none() {
+            // This removes the entries of runtimes that have shut down, whose connections closed with them.
+            all.retain(|connection| !connection.is_down());
+            all.push(ReconnectingConnection::new(&self.server, runtime));
+        }
+        find(&all)
+    }
+
+    /// Connects if necessary and returns the server's current run, or `None` if restarts are not tracked.
+    pub(super) async fn run(&self, lane: Lane, until: Instant) -> Result<Option<ServerRun>, StepError> {
+        let chosen = self.choose(lane);
+        chosen.as_ref().unwrap_or(&self.background).connection(until).await?;
         self.known_run().transpose()
     }
 
-    /// The run of the server that was met last.
-    pub(in crate::engine) fn known_run(&self) -> Option<Result<Run, StepError>> {
+    /// Returns the server's run as of the latest connection.
+    pub(super) fn known_run(&self) -> Option<Result<ServerRun, StepError>> {
         self.server.uptime.run()
     }
 
-    /// Host and port, or the path of the socket.
-    pub(in crate::engine) fn server(&self) -> String {
+    /// Returns the server's address, for messages.
+    pub(super) fn server(&self) -> String {
         self.server.config.server()
     }
 
-    /// Tells the operator if a master that was replaced would go on granting for those who have not heard of it.
-    fn warn_of_second_masters(self: &Arc<Self>, keeper: &Handle) {
+    /// Logs a warning if a partitioned master would keep granting locks after a failover.
+    fn warn_of_split_brain(self: &Arc<Self>) {
         let engine = Arc::clone(self);
-        drop(keeper.spawn(async move {
+        spawn(&self.background.runtime, async move {
             let mut command = ::redis::cmd("CONFIG");
             command.arg("GET").arg("min-replicas-*");
             let until = Instant::now() + engine.server.config.response_limit;
-            // Who may not ask is not told.
-            let Ok(reply) = engine.ask(&command, until).await else { return };
-            let settings = ::redis::from_redis_value(reply).unwrap_or_default();
-            if !diagnosis::stops_alone(&settings) {
+            // A user without permission for `CONFIG GET` gets no warning.
+            if let Ok(reply) = engine.ask(&command, until).await
+                && !diagnosis::stops_alone(&::redis::from_redis_value(reply).unwrap_or_default())
+            {
                 tracing::warn!(
-                    server = %engine.server.config.server(),
+                    server = %engine.server(),
                     "a master that was cut off goes on granting until its clients hear of the new one: set min-replicas-to-write 1 and min-replicas-max-lag 1"
                 );
             }
-        }));
+        });
     }
 
-    /// Connects when something is asked for.
-    pub(in crate::engine) fn new(
-        config: RedisConfig,
-        clock: Arc<dyn Clock>,
-        keeper: Handle,
-    ) -> Result<Arc<Self>, Error> {
-        let server = Arc::new(Server::new(config, clock)?);
-        let connections = Arc::new(Connections::new(&server, keeper.clone()));
-        server.watch(&keeper);
-        if let Some(failovers) = server.failovers() {
-            drop(keeper.spawn(follow(failovers, Arc::downgrade(&connections))));
-        }
-        Ok(Arc::new(Self {
-            signals: signals::start(&server, &keeper),
-            updates: optimistic::Updates::new(&server, &keeper),
-            confirming: Confirming::new(&server, &keeper),
-            server,
-            connections,
-        }))
-    }
-
-    /// Asks something about the deployment, on the background connection.
+    /// Sends an administrative command on the background connection.
     async fn ask(&self, command: &::redis::Cmd, until: Instant) -> Result<::redis::Value, StepError> {
-        let connection = self.connections.background().connection(until).await?;
-        connection
-            .request(command, until)
-            .await
-            .map_err(|failure| failure.error)
+        self.background.connection(until).await?.request(command, until).await
     }
 
     /// Subscribes to a channel by its name.
-    pub(in crate::engine) fn listen(&self, channel: &Arc<str>) -> Subscription {
+    pub(super) fn listen(&self, channel: &Arc<str>) -> Subscription {
         self.signals.subscribe(channel)
     }
 
@@ -192,13 +202,13 @@ impl RedisEngine {
     }
 }
 
-/// Cuts the links over whenever the state has moved.
-async fn follow(mut failovers: watch::Receiver<u64>, connections: Weak<Connections>) {
+/// Resets all connections after each failover, so that they reach the new master without a backoff.
+async fn reset_after_failovers(mut failovers: watch::Receiver<u64>, engine: Weak<RedisEngine>) {
     while failovers.changed().await.is_ok() {
-        let Some(connections) = connections.upgrade() else {
-            return;
-        };
-        connections.moved();
+        let Some(engine) = engine.upgrade() else { return };
+        engine.background.reset();
+        let foreground = engine.foreground.read().unwrap_or_else(PoisonError::into_inner);
+        foreground.iter().for_each(|connection| connection.reset());
     }
 }
 
@@ -207,7 +217,7 @@ fn connecting_error(error: StepError) -> Error {
 }
 
 pub(in crate::engine) fn keeper_ended() -> StepError {
-    StepError::possible(Cause::Unreachable("the keeper's runtime has ended".to_owned()))
+    StepError::possible(Cause::Unreachable("the keeper's runtime has shut down".to_owned()))
 }
 
 impl Engine for RedisEngine {
@@ -217,35 +227,23 @@ impl Engine for RedisEngine {
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
         Box::pin(async move {
-            if let Ok(current) = Handle::try_current() {
-                let reconnecting = self.connections.choose(lane, &current);
-                return perform(&reconnecting, self.confirming.as_ref(), step, limit).await;
+            if let Some(connection) = self.choose(lane) {
+                return perform(&connection, self.confirming.as_deref(), step, limit).await;
             }
-            // No runtime drives this future, so the keeper's does the work.
-            let reconnecting = Arc::clone(self.connections.background());
-            let confirming = self.confirming.clone();
-            let work = self
-                .connections
-                .keeper()
-                .spawn(async move { perform(&reconnecting, confirming.as_ref(), step, limit).await });
-            work.await.unwrap_or_else(|_| Err(keeper_ended()))
+            let (background, confirming) = (Arc::clone(&self.background), self.confirming.clone());
+            self.on_keeper(async move { perform(&background, confirming.as_deref(), step, limit).await })
+                .await
         })
     }
 
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
         Box::pin(async move {
-            if let Ok(current) = Handle::try_current() {
-                let reconnecting = self.connections.choose(Lane::Foreground, &current);
-                return listing::list(&reconnecting, cursor, pattern, Instant::now() + limit).await;
+            if let Some(connection) = self.choose(Lane::Foreground) {
+                return listing::list(&connection, cursor, pattern, Instant::now() + limit).await;
             }
-            // No runtime drives this future, so the keeper's does the work.
-            let reconnecting = Arc::clone(self.connections.background());
-            let pattern = pattern.to_owned();
-            let work = self
-                .connections
-                .keeper()
-                .spawn(async move { listing::list(&reconnecting, cursor, &pattern, Instant::now() + limit).await });
-            work.await.unwrap_or_else(|_| Err(keeper_ended()))
+            let (background, pattern) = (Arc::clone(&self.background), pattern.to_owned());
+            self.on_keeper(async move { listing::list(&background, cursor, &pattern, Instant::now() + limit).await })
+                .await
         })
     }
 
@@ -268,8 +266,6 @@ impl Engine for RedisEngine {
 
 impl fmt::Debug for RedisEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RedisEngine")
-            .field("node", &self.server)
-            .finish_non_exhaustive()
+        f.debug_tuple("RedisEngine").field(&self.server.config).finish()
     }
 }

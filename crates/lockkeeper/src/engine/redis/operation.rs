@@ -14,7 +14,7 @@ pub(super) async fn operate(
     operation: &Operation,
     until: Instant,
 ) -> Result<Answer, StepError> {
-    let sent = connection.server().now();
+    let sent = connection.server.now();
     let window = Window::of(connection, sent, until);
     let calls = calls_of(operation.target.spec);
     let (script, command) = calls.operate(operation, window)?;
@@ -30,10 +30,10 @@ pub(super) async fn operate(
             Ok(answer)
         }
         Err(failure) => {
-            if failure.settled {
+            if failure.is_final() {
                 ticket.answered();
             }
-            Err(failure.error)
+            Err(failure)
         }
     }
 }

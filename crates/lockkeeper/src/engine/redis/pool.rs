@@ -1,39 +1,39 @@
+//! A pool of connections for commands that cannot share one, such as `WAIT` and `WATCH`.
+
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::runtime::Handle;
 
 use super::connection::Connection;
+use super::keeper_ended;
 use super::server::Server;
-use crate::engine::{Cause, StepError};
+use crate::engine::StepError;
+use crate::engine::task::run_on;
 
-/// Connections that one caller at a time has for itself.
+/// Connections that are used by one caller at a time.
 pub(super) struct Pool {
     server: Arc<Server>,
     keeper: Handle,
     idle: Mutex<Vec<Connection>>,
-    /// How many are kept for the next caller.
-    most_idle: usize,
+    /// The maximum number of idle connections to keep.
+    max_idle: usize,
 }
 
 impl Pool {
-    pub(super) fn new(server: &Arc<Server>, keeper: &Handle, most_idle: usize) -> Self {
+    pub(super) fn new(server: &Arc<Server>, keeper: &Handle, max_idle: usize) -> Self {
         Self {
             server: Arc::clone(server),
             keeper: keeper.clone(),
             idle: Mutex::default(),
-            most_idle,
+            max_idle,
         }
     }
 
-    pub(super) fn server(&self) -> &Arc<Server> {
-        &self.server
-    }
-
-    /// One that was kept. It may have been cut in the meantime.
+    /// Takes an idle connection. It may have broken without the client noticing.
     pub(super) fn take(&self) -> Option<Connection> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        idle.retain(|connection| !connection.is_over());
+        idle.retain(|connection| !connection.is_closed());
         idle.pop()
     }
 
@@ -42,30 +42,24 @@ impl Pool {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
-    /// Takes one back on which nothing is under way.
+    /// Returns a connection to the pool. It must have no request in flight.
     pub(super) fn put_back(&self, connection: Connection) {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        if idle.len() < self.most_idle && !connection.is_over() {
+        if idle.len() < self.max_idle && !connection.is_closed() {
             idle.push(connection);
         }
     }
 
     pub(super) async fn open(&self) -> Result<Connection, StepError> {
         let server = Arc::clone(&self.server);
-        // The connection may serve callers on any runtime: its driver must outlive theirs.
-        let opening = self.keeper.spawn(async move { Connection::open(&server).await });
-        opening.await.unwrap_or_else(|_| {
-            Err(StepError::none(Cause::Unreachable(
-                "the keeper's runtime has ended".to_owned(),
-            )))
-        })
+        // The connection may serve callers on any runtime, so its driver must outlive their runtimes.
+        let opening = run_on(&self.keeper, async move { Connection::open(&server).await });
+        opening.await.map_err(|_| StepError::none(keeper_ended().cause))?
     }
 }
 
 impl fmt::Debug for Pool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pool")
-            .field("node", &self.server)
-            .finish_non_exhaustive()
+        f.debug_tuple("Pool").field(&self.server.config).finish()
     }
 }

@@ -1,53 +1,71 @@
-use std::fmt;
+//! A shared connection that is opened on demand and replaced when it fails.
+
 use std::ops::Deref;
-use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Shared};
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared, select_all};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::connection::Connection;
-use super::hedging::MIN_PATIENCE;
 use super::server::Server;
 use crate::base::backoff::Backoff;
+use crate::engine::task::run_on;
 use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
 
-type Outcome = Result<Arc<Connection>, StepError>;
+/// The shortest silence after which another connection is tried. Replies are often this late on a busy machine.
+pub(super) const MIN_HEDGE_DELAY: Duration = Duration::from_millis(20);
 
-/// A connection that is made when it is first needed, and replaced when it is over or dead.
+type ConnectResult = Result<Arc<Connection>, StepError>;
+
+/// A connection that reconnects, driven by one runtime.
 ///
-/// Its driver lives on one runtime. Callers that need a connection while there is none share the attempt that is under
-/// way; attempts that fail are spaced out.
+/// Callers that find no connection share one attempt to connect. Failed attempts are followed by a backoff.
 ///
-/// A silent connection may be dead, or its server slow. To find out, the link sends a ping on it and opens another connection at the same
-/// time, and keeps the one that replies first.
+/// A silent connection may be dead, or its server may be slow. To find out, the client pings it while it opens another
+/// connection, and keeps the one that replies first.
 pub(super) struct ReconnectingConnection {
     server: Arc<Server>,
-    runtime: Handle,
-    state: RwLock<State>,
+    pub(super) runtime: Handle,
+    state: RwLock<ReconnectState>,
 }
 
-struct State {
+struct ReconnectState {
     connection: Option<Arc<Connection>>,
-    dialling: Option<Dialling>,
+    attempt: Option<ConnectAttempt>,
     backoff: Backoff,
-    /// Before this no new attempt begins; with the reason why the last one failed.
+    /// The earliest start of the next attempt, and the error of the last one.
     failed: Option<(Instant, StepError)>,
 }
 
-/// An attempt to connect that is under way.
+impl ReconnectState {
+    fn open_connection(&self) -> Option<Arc<Connection>> {
+        self.connection.clone().filter(|connection| !connection.is_closed())
+    }
+
+    fn running_attempt(&self) -> Option<&ConnectAttempt> {
+        self.attempt.as_ref().filter(|attempt| attempt.result.peek().is_none())
+    }
+}
+
+/// An attempt to connect. It runs in its own task, so a caller that times out does not cancel it for the others.
 #[derive(Clone)]
-struct Dialling {
-    outcome: Shared<BoxFuture<'static, Outcome>>,
-    /// Notified when a caller waits for the outcome.
-    urgent: Arc<Notify>,
-    /// After this time another attempt may begin beside this one, and may take twice as long.
-    hangs_from: Instant,
-    patience: Duration,
+struct ConnectAttempt {
+    result: Shared<BoxFuture<'static, ConnectResult>>,
+    /// Notified when a caller waits for the result.
+    awaited: Arc<Notify>,
+    begin: Instant,
+    /// This long after `begin`, another attempt may start in parallel, with twice the delay.
+    hedge_delay: Duration,
+}
+
+/// What a caller that needs a connection gets.
+enum Connecting {
+    Done(ConnectResult),
+    Running(ConnectAttempt),
 }
 
 impl ReconnectingConnection {
@@ -55,189 +73,185 @@ impl ReconnectingConnection {
         Arc::new(Self {
             server: Arc::clone(server),
             runtime,
-            state: RwLock::new(State {
+            state: RwLock::new(ReconnectState {
                 connection: None,
-                dialling: None,
+                attempt: None,
                 backoff: Backoff::reconnecting(),
                 failed: None,
             }),
         })
     }
 
-    /// The present connection, or a new one if it can be had before `until`. A refused attempt is told at once. Nothing
-    /// has been sent when this fails.
-    pub(super) async fn connection(self: &Arc<Self>, until: Instant) -> Outcome {
-        match self.present() {
-            Some(connection) => Ok(connection),
-            None => self.dialled(None, until).await,
-        }
+    fn read(&self) -> RwLockReadGuard<'_, ReconnectState> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As [`connection`](Self::connection), for a request whose reply shows that the connection is alive.
+    fn write(&self) -> RwLockWriteGuard<'_, ReconnectState> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the current connection, or connects before `until`. A failed attempt is reported without a retry.
+    pub(super) async fn connection(self: &Arc<Self>, until: Instant) -> ConnectResult {
+        if let Some(connection) = self.read().open_connection() {
+            return Ok(connection);
+        }
+        self.reconnect(None, until).await
+    }
+
+    /// Like [`connection`](Self::connection), but probes the connection if the caller's request gets no reply.
     pub(super) async fn checkout(self: &Arc<Self>, until: Instant) -> Result<Checkout<'_>, StepError> {
         Ok(Checkout::new(self, self.connection(until).await?))
     }
 
-    /// Replaces a silent connection. Returns the same one if it replies first.
-    pub(super) async fn checkout_beside(
-        self: &Arc<Self>,
-        silent: u64,
-        until: Instant,
-    ) -> Result<Checkout<'_>, StepError> {
-        Ok(Checkout::new(self, self.dialled(Some(silent), until).await?))
-    }
-
-    async fn dialled(self: &Arc<Self>, silent: Option<u64>, until: Instant) -> Outcome {
-        let began = Instant::now();
-        let mut attempts = FuturesUnordered::new();
-        // A single lost packet can hold up an attempt for longer than a lease, so another one begins beside it.
-        while attempts.is_empty() || Instant::now() < until {
-            let dialling = self.dial(silent, until)?;
-            dialling.urgent.notify_one();
-            attempts.push(dialling.outcome);
-            if let Ok(Some(outcome)) = timeout_at(until.min(dialling.hangs_from), attempts.next()).await {
-                return outcome;
+    /// Waits for a new connection. Returns the connection with the id `silent` instead if that replies first.
+    pub(super) fn reconnect(self: &Arc<Self>, silent: Option<u64>, until: Instant) -> BoxFuture<'_, ConnectResult> {
+        Box::pin(async move {
+            let began = Instant::now();
+            let mut results = Vec::new();
+            // A single lost packet can stall an attempt for longer than a lease, so attempts may overlap.
+            while results.is_empty() || Instant::now() < until {
+                let attempt = match self.start_connecting(silent, until) {
+                    Connecting::Done(result) => return result,
+                    Connecting::Running(attempt) => attempt,
+                };
+                attempt.awaited.notify_one();
+                results.push(attempt.result);
+                let next_attempt = until.min(attempt.begin + attempt.hedge_delay);
+                if let Ok((result, ..)) = timeout_at(next_attempt, select_all(&mut results)).await {
+                    return result;
+                }
             }
-        }
-        // Why the last attempt failed tells more than that there is no time for the next.
-        let slow = || Cause::NoReply("connection", self.server.silence(began.elapsed()));
-        Err(self.last_failure().unwrap_or_else(|| StepError::none(slow())))
+            // The error of the last attempt is more useful than a timeout.
+            Err(match &self.read().failed {
+                Some((_, error)) => error.clone(),
+                None => StepError::none(Cause::NoReply("connection", self.server.silence(began.elapsed()))),
+            })
+        })
     }
 
-    pub(super) const fn server(&self) -> &Arc<Server> {
-        &self.server
-    }
-
-    fn last_failure(&self) -> Option<StepError> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        state.failed.as_ref().map(|(_, error)| error.clone())
-    }
-
-    fn present(&self) -> Option<Arc<Connection>> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        state
-            .connection
-            .as_ref()
-            .filter(|connection| !connection.is_over())
-            .cloned()
-    }
-
-    /// Whether there is neither a connection nor an attempt to make one.
+    /// Whether there is neither an open connection nor a running attempt.
     pub(super) fn is_down(&self) -> bool {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        state.connection.as_ref().is_none_or(|connection| connection.is_over())
-            && state
-                .dialling
-                .as_ref()
-                .is_none_or(|dialling| dialling.outcome.peek().is_some())
+        let state = self.read();
+        state.open_connection().is_none() && state.running_attempt().is_none()
     }
 
-    /// The state has moved: the connection to where it was is let go, and nothing that went wrong there counts any more.
-    pub(super) fn moved(&self) {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        if state.connection.as_ref().is_some_and(|connection| connection.is_over()) {
-            state.connection = None;
-        }
+    /// Drops the connection to the old master after a failover, and forgets its errors.
+    pub(super) fn reset(&self) {
+        let mut state = self.write();
+        state.connection = state.open_connection();
         state.failed = None;
         state.backoff.reset();
     }
 
-    /// Returns the present connection unless it is the silent one, else the attempt that is under way, or a new one.
-    fn dial(self: &Arc<Self>, silent: Option<u64>, until: Instant) -> Result<Dialling, StepError> {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        state.connection.take_if(|connection| connection.is_over());
+    /// Returns the current connection unless it is the silent one. Otherwise joins or starts an attempt.
+    fn start_connecting(self: &Arc<Self>, silent: Option<u64>, until: Instant) -> Connecting {
+        let mut state = self.write();
+        state.connection = state.open_connection();
+        let silent = match state.connection.clone() {
+            Some(connection) if silent != Some(connection.id) => return Connecting::Done(Ok(connection)),
+            silent => silent,
+        };
         let now = Instant::now();
-        if let Some(connection) = &state.connection
-            && silent != Some(connection.id())
-        {
-            let connection = Arc::clone(connection);
-            let there = futures_util::future::ready(Ok(connection)).boxed();
-            return Ok(Dialling::new(there, Arc::default(), now, NO_REPLY_AFTER));
-        }
-        let under_way = state.dialling.as_ref().filter(|one| one.outcome.peek().is_none());
-        let patience = match under_way {
-            Some(dialling) if now < dialling.hangs_from => return Ok(dialling.clone()),
-            Some(hanging) => hanging.patience * 2,
-            // Another attempt must still fit into the caller's time.
-            None => ((until - now) / 4).clamp(MIN_PATIENCE, NO_REPLY_AFTER),
+        let hedge_delay = match state.running_attempt() {
+            Some(attempt) if now < attempt.begin + attempt.hedge_delay => return Connecting::Running(attempt.clone()),
+            Some(stalled) => stalled.hedge_delay * 2,
+            // Another attempt must still fit into the caller's time limit.
+            None => ((until - now) / 4).clamp(MIN_HEDGE_DELAY, NO_REPLY_AFTER),
         };
         let begin = match &state.failed {
-            Some((not_before, error)) if *not_before > until => return Err(error.clone()),
+            Some((not_before, error)) if *not_before > until => return Connecting::Done(Err(error.clone())),
             Some((not_before, _)) => now.max(*not_before),
             None => now,
         };
-        let urgent = Arc::new(Notify::new());
-        let attempt = Attempt {
-            reconnecting: Arc::downgrade(self),
-            server: Arc::clone(&self.server),
+        let awaited = Arc::new(Notify::new());
+        let (this, server, notify) = (Arc::downgrade(self), Arc::clone(&self.server), Arc::clone(&awaited));
+        let task = run_on(&self.runtime, async move {
+            let result = match silent {
+                Some(silent) => probe_or_replace(silent, begin, &notify).await,
+                None => open_at(&server, begin).await,
+            };
+            if let Some(this) = this.upgrade() {
+                this.finish_attempt(&notify, &result);
+            }
+            result
+        });
+        let cancelled = |_| StepError::not_sent("the runtime of the connection has shut down");
+        let result = async move { task.await.map_err(cancelled)? }.boxed().shared();
+        let attempt = ConnectAttempt {
+            result,
+            awaited,
             begin,
-            silent: state.connection.clone(),
-            urgent: Arc::clone(&urgent),
+            hedge_delay,
         };
-        let attempt = self.runtime.spawn(attempt.run());
-        let outcome = async move {
-            attempt.await.unwrap_or_else(|_| {
-                Err(StepError::none(Cause::Unreachable(
-                    "the runtime of the connection has ended".to_owned(),
-                )))
-            })
-        };
-        let dialling = Dialling::new(outcome.boxed(), urgent, begin, patience);
-        state.dialling = Some(dialling.clone());
-        Ok(dialling)
+        Connecting::Running(state.attempt.insert(attempt).clone())
     }
 
-    fn finished(&self, attempt: &Attempt, outcome: &Outcome) {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        // Another one may have begun beside it.
-        state.dialling.take_if(|one| Arc::ptr_eq(&one.urgent, &attempt.urgent));
-        match outcome {
+    /// Stores the result of the attempt that `awaited` belongs to.
+    fn finish_attempt(&self, awaited: &Arc<Notify>, result: &ConnectResult) {
+        let mut state = self.write();
+        // A newer attempt may be running.
+        state.attempt.take_if(|attempt| Arc::ptr_eq(&attempt.awaited, awaited));
+        match result {
             Ok(connection) => {
                 state.connection = Some(Arc::clone(connection));
                 state.backoff.reset();
                 state.failed = None;
             }
-            Err(error) => {
-                let pause = state.backoff.next();
-                state.failed = Some((Instant::now() + pause, error.clone()));
-            }
+            Err(error) => state.failed = Some((Instant::now() + state.backoff.next(), error.clone())),
         }
     }
 }
 
-impl Dialling {
-    fn new(outcome: BoxFuture<'static, Outcome>, urgent: Arc<Notify>, begin: Instant, patience: Duration) -> Self {
-        Self {
-            outcome: outcome.shared(),
-            urgent,
-            hangs_from: begin + patience,
-            patience,
-        }
-    }
+/// Opens a connection at `begin`, or earlier after a failover.
+async fn open_at(server: &Arc<Server>, begin: Instant) -> ConnectResult {
+    let _ = timeout_at(begin, server.next_failover()).await;
+    let result = Connection::open(server).await.map(Arc::new);
+    result.inspect_err(|error| tracing::debug!(server = %server.config.server(), ?error, "no connection"))
 }
 
-/// A connection with a request in flight. If it is dropped without a reply, the link checks the connection in the background: the next
-/// caller may not have the time for that either.
+/// Returns the silent connection or a new one, whichever replies first.
+async fn probe_or_replace(silent: Arc<Connection>, begin: Instant, awaited: &Notify) -> ConnectResult {
+    let replies = silent.replies();
+    let replacement = async {
+        // The ping gets a head start, unless a caller is already waiting.
+        let _ = timeout(NO_REPLY_AFTER, awaited.notified()).await;
+        open_at(&silent.server, begin).await
+    };
+    let opened = tokio::select! {
+        biased;
+        () = silent.ping() => return Ok(silent),
+        opened = replacement => opened,
+    };
+    if silent.replies() != replies {
+        // The connection is alive, and the reply to the ping is queued behind others.
+        return Ok(silent);
+    }
+    opened.inspect(|_| tracing::debug!(server = %silent.server.config.server(), "a silent connection is replaced"))
+}
+
+/// A shared connection with a request in flight.
+///
+/// Dropping it without a reply probes the connection in the background, because the next caller's time limit may be
+/// too short for that as well.
 pub(super) struct Checkout<'a> {
-    reconnecting: &'a Arc<ReconnectingConnection>,
+    owner: &'a Arc<ReconnectingConnection>,
     connection: Arc<Connection>,
-    /// The count of replies before the request.
-    replies: u64,
-    unanswered: bool,
+    /// The connection's reply count before the request, or `None` once the request is answered.
+    replies: Option<u64>,
 }
 
 impl<'a> Checkout<'a> {
-    fn new(reconnecting: &'a Arc<ReconnectingConnection>, connection: Arc<Connection>) -> Self {
+    pub(super) fn new(owner: &'a Arc<ReconnectingConnection>, connection: Arc<Connection>) -> Self {
         Self {
-            reconnecting,
-            replies: connection.replies(),
+            owner,
+            replies: Some(connection.replies()),
             connection,
-            unanswered: true,
         }
     }
 
-    pub(super) fn give_back(mut self, unanswered: bool) {
-        self.unanswered = unanswered;
+    /// Ends the checkout after its request was answered.
+    pub(super) fn check_in(mut self) {
+        self.replies = None;
     }
 }
 
@@ -251,76 +265,10 @@ impl Deref for Checkout<'_> {
 
 impl Drop for Checkout<'_> {
     fn drop(&mut self) {
-        if self.unanswered && !self.connection.is_over() && self.connection.replies() == self.replies {
-            // If no attempt may begin soon, the next request without a reply causes one.
-            drop(
-                self.reconnecting
-                    .dial(Some(self.connection.id()), Instant::now() + NO_REPLY_AFTER * 4),
-            );
+        if self.replies == Some(self.connection.replies()) && !self.is_closed() {
+            // If the backoff allows no attempt by then, the next unanswered request starts one.
+            let until = Instant::now() + NO_REPLY_AFTER * 4;
+            self.owner.start_connecting(Some(self.id), until);
         }
-    }
-}
-
-/// One attempt to connect; it runs in a task of its own, so that nobody's impatience ends it for the others.
-struct Attempt {
-    reconnecting: Weak<ReconnectingConnection>,
-    server: Arc<Server>,
-    begin: Instant,
-    /// The present connection, if it may be dead.
-    silent: Option<Arc<Connection>>,
-    urgent: Arc<Notify>,
-}
-
-impl Attempt {
-    async fn run(self) -> Outcome {
-        let outcome = match &self.silent {
-            Some(silent) => self.beside(silent).await,
-            None => self.open().await,
-        };
-        if let Err(error) = &outcome {
-            tracing::debug!(server = %self.server.config.server(), ?error, "no connection");
-        }
-        if let Some(reconnecting) = self.reconnecting.upgrade() {
-            reconnecting.finished(&self, &outcome);
-        }
-        outcome
-    }
-
-    /// Returns the silent connection or a new one, whichever replies first.
-    async fn beside(&self, silent: &Arc<Connection>) -> Outcome {
-        let replies = silent.replies();
-        let opened = tokio::select! {
-            biased;
-            () = silent.ping() => return Ok(Arc::clone(silent)),
-            opened = async {
-                // A caller that waits for the outcome has already been patient.
-                drop(timeout(NO_REPLY_AFTER, self.urgent.notified()).await);
-                self.open().await
-            } => opened,
-        };
-        if silent.replies() != replies {
-            // It is alive: the reply to the ping is queued behind others.
-            return Ok(Arc::clone(silent));
-        }
-        if opened.is_ok() {
-            tracing::debug!(server = %self.server.config.server(), "a silent connection is replaced");
-        }
-        opened
-    }
-
-    async fn open(&self) -> Outcome {
-        tokio::select! {
-            () = sleep_until(self.begin) => {}
-            () = self.server.moves() => {}
-        }
-        Connection::open(&self.server).await.map(Arc::new)
-    }
-}
-
-impl fmt::Debug for ReconnectingConnection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Link")
-            .field("node", &self.server)
-            .finish_non_exhaustive()
     }
 }

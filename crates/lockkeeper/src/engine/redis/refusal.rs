@@ -1,20 +1,18 @@
-//! What the server's and the driver's errors mean: their class, and whether the request may have had an effect.
+//! Classifies errors of the server and the driver, and decides whether the request may have had an effect.
+
+use std::time::Duration;
 
 use redis::{ErrorKind, RedisError, ServerError, ServerErrorKind};
 
 use super::config::RedisConfig;
+#[cfg(feature = "tls")]
+use super::config::tls;
 use crate::engine::{Cause, StepError};
 #[cfg(feature = "tls")]
 use crate::error::TlsFault;
 use crate::error::{Effect, Refusal};
 
-/// The code with which our scripts tell that no token is left.
-const TOKENS_EXHAUSTED: &str = "TOKENEXHAUSTED";
-
-/// The code with which our scripts refuse, before they change anything, to count further than numbers are exact.
-const PERMITS_OUT_OF_RANGE: &str = "PERMITSRANGE";
-
-/// The codes that servers use, the first of an error's text or, before Redis 7, somewhere inside of it.
+/// Error codes. The code is the first word of an error, but before Redis 7 a script error has it in the middle.
 const CODES: [(&str, Refusal); 21] = [
     ("OOM", Refusal::OutOfMemory),
     ("READONLY", Refusal::ReadOnly),
@@ -35,18 +33,20 @@ const CODES: [(&str, Refusal); 21] = [
     ("DENIED", Refusal::Permission),
     ("NOSCRIPT", Refusal::ScriptMissing),
     ("NOPROTO", Refusal::TooOld),
-    (TOKENS_EXHAUSTED, Refusal::TokenExhausted),
-    (PERMITS_OUT_OF_RANGE, Refusal::Other),
+    // From Lockkeeper's scripts: no fencing token is left.
+    ("TOKENEXHAUSTED", Refusal::TokenExhausted),
+    // From Lockkeeper's scripts, before any write: the count would exceed the range of exact integers.
+    ("PERMITSRANGE", Refusal::Other),
 ];
 
-/// What marks an error without a code of its own, with its class.
-const TEXTS: [(&str, Refusal); 8] = [
+/// Phrases that identify errors without a code of their own.
+const PHRASES: [(&str, Refusal); 8] = [
     ("max number of clients reached", Refusal::TooManyClients),
     (
         "max number of clients + cluster connections reached",
         Refusal::TooManyClients,
     ),
-    // Redis 7.0 answers a denial inside of a script so, and older ones with the last text.
+    // The wording of an ACL denial inside a script depends on the server's version.
     ("The user executing the script can't", Refusal::Permission),
     ("can't run this command or subcommand", Refusal::Permission),
     ("can't access", Refusal::Permission),
@@ -55,84 +55,65 @@ const TEXTS: [(&str, Refusal); 8] = [
     ("Unknown Redis command called from", Refusal::TooOld),
 ];
 
-/// The class of an error text, and whether something may have been written before it.
+/// Returns the class of an error, and whether the server may have written something before it.
 fn classify(code: &str, detail: &str) -> (Refusal, Effect) {
-    let of_code = |code: &str| {
-        CODES
-            .iter()
-            .find(|(known, _)| *known == code)
-            .map(|(_, refusal)| *refusal)
-    };
-    if let Some(refusal) = of_code(code) {
-        return (refusal, effect(refusal, detail));
-    }
+    let by_code = |code: &str| CODES.iter().find(|(known, _)| *known == code);
     // "ERR Error running script (call to f_..): @user_script:12: -READONLY You can't write .."
-    let inner = detail
-        .split([' ', ':'])
-        .filter_map(|word| word.strip_prefix('-'))
-        .find_map(of_code);
-    let of_text = || {
-        TEXTS
-            .iter()
-            .find(|(part, _)| detail.contains(part))
-            .map(|(_, refusal)| *refusal)
+    let inner_codes = detail.split([' ', ':']).filter_map(|word| word.strip_prefix('-'));
+    let found = std::iter::once(code).chain(inner_codes).find_map(by_code);
+    let Some(&(_, refusal)) = found.or_else(|| PHRASES.iter().find(|(phrase, _)| detail.contains(phrase))) else {
+        return (Refusal::Other, Effect::Possible);
     };
-    match inner.or_else(of_text) {
-        Some(refusal) => (refusal, effect(refusal, detail)),
-        None => (Refusal::Other, Effect::Possible),
-    }
-}
-
-/// What the server refuses for its own state it refuses before the first write of a script; what a user may not do can
-/// also be a later command.
-fn effect(refusal: Refusal, detail: &str) -> Effect {
     match refusal {
-        Refusal::Permission | Refusal::TooOld if detail.contains("script") => Effect::Possible,
-        _ => Effect::None,
+        // A forbidden or unknown command can fail in the middle of a script. Other errors precede its first write.
+        Refusal::Permission | Refusal::TooOld if detail.contains("script") => (refusal, Effect::Possible),
+        _ => (refusal, Effect::None),
     }
 }
 
-/// The server answered a request with an error.
+/// Converts an error reply.
 pub(super) fn server_refused(config: &RedisConfig, error: &ServerError) -> StepError {
     let detail = error.details().unwrap_or_default();
     let (refusal, effect) = classify(error.code(), detail);
     let hint = if error.code() == "MOVED" && !config.of_cluster {
-        " (this server is a node of a cluster, whose address is redis+cluster://host,host)"
+        " (this server is a node of a cluster; use redis+cluster://host,host)"
     } else {
         ""
     };
-    let told = if detail.is_empty() {
+    let message = if detail.is_empty() {
         error.code().to_owned()
     } else {
         format!("{} {detail}{hint}", error.code())
     };
     StepError {
-        cause: Cause::Refused(refusal, config.scrub(&told)),
+        cause: Cause::Refused(refusal, config.scrub(&message)),
         effect,
     }
 }
 
-/// A request that was sent got no answer: the connection broke, or the answer could not be read.
+/// Converts a driver error after a request was sent: the connection broke, or the reply was unreadable.
 pub(super) fn broken(config: &RedisConfig, error: &RedisError) -> StepError {
     StepError::possible(Cause::Unreachable(config.scrub(&error.to_string())))
 }
 
-/// A connection could not be made. Nothing was asked yet.
+/// Converts an error from connecting. No request was sent yet.
 pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepError {
     #[cfg(feature = "tls")]
-    if let Some(fault) = super::tls::fault(error) {
+    if let Some(fault) = tls::fault(error) {
         return StepError::none(tls_fault(config, fault, &error.to_string()));
     }
+    let detail = error.detail().unwrap_or_default();
+    let too_old = || {
+        Cause::Refused(
+            Refusal::TooOld,
+            "a server without HELLO is older than Redis 6".to_owned(),
+        )
+    };
     let cause = match error.kind() {
-        // Before Redis 6 the server's own text quotes the whole handshake, password included: not shown.
-        ErrorKind::RESP3NotSupported => too_old("a server that does not know HELLO is older than Redis 6"),
-        ErrorKind::Server(ServerErrorKind::ResponseError)
-            if error.detail().is_some_and(|detail| detail.contains("unknown command")) =>
-        {
-            too_old("a server that does not know HELLO is older than Redis 6")
-        }
+        // Before Redis 6 the server's message quotes the handshake with the password, so it is not shown.
+        ErrorKind::RESP3NotSupported => too_old(),
+        ErrorKind::Server(ServerErrorKind::ResponseError) if detail.contains("unknown command") => too_old(),
         ErrorKind::Server(_) | ErrorKind::Extension => {
-            let detail = error.detail().unwrap_or_default();
             let code = error.code().unwrap_or_default();
             let (refusal, _) = classify(code, detail);
             Cause::Refused(refusal, config.scrub(&format!("{code} {detail}")))
@@ -142,18 +123,18 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
             let is_dropped = error.is_connection_dropped() && !error.is_connection_refusal();
             let cut = kind == ErrorKind::Parse || is_dropped;
             let hint = if cut && !config.is_encrypted() {
-                " (if this port speaks TLS, the URL begins with rediss://)"
+                " (if this port expects TLS, use rediss://)"
             } else {
                 ""
             };
-            let told = config.scrub(&error.to_string());
-            Cause::Unreachable(format!("{}: {told}{hint}", config.server()))
+            let message = config.scrub(&error.to_string());
+            Cause::Unreachable(format!("{}: {message}{hint}", config.server()))
         }
     };
     StepError::none(cause)
 }
 
-/// Whether it is the answer of a replica, which a master may have become.
+/// Whether the error shows that the server is a replica, such as a demoted master.
 pub(super) fn is_replica(cause: &Cause) -> bool {
     match cause {
         Cause::Refused(Refusal::ReadOnly, _) => true,
@@ -162,41 +143,21 @@ pub(super) fn is_replica(cause: &Cause) -> bool {
     }
 }
 
-/// A sentinel by the address of a server.
-pub(super) fn no_server() -> Cause {
-    Cause::Refused(
-        Refusal::Other,
-        "this is a sentinel and no server; the address is redis+sentinel://host,host,host/master-name".to_owned(),
-    )
-}
-
-/// The server to which the sentinels led is no master.
-pub(super) fn no_master() -> Cause {
-    Cause::Refused(
-        Refusal::ReadOnly,
-        "the server that the sentinels name does not take itself for a master".to_owned(),
-    )
-}
-
-/// A port that was to speak TLS answered in plain text.
-#[cfg(feature = "tls")]
-pub(super) fn not_tls(config: &RedisConfig) -> StepError {
-    StepError::none(tls_fault(config, TlsFault::NotTls, "the port answers in plain text"))
+/// Returns an error if a `rediss` port replies in plain text when probed after `delay`. Otherwise never returns.
+#[cfg_attr(not(feature = "tls"), allow(unused_variables))]
+pub(super) async fn plain_text_port(config: &RedisConfig, delay: Duration) -> StepError {
+    #[cfg(feature = "tls")]
+    if config.is_encrypted() {
+        tls::detect_plain_text(config, delay).await;
+        return StepError::none(tls_fault(config, TlsFault::NotTls, "the port replies in plain text"));
+    }
+    std::future::pending().await
 }
 
 #[cfg(feature = "tls")]
-fn tls_fault(config: &RedisConfig, fault: TlsFault, told: &str) -> Cause {
-    let told = format!(
-        "{}: {}; {}",
-        config.server(),
-        config.scrub(told),
-        super::tls::remedy(fault)
-    );
-    Cause::Tls(fault, told)
-}
-
-pub(super) fn too_old(told: &str) -> Cause {
-    Cause::Refused(Refusal::TooOld, told.to_owned())
+fn tls_fault(config: &RedisConfig, fault: TlsFault, detail: &str) -> Cause {
+    let (server, detail) = (config.server(), config.scrub(detail));
+    Cause::Tls(fault, format!("{server}: {detail}; {}", tls::remedy(fault)))
 }
 
 #[cfg(test)]
@@ -204,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_known_in_front_and_inside() {
+    fn codes_are_recognised_at_the_start_and_inside_script_errors() {
         for (code, refusal) in CODES {
             assert_eq!(classify(code, "some text"), (refusal, Effect::None), "{code}");
             let wrapped = format!("Error running script (call to f_abc): @user_script:12: -{code} some text");
@@ -218,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_without_a_code_are_known() {
+    fn errors_without_a_code_are_classified() {
         for (detail, refusal, effect) in [
             ("max number of clients reached", Refusal::TooManyClients, Effect::None),
             (

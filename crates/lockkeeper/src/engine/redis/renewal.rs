@@ -4,9 +4,9 @@ use futures_util::future::join_all;
 use redis::Value;
 use tokio::time::Instant;
 
-use super::confirming::ConfirmingCheckout;
-use super::connection::{Connection, Failure};
-use super::reply::{Status, not_understood, place, refused, told};
+use super::confirming::{check_confirmed, wait_command};
+use super::connection::Connection;
+use super::reply::{ScriptReply, Status, not_understood, place};
 use crate::base::clock::Moment;
 use crate::engine::object::calls::{Call, Part, Window};
 use crate::engine::object::calls_of;
@@ -33,23 +33,12 @@ struct Told {
     server_time: u64,
 }
 
-/// Renews all entries; where replicas must confirm that, on a connection that was `checkout` for it. The batches travel together, and none
-/// waits for another or suffers from its failure.
-pub(super) async fn renew(
-    connection: &Connection,
-    checkout: Option<&ConfirmingCheckout>,
-    entries: &[Renew],
-    until: Instant,
-) -> Result<Answer, StepError> {
+/// Renews all entries. The batches are sent concurrently and fail independently.
+pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Instant) -> Result<Answer, StepError> {
     let batches = batches(entries);
-    let told = join_all(
-        batches
-            .iter()
-            .map(|batch| renew_batch(connection, checkout, batch, until)),
-    )
-    .await;
+    let told = join_all(batches.iter().map(|batch| renew_batch(connection, batch, until))).await;
 
-    let now = connection.server().now();
+    let now = connection.server.now();
     let mut results: Vec<Result<Renewed, StepError>> = vec![Ok(Renewed::Held); entries.len()];
     // A hold is confirmed from the sending of its copy: with several batches, from the first.
     let (mut sent, mut server_time) = (now, u64::MAX);
@@ -78,7 +67,7 @@ pub(super) async fn renew(
         reply: Reply::Renewed(results),
         sent,
         server_time: if server_time == u64::MAX {
-            connection.offset().server_time(now)
+            connection.offset.server_time(now)
         } else {
             server_time
         },
@@ -107,65 +96,48 @@ fn batches(entries: &[Renew]) -> Vec<Vec<Part<'_>>> {
         .collect()
 }
 
-async fn renew_batch(
-    connection: &Connection,
-    checkout: Option<&ConfirmingCheckout>,
-    batch: &[Part<'_>],
-    until: Instant,
-) -> Result<Told, StepError> {
-    let first = renew_once(connection, checkout, batch, until).await;
+async fn renew_batch(connection: &Connection, batch: &[Part<'_>], until: Instant) -> Result<Told, StepError> {
+    let first = renew_once(connection, batch, until).await;
     match first {
         // The refusal told the server's time: the next copy has a use-by that fits.
-        Err(StepError { cause: Cause::Late, .. }) => renew_once(connection, checkout, batch, until).await,
+        Err(StepError { cause: Cause::Late, .. }) => renew_once(connection, batch, until).await,
         outcome => outcome,
     }
 }
 
-async fn renew_once(
-    connection: &Connection,
-    checkout: Option<&ConfirmingCheckout>,
-    batch: &[Part<'_>],
-    until: Instant,
-) -> Result<Told, StepError> {
+async fn renew_once(connection: &Connection, batch: &[Part<'_>], until: Instant) -> Result<Told, StepError> {
     let lease = batch[0].entry.lease;
-    if let Some(cause) = connection
-        .quarantine()
-        .and_then(|quarantine| quarantine.too_long(lease))
-    {
-        return Err(StepError::none(cause));
+    if let Some(quarantine) = &connection.quarantine {
+        quarantine.check_lease(lease)?;
     }
-    let sent = connection.server().now();
+    let sent = connection.server.now();
     let window = Window::of(connection, sent, until);
     let (script, command) = renew_call(batch, window);
     let tickets: Vec<_> = batch
         .iter()
         .map(|part| part.entry.requests.sending(sent, window.use_by))
         .collect();
-    let wait = || checkout.map(|checkout| checkout.wait(until)).into_iter().collect();
+    let wait = || wait_command(&connection.server.config, until).into_iter().collect();
     let outcome = match connection.evaluate(script, &command, &wait).await {
         Ok((value, confirmed)) => read(connection, &value, batch.len(), sent).map(|told| Told {
-            unconfirmed: checkout
-                .zip(confirmed.first())
-                .and_then(|(checkout, confirmed)| checkout.missing(confirmed)),
+            unconfirmed: check_confirmed(&connection.server.config, confirmed.first())
+                .err()
+                .map(StepError::possible),
             ..told
         }),
         Err(failure) => Err(failure),
     };
-    let settled = outcome.as_ref().map_or_else(|failure| failure.settled, |_| true);
+    let settled = outcome.as_ref().map_or_else(|failure| failure.is_final(), |_| true);
     if settled {
         tickets.into_iter().for_each(|ticket| ticket.answered());
     }
-    outcome.map_err(|failure| failure.error)
+    outcome
 }
 
-fn read(connection: &Connection, value: &Value, parts: usize, sent: Moment) -> Result<Told, Failure> {
-    let told = told(value).ok_or_else(not_understood)?;
-    connection
-        .offset()
-        .learn(told.server_time, sent, connection.server().now());
-    if let Some(error) = refused(&told) {
-        return Err(Failure { error, settled: true });
-    }
+fn read(connection: &Connection, value: &Value, parts: usize, sent: Moment) -> Result<Told, StepError> {
+    let told = ScriptReply::parse(value)?;
+    connection.offset.learn(told.server_time, sent, connection.server.now());
+    told.check()?;
     let gone: Option<Vec<usize>> = told
         .rest
         .iter()

@@ -1,31 +1,18 @@
-//! Who follows a master.
+//! Lists the replicas of a master.
 
 use tokio::time::Instant;
 
 use super::config::RedisConfig;
 use super::connection::Connection;
-use super::reply::text;
+use super::reply::{host_and_port, is_master};
 
-/// Those that follow this master, if it tells.
+/// Returns the replicas that `ROLE` reports. The list is empty if the request fails or the server is not a master.
 pub(super) async fn replicas(connection: &Connection) -> Vec<RedisConfig> {
-    let until = Instant::now() + connection.server().config.response_limit;
-    let Ok(role) = connection.request(&redis::cmd("ROLE"), until).await else {
-        return Vec::new();
-    };
-    let [role, _, replicas] = role.as_sequence().unwrap_or_default() else {
-        return Vec::new();
-    };
-    if text(role) != Some("master") {
-        return Vec::new();
-    }
-    let replicas = replicas.as_sequence().unwrap_or_default().iter();
-    let addresses = replicas.filter_map(|replica| {
-        let [host, port, ..] = replica.as_sequence()? else {
-            return None;
-        };
-        Some((text(host)?, text(port)?.parse().ok()?))
-    });
-    addresses
-        .map(|(host, port)| connection.endpoint_config().at(host, port))
-        .collect()
+    let until = Instant::now() + connection.server.config.response_limit;
+    let role = connection.request(&redis::cmd("ROLE"), until).await;
+    let role = role.ok().filter(is_master);
+    let replicas = role.as_ref().and_then(|role| role.as_sequence()?.get(2)?.as_sequence());
+    let addresses = replicas.unwrap_or_default().iter().filter_map(host_and_port);
+    let master = &connection.endpoint.config;
+    addresses.map(|(host, port)| master.at(&host, port)).collect()
 }

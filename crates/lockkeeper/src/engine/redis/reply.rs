@@ -1,81 +1,90 @@
-//! Taking replies of scripts apart: an array of a status, the server's time in microseconds, and what belongs to it.
+//! Parses the replies of scripts and commands.
 
 use redis::Value;
 
-use super::connection::Failure;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
-/// What the first number of a script's reply says.
+/// The first number of a script's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
-    /// The step did what it was asked to.
+    /// The step succeeded.
     Done,
-    /// It did not, and the reason is no error: somebody else holds it, or this owner does not.
+    /// The step did not apply, which is not an error: another owner holds the object, or this owner does not.
     Not,
-    /// It arrived after its use-by, and did nothing.
+    /// The request arrived after its use-by time and changed nothing.
     Late,
-    /// The key is of another kind, told by a word, and of several keys which; nothing was changed.
+    /// A key is of another kind, and nothing changed. The kind follows, and for several names the key's index.
     WrongKind,
-    /// The hold that was to be converted is not there; nothing was changed.
+    /// The hold to convert does not exist, and nothing changed.
     NotHeld,
 }
 
-/// A reply of a script.
+/// The reply of a script: a status, the server's time in microseconds, and values that depend on the script.
 #[derive(Debug)]
-pub(crate) struct Told<'a> {
+pub(crate) struct ScriptReply<'a> {
     pub(crate) status: Status,
     pub(crate) server_time: u64,
     pub(crate) rest: &'a [Value],
 }
 
-/// `None` if it is no reply of one of our scripts.
-pub(crate) fn told(reply: &Value) -> Option<Told<'_>> {
-    let [Value::Int(status), Value::Int(server_time), rest @ ..] = reply.as_sequence()? else {
-        return None;
-    };
-    Some(Told {
-        status: match status {
-            0 => Status::Done,
-            1 => Status::Not,
-            2 => Status::Late,
-            3 => Status::WrongKind,
-            4 => Status::NotHeld,
-            _ => return None,
-        },
-        server_time: u64::try_from(*server_time).ok()?,
-        rest,
-    })
-}
+impl<'a> ScriptReply<'a> {
+    pub(crate) fn parse(reply: &'a Value) -> Result<Self, StepError> {
+        let Some([Value::Int(status), server_time, rest @ ..]) = reply.as_sequence() else {
+            return Err(not_understood());
+        };
+        Ok(Self {
+            status: match status {
+                0 => Status::Done,
+                1 => Status::Not,
+                2 => Status::Late,
+                3 => Status::WrongKind,
+                4 => Status::NotHeld,
+                _ => return Err(not_understood()),
+            },
+            server_time: number(server_time).ok_or_else(not_understood)?,
+            rest,
+        })
+    }
 
-/// The error of a reply that says so, if it does.
-pub(crate) fn refused(told: &Told<'_>) -> Option<StepError> {
-    match told.status {
-        Status::Done | Status::Not => None,
-        Status::Late => Some(StepError::none(Cause::Late)),
-        Status::NotHeld => Some(StepError::none(Cause::NotHeld)),
-        Status::WrongKind => {
-            let found = told.rest.first().and_then(text).unwrap_or("key of an unknown kind");
-            Some(StepError::none(match told.rest.get(1).and_then(place) {
-                Some(member) => Cause::WrongMember(member, found.to_owned()),
-                None => Cause::WrongKind(found.to_owned()),
-            }))
-        }
+    /// Fails if the status is an error.
+    pub(crate) fn check(&self) -> Result<(), StepError> {
+        Err(StepError::none(match self.status {
+            Status::Done | Status::Not => return Ok(()),
+            Status::Late => Cause::Late,
+            Status::NotHeld => Cause::NotHeld,
+            Status::WrongKind => {
+                let found = self.rest.first().and_then(text).unwrap_or("key of an unknown kind");
+                match self.rest.get(1).and_then(place) {
+                    Some(member) => Cause::WrongMember(member, found.to_owned()),
+                    None => Cause::WrongKind(found.to_owned()),
+                }
+            }
+        }))
     }
 }
 
-/// A reply that nobody understands. What was done is not known, but nothing more will come of it.
-pub(super) fn not_understood() -> Failure {
-    Failure {
-        error: StepError::possible(Cause::Refused(
-            Refusal::Other,
-            "the server's reply was not understood".to_owned(),
-        )),
-        settled: true,
-    }
+/// The error for a malformed reply. The request's effect is unknown, but final.
+pub(super) fn not_understood() -> StepError {
+    let message = "the server's reply was not understood".to_owned();
+    StepError::possible(Cause::Refused(Refusal::Other, message))
 }
 
-/// The reply to `TIME`, in microseconds.
+pub(super) type HostAndPort = (String, u16);
+
+/// Parses an array that starts with a host and a port, both as strings.
+pub(super) fn host_and_port(reply: &Value) -> Option<HostAndPort> {
+    let [host, port] = reply.as_sequence()?.first_chunk()?;
+    Some((text(host)?.to_owned(), text(port)?.parse().ok()?))
+}
+
+/// Returns one field of the reply to `INFO`.
+pub(super) fn info_field<'a>(info: &'a Value, name: &str) -> Option<&'a str> {
+    let value_of = |line: &'a str| line.strip_prefix(name)?.strip_prefix(':');
+    text(info)?.lines().find_map(value_of).map(str::trim)
+}
+
+/// Parses the reply to `TIME` into microseconds.
 pub(crate) fn time_reply(reply: &Value) -> Option<u64> {
     let [seconds, microseconds] = reply.as_sequence()? else {
         return None;
@@ -88,10 +97,7 @@ pub(crate) fn time_reply(reply: &Value) -> Option<u64> {
 
 /// Whether the reply to `ROLE` is a master's.
 pub(crate) fn is_master(reply: &Value) -> bool {
-    reply
-        .as_sequence()
-        .and_then(|fields| text(fields.first()?))
-        .is_some_and(|role| role == "master")
+    reply.as_sequence().and_then(|fields| text(fields.first()?)) == Some("master")
 }
 
 pub(crate) fn number(value: &Value) -> Option<u64> {
@@ -101,12 +107,12 @@ pub(crate) fn number(value: &Value) -> Option<u64> {
     }
 }
 
-/// A place in a list, which the server counts from 1.
+/// Converts a one-based Lua index to a zero-based one.
 pub(crate) fn place(value: &Value) -> Option<usize> {
     usize::try_from(number(value)?).ok()?.checked_sub(1)
 }
 
-/// What `PTTL` told: `None` for a key without expiry. A key that ends within the millisecond counts as ending now.
+/// Parses the reply to `PTTL`. Returns `None` for a key without expiry, and 0 for a key that has just expired.
 pub(crate) fn time_left(value: &Value) -> Option<u64> {
     match value {
         Value::Int(-1) => None,
@@ -118,13 +124,13 @@ pub(crate) fn time_left(value: &Value) -> Option<u64> {
 pub(crate) fn text(value: &Value) -> Option<&str> {
     match value {
         Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
-        Value::SimpleString(text) => Some(text),
+        Value::SimpleString(text) | Value::VerbatimString { text, .. } => Some(text),
         Value::Okay => Some("OK"),
         _ => None,
     }
 }
 
-/// A text of anybody's making; what is no UTF-8 is replaced.
+/// Converts a string that any client may have written. Invalid UTF-8 is replaced.
 pub(crate) fn any_text(value: &Value) -> String {
     match value {
         Value::BulkString(bytes) => String::from_utf8_lossy(bytes).into_owned(),

@@ -9,9 +9,9 @@ use redis::{Arg, Cmd};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::object::{all_specs, samples};
+use crate::engine::redis::connection::quarantine::quarantine_call;
 use crate::engine::redis::inspect::{INSPECT, inspect_call};
 use crate::engine::redis::loading::all;
-use crate::engine::redis::quarantine::look_call;
 use crate::engine::redis::renewal::first_renew_call;
 use crate::engine::script::Script;
 use crate::engine::{InFlightRequests, MULTI_MUTEX, ObjectSpec, READER, Renew, SEMAPHORE, Step, Target};
@@ -76,7 +76,7 @@ fn target(kind: &'static ObjectSpec) -> Arc<Target> {
 type Call = (&'static Script, Cmd, Option<(usize, usize)>);
 
 fn calls() -> Vec<Call> {
-    let (script, command) = look_call("run", Duration::from_secs(30));
+    let (script, command) = quarantine_call("run", Duration::from_secs(30));
     let mut calls = vec![
         (&*INSPECT, inspect_call(Name::new("a").unwrap()), None),
         (script, command, None),

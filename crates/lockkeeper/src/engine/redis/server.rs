@@ -1,4 +1,5 @@
-use std::fmt;
+//! The state that all connections to one server share.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,27 +9,27 @@ use tokio::sync::watch;
 
 use super::config::RedisConfig;
 use super::endpoint::Endpoint;
-use super::sentinel::{self, Sentinels};
+use super::sentinel::Sentinels;
 use super::uptime::Uptime;
 use crate::base::clock::{Clock, Moment};
 use crate::engine::StepError;
 use crate::error::Error;
 
-/// One keeper of the state, as all connections to it share it: a server, or whichever of several is the master.
+/// A logical server: a fixed address, or the current master of a Sentinel deployment.
 pub(super) struct Server {
     pub(super) config: RedisConfig,
     pub(super) clock: Arc<dyn Clock>,
-    /// Since when it has been up, if its configuration asks to learn that.
+    /// Tracked only if [`RedisConfig::learns_uptime`] is true.
     pub(super) uptime: Uptime,
     locator: Locator,
     round_trips: AtomicU64,
-    /// When the first request without a reply was sent, in nanoseconds; 0 if the server replied to anything since.
+    /// When the oldest unanswered request was sent, in nanoseconds. Any reply resets it to 0.
     silent_since: AtomicU64,
-    /// How often a server said that it is a replica.
+    /// Counts the errors that showed the server to be a replica.
     demotions: AtomicU64,
 }
 
-/// How to find out where the state is.
+/// How the client finds the server's address.
 enum Locator {
     Fixed(Arc<Endpoint>),
     Sentinels(Arc<Sentinels>),
@@ -38,7 +39,7 @@ impl Server {
     pub(super) fn new(config: RedisConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
         let locator = match config.sentinels() {
             Some(sentinels) => Locator::Sentinels(Arc::new(Sentinels::new(&config, sentinels)?)),
-            None => Locator::Fixed(Arc::new(Endpoint::new(config.clone(), false)?)),
+            None => Locator::Fixed(Endpoint::new(config.clone())?),
         };
         Ok(Self {
             config,
@@ -51,14 +52,14 @@ impl Server {
         })
     }
 
-    /// Listens for moves, on the keeper's runtime.
+    /// Starts watching for failovers, on the keeper's runtime.
     pub(super) fn watch(&self, keeper: &Handle) {
         if let Locator::Sentinels(sentinels) = &self.locator {
-            sentinel::start(sentinels, keeper);
+            sentinels.watch(keeper);
         }
     }
 
-    /// Where the state is now.
+    /// Looks up the server's current address.
     pub(super) async fn endpoint(&self) -> Result<Arc<Endpoint>, StepError> {
         match &self.locator {
             Locator::Fixed(endpoint) => Ok(Arc::clone(endpoint)),
@@ -66,18 +67,18 @@ impl Server {
         }
     }
 
-    /// Counts how often the state has moved; `None` if it never does.
+    /// Counts failovers. Returns `None` for a fixed address.
     pub(super) fn failovers(&self) -> Option<watch::Receiver<u64>> {
         match &self.locator {
             Locator::Fixed(_) => None,
-            Locator::Sentinels(sentinels) => Some(sentinels.failovers()),
+            Locator::Sentinels(sentinels) => Some(sentinels.failovers.subscribe()),
         }
     }
 
-    /// Ends when the state moves from now on.
-    pub(super) async fn moves(&self) {
-        let moved = async { self.failovers()?.changed().await.ok() };
-        if moved.await.is_none() {
+    /// Waits for the next failover.
+    pub(super) async fn next_failover(&self) {
+        let failover = async { self.failovers()?.changed().await.ok() };
+        if failover.await.is_none() {
             std::future::pending::<()>().await;
         }
     }
@@ -86,7 +87,7 @@ impl Server {
         Moment::of(&*self.clock)
     }
 
-    /// A server said that it is a replica: every connection to it is to be made anew, and may then lead to the master.
+    /// Records that the server is now a replica. The signal connection then reconnects, and may reach the master.
     pub(super) fn note_demotion(&self) {
         self.demotions.fetch_add(1, Ordering::Release);
     }
@@ -101,7 +102,7 @@ impl Server {
         }
     }
 
-    /// Notes a request without a reply for so long, and returns how long the server has been silent for all callers.
+    /// Records an unanswered request, and returns how long the server has not replied to any caller.
     pub(super) fn silence(&self, unanswered_for: Duration) -> Duration {
         let now = self.now().as_nanos();
         let unanswered_for = u64::try_from(unanswered_for.as_nanos()).unwrap_or(u64::MAX);
@@ -119,13 +120,5 @@ impl Server {
 
     pub(super) fn round_trips(&self) -> u64 {
         self.round_trips.load(Ordering::Relaxed)
-    }
-}
-
-impl fmt::Debug for Server {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Node")
-            .field("config", &self.config)
-            .finish_non_exhaustive()
     }
 }

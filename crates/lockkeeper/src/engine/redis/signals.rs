@@ -1,8 +1,8 @@
-//! The connection that listens: it carries subscriptions alone, and brings them in line with what is wanted.
+//! The signal connection: keeps the server's subscriptions equal to the channels in use.
 //!
-//! A task on the keeper's runtime compares the channels in use with those that the server has confirmed, and sends what
-//! is missing in one go. Messages reach their channel straight from the driver's task; whether a channel is live is
-//! decided by the listening task alone.
+//! A task on the keeper's runtime compares the channels in use with the confirmed subscriptions, and sends the
+//! differences in one pipeline. Only this task marks a channel as live. The driver's task delivers messages directly
+//! to their channel. The connection carries nothing but subscriptions and pings.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -12,356 +12,239 @@ use std::time::Duration;
 use redis::{PushInfo, PushKind, Value};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
-use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::connection::Connection;
+use super::reply::text;
 use super::server::Server;
 use crate::base::backoff::Backoff;
-use crate::engine::{Channel, HandoffMessage, OUTSIDE_TURN, SignalChange, SignalTable};
+use crate::engine::task::spawn;
+use crate::engine::{Channel, Message, SignalChange, SignalTable};
 
-/// The most subscriptions that are changed in one go.
-const BATCH: usize = 500;
+/// The maximum number of subscription changes in one pipeline.
+const MAX_BATCH: usize = 500;
 
-/// Starts the listening task. It ends with the table, and connects when a channel first comes into use.
+/// Starts the subscriber task. It connects when the first channel is used, and ends when the table is dropped.
 pub(super) fn start(server: &Arc<Server>, keeper: &Handle) -> Arc<SignalTable> {
     let (sender, changes) = mpsc::unbounded_channel();
-    let table = Arc::new(SignalTable::new(move |change| {
-        // Nobody listens any more only when the keeper's runtime has ended: then no channel is ever live.
-        drop(sender.send(change));
-    }));
-    let listener = Listener {
+    // Sending fails only after the keeper's runtime has shut down. The channel then never becomes live.
+    let table = Arc::new(SignalTable::new(move |change| drop(sender.send(change))));
+    let subscriber = Subscriber {
         server: Arc::clone(server),
-        table: Arc::downgrade(&table),
         changes,
+        backoff: Backoff::reconnecting(),
         wanted: HashMap::new(),
-        touched: HashSet::new(),
-        refusal_told: false,
+        dirty: HashSet::new(),
+        subscribed: HashSet::new(),
+        refused: HashMap::new(),
+        has_warned: false,
     };
-    drop(keeper.spawn(listener.run()));
+    spawn(keeper, subscriber.run(Arc::downgrade(&table)));
     table
 }
 
-struct Listener {
+/// The state of the subscriber task.
+struct Subscriber {
     server: Arc<Server>,
-    table: Weak<SignalTable>,
     changes: UnboundedReceiver<SignalChange>,
+    backoff: Backoff,
     /// The channels in use.
     wanted: HashMap<Arc<str>, Arc<Channel>>,
-    /// Channels of which the server may not know yet what is wanted.
-    touched: HashSet<Arc<str>>,
-    refusal_told: bool,
+    /// The channels for which `wanted` and `subscribed` may differ.
+    dirty: HashSet<Arc<str>>,
+    /// The subscriptions that the server confirmed on the current connection.
+    subscribed: HashSet<Arc<str>>,
+    /// The subscriptions that the server refused on the current connection, with the time of the next try.
+    refused: HashMap<Arc<str>, (Instant, Backoff)>,
+    /// Whether a refusal was logged. Only the first one is.
+    has_warned: bool,
 }
 
-/// The table is gone: nobody can subscribe any more.
-struct Closed;
-
-/// One change of the server's side.
-enum Wish {
-    Subscribe(Arc<Channel>),
-    Unsubscribe(Arc<str>),
-}
-
-impl Listener {
-    async fn run(mut self) {
-        let mut backoff = Backoff::reconnecting();
-        while let Ok(()) = self.until_wanted().await {
-            match Line::open(&self.server, self.table.clone()).await {
-                Some(line) => {
-                    let listened = self.listen(line, &mut backoff).await;
-                    for channel in self.wanted.values() {
-                        channel.set_live(false);
-                    }
-                    if listened.is_err() {
-                        return;
-                    }
-                    tracing::debug!(server = %self.server.config.server(), "the signal connection is over");
-                }
-                None => tracing::debug!(server = %self.server.config.server(), "no signal connection"),
-            }
-            if self.pause(backoff.next()).await.is_err() {
-                return;
-            }
-        }
-    }
-
-    async fn until_wanted(&mut self) -> Result<(), Closed> {
-        self.take_changes()?;
-        while self.wanted.is_empty() {
-            let change = self.changes.recv().await.ok_or(Closed)?;
-            self.take(change);
-        }
-        Ok(())
-    }
-
-    async fn pause(&mut self, span: Duration) -> Result<(), Closed> {
-        let over = sleep(span);
-        tokio::pin!(over);
+impl Subscriber {
+    async fn run(mut self, table: Weak<SignalTable>) {
         loop {
-            tokio::select! {
-                () = &mut over => return Ok(()),
-                change = self.changes.recv() => self.take(change.ok_or(Closed)?),
-            }
-        }
-    }
-
-    fn take_changes(&mut self) -> Result<(), Closed> {
-        loop {
-            match self.changes.try_recv() {
-                Ok(change) => self.take(change),
-                Err(TryRecvError::Empty) => return Ok(()),
-                Err(TryRecvError::Disconnected) => return Err(Closed),
-            }
-        }
-    }
-
-    fn take(&mut self, change: SignalChange) {
-        let (SignalChange::First(channel) | SignalChange::Last(channel)) = &change;
-        self.touched.insert(Arc::clone(channel.name()));
-        match change {
-            SignalChange::First(channel) => drop(self.wanted.insert(Arc::clone(channel.name()), channel)),
-            SignalChange::Last(channel) => drop(self.wanted.remove(channel.name())),
-        }
-    }
-
-    /// Keeps one connection's subscriptions in line until it is over.
-    async fn listen(&mut self, mut line: Line, backoff: &mut Backoff) -> Result<(), Closed> {
-        let period = self.server.config.heartbeat;
-        let mut beat = interval_at(Instant::now() + period, period);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        self.touched = self.wanted.keys().cloned().collect();
-        loop {
-            self.take_changes()?;
-            let wishes = line.wishes(&self.wanted, &mut self.touched);
-            if !wishes.is_empty() {
-                let Some(refused) = line.grant(&wishes, Instant::now() + period).await else {
-                    return Ok(());
+            self.apply_pending_changes();
+            // Each subscription keeps the table alive, so no channel is wanted once the table is dropped.
+            while self.wanted.is_empty() {
+                let Some(change) = self.changes.recv().await else {
+                    return;
                 };
-                backoff.reset();
-                self.tell_refusal(&refused);
+                self.apply(change);
+            }
+            let pushes = Arc::new(PushState::default());
+            let (handler, table) = (Arc::clone(&pushes), table.clone());
+            let on_push = Box::new(move |push| handler.handle(&push, &table));
+            let demotions = self.server.demotions();
+            if let Ok(connection) = Connection::open_with_pushes(&self.server, on_push).await {
+                tokio::select! {
+                    _ = self.serve(&connection, &pushes, demotions) => {}
+                    () = pushes.broken.notified() => {}
+                    () = connection.endpoint.retired() => {}
+                }
+                if self.changes.is_closed() {
+                    return;
+                }
+                self.wanted.values().for_each(|channel| channel.set_live(false));
+                tracing::debug!(server = %self.server.config.server(), "the signal connection is over");
+            } else {
+                tracing::debug!(server = %self.server.config.server(), "no signal connection");
+            }
+            sleep(self.backoff.next()).await;
+        }
+    }
+
+    fn apply_pending_changes(&mut self) {
+        while let Ok(change) = self.changes.try_recv() {
+            self.apply(change);
+        }
+    }
+
+    fn apply(&mut self, change: SignalChange) {
+        let (SignalChange::First(channel) | SignalChange::Last(channel)) = &change;
+        self.dirty.insert(Arc::clone(channel.name()));
+        match change {
+            SignalChange::First(channel) => self.wanted.insert(Arc::clone(channel.name()), channel),
+            SignalChange::Last(channel) => self.wanted.remove(channel.name()),
+        };
+    }
+
+    /// Maintains the subscriptions of one connection. Returns `None` when it fails or the table is dropped.
+    ///
+    /// `demotions` is the server's count of demotions from before the connection was opened.
+    async fn serve(&mut self, connection: &Connection, pushes: &PushState, demotions: u64) -> Option<()> {
+        let period = self.server.config.heartbeat;
+        let mut next_heartbeat = Instant::now() + period;
+        self.subscribed.clear();
+        self.refused.clear();
+        self.dirty = self.wanted.keys().cloned().collect();
+        loop {
+            self.apply_pending_changes();
+            let batch = self.next_batch();
+            if !batch.is_empty() {
+                self.send_batch(connection, pushes, batch).await?;
+                self.backoff.reset();
                 continue;
             }
-            let retry = line.next_retry();
+            let retry = self.refused.values().map(|(retry, _)| *retry).min();
             tokio::select! {
-                change = self.changes.recv() => self.take(change.ok_or(Closed)?),
-                () = line.over.notified() => return Ok(()),
-                () = line.connection.moved() => return Ok(()),
-                _ = beat.tick(), if !self.wanted.is_empty() => {
-                    // A replica answers, and tells of most that happens; but the master takes its listeners for gone.
-                    if line.demotions != self.server.demotions() || !line.is_alive(Instant::now() + period).await {
-                        return Ok(());
+                change = self.changes.recv() => self.apply(change?),
+                () = sleep_until(next_heartbeat), if !self.wanted.is_empty() => {
+                    next_heartbeat = Instant::now() + period;
+                    // A demoted server still replies and relays most messages, but the new master does not count its
+                    // subscribers.
+                    if demotions != self.server.demotions() {
+                        return None;
+                    }
+                    if !pushes.had_traffic.swap(false, Ordering::AcqRel) {
+                        connection.request(&redis::cmd("PING"), next_heartbeat).await.ok()?;
                     }
                 }
-                () = sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => {
-                    self.touched.extend(line.refused.keys().cloned());
+                () = sleep_until(retry.unwrap_or(next_heartbeat)), if retry.is_some() => {
+                    self.dirty.extend(self.refused.keys().cloned());
                 }
             }
         }
     }
 
-    fn tell_refusal(&mut self, refused: &[String]) {
-        if let Some(error) = refused.first()
-            && !std::mem::replace(&mut self.refusal_told, true)
-        {
-            tracing::warn!(
-                server = %self.server.config.server(), error = %error,
-                "the server refuses a subscription; waiting goes on by looking again and again"
-            );
-        }
-    }
-}
-
-/// One connection for signals, with what the server has confirmed on it.
-struct Line {
-    connection: Connection,
-    /// How often a server had said that it is a replica when the connection was made.
-    demotions: u64,
-    subscribed: HashSet<Arc<str>>,
-    /// Channels that the server refused, with the time of the next try.
-    refused: HashMap<Arc<str>, (Instant, Backoff)>,
-    /// Something came from the server since the last heartbeat.
-    heard: Arc<AtomicBool>,
-    /// How many confirmations of `UNSUBSCRIBE` are to come.
-    leaving: Arc<AtomicI64>,
-    /// The connection ended, or left a channel unasked, so that replies no longer match requests.
-    over: Arc<Notify>,
-}
-
-impl Line {
-    async fn open(server: &Arc<Server>, table: Weak<SignalTable>) -> Option<Self> {
-        let over = Arc::new(Notify::new());
-        let heard = Arc::new(AtomicBool::new(false));
-        let leaving = Arc::new(AtomicI64::new(0));
-        let ear = Ear {
-            table,
-            heard: Arc::clone(&heard),
-            leaving: Arc::clone(&leaving),
-            over: Arc::clone(&over),
-        };
-        let demotions = server.demotions();
-        let connection = Connection::open_with_pushes(server, move |push| ear.hear(&push))
-            .await
-            .ok()?;
-        Some(Self {
-            connection,
-            demotions,
-            subscribed: HashSet::new(),
-            refused: HashMap::new(),
-            heard,
-            leaving,
-            over,
-        })
-    }
-
-    /// What is missing on the server's side for the channels that were touched. One that is in use again before it was
-    /// left is live at once.
-    fn wishes(&mut self, wanted: &HashMap<Arc<str>, Arc<Channel>>, touched: &mut HashSet<Arc<str>>) -> Vec<Wish> {
+    /// Takes the dirty channels that need a `SUBSCRIBE` or an `UNSUBSCRIBE`.
+    fn next_batch(&mut self) -> Vec<Arc<str>> {
         let now = Instant::now();
-        let mut wishes = Vec::new();
-        touched.retain(|name| {
-            if wishes.len() == BATCH {
+        let mut batch = Vec::new();
+        self.dirty.retain(|name| {
+            if batch.len() == MAX_BATCH {
                 return true;
             }
-            match (wanted.get(name), self.subscribed.contains(name)) {
+            match (self.wanted.get(name), self.subscribed.contains(name)) {
+                // The channel is in use again before the client unsubscribed.
                 (Some(channel), true) => channel.set_live(true),
-                (Some(channel), false) => {
-                    if self.refused.get(name).is_none_or(|(retry, _)| *retry <= now) {
-                        wishes.push(Wish::Subscribe(Arc::clone(channel)));
-                    }
-                }
-                (None, true) => wishes.push(Wish::Unsubscribe(Arc::clone(name))),
+                (Some(_), false) if self.refused.get(name).is_some_and(|(retry, _)| *retry > now) => {}
+                (Some(_), false) | (None, true) => batch.push(Arc::clone(name)),
                 (None, false) => drop(self.refused.remove(name)),
             }
             false
         });
-        wishes
+        batch
     }
 
-    /// Sends the wishes, one channel a command, and takes in what the server confirms. Tells the refusals, or `None` if
-    /// the connection cannot be relied on any more.
-    async fn grant(&mut self, wishes: &[Wish], until: Instant) -> Option<Vec<String>> {
-        let sharded = self.connection.server().config.sharded;
-        let (subscribe, unsubscribe) = if sharded {
-            ("SSUBSCRIBE", "SUNSUBSCRIBE")
-        } else {
-            ("SUBSCRIBE", "UNSUBSCRIBE")
-        };
-        let (subscribed, unsubscribed) = if sharded {
-            (PushKind::SSubscribe, PushKind::SUnsubscribe)
-        } else {
-            (PushKind::Subscribe, PushKind::Unsubscribe)
+    /// Sends one command for each channel and records the replies. Returns `None` if the connection is unusable.
+    async fn send_batch(&mut self, connection: &Connection, pushes: &PushState, batch: Vec<Arc<str>>) -> Option<()> {
+        let config = &self.server.config;
+        let command_for = |name: &str| match (self.wanted.contains_key(name), config.sharded) {
+            (true, false) => ("SUBSCRIBE", PushKind::Subscribe),
+            (true, true) => ("SSUBSCRIBE", PushKind::SSubscribe),
+            (false, false) => ("UNSUBSCRIBE", PushKind::Unsubscribe),
+            (false, true) => ("SUNSUBSCRIBE", PushKind::SUnsubscribe),
         };
         let mut commands = redis::pipe();
-        let mut leaving = 0;
-        for wish in wishes {
-            match wish {
-                Wish::Subscribe(channel) => commands.cmd(subscribe).arg(&**channel.name()),
-                Wish::Unsubscribe(name) => {
-                    leaving += 1;
-                    commands.cmd(unsubscribe).arg(&**name)
-                }
-            };
+        for name in &batch {
+            commands.cmd(command_for(name).0).arg(&**name);
+            if !self.wanted.contains_key(name) {
+                pushes.expected_unsubscribes.fetch_add(1, Ordering::AcqRel);
+            }
         }
-        self.leaving.fetch_add(leaving, Ordering::AcqRel);
-        let replies = tokio::select! {
-            replies = self.connection.request_all(&commands, until) => replies.ok()?,
-            () = self.over.notified() => return None,
-        };
-        self.heard.store(true, Ordering::Release);
+        let until = Instant::now() + config.heartbeat;
+        let replies = connection.request_all(&commands, until).await.ok()?;
+        pushes.had_traffic.store(true, Ordering::Release);
 
-        let mut refused = Vec::new();
-        for (wish, reply) in wishes.iter().zip(&replies) {
-            match (wish, reply) {
-                (Wish::Subscribe(channel), Value::ServerError(error)) => {
-                    refused.push(format!("{} {}", error.code(), error.details().unwrap_or_default()));
-                    let (retry, backoff) = self.refused.entry(Arc::clone(channel.name())).or_insert_with(|| {
-                        let backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-                        (Instant::now(), backoff)
-                    });
-                    *retry = Instant::now() + backoff.next();
-                }
-                (Wish::Subscribe(channel), reply) if confirms(reply, &subscribed, channel.name()) => {
-                    self.refused.remove(channel.name());
-                    self.subscribed.insert(Arc::clone(channel.name()));
+        for (name, reply) in batch.into_iter().zip(&replies) {
+            let is_confirmed = matches!(reply, Value::Push { kind, data }
+                if *kind == command_for(&name).1 && data.first().and_then(text) == Some(&name));
+            match (self.wanted.get(&name), reply) {
+                (Some(channel), _) if is_confirmed => {
+                    self.refused.remove(&name);
+                    self.subscribed.insert(name);
                     channel.set_live(true);
                 }
-                (Wish::Unsubscribe(name), reply) if confirms(reply, &unsubscribed, name) => {
-                    self.subscribed.remove(name);
+                (None, _) if is_confirmed => drop(self.subscribed.remove(&name)),
+                (Some(_), Value::ServerError(error)) => {
+                    let backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+                    let (retry, backoff) = self.refused.entry(name).or_insert((until, backoff));
+                    *retry = Instant::now() + backoff.next();
+                    if !std::mem::replace(&mut self.has_warned, true) {
+                        let error = format!("{} {}", error.code(), error.details().unwrap_or_default());
+                        tracing::warn!(
+                            server = %config.server(), %error,
+                            "the server refuses a subscription; waiting goes on by looking again and again"
+                        );
+                    }
                 }
                 _ => return None,
             }
         }
-        Some(refused)
-    }
-
-    fn next_retry(&self) -> Option<Instant> {
-        self.refused.values().map(|(retry, _)| *retry).min()
-    }
-
-    /// Whether the server was heard lately, or answers now.
-    async fn is_alive(&mut self, until: Instant) -> bool {
-        if self.heard.swap(false, Ordering::AcqRel) {
-            return true;
-        }
-        let ping = redis::cmd("PING");
-        tokio::select! {
-            reply = self.connection.request(&ping, until) => reply.is_ok(),
-            () = self.over.notified() => false,
-        }
+        Some(())
     }
 }
 
-fn confirms(reply: &Value, wanted: &PushKind, name: &str) -> bool {
-    match reply {
-        Value::Push { kind, data } => kind == wanted && channel_name(data) == Some(name),
-        _ => false,
-    }
+/// The state of one connection that its push handler shares with the subscriber task.
+#[derive(Default)]
+struct PushState {
+    /// Whether the server sent anything since the last heartbeat.
+    had_traffic: AtomicBool,
+    /// How many confirmations of `UNSUBSCRIBE` are outstanding.
+    expected_unsubscribes: AtomicI64,
+    /// Notified when the connection must be replaced.
+    broken: Notify,
 }
 
-fn channel_name(data: &[Value]) -> Option<&str> {
-    match data.first()? {
-        Value::BulkString(name) => std::str::from_utf8(name).ok(),
-        _ => None,
-    }
-}
-
-/// All messages of Redisson's are numbers, and most of ours.
-fn text_of(data: &[Value]) -> Option<&str> {
-    match data.get(1)? {
-        Value::BulkString(text) => std::str::from_utf8(text).ok(),
-        _ => None,
-    }
-}
-
-/// Hears what the server sends unasked. Called in the driver's task: it must not block.
-struct Ear {
-    table: Weak<SignalTable>,
-    heard: Arc<AtomicBool>,
-    leaving: Arc<AtomicI64>,
-    over: Arc<Notify>,
-}
-
-impl Ear {
-    fn hear(&self, push: &PushInfo) {
-        self.heard.store(true, Ordering::Release);
+impl PushState {
+    /// Handles a push message. This runs in the driver's task and must not block.
+    fn handle(&self, push: &PushInfo, table: &Weak<SignalTable>) {
+        self.had_traffic.store(true, Ordering::Release);
         match push.kind {
             PushKind::Message | PushKind::SMessage => {
-                let Some(table) = self.table.upgrade() else { return };
-                if let Some(channel) = channel_name(&push.data).and_then(|name| table.get(name)) {
-                    let text = text_of(&push.data).unwrap_or_default();
-                    match HandoffMessage::read(text) {
-                        Some(message) => channel.hand_off(message),
-                        None if text == OUTSIDE_TURN => channel.outside_turn(),
-                        None => channel.message(text.parse().ok()),
-                    }
+                let part = |index| push.data.get(index).and_then(text);
+                if let (Some(table), Some(name)) = (table.upgrade(), part(0)) {
+                    table.publish(name, &Message::parse(part(1).unwrap_or_default()));
                 }
             }
+            // After an unsolicited unsubscription the driver matches all later replies to the wrong requests.
             PushKind::Unsubscribe | PushKind::SUnsubscribe | PushKind::PUnsubscribe
-                if self.leaving.fetch_sub(1, Ordering::AcqRel) > 0 => {}
-            PushKind::Unsubscribe | PushKind::SUnsubscribe | PushKind::PUnsubscribe | PushKind::Disconnection => {
-                self.over.notify_one();
+                if self.expected_unsubscribes.fetch_sub(1, Ordering::AcqRel) <= 0 =>
+            {
+                self.broken.notify_one()
             }
+            PushKind::Disconnection => self.broken.notify_one(),
             _ => {}
         }
     }

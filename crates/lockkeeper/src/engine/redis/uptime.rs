@@ -1,31 +1,30 @@
-//! Since when a server has been up, as far as its clients can know: one that restarted may have lost what it knew.
+//! Tracks a server's uptime, because a restarted server may have lost its locks.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use redis::Value;
 
-use super::reply::text;
+use super::reply::info_field;
 use crate::base::clock::Moment;
-use crate::engine::{Cause, StepError};
+use crate::engine::StepError;
 
-/// One run of a server's process.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::engine) struct Run {
+/// One run of a server process, from its start to its exit.
+#[derive(Clone)]
+pub(in crate::engine) struct ServerRun {
     id: Arc<str>,
-    /// How many runs were met so far, this one included.
+    /// How many runs this client has seen, including this one.
     number: u64,
-    /// It was up for so long, at least, at that moment.
+    /// A lower bound of the uptime at `first_seen`.
     uptime: Duration,
-    at: Moment,
-    /// When it was last met.
-    met: Moment,
+    first_seen: Moment,
+    last_seen: Moment,
 }
 
-impl Run {
-    /// How long it has been up at least.
+impl ServerRun {
+    /// Returns a lower bound of the uptime.
     pub(in crate::engine) fn up_for(&self, now: Moment) -> Duration {
-        self.uptime.saturating_add(now.since(self.at))
+        self.uptime.saturating_add(now.since(self.first_seen))
     }
 
     pub(in crate::engine) fn id(&self) -> &Arc<str> {
@@ -37,65 +36,48 @@ impl Run {
     }
 }
 
-/// The present run of one server, learned whenever a connection to it is made: a process that ends takes its connections along.
-#[derive(Debug, Default)]
-pub(super) struct Uptime(Mutex<Option<Result<Run, StepError>>>);
+/// The current run of one server.
+///
+/// Each new connection updates it. That is enough, because a restart closes all connections.
+#[derive(Default)]
+pub(super) struct Uptime(Mutex<Option<Result<ServerRun, StepError>>>);
 
 impl Uptime {
-    fn known(&self) -> MutexGuard<'_, Option<Result<Run, StepError>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns the last known run, or `None` before the first connection.
+    pub(super) fn run(&self) -> Option<Result<ServerRun, StepError>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What is known; `None` before the first connection.
-    pub(super) fn run(&self) -> Option<Result<Run, StepError>> {
-        self.known().clone()
-    }
-
-    /// Takes in the reply to `INFO server`.
+    /// Records the reply to `INFO server`.
     pub(super) fn learn(&self, info: &Result<Value, StepError>, now: Moment) {
-        let mut known = self.known();
-        let told = match info {
-            Ok(info) => read(info).ok_or_else(|| {
-                let told = "the server does not tell its run and its uptime".to_owned();
-                StepError::none(Cause::Unreachable(told))
-            }),
-            Err(error) => Err(error.clone()),
-        };
-        *known = Some(told.map(|(id, uptime)| match known.take() {
-            // By its own clock it may be up for longer or shorter by now, if that was set; it is the same process.
-            Some(Ok(run)) if *run.id == *id => Run { met: now, ..run },
-            Some(Ok(run)) => Run {
-                id,
-                number: run.number + 1,
-                // When the one before was met, this one had not begun.
-                uptime: uptime.min(now.since(run.met)),
-                at: now,
-                met: now,
+        let incomplete = || StepError::not_sent("INFO server has no run_id or no uptime_in_seconds");
+        let reported = info.as_ref().map_err(StepError::clone);
+        let reported = reported.and_then(|info| parse(info, now).ok_or_else(incomplete));
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *known = Some(reported.map(|new| match known.take() {
+            // The same process. Its new uptime is ignored, because its clock may have been changed.
+            Some(Ok(old)) if old.id == new.id => ServerRun { last_seen: now, ..old },
+            Some(Ok(old)) => ServerRun {
+                number: old.number + 1,
+                // The new process started after the old one was last seen.
+                uptime: new.uptime.min(now.since(old.last_seen)),
+                ..new
             },
-            _ => Run {
-                id,
-                number: 1,
-                uptime,
-                at: now,
-                met: now,
-            },
+            _ => new,
         }));
     }
 }
 
-fn read(info: &Value) -> Option<(Arc<str>, Duration)> {
-    let info = match info {
-        Value::VerbatimString { text, .. } => text,
-        other => text(other)?,
-    };
-    let field = |name: &str| {
-        let mut lines = info.lines();
-        lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-    };
-    let seconds: u64 = field("uptime_in_seconds")?.trim().parse().ok()?;
-    // The server counts how often its clock's second has changed: the first of them may have been a moment.
-    let uptime = Duration::from_secs(seconds.saturating_sub(1));
-    Some((field("run_id")?.trim().into(), uptime))
+fn parse(info: &Value, now: Moment) -> Option<ServerRun> {
+    let seconds: u64 = info_field(info, "uptime_in_seconds")?.parse().ok()?;
+    Some(ServerRun {
+        id: info_field(info, "run_id")?.into(),
+        number: 1,
+        // The server subtracts whole seconds, so it may report up to one second too much.
+        uptime: Duration::from_secs(seconds.saturating_sub(1)),
+        first_seen: now,
+        last_seen: now,
+    })
 }
 
 #[cfg(test)]
@@ -116,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_grows_older_on_our_clock_whatever_its_own_says() {
+    fn uptime_advances_on_the_local_clock() {
         let uptime = Uptime::default();
         uptime.learn(&info("a", 100), at(5));
         uptime.learn(&info("a", 4_000), at(10));
@@ -125,14 +107,14 @@ mod tests {
     }
 
     #[test]
-    fn a_second_that_has_just_begun_is_none() {
+    fn the_first_second_does_not_count() {
         let uptime = Uptime::default();
         uptime.learn(&info("a", 1), at(5));
         assert_eq!(up_for(&uptime, 5), 0);
     }
 
     #[test]
-    fn a_new_run_is_no_older_than_the_last_sight_of_the_one_before() {
+    fn a_new_run_started_after_the_previous_one_was_last_seen() {
         let uptime = Uptime::default();
         uptime.learn(&info("a", 100), at(5));
         uptime.learn(&info("b", 9_999), at(8));
@@ -141,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_says_nothing_is_not_taken_for_an_old_one() {
+    fn a_missing_uptime_is_an_error() {
         let uptime = Uptime::default();
         uptime.learn(&Ok(Value::BulkString(b"# Server\r\n".to_vec())), at(5));
         assert!(uptime.run().unwrap().is_err());

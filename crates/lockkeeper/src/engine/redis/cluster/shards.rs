@@ -197,7 +197,7 @@ impl Shards {
         let engine = self.make(address, false)?;
         state.engines.insert(address.clone(), Arc::clone(&engine));
         // The first renewal and the first release must not have to wait for their connection.
-        let reconnecting = Arc::clone(engine.connections.background());
+        let reconnecting = Arc::clone(&engine.background);
         let until = Instant::now() + engine.server.config.connect_limit;
         drop(
             self.keeper

@@ -56,7 +56,7 @@ async fn map_of(seed: &RedisConfig) -> Result<SlotMap, Error> {
         let connection = Connection::open(&node).await?;
         let until = Instant::now() + seed.response_limit;
         let reply = connection.request(cmd("CLUSTER").arg("SLOTS"), until).await;
-        let reply = reply.map_err(|failure| failure.error)?;
+        let reply = reply?;
         SlotMap::read(&reply, host).ok_or_else(SlotMap::not_understood)
     };
     asking.await.map_err(connecting_error)

@@ -1,10 +1,17 @@
-//! Which server to use, and how long to wait for it.
+//! The configuration of the Redis engine: address, credentials and time limits.
 //!
-//! - `url`: what URLs say
-//! - `scrub`: texts without secrets
+//! - `url` and `parameters` parse a URL and its query string.
+//! - `sentinel` lists the sentinels of a master, and `quorum` the nodes of a quorum.
+//! - `security` and `tls` decide which servers the client trusts.
+//! - `scrub` removes credentials from error messages.
 
+mod parameters;
 mod quorum;
 mod scrub;
+mod security;
+mod sentinel;
+#[cfg(feature = "tls")]
+pub(super) mod tls;
 mod url;
 
 use std::fmt;
@@ -14,17 +21,16 @@ use redis::io::tcp::{TcpSettings, socket2::TcpKeepalive};
 use redis::{ConnectionAddr, ConnectionInfo, ProtocolVersion, RedisConnectionInfo};
 
 pub(crate) use self::quorum::QuorumConfig;
-pub(crate) use self::url::Deployment;
-use self::url::unreadable;
-use super::sentinel::SentinelConfig;
+pub(super) use self::sentinel::SentinelConfig;
 #[cfg(feature = "tls")]
-use super::tls::Tls;
+use self::tls::Tls;
+pub(crate) use self::url::Deployment;
 use crate::error::UrlError;
 
-/// A copy of a request may run on the server for at most this long after it was sent.
-const LONGEST_RESPONSE_LIMIT: Duration = Duration::from_secs(2);
+/// The longest time after sending in which a request may still take effect on the server.
+const MAX_RESPONSE_LIMIT: Duration = Duration::from_secs(2);
 
-/// Which server to use, and how long to wait for it.
+/// The address, credentials and time limits for one Redis or Valkey server.
 ///
 /// ```
 /// use lockkeeper::redis::RedisConfig;
@@ -39,33 +45,35 @@ const LONGEST_RESPONSE_LIMIT: Duration = Duration::from_secs(2);
 pub struct RedisConfig {
     info: ConnectionInfo,
     sentinels: Option<SentinelConfig>,
-    client_name: String,
+    pub(super) client_name: String,
     pub(crate) response_limit: Duration,
     pub(super) connect_limit: Duration,
     pub(super) heartbeat: Duration,
-    /// If it is one of several independent masters: how long it does not count after a restart.
+    /// Set for a node of a quorum: how long its votes are ignored after a restart.
     pub(super) member: Option<Duration>,
     pub(super) durable: bool,
-    /// It was named as a node of a cluster.
+    /// Whether the user configured the server as a node of a cluster.
     pub(super) of_cluster: bool,
     pub(super) replicas: u32,
     pub(super) replica_limit: Duration,
-    /// The longest lease, if grants are held off for it after a loss of data.
+    /// The longest lease in use, if grants are suspended after the server lost its data.
     pub(crate) quarantine: Option<Duration>,
     pub(super) allow_anonymous: bool,
     pub(super) preloaded_scripts: bool,
-    /// There if the connections are encrypted, and only then.
+    /// Set exactly when the connections are encrypted.
     #[cfg(feature = "tls")]
-    pub(super) tls: Option<Tls>,
-    /// Messages stay within their shard.
+    tls: Option<Tls>,
+    /// Whether to use sharded pub/sub (`SPUBLISH`, `SSUBSCRIBE`).
     pub(super) sharded: bool,
-    /// Each request says that it was sent here for a slot that is on its way.
+    /// Whether to send `ASKING` before each request, for a slot that is migrating to this server.
     pub(super) asking: bool,
 }
 
 impl RedisConfig {
-    /// The master of this name, wherever a majority of these sentinels, each `host` or `host:port`, says that it is. User,
-    /// password and database are those of the master.
+    /// Configures a master that is found through Redis Sentinel.
+    ///
+    /// Each sentinel is given as `host` or `host:port`. The client connects to the address that a majority of them
+    /// reports. User, password and database apply to the master.
     ///
     /// ```
     /// use lockkeeper::redis::RedisConfig;
@@ -77,23 +85,19 @@ impl RedisConfig {
     /// ```
     ///
     /// # Errors
-    /// [`UrlError::Unreadable`] for a name or a host that cannot be one, and for none or the same sentinel twice.
+    /// [`UrlError::Unreadable`] if the name or a host is invalid, the list is empty, or a sentinel is listed twice.
     pub fn sentinel<S: AsRef<str>>(master: &str, hosts: impl IntoIterator<Item = S>) -> Result<Self, UrlError> {
-        let sentinels = SentinelConfig::new(master, hosts)?;
-        Ok(Self::of_url("redis://localhost")?.behind(sentinels))
+        Ok(Self {
+            sentinels: Some(SentinelConfig::new(master, hosts)?),
+            ..Self::from_driver_url("redis://localhost")?
+        })
     }
 
-    fn behind(mut self, sentinels: SentinelConfig) -> Self {
-        self.sentinels = Some(sentinels);
-        self
-    }
-
-    /// Takes address, user, password and database from a client of the `redis` crate; its other settings are replaced
-    /// by Lockkeeper's own.
+    /// Copies address, credentials and database from the driver's settings, and replaces the rest.
     pub(crate) fn from_client_info(info: ConnectionInfo) -> Result<Self, UrlError> {
         if let ConnectionAddr::TcpTls { insecure: true, .. } = info.addr() {
             return Err(UrlError::Tls(
-                "certificates are always verified: the client must not be an insecure one",
+                "certificates are always verified: use a client without the insecure option",
             ));
         }
         if !cfg!(feature = "tls") && matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
@@ -102,18 +106,14 @@ impl RedisConfig {
         if info.redis_settings().db() < 0 {
             return Err(unreadable("Invalid database number"));
         }
-        let redis = info
-            .redis_settings()
-            .clone()
-            .set_protocol(ProtocolVersion::RESP3)
-            .set_lib_name("lockkeeper", env!("CARGO_PKG_VERSION"));
+        let redis = with_protocol(info.redis_settings().clone());
         Ok(Self {
             sentinels: None,
             #[cfg(feature = "tls")]
             tls: matches!(info.addr(), ConnectionAddr::TcpTls { .. }).then(Tls::default),
             info: info.set_redis_settings(redis).set_tcp_settings(tcp_settings()),
             client_name: "lockkeeper".to_owned(),
-            response_limit: LONGEST_RESPONSE_LIMIT,
+            response_limit: MAX_RESPONSE_LIMIT,
             connect_limit: Duration::from_secs(2),
             heartbeat: Duration::from_secs(1),
             member: None,
@@ -129,46 +129,44 @@ impl RedisConfig {
         })
     }
 
-    /// The password, instead of the URL's.
+    /// Sets the password, overriding the URL.
     #[must_use]
-    pub fn password(mut self, password: &str) -> Self {
-        let redis = self.info.redis_settings().clone().set_password(password);
-        self.info = self.info.set_redis_settings(redis);
-        self
+    pub fn password(self, password: &str) -> Self {
+        self.with_login(|login| login.set_password(password))
     }
 
-    /// The user, instead of the URL's.
+    /// Sets the user, overriding the URL.
     #[must_use]
-    pub fn user(mut self, user: &str) -> Self {
-        let redis = self.info.redis_settings().clone().set_username(user);
-        self.info = self.info.set_redis_settings(redis);
-        self
+    pub fn user(self, user: &str) -> Self {
+        self.with_login(|login| login.set_username(user))
     }
 
-    /// The database with this number, instead of the URL's.
+    /// Sets the database number, overriding the URL.
     #[must_use]
-    pub fn with_database(mut self, database: u32) -> Self {
-        let redis = self.info.redis_settings().clone().set_db(i64::from(database));
-        self.info = self.info.set_redis_settings(redis);
-        self
+    pub fn with_database(self, database: u32) -> Self {
+        self.with_login(|login| login.set_db(i64::from(database)))
     }
 
-    /// The password of the sentinels, and their user if they have one by name. Without sentinels it does nothing.
+    /// Sets the password, and optionally the user, for the sentinels.
+    ///
+    /// This has no effect on a configuration without sentinels.
     #[must_use]
     pub fn sentinel_login(mut self, user: Option<&str>, password: &str) -> Self {
         if let Some(sentinels) = &mut self.sentinels {
-            sentinels.login(user, password);
+            sentinels.set_login(user, password);
         }
         self
     }
 
-    /// How long to wait for one answer: 2 seconds unless set, which is also the longest. An acquire that arrives at the
-    /// server later than this after it was sent is refused there.
+    /// Sets how long the client waits for one reply.
+    ///
+    /// The default is 2 seconds, which is also the maximum. The server rejects an acquire request that took longer than
+    /// this to arrive.
     ///
     /// # Errors
     /// [`UrlError::Limit`] if it is shorter than a millisecond or longer than 2 seconds.
     pub fn response_limit(mut self, limit: Duration) -> Result<Self, UrlError> {
-        if limit < Duration::from_millis(1) || limit > LONGEST_RESPONSE_LIMIT {
+        if limit < Duration::from_millis(1) || limit > MAX_RESPONSE_LIMIT {
             return Err(UrlError::Limit(
                 "the response limit must be between 1 millisecond and 2 seconds",
             ));
@@ -177,7 +175,9 @@ impl RedisConfig {
         Ok(self)
     }
 
-    /// How long one attempt to connect may take, the handshake included: 2 seconds unless set.
+    /// Sets how long one connection attempt may take, including the handshake.
+    ///
+    /// The default is 2 seconds.
     ///
     /// # Errors
     /// [`UrlError::Limit`] if it is zero.
@@ -189,8 +189,9 @@ impl RedisConfig {
         Ok(self)
     }
 
-    /// How often the connection for signals is probed while somebody waits, and how long its answer may take: 1 second
-    /// unless set.
+    /// Sets how often the client pings its pub/sub connection while callers wait.
+    ///
+    /// The reply must arrive within the same period. The default is 1 second.
     ///
     /// # Errors
     /// [`UrlError::Limit`] if it is shorter than 10 milliseconds.
@@ -202,36 +203,41 @@ impl RedisConfig {
         Ok(self)
     }
 
-    /// Whether this server keeps every write through a crash (`appendonly yes` with `appendfsync always`): then, as one of
-    /// several independent masters, it counts again right after a restart. Elsewhere it changes nothing.
+    /// Declares that the server loses no write in a crash.
+    ///
+    /// This requires `appendonly yes` with `appendfsync always`. A durable node of a quorum counts again immediately
+    /// after a restart. The setting has no effect outside a quorum.
     #[must_use]
     pub const fn durable(mut self, durable: bool) -> Self {
         self.durable = durable;
         self
     }
 
-    /// The same as one of several independent masters.
+    /// Marks the server as a node of a quorum.
     pub(in crate::engine) const fn into_member(mut self, quarantine: Duration) -> Self {
         self.member = Some(quarantine);
-        // A quorum has its own.
+        // The quorum engine enforces the quarantine itself, by the uptime of each node.
         self.quarantine = None;
         self
     }
 
-    /// Whether the server alone decides who is granted something, so that it can also pass it on.
+    /// Whether remote hand-off is possible, which requires that the server alone decides on a grant.
     pub(in crate::engine) const fn hands_off(&self) -> bool {
         self.replicas == 0 && self.quarantine.is_none() && self.member.is_none()
     }
 
-    /// How many replicas must confirm a grant, and each of its renewals, for it to count: none unless set. See
-    /// [`KeeperBuilder::replicas`](crate::KeeperBuilder::replicas).
+    /// Sets how many replicas must confirm each grant and renewal.
+    ///
+    /// The default is none. See [`KeeperBuilder::replicas`](crate::KeeperBuilder::replicas).
     #[must_use]
     pub fn replicas(mut self, count: u32) -> Self {
         self.replicas = count;
         self
     }
 
-    /// How long to wait for the replicas: 1 second unless set, and never longer than for the answer itself.
+    /// Sets how long to wait for replicas to confirm.
+    ///
+    /// The default is 1 second. The wait never exceeds the response limit.
     ///
     /// # Errors
     /// [`UrlError::Limit`] if it is shorter than a millisecond.
@@ -243,8 +249,9 @@ impl RedisConfig {
         Ok(self)
     }
 
-    /// Holds new grants off for the longest lease after the server lost its data or was replaced: off unless set. See
-    /// [`KeeperBuilder::quarantine`](crate::KeeperBuilder::quarantine).
+    /// Suspends grants for `longest_lease` after a data loss or a failover.
+    ///
+    /// This is off by default. See [`KeeperBuilder::quarantine`](crate::KeeperBuilder::quarantine).
     ///
     /// # Errors
     /// [`UrlError::Limit`] if it is shorter than a millisecond.
@@ -256,43 +263,32 @@ impl RedisConfig {
         Ok(self)
     }
 
-    /// The name under which the server lists the connections: `lockkeeper` unless set. Spaces and control characters
-    /// are replaced, since the server takes none.
+    /// Sets the connection name that `CLIENT LIST` shows.
+    ///
+    /// The default is `lockkeeper`. Spaces, control characters and non-ASCII characters become `_`, because the server
+    /// rejects them.
     #[must_use]
     pub fn client_name(mut self, name: &str) -> Self {
-        self.client_name = name
-            .chars()
-            .map(|character| if character.is_ascii_graphic() { character } else { '_' })
-            .collect();
+        self.client_name = name.replace(|character: char| !character.is_ascii_graphic(), "_");
         self
     }
 
-    /// The same for another server of the same deployment.
+    /// Returns the configuration for another server of the same deployment.
     pub(super) fn at(&self, host: &str, port: u16) -> Self {
         let mut config = self.clone();
         config.sentinels = None;
-        let address = match config.info.addr() {
-            ConnectionAddr::TcpTls {
-                insecure, tls_params, ..
-            } => ConnectionAddr::TcpTls {
-                host: host.to_owned(),
-                port,
-                insecure: *insecure,
-                tls_params: tls_params.clone(),
-            },
-            _ => ConnectionAddr::Tcp(host.to_owned(), port),
-        };
-        config.info = config.info.set_addr(address);
+        config.info = with_host(config.info, host, port);
         config
     }
 
-    /// The same with another user, password and database.
-    pub(super) fn speaking_as(mut self, redis: RedisConnectionInfo) -> Self {
-        self.info = self.info.set_redis_settings(redis);
+    /// Changes user, password or database.
+    pub(super) fn with_login(mut self, change: impl FnOnce(RedisConnectionInfo) -> RedisConnectionInfo) -> Self {
+        let login = change(self.info.redis_settings().clone());
+        self.info = self.info.set_redis_settings(login);
         self
     }
 
-    /// Host and port, if it is reached by the network.
+    /// Returns host and port, or `None` for a Unix socket.
     pub(super) fn host_and_port(&self) -> Option<(&str, u16)> {
         match self.info.addr() {
             ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } => Some((host, *port)),
@@ -300,7 +296,7 @@ impl RedisConfig {
         }
     }
 
-    /// Whether it matters that it restarted.
+    /// Whether the client must detect restarts of this server.
     pub(super) const fn learns_uptime(&self) -> bool {
         self.member.is_some() && !self.durable
     }
@@ -309,43 +305,16 @@ impl RedisConfig {
         self.sentinels.is_some()
     }
 
-    /// User and password.
-    #[cfg(test)]
-    pub(in crate::engine) fn login(&self) -> (Option<String>, Option<String>) {
-        let settings = self.info.redis_settings();
-        let text = |part: Option<&str>| part.map(str::to_owned);
-        (text(settings.username()), text(settings.password()))
-    }
-
-    pub(super) fn name_on_server(&self) -> &str {
-        &self.client_name
-    }
-
-    pub(super) fn connection_info(&self) -> &ConnectionInfo {
-        &self.info
-    }
-
     pub(super) fn sentinels(&self) -> Option<&SentinelConfig> {
         self.sentinels.as_ref()
     }
 
-    /// Host and port, the path of the socket, or the master's name with its sentinels.
+    /// The address for messages: host and port, socket path, or master name and sentinels.
     pub(crate) fn server(&self) -> String {
-        match &self.sentinels {
-            Some(sentinels) => sentinels.described(),
-            None => match self.host_and_port() {
-                Some((host, port)) if host.contains(':') => format!("[{host}]:{port}"),
-                _ => self.info.addr().to_string(),
-            },
-        }
-    }
-
-    /// The path of the socket, if it is one.
-    #[cfg(test)]
-    fn socket(&self) -> Option<&std::path::PathBuf> {
-        match self.info.addr() {
-            ConnectionAddr::Unix(path) => Some(path),
-            _ => None,
+        match (&self.sentinels, self.host_and_port()) {
+            (Some(sentinels), _) => sentinels.to_string(),
+            (None, Some((host, port))) if host.contains(':') => format!("[{host}]:{port}"),
+            (None, _) => self.info.addr().to_string(),
         }
     }
 
@@ -363,7 +332,27 @@ impl fmt::Debug for RedisConfig {
     }
 }
 
-/// The driver's defaults leave a silent peer undetected for minutes and small requests waiting for company.
+fn unreadable(message: &str) -> UrlError {
+    UrlError::Unreadable(message.to_owned())
+}
+
+/// Selects RESP3 and sets the library name that `CLIENT LIST` shows.
+fn with_protocol(login: RedisConnectionInfo) -> RedisConnectionInfo {
+    let login = login.set_protocol(ProtocolVersion::RESP3);
+    login.set_lib_name("lockkeeper", env!("CARGO_PKG_VERSION"))
+}
+
+/// Replaces host and port, and keeps the TLS settings.
+fn with_host(info: ConnectionInfo, new_host: &str, new_port: u16) -> ConnectionInfo {
+    let mut address = info.addr().clone();
+    match &mut address {
+        ConnectionAddr::TcpTls { host, port, .. } => (*host, *port) = (new_host.to_owned(), new_port),
+        plain => *plain = ConnectionAddr::Tcp(new_host.to_owned(), new_port),
+    }
+    info.set_addr(address)
+}
+
+/// Enables keepalive and `TCP_NODELAY`. The driver's defaults miss a dead peer for minutes and delay small requests.
 fn tcp_settings() -> TcpSettings {
     let keepalive = TcpKeepalive::new()
         .with_time(Duration::from_secs(1))

@@ -1,28 +1,21 @@
+//! Keeps credentials out of error messages.
+
 use super::RedisConfig;
 
 impl RedisConfig {
-    /// A text of the server's or the driver's, without the password and the user.
-    pub(in crate::engine::redis) fn scrub(&self, text: &str) -> String {
-        let redis = self.info.redis_settings();
-        let clean = without(text.to_owned(), redis.username(), redis.password());
-        match &self.sentinels {
-            Some(sentinels) => {
-                let (user, password) = sentinels.secrets();
-                without(clean, user, password)
+    /// Removes users and passwords from a message of the server or the driver.
+    pub(crate) fn scrub(&self, message: &str) -> String {
+        let mut clean = message.to_owned();
+        let of_sentinels = self.sentinels().map(|sentinels| &sentinels.login);
+        for login in std::iter::once(self.info.redis_settings()).chain(of_sentinels) {
+            if let Some(password) = login.password().filter(|password| !password.is_empty()) {
+                clean = clean.replace(password, "<password>");
             }
-            None => clean,
+            if let Some(user) = login.username().filter(|user| !matches!(*user, "" | "default")) {
+                clean = replace_word(&clean, user, "<user>");
+            }
         }
-    }
-}
-
-fn without(text: String, user: Option<&str>, password: Option<&str>) -> String {
-    let clean = match password {
-        Some(password) if !password.is_empty() => text.replace(password, "<password>"),
-        _ => text,
-    };
-    match user {
-        Some(user) if !user.is_empty() && user != "default" => replace_word(&clean, user, "<user>"),
-        _ => clean,
+        clean
     }
 }
 
@@ -30,8 +23,7 @@ fn replace_word(text: &str, word: &str, with: &str) -> String {
     let is_part = |character: char| character.is_alphanumeric() || character == '_';
     let mut clean = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(at) = rest.find(word) {
-        let (before, after) = (&rest[..at], &rest[at + word.len()..]);
+    while let Some((before, after)) = rest.split_once(word) {
         clean.push_str(before);
         let inside = before.ends_with(is_part) || after.starts_with(is_part);
         clean.push_str(if inside { word } else { with });

@@ -1,18 +1,29 @@
+//! Tests of URL parsing and of the limits of each setting.
+
 use std::path::PathBuf;
 
 use super::*;
 
+impl RedisConfig {
+    /// Returns user and password.
+    pub(in crate::engine) fn login(&self) -> (Option<String>, Option<String>) {
+        let settings = self.info.redis_settings();
+        let owned = |part: Option<&str>| part.map(str::to_owned);
+        (owned(settings.username()), owned(settings.password()))
+    }
+}
+
 #[test]
 fn a_url_is_read_in_full() {
     let config = RedisConfig::from_url("redis://al%69ce:p%40ss%2Fw@[::1]:7000/3").unwrap();
-    let redis = config.connection_info().redis_settings();
+    let redis = config.info.redis_settings();
     assert_eq!(
         (redis.username(), redis.password(), redis.db()),
         (Some("alice"), Some("p@ss/w"), 3)
     );
     assert_eq!(redis.protocol(), ProtocolVersion::RESP3);
     assert_eq!(config.server(), "[::1]:7000");
-    assert!(config.connection_info().tcp_settings().nodelay());
+    assert!(config.info.tcp_settings().nodelay());
 }
 
 #[test]
@@ -22,23 +33,20 @@ fn sockets_are_read_in_both_spellings() {
         "redis+unix:///tmp/r.sock?db=2&pass=s%2Bt",
     ] {
         let config = RedisConfig::from_url(url).unwrap();
-        assert_eq!(config.socket(), Some(&PathBuf::from("/tmp/r.sock")));
+        assert_eq!(config.info.addr(), &ConnectionAddr::Unix(PathBuf::from("/tmp/r.sock")));
         assert_eq!(config.database(), 2);
-        assert_eq!(config.connection_info().redis_settings().password(), Some("s+t"));
+        assert_eq!(config.info.redis_settings().password(), Some("s+t"));
     }
 }
 
 #[test]
 fn resp3_is_forced() {
     let config = RedisConfig::from_url("redis://localhost/?protocol=resp2").unwrap();
-    assert_eq!(
-        config.connection_info().redis_settings().protocol(),
-        ProtocolVersion::RESP3
-    );
+    assert_eq!(config.info.redis_settings().protocol(), ProtocolVersion::RESP3);
 }
 
 #[test]
-fn other_schemes_are_told_by_name() {
+fn other_schemes_are_rejected_by_name() {
     for scheme in ["http", "redis+cluster"] {
         assert_eq!(
             RedisConfig::from_url(&format!("{scheme}://user:secret@host")).unwrap_err(),
@@ -74,7 +82,7 @@ fn no_error_and_no_debug_text_shows_user_or_password() {
 }
 
 #[test]
-fn texts_are_scrubbed() {
+fn credentials_are_removed_from_messages() {
     let config = RedisConfig::from_url("redis://bob:hunter2@host").unwrap();
     assert_eq!(
         config.scrub("unknown command 'AUTH' 'bob' 'hunter2xhunter2', not bobby or abob: User bob"),
@@ -83,7 +91,7 @@ fn texts_are_scrubbed() {
 }
 
 #[test]
-fn limits_that_make_no_sense_are_refused() {
+fn limits_out_of_range_are_rejected() {
     let config = || RedisConfig::from_url("redis://host").unwrap();
     assert!(config().response_limit(Duration::ZERO).is_err());
     assert!(config().response_limit(Duration::from_millis(2001)).is_err());
@@ -104,8 +112,8 @@ fn limits_that_make_no_sense_are_refused() {
             format!("redis+sentinel://one,two/m?{wrong}"),
             format!("redis+cluster://one,two?{wrong}"),
         ] {
-            let told = RedisConfig::all_from_url(&url);
-            assert!(matches!(told, Err(UrlError::Limit(_))), "{url}: {told:?}");
+            let result = RedisConfig::all_from_url(&url);
+            assert!(matches!(result, Err(UrlError::Limit(_))), "{url}: {result:?}");
         }
     }
 }
@@ -132,8 +140,8 @@ fn every_scheme_has_its_deployment_in_any_spelling() {
         "redis+unix+quorum://one,two,three",
         "cluster://one",
     ] {
-        let told = RedisConfig::all_from_url(url);
-        assert!(matches!(told, Err(UrlError::Scheme(_))), "{url}: {told:?}");
+        let result = RedisConfig::all_from_url(url);
+        assert!(matches!(result, Err(UrlError::Scheme(_))), "{url}: {result:?}");
     }
 }
 
@@ -154,7 +162,7 @@ fn replicas_are_read_from_every_kind_of_url() {
 }
 
 #[test]
-fn sentinels_keep_their_secrets_too() {
+fn sentinel_credentials_are_removed_from_messages() {
     let config =
         RedisConfig::from_url("redis+sentinel://bob:hunter2@one/m?sentinel_user=eve&sentinel_password=canary").unwrap();
     assert_eq!(config.server(), "m of one:26379");
@@ -170,7 +178,7 @@ fn a_client_name_has_no_spaces() {
         RedisConfig::from_url("redis://host")
             .unwrap()
             .client_name("my job\n")
-            .name_on_server(),
+            .client_name,
         "my_job_"
     );
 }

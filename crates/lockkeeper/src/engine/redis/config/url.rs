@@ -1,48 +1,56 @@
+//! Parses URLs.
+//!
+//! The driver parses only URLs of a single server. This module reduces every other form to such URLs.
+
 use redis::IntoConnectionInfo;
 
-use super::super::parameters::Parameters;
-use super::super::sentinel::SentinelConfig;
-use super::{QuorumConfig, RedisConfig};
+use super::parameters::UrlParameters;
+use super::{QuorumConfig, RedisConfig, SentinelConfig, unreadable};
 use crate::error::UrlError;
 
 impl RedisConfig {
-    /// Reads `redis://user:password@host:port/database`, `unix:///path?db=1&user=..&pass=..` (`redis+unix` is the
-    /// same), or `redis+sentinel://user:password@host1:26379,host2,host3/master-name/database`. Everything but hosts and the
-    /// master's name is optional; user and password, those of the master, are percent-decoded. `rediss` is `redis` over TLS, by
-    /// the cargo feature `tls`.
+    /// Parses the URL of one server, or of a master behind sentinels.
     ///
-    /// Behind a `?` there can be, joined by `&`:
+    /// - `redis://user:password@host:port/database`
+    /// - `unix:///path?db=1&user=..&pass=..`, also written `redis+unix`
+    /// - `redis+sentinel://user:password@host1:26379,host2,host3/master-name/database`
+    ///
+    /// Only the hosts and the master's name are required. User and password are percent-decoded, and apply to the
+    /// master rather than its sentinels. `rediss` is `redis` over TLS and needs the cargo feature `tls`.
+    ///
+    /// The query string accepts these parameters:
     ///
     /// | parameter | meaning |
     /// |---|---|
-    /// | `response-limit=TIME` | how long to wait for [one answer](Self::response_limit): 2 seconds unless given, and at most |
-    /// | `connect-limit=TIME` | how long [one attempt to connect](Self::connect_limit) may take: 2 seconds unless given |
-    /// | `heartbeat=TIME` | how often the connection for signals is [probed](Self::heartbeat): every second unless given |
-    /// | `client-name=NAME` | the [name](Self::client_name) under which the server lists the connections |
+    /// | `response-limit=TIME` | time limit for [one reply](Self::response_limit); default and maximum 2 seconds |
+    /// | `connect-limit=TIME` | time limit for [one connection attempt](Self::connect_limit); default 2 seconds |
+    /// | `heartbeat=TIME` | [ping interval](Self::heartbeat) of the pub/sub connection; default 1 second |
+    /// | `client-name=NAME` | the [connection name](Self::client_name) in `CLIENT LIST` |
     /// | `replicas=N` | how many replicas must [confirm](crate::KeeperBuilder::replicas) a grant |
-    /// | `replica-limit=TIME` | how long to [wait for the replicas](Self::replica_limit): a second unless given |
-    /// | `quarantine=TIME` | the longest lease, for which grants are [held off](Self::quarantine) after a loss of data |
-    /// | `durable=true` | as one of several independent masters, it [keeps every write](Self::durable) |
+    /// | `replica-limit=TIME` | how long to [wait for the replicas](Self::replica_limit); default 1 second |
+    /// | `quarantine=TIME` | the longest lease: grants are [suspended](Self::quarantine) this long after a data loss |
+    /// | `durable=true` | this node of a quorum [loses no write](Self::durable) in a crash |
     /// | `sentinel_user=NAME`, `sentinel_password=PASSWORD` | the credentials for the sentinels |
-    /// | `tls-ca=FILE` | whom to trust, instead of the system's authorities |
-    /// | `tls-cert=FILE`, `tls-key=FILE` | the certificate that is shown to the server, and its key |
-    /// | `tls-server-name=NAME` | the name in the server's certificate, if it is not the host |
-    /// | `allow-anonymous=true` | a server on another machine may be used [without credentials](Self::allow_anonymous) |
-    /// | `scripts=preloaded` | scripts are [loaded by an administrator](Self::preloaded_scripts) |
+    /// | `tls-ca=FILE` | the certificate authorities to trust instead of the system's |
+    /// | `tls-cert=FILE`, `tls-key=FILE` | the client certificate and its key |
+    /// | `tls-server-name=NAME` | the name in the server's certificate, if it differs from the host |
+    /// | `allow-anonymous=true` | allows a remote server [without credentials](Self::allow_anonymous) |
+    /// | `scripts=preloaded` | [an administrator loads](Self::preloaded_scripts) the scripts |
     ///
-    /// A `TIME` is a number with its unit, as in `250ms`, `2s`, `5m` or `1h`. What the [builder](crate::KeeperBuilder) says goes before
-    /// what the URL says.
+    /// A `TIME` is a number with a unit, as in `250ms`, `2s`, `5m` or `1h`. Settings of the
+    /// [builder](crate::KeeperBuilder) override the URL.
     ///
     /// # Errors
-    /// [`UrlError::Scheme`] for a scheme that is not supported, [`UrlError::WithoutTls`] for `rediss` without the feature,
-    /// [`UrlError::Tls`] for TLS parameters on other schemes, [`UrlError::Parameter`] for a parameter that is not known, is given
-    /// twice or has no such value, [`UrlError::Limit`] for a time that is too short or too long, and [`UrlError::Unreadable`] for a
-    /// text that is no such URL. The error's text holds no part of the user or the password.
+    /// - [`UrlError::Scheme`] for an unsupported scheme.
+    /// - [`UrlError::WithoutTls`] for `rediss` without the feature.
+    /// - [`UrlError::Tls`] for TLS parameters with another scheme.
+    /// - [`UrlError::Parameter`] for a parameter that is unknown, repeated or has an invalid value.
+    /// - [`UrlError::Limit`] for a time that is out of range.
+    /// - [`UrlError::Unreadable`] for a malformed URL.
+    ///
+    /// The error message never contains any part of the user or the password.
     pub fn from_url(url: &str) -> Result<Self, UrlError> {
-        let scheme = match url.split_once("://") {
-            Some((scheme, _)) if is_scheme(scheme) => scheme.to_ascii_lowercase(),
-            _ => return Err(unreadable("it is no URL; the form is redis://host:port")),
-        };
+        let scheme = scheme_of(url).ok_or_else(|| unreadable("not a URL; the form is redis://host:port"))?;
         let (scheme, has_sentinels) = match scheme.strip_suffix("+sentinel") {
             Some(scheme) => (scheme, true),
             None => (&*scheme, false),
@@ -54,24 +62,34 @@ impl RedisConfig {
             "rediss" | "valkeys" => return Err(UrlError::WithoutTls),
             _ => return Err(UrlError::Scheme(scheme.to_owned())),
         }
-        let (url, said) = Parameters::split(url)?;
+        let (url, parameters) = UrlParameters::split(url)?;
         if !has_sentinels {
-            return Self::of_url(&url)?.with(said);
+            return parameters.apply(Self::from_driver_url(&url)?);
         }
-        let (sentinels, url) = SentinelConfig::from_url(scheme, &url)?;
-        Self::of_url(&url)?.behind(sentinels).with(said)
+        let form = || unreadable("the form is redis+sentinel://host1:26379,host2,host3/master-name/database");
+        let (credentials, hosts, path) = split_at_hosts(&url);
+        let path = path.strip_prefix('/').ok_or_else(form)?;
+        let (master, database) = path.split_once('/').unwrap_or((path, ""));
+        parameters.apply(Self {
+            sentinels: Some(SentinelConfig::new(master, hosts.split(','))?),
+            // The host is a placeholder for the address that the sentinels will report.
+            ..Self::from_driver_url(&format!("{scheme}://{credentials}localhost/{database}"))?
+        })
     }
 
-    pub(super) fn of_url(url: &str) -> Result<Self, UrlError> {
+    /// Parses a URL that has one host and none of Lockkeeper's parameters.
+    pub(super) fn from_driver_url(url: &str) -> Result<Self, UrlError> {
         let info = url.into_connection_info().map_err(|error| {
-            // The first part is a fixed text of the driver's; what follows may quote the URL.
+            // Only the first part of the driver's message is fixed. The rest may quote the URL.
             let text = error.to_string();
             unreadable(text.split(" - ").next().unwrap_or_default())
         })?;
         Self::from_client_info(info)
     }
 
-    /// One for each server that a URL names: several for `redis+cluster` and `quorum`, else one.
+    /// Parses any supported URL into one configuration for each server.
+    ///
+    /// `redis+cluster` and `quorum` URLs give several configurations. All others give one.
     ///
     /// # Errors
     /// Those of [`from_url`](Self::from_url).
@@ -83,8 +101,9 @@ impl RedisConfig {
         }
     }
 
-    /// Reads `redis+cluster://user:password@host:port,host:port`, of which any may be down: one that answers tells of all
-    /// the others. `rediss+cluster` is the same over TLS.
+    /// Parses `redis+cluster://user:password@host:port,host:port`, or `rediss+cluster` for TLS.
+    ///
+    /// One reachable host is enough, because it reports all the others.
     ///
     /// # Errors
     /// Those of [`from_url`](Self::from_url), and [`UrlError::Limit`] for a database other than 0 or a quarantine.
@@ -95,7 +114,7 @@ impl RedisConfig {
         Ok(configs)
     }
 
-    /// Whether a cluster can do what is asked for.
+    /// Rejects settings that a cluster does not support.
     pub(crate) fn check_for_cluster(&self) -> Result<(), UrlError> {
         if self.database() != 0 {
             return Err(UrlError::Limit("a cluster has one database, number 0"));
@@ -108,48 +127,45 @@ impl RedisConfig {
         Ok(())
     }
 
-    /// One for each host of a URL that names several, with everything else in common.
+    /// Parses a URL with several hosts into one configuration for each.
     pub(in crate::engine) fn from_url_with_hosts(url: &str) -> Result<Vec<Self>, UrlError> {
-        let no_hosts = || unreadable("it names no hosts; the form is scheme://host:port,host:port");
-        let (whole, rest) = url.split_once("://").ok_or_else(no_hosts)?;
+        let no_hosts = || unreadable("a host is missing; the form is scheme://host:port,host:port");
+        let (whole, _) = url.split_once("://").ok_or_else(no_hosts)?;
         let (scheme, _) = whole.rsplit_once('+').unwrap_or(("redis", whole));
-        // What is left must name servers that are reached by the network, one by one.
+        // Each host must be a single TCP server, so sockets and sentinels are excluded.
         if scheme.contains('+') || scheme.eq_ignore_ascii_case("unix") {
             return Err(UrlError::Scheme(whole.to_owned()));
         }
-        let (authority, path) = match rest.find(['/', '?']) {
-            Some(end) => rest.split_at(end),
-            None => (rest, ""),
-        };
-        let (credentials, hosts) = match authority.rsplit_once('@') {
-            Some((credentials, hosts)) => (format!("{credentials}@"), hosts),
-            None => (String::new(), authority),
-        };
+        let (credentials, hosts, path) = split_at_hosts(url);
         if hosts.split(',').any(str::is_empty) {
             return Err(no_hosts());
         }
-        let own = authority.split(',').map(|host| host.matches('@').count());
-        let have_own = own.clone().sum::<usize>() > 1 && own.max() == Some(1);
+        // In `a:1@one,b:2@two` each host has its own credentials. In `a:1,2@one,two` the password has a comma.
+        let authority = format!("{credentials}{hosts}");
+        let at_signs = |part: &str| part.matches('@').count();
+        let have_own = at_signs(&authority) > 1 && authority.split(',').all(|host| at_signs(host) <= 1);
         let (credentials, hosts) = if have_own {
-            (String::new(), authority)
+            ("", &*authority)
         } else {
             (credentials, hosts)
         };
-        hosts
-            .split(',')
-            .map(|host| Self::from_url(&format!("{scheme}://{credentials}{host}{path}")))
-            .collect()
+        let parse = |host| Self::from_url(&format!("{scheme}://{credentials}{host}{path}"));
+        hosts.split(',').map(parse).collect()
     }
 }
 
-pub(super) fn unreadable(text: &str) -> UrlError {
-    UrlError::Unreadable(text.to_owned())
+/// Returns the credentials with their `@`, the list of hosts, and everything after it.
+fn split_at_hosts(url: &str) -> (&str, &str, &str) {
+    let (_, rest) = url.split_once("://").unwrap_or_default();
+    let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    let (credentials, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
+    (credentials, hosts, path)
 }
 
-/// How the servers are deployed that a URL names, by its scheme.
+/// The kind of deployment that the scheme of a URL selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Deployment {
-    /// One server, or the master that sentinels name.
+    /// One server, or a master behind sentinels.
     One,
     Cluster,
     Quorum,
@@ -157,21 +173,18 @@ pub(crate) enum Deployment {
 
 impl Deployment {
     pub(crate) fn of(url: &str) -> Self {
-        let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);
-        // What comes before "://" in a mistyped URL could be anything.
-        let scheme = Some(scheme).filter(|scheme| is_scheme(scheme)).unwrap_or_default();
-        let is = |last: &str, name| last.eq_ignore_ascii_case(name);
-        match scheme.rsplit_once('+') {
-            Some((_, last)) if is(last, "cluster") => Self::Cluster,
-            Some((_, last)) if is(last, "quorum") => Self::Quorum,
-            None if is(scheme, "quorum") => Self::Quorum,
+        match scheme_of(url) {
+            Some(scheme) if scheme.ends_with("+cluster") => Self::Cluster,
+            Some(scheme) if scheme.ends_with("+quorum") || scheme == "quorum" => Self::Quorum,
             _ => Self::One,
         }
     }
 }
 
-/// Whether a text may be shown as a scheme: what comes before "://" in a mistyped URL could be anything.
-fn is_scheme(text: &str) -> bool {
-    let letters = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
-    text.len() <= 24 && text.starts_with(|first: char| first.is_ascii_alphabetic()) && text.bytes().all(letters)
+/// Returns the scheme in lower case, if it is valid. In a mistyped URL the part before `://` could be a password.
+fn scheme_of(url: &str) -> Option<String> {
+    let (scheme, _) = url.split_once("://")?;
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
+    let starts_with_letter = scheme.starts_with(|first: char| first.is_ascii_alphabetic());
+    (scheme.len() <= 24 && starts_with_letter && scheme.bytes().all(is_allowed)).then(|| scheme.to_ascii_lowercase())
 }

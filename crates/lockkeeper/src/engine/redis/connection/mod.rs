@@ -1,374 +1,204 @@
-//! One connection, from its making to its end.
+//! One open connection: sends commands and runs scripts.
+//!
+//! [`handshake`] opens it, [`offset`] estimates the server's clock, and [`quarantine`] detects data loss. A script call
+//! is the hot path. The other futures are boxed, so that they are compiled once and do not enlarge their callers.
 
-mod evaluation;
+mod handshake;
+mod offset;
+pub(super) mod quarantine;
 
-pub(super) use self::evaluation::Then;
-
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
-use redis::{Cmd, PushInfo, PushKind, Value};
-use tokio::time::{Instant, timeout, timeout_at};
+use redis::{Cmd, Pipeline, RedisResult, Value};
+use tokio::time::{Instant, timeout_at};
 
-use super::config::RedisConfig;
+use self::offset::ServerOffset;
+use self::quarantine::Quarantine;
 use super::endpoint::Endpoint;
-use super::offset::ServerOffset;
-use super::quarantine::Quarantine;
-#[cfg(feature = "tls")]
-use super::refusal::not_tls;
-use super::refusal::{broken, is_replica, no_master, no_server, not_connected, server_refused, too_old};
-use super::reply::{is_master, not_understood, time_reply};
+use super::refusal::{broken, is_replica, server_refused};
+use super::reply::not_understood;
 use super::server::Server;
-use super::version::{check, is_sentinel};
+use crate::engine::script::Script;
 use crate::engine::{Cause, StepError};
-use crate::error::Effect;
+use crate::error::Refusal;
 
-/// The id of the next connection of this process.
-static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+/// How often one call loads a missing script before it falls back to `EVAL`.
+const MAX_SCRIPT_LOADS: u32 = 3;
 
-/// One connection that was made, with what is known of the server behind it. It is used until it is over, and then
-/// replaced by its link.
+const MASTER_CHANGED: &str = "the master has moved";
+
+/// Builds the commands that are pipelined after a script. It is called for each try, as they may contain a timeout.
+pub(super) type FollowUps<'a> = dyn Fn() -> Vec<Cmd> + Send + Sync + 'a;
+
+/// The reply to a command, and the replies to its follow-ups. The latter may be error values.
+type RepliesResult = Result<(Value, Vec<Value>), StepError>;
+
+type ReplyFuture<'a, T> = BoxFuture<'a, Result<T, StepError>>;
+
+/// An open connection to a server. It does not reconnect.
 pub(super) struct Connection {
-    id: u64,
-    server: Arc<Server>,
-    endpoint: Arc<Endpoint>,
-    quarantine: Option<Quarantine>,
+    /// Unique within this process.
+    pub(super) id: u64,
+    pub(super) server: Arc<Server>,
+    pub(super) endpoint: Arc<Endpoint>,
+    pub(super) offset: ServerOffset,
+    pub(super) quarantine: Option<Quarantine>,
     driver: MultiplexedConnection,
-    offset: ServerOffset,
     closed: Arc<AtomicBool>,
     replies: AtomicU64,
 }
 
-/// Why a request has no good answer.
-#[derive(Debug)]
-pub(super) struct Failure {
-    pub(super) error: StepError,
-    /// Whether the request can do nothing more: it was answered, or never sent.
-    pub(super) settled: bool,
-}
-
 impl Connection {
-    /// Connects within the connect limit, on the runtime that it is called in. `on_push` must not block.
-    pub(super) async fn open(server: &Arc<Server>) -> Result<Self, StepError> {
-        Self::open_with_pushes(server, |_| {}).await
-    }
-
-    pub(super) async fn open_with_pushes(
-        server: &Arc<Server>,
-        on_push: impl Fn(PushInfo) + Send + Sync + 'static,
-    ) -> Result<Self, StepError> {
-        let limit = server.config.connect_limit;
-        let too_slow = || StepError::none(Cause::Unreachable(format!("no connection within {limit:?}")));
-        let opening = async {
-            let endpoint = server.endpoint().await?;
-            tokio::select! {
-                biased;
-                () = endpoint.ended() => Err(StepError::none(moved())),
-                error = spoken_to_in_plain_text(&endpoint, limit / 2) => Err(error),
-                outcome = Self::open_at(server, &endpoint, on_push) => {
-                    let mut connection = outcome?;
-                    if let Some(longest) = server.config.quarantine {
-                        let looking = Quarantine::look(&connection, longest, Instant::now() + limit);
-                        connection.quarantine = Some(looking.await?);
-                    }
-                    Ok(connection)
-                }
-            }
-        };
-        timeout(limit, opening).await.unwrap_or_else(|_| Err(too_slow()))
-    }
-
-    async fn open_at(
-        server: &Arc<Server>,
-        endpoint: &Arc<Endpoint>,
-        on_push: impl Fn(PushInfo) + Send + Sync + 'static,
-    ) -> Result<Self, StepError> {
-        let closed = Arc::new(AtomicBool::new(false));
-        let closing = SetOnDrop(Arc::clone(&closed));
-        let client = endpoint
-            .config
-            .client()
-            .map_err(|error| StepError::none(Cause::Unreachable(error.to_string())))?;
-        let config = endpoint
-            .config
-            .connection_config()
-            .set_push_sender(move |push: PushInfo| {
-                if push.kind == PushKind::Disconnection {
-                    closing.0.store(true, Ordering::Release);
-                }
-                on_push(push);
-                Ok::<(), ()>(())
-            });
-        let mut driver = client
-            .get_multiplexed_async_connection_with_config(&config)
-            .await
-            .map_err(|error| not_connected(&server.config, &error))?;
-        // From here on the closure belongs to the driver's task alone, and ends with it.
-        drop(config);
-
-        let mut handshake = redis::pipe();
-        handshake.cmd("HELLO").arg(3);
-        handshake
-            .cmd("CLIENT")
-            .arg("SETNAME")
-            .arg(server.config.name_on_server());
-        handshake.cmd("TIME");
-        if endpoint.must_be_master {
-            handshake.cmd("ROLE");
-        }
-        server.count_request();
-        let sent = server.now();
-        let replies = driver
-            .send_packed_commands(&handshake, 0, handshake.len())
-            .await
-            .map_err(|error| not_connected(&server.config, &error))?;
-        let received = server.now();
-        let [hello, _name, time, role @ ..] = replies.as_slice() else {
-            return Err(StepError::none(Cause::Unreachable(
-                "the handshake was not understood".to_owned(),
-            )));
-        };
-        if is_sentinel(hello) {
-            return Err(StepError::none(no_server()));
-        }
-        for value in [hello, time].into_iter().chain(role) {
-            if let Value::ServerError(error) = value {
-                return Err(StepError {
-                    effect: Effect::None,
-                    ..server_refused(&server.config, error)
-                });
-            }
-        }
-        check(hello).map_err(|told| StepError::none(too_old(&told)))?;
-        let server_time = time_reply(time)
-            .ok_or_else(|| StepError::none(Cause::Unreachable("the server's time was not understood".to_owned())))?;
-        // A master that is on its way to be one, or was one until lately, has nothing to say.
-        if role.first().is_some_and(|role| !is_master(role)) {
-            return Err(StepError::none(no_master()));
-        }
-        server.note_reply();
-        let connection = Self {
-            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
-            server: Arc::clone(server),
-            endpoint: Arc::clone(endpoint),
-            quarantine: None,
-            driver,
-            offset: ServerOffset::new(server_time, sent, received),
-            closed,
-            replies: AtomicU64::new(0),
-        };
-        connection.learn_uptime().await?;
-        Ok(connection)
-    }
-
-    /// Asks which run of the server this is, where that matters. A refusal is kept; without an answer there is no connection.
-    async fn learn_uptime(&self) -> Result<(), StepError> {
-        if !self.server.config.learns_uptime() {
-            return Ok(());
-        }
-        let until = Instant::now() + self.server.config.connect_limit;
-        let info = match self.request(redis::cmd("INFO").arg("server"), until).await {
-            Err(failure) if !failure.settled => return Err(failure.error),
-            settled => settled.map_err(|failure| failure.error),
-        };
-        self.server.uptime.learn(&info, self.server.now());
-        Ok(())
-    }
-
-    pub(super) const fn id(&self) -> u64 {
-        self.id
-    }
-
-    /// Counts replies. The same count again means that the connection was silent in between.
+    /// Counts replies. An unchanged count means that the connection was silent.
     pub(super) fn replies(&self) -> u64 {
         self.replies.load(Ordering::Relaxed)
     }
 
-    pub(super) fn server(&self) -> &Arc<Server> {
-        &self.server
+    /// Whether the connection broke, lost its runtime, or leads to a former master.
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire) || self.endpoint.is_retired()
     }
 
-    /// The server that it leads to, which sentinels may have named.
-    pub(super) fn endpoint_config(&self) -> &RedisConfig {
-        &self.endpoint.config
-    }
-
-    pub(super) fn offset(&self) -> &ServerOffset {
-        &self.offset
-    }
-
-    /// Whether it is broken, its runtime ended, or the state is kept elsewhere by now.
-    pub(super) fn is_over(&self) -> bool {
-        self.closed.load(Ordering::Acquire) || self.endpoint.is_over()
-    }
-
-    pub(super) fn quarantine(&self) -> Option<&Quarantine> {
-        self.quarantine.as_ref()
-    }
-
-    /// Uses it no more: the next connection begins anew.
-    pub(super) fn give_up(&self) {
+    /// Marks the connection as closed, so that its owner replaces it.
+    fn close(&self) {
         self.closed.store(true, Ordering::Release);
     }
 
-    /// Ends when the state is kept elsewhere.
-    pub(super) async fn moved(&self) {
-        self.endpoint.ended().await;
-    }
-
-    /// What comes of a request; nothing if the state moves away before.
-    async fn unless_moved<T>(&self, reply: impl Future<Output = T>) -> Result<T, Failure> {
-        if !self.endpoint.can_end() {
-            return Ok(reply.await);
-        }
-        tokio::select! {
-            biased;
-            () = self.endpoint.ended() => Err(Failure {
-                error: StepError::possible(moved()),
-                settled: false,
-            }),
-            reply = reply => Ok(reply),
-        }
-    }
-
-    /// The server's own error. One that says that it is a replica ends the connection: the next one may find the master.
-    fn refused(&self, error: &redis::ServerError) -> StepError {
-        let error = server_refused(&self.server.config, error);
-        if is_replica(&error.cause) {
-            self.server.note_demotion();
-            self.give_up();
-        }
-        error
-    }
-
-    /// Sends one command and waits for its reply until `until`. Dropping the future does no harm to the connection.
-    pub(super) async fn request(&self, command: &Cmd, until: Instant) -> Result<Value, Failure> {
-        within(until, self.send(command)).await
-    }
-
-    /// Sends commands together and waits for all replies until `until`; an error of the server's stands in the place of its reply.
-    pub(super) async fn request_all(&self, commands: &redis::Pipeline, until: Instant) -> Result<Vec<Value>, Failure> {
-        within(until, self.send_all(commands)).await
-    }
-
-    /// As [`request`](Self::request), without a limit.
-    async fn send(&self, command: &Cmd) -> Result<Value, Failure> {
-        if self.server.config.asking {
-            return self.send_on_the_way(command).await;
-        }
-        let mut driver = self.driver.clone();
-        self.server.count_request();
-        let reply = self.unless_moved(driver.send_packed_command(command)).await?;
-        match self.received(reply)? {
-            Value::ServerError(error) => Err(Failure {
-                error: self.refused(&error),
-                settled: true,
-            }),
-            value => Ok(value),
-        }
-    }
-
-    /// As [`send`](Self::send), for a slot that is on its way to this server.
-    async fn send_on_the_way(&self, command: &Cmd) -> Result<Value, Failure> {
-        let mut both = redis::pipe();
-        both.cmd("ASKING").add_command(command.clone());
-        let mut replies = self.send_all(&both).await?;
-        match replies.pop() {
-            Some(Value::ServerError(error)) => Err(Failure {
-                error: self.refused(&error),
-                settled: true,
-            }),
-            Some(value) => Ok(value),
-            None => Err(not_understood()),
-        }
-    }
-
-    /// As [`request_all`](Self::request_all), without a limit.
-    async fn send_all(&self, commands: &redis::Pipeline) -> Result<Vec<Value>, Failure> {
-        let mut driver = self.driver.clone();
-        self.server.count_request();
-        let replies = driver.send_packed_commands(commands, 0, commands.len());
-        let replies = self.unless_moved(replies).await?;
-        self.received(replies)
-    }
-
-    /// Notes a reply. An error of the connection ends it.
-    fn received<T>(&self, reply: redis::RedisResult<T>) -> Result<T, Failure> {
-        match reply {
-            Ok(reply) => {
-                // Two replies at once may count as one, which is enough.
-                self.replies.store(self.replies() + 1, Ordering::Relaxed);
-                self.server.note_reply();
-                Ok(reply)
+    /// Runs a script with `EVALSHA`, and loads it if it is missing. The caller enforces the time limit.
+    pub(super) async fn evaluate(&self, script: &Script, command: &Cmd, follow_ups: &FollowUps<'_>) -> RepliesResult {
+        let sharded = self.server.config.sharded;
+        let mut rewritten = sharded.then(|| script.sharded_call(command));
+        let mut misses = 0;
+        loop {
+            let command = rewritten.as_ref().unwrap_or(command);
+            match self.send(command, follow_ups()).await {
+                Err(error) if is_script_missing(&error) && misses <= MAX_SCRIPT_LOADS => misses += 1,
+                result => return result,
             }
-            Err(error) => {
-                self.give_up();
-                Err(Failure {
-                    error: broken(&self.server.config, &error),
-                    settled: false,
-                })
+            if misses <= MAX_SCRIPT_LOADS {
+                self.load(script).await?;
+            } else {
+                // The script cache is flushed again and again, so the last try carries the source.
+                rewritten = Some(script.whole_call(command, sharded));
             }
         }
     }
 
-    /// Returns once the server replies to a ping on this connection, and never if it does not.
+    /// Loads a missing script. Errors have no effect, because the script has not run.
+    fn load<'a>(&'a self, script: &'a Script) -> ReplyFuture<'a, ()> {
+        Box::pin(async move {
+            let config = &self.server.config;
+            if config.preloaded_scripts {
+                return Err(not_loaded(script, "this client is set to scripts=preloaded"));
+            }
+            tracing::debug!(script = script.name(), "loading a script");
+            let loaded = self.send(&script.load_command(config.sharded), Vec::new()).await;
+            loaded.map(drop).map_err(|error| match error.cause {
+                Cause::Refused(Refusal::Permission, detail) => not_loaded(script, &detail),
+                cause => StepError::none(cause),
+            })
+        })
+    }
+
+    /// Sends one command and waits for its reply until `until`. Dropping the future is safe for the connection.
+    pub(super) fn request<'a>(&'a self, command: &'a Cmd, until: Instant) -> ReplyFuture<'a, Value> {
+        Box::pin(async move { Ok(within(until, self.send(command, Vec::new())).await?.0) })
+    }
+
+    /// Sends a pipeline and waits for all replies until `until`. Error replies are returned as values.
+    pub(super) fn request_all<'a>(&'a self, commands: &'a Pipeline, until: Instant) -> ReplyFuture<'a, Vec<Value>> {
+        Box::pin(within(until, self.send_all(commands)))
+    }
+
+    /// Returns once the server replies to a ping, even with an error. Never returns if the connection is broken.
     pub(super) async fn ping(&self) {
         let mut driver = self.driver.clone();
-        // A refusal is a reply too.
         let reply = driver.send_packed_command(&redis::cmd("PING")).await;
-        if self.received(reply).is_err() {
+        if self.note_reply(reply).is_err() {
             std::future::pending::<()>().await;
         }
     }
+
+    /// Sends a command and its follow-ups with no other command in between.
+    async fn send(&self, command: &Cmd, follow_ups: Vec<Cmd>) -> RepliesResult {
+        let asking = self.server.config.asking;
+        let (reply, rest) = if follow_ups.is_empty() && !asking {
+            let mut driver = self.driver.clone();
+            (self.round_trip(driver.send_packed_command(command)).await?, Vec::new())
+        } else {
+            let mut pipeline = redis::pipe();
+            if asking {
+                pipeline.cmd("ASKING");
+            }
+            for next in std::iter::once(command.clone()).chain(follow_ups) {
+                pipeline.add_command(next);
+            }
+            let mut replies = self.send_all(&pipeline).await?.into_iter().skip(usize::from(asking));
+            (replies.next().ok_or_else(not_understood)?, replies.collect())
+        };
+        let Value::ServerError(error) = &reply else {
+            return Ok((reply, rest));
+        };
+        let error = server_refused(&self.server.config, error);
+        if is_replica(&error.cause) {
+            // The server was demoted. A new connection may reach the new master.
+            self.server.note_demotion();
+            self.close();
+        }
+        Err(error)
+    }
+
+    fn send_all<'a>(&'a self, commands: &'a Pipeline) -> ReplyFuture<'a, Vec<Value>> {
+        let (mut driver, count) = (self.driver.clone(), commands.len());
+        Box::pin(async move { self.round_trip(driver.send_packed_commands(commands, 0, count)).await })
+    }
+
+    /// Waits for the driver's reply, unless a failover happens first.
+    async fn round_trip<T>(&self, reply: impl Future<Output = RedisResult<T>>) -> Result<T, StepError> {
+        self.server.count_request();
+        if !self.server.config.has_sentinels() {
+            return self.note_reply(reply.await);
+        }
+        tokio::select! {
+            biased;
+            () = self.endpoint.retired() => Err(StepError::possible(Cause::Unreachable(MASTER_CHANGED.to_owned()))),
+            reply = reply => self.note_reply(reply),
+        }
+    }
+
+    /// Counts a reply, or closes the connection after an error of the driver.
+    fn note_reply<T>(&self, reply: RedisResult<T>) -> Result<T, StepError> {
+        if reply.is_ok() {
+            // Two concurrent replies may count as one. Only a change of the count matters.
+            self.replies.store(self.replies() + 1, Ordering::Relaxed);
+            self.server.note_reply();
+        } else {
+            self.close();
+        }
+        reply.map_err(|error| broken(&self.server.config, &error))
+    }
 }
 
-/// Ends the wait for a reply at `until`.
-async fn within<T>(until: Instant, reply: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+/// Stops waiting for a reply at `until`.
+async fn within<T>(until: Instant, reply: impl Future<Output = Result<T, StepError>>) -> Result<T, StepError> {
     let began = Instant::now();
-    timeout_at(until, reply).await.unwrap_or_else(|_| {
-        Err(Failure {
-            error: StepError::possible(Cause::NoReply("answer", began.elapsed())),
-            settled: false,
-        })
-    })
+    let timed_out = |_| StepError::possible(Cause::NoReply("answer", began.elapsed()));
+    timeout_at(until, reply).await.map_err(timed_out)?
 }
 
-impl fmt::Debug for Connection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Session")
-            .field("node", &self.server)
-            .field("over", &self.is_over())
-            .finish_non_exhaustive()
-    }
+fn is_script_missing(error: &StepError) -> bool {
+    matches!(error.cause, Cause::Refused(Refusal::ScriptMissing, _))
 }
 
-/// Set when the driver's task ends, however it ends: with its connection, or with its runtime.
-struct SetOnDrop(Arc<AtomicBool>);
-
-impl Drop for SetOnDrop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Release);
-    }
-}
-
-/// Ends when a port that was to speak TLS has answered in plain text, with that error.
-#[cfg(feature = "tls")]
-async fn spoken_to_in_plain_text(endpoint: &Endpoint, delay: Duration) -> StepError {
-    if endpoint.config.is_encrypted() {
-        super::tls::answers_in_plain_text(endpoint.config.connection_info(), delay).await;
-        return not_tls(&endpoint.config);
-    }
-    std::future::pending().await
-}
-
-#[cfg(not(feature = "tls"))]
-async fn spoken_to_in_plain_text(_place: &Endpoint, _delay: Duration) -> StepError {
-    std::future::pending().await
-}
-
-fn moved() -> Cause {
-    Cause::Unreachable("the master has moved".to_owned())
+/// The error for a missing script that this client is not allowed to load.
+fn not_loaded(script: &Script, why: &str) -> StepError {
+    let message = format!(
+        "the script {} is not on the server, and {why}; an administrator must run \"lockkeeper scripts load\" after \
+         each restart and failover",
+        script.name()
+    );
+    StepError::none(Cause::Refused(Refusal::ScriptMissing, message))
 }

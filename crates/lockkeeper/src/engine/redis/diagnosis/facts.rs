@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::super::config::RedisConfig;
 use super::super::connection::Connection;
-use super::super::quarantine::Quarantine;
+use super::super::connection::quarantine::Quarantine;
 use super::super::replicas::replicas;
 use super::super::reply::time_reply;
 use super::super::sentinel::SentinelSurvey;
@@ -175,7 +175,7 @@ impl Facts {
 
     async fn read_hello(&mut self, connection: &Connection) -> Result<(), StepError> {
         let hello = connection.request(&cmd("HELLO"), until()).await;
-        let hello = hello.map_err(|failure| failure.error)?;
+        let hello = hello?;
         let hello: BTreeMap<String, Value> = redis::from_redis_value(hello).unwrap_or_default();
         let text = |name: &str| {
             let value = hello.get(name).cloned()?;
@@ -306,7 +306,7 @@ async fn readings(server: &Server, connection: &Connection) -> Result<Vec<Readin
         let reply = connection.request(&cmd("TIME"), until()).await;
         let received = server.now().as_nanos() / 1000;
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, micros);
-        let reply = reply.map_err(|failure| failure.error)?;
+        let reply = reply?;
         if let Some(server) = time_reply(&reply) {
             readings.push(Reading {
                 sent,

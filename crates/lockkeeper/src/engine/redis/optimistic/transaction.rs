@@ -1,10 +1,12 @@
-use std::sync::Arc;
-use std::time::Duration;
+//! One attempt of an optimistic update: `WATCH`, `GET`, `MULTI`, `EXEC`.
+//!
+//! The futures are boxed because their caller is generic, and would compile them again in the user's crate.
 
-use redis::{Pipeline, Value};
+use futures_util::future::BoxFuture;
+use redis::{Pipeline, ServerError, Value};
 use tokio::time::Instant;
 
-use super::{Change, ChangeKind, failed};
+use super::Change;
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::redis::connection::Connection;
@@ -13,189 +15,146 @@ use crate::engine::redis::refusal::server_refused;
 use crate::engine::{Cause, StepError, kind_of_found};
 use crate::error::{Effect, Error};
 
-/// How an attempt ended.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
-    /// Written, or there was nothing to write.
-    Written,
-    /// Somebody changed a key in the meantime; nothing was written.
-    Changed,
-}
-
-/// A connection that watches keys. Only [`finish`](Self::finish) gives it back; dropped before that it is closed, and
-/// with it ends the watching.
-#[derive(Debug)]
+/// A connection that watches keys, and the values that it read.
+///
+/// Only [`commit`](Self::commit) returns the connection to the pool. A drop closes it, which ends the `WATCH`.
 pub(super) struct Transaction {
-    pool: Arc<Pool>,
     connection: Connection,
+    pub(super) values: Vec<Option<Vec<u8>>>,
 }
 
 impl Transaction {
-    /// Watches the keys and reads them.
-    pub(super) async fn begin(
-        pool: &Arc<Pool>,
-        connection: Connection,
-        keys: &[&[u8]],
-    ) -> Result<(Self, Vec<Option<Vec<u8>>>), Error> {
-        let transaction = Self {
-            pool: Arc::clone(pool),
-            connection,
-        };
+    /// Watches and reads the keys. If a pooled connection turns out to be broken, retries once on a new one.
+    pub(super) fn begin<'a>(pool: &'a Pool, keys: &'a [&[u8]]) -> BoxFuture<'a, Result<Self, Error>> {
+        Box::pin(async move {
+            if let Some(connection) = pool.take() {
+                match Self::read(connection, keys).await {
+                    Err(Error::Unreachable { .. }) => {}
+                    result => return result,
+                }
+            }
+            let connection = pool.open().await.map_err(|error| failed(error.cause, error.effect))?;
+            Self::read(connection, keys).await
+        })
+    }
+
+    async fn read(connection: Connection, keys: &[&[u8]]) -> Result<Self, Error> {
+        let values = Vec::with_capacity(keys.len());
+        let mut this = Self { connection, values };
         if keys.is_empty() {
-            return Ok((transaction, Vec::new()));
+            return Ok(this);
         }
         let mut commands = redis::pipe();
         commands.cmd("WATCH").arg(keys);
         for key in keys {
             commands.cmd("GET").arg(*key);
         }
-        let replies = transaction.ask(&commands).await.map_err(|error| {
-            // Reading changes nothing.
-            failed(&StepError {
-                effect: Effect::None,
-                ..error
-            })
-        })?;
-        let mut values = Vec::with_capacity(keys.len());
-        for (place, reply) in replies.into_iter().enumerate() {
+        for (index, reply) in this.send(&commands, Effect::None).await?.into_iter().enumerate() {
             match reply {
-                Value::ServerError(error) if error.code() == "WRONGTYPE" && place > 0 => {
-                    return Err(transaction.wrong_kind(keys[place - 1]).await);
+                Value::ServerError(error) if error.code() == "WRONGTYPE" && index > 0 => {
+                    return Err(this.wrong_kind(keys[index - 1]).await);
                 }
-                Value::ServerError(error) => {
-                    return Err(failed(&StepError {
-                        effect: Effect::None,
-                        ..transaction.refused(&error)
-                    }));
-                }
-                Value::BulkString(value) => values.push(Some(value)),
-                Value::Nil => values.push(None),
-                _ if place == 0 => {}
+                Value::ServerError(error) => return Err(this.refused(&error, Effect::None)),
+                _ if index == 0 => {}
+                Value::BulkString(value) => this.values.push(Some(value)),
+                Value::Nil => this.values.push(None),
                 _ => return Err(not_understood(Effect::None)),
             }
         }
-        Ok((transaction, values))
+        Ok(this)
     }
 
-    /// Writes the changes if no watched key was changed, or just ends the watching if there are none.
-    pub(super) async fn finish(self, changes: Vec<Change>) -> Result<Outcome, Error> {
-        let mut commands = redis::pipe();
-        if changes.is_empty() {
-            commands.cmd("UNWATCH");
-            // What was decided was true when it was read; nothing depends on this reply but the connection.
-            if self.ask(&commands).await.is_ok() {
-                self.give_back();
-            }
-            return Ok(Outcome::Written);
-        }
-        commands.cmd("MULTI");
-        for change in &changes {
-            add(&mut commands, change);
-        }
-        commands.cmd("EXEC");
-        let replies = self.ask(&commands).await.map_err(|error| failed(&error))?;
-
-        let Some((result, queued)) = replies.split_last() else {
-            return Err(not_understood(Effect::Possible));
-        };
-        let outcome = match result {
-            Value::Nil => Outcome::Changed,
-            Value::Array(results) => match results.iter().find_map(server_error) {
-                // One of the commands failed while the others were done.
-                Some(error) => {
-                    return Err(failed(&StepError {
-                        effect: Effect::Possible,
-                        ..self.refused(error)
-                    }));
+    /// Writes the changes, if any. Returns `false` without writing if a watched key has changed.
+    pub(super) fn commit(self, pool: &Pool, changes: Vec<Change>) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            if changes.is_empty() {
+                // The values were current when they were read. The reply only decides whether the connection is reused.
+                if self.send(redis::pipe().cmd("UNWATCH"), Effect::None).await.is_ok() {
+                    pool.put_back(self.connection);
                 }
-                None => Outcome::Written,
-            },
-            Value::ServerError(aborted) => {
-                // A command was refused before anything was done; its own error tells more than the last one.
-                let error = queued.iter().find_map(server_error).unwrap_or(aborted);
-                return Err(failed(&StepError {
-                    effect: Effect::None,
-                    ..self.refused(error)
-                }));
+                return Ok(true);
             }
-            _ => return Err(not_understood(Effect::Possible)),
-        };
-        self.give_back();
-        Ok(outcome)
+            let replies = self.send(&multi_exec(&changes), Effect::Possible).await?;
+            let is_written = match replies.last() {
+                Some(Value::Nil) => false,
+                Some(Value::Array(results)) => match first_error(results) {
+                    // One command failed, but the others ran.
+                    Some(error) => return Err(self.refused(error, Effect::Possible)),
+                    None => true,
+                },
+                // The server rejected a command and ran none. That command's error says more than `EXECABORT`.
+                Some(Value::ServerError(aborted)) => {
+                    return Err(self.refused(first_error(&replies).unwrap_or(aborted), Effect::None));
+                }
+                _ => return Err(not_understood(Effect::Possible)),
+            };
+            pool.put_back(self.connection);
+            Ok(is_written)
+        })
     }
 
-    fn give_back(self) {
-        self.pool.put_back(self.connection);
+    /// Sends a pipeline. `effect` is what the error reports if no reply arrives.
+    async fn send(&self, commands: &Pipeline, effect: Effect) -> Result<Vec<Value>, Error> {
+        let until = Instant::now() + self.connection.server.config.response_limit;
+        let replies = self.connection.request_all(commands, until).await;
+        replies.map_err(|error| failed(error.cause, effect))
     }
 
-    async fn ask(&self, commands: &Pipeline) -> Result<Vec<Value>, StepError> {
-        let until = Instant::now() + self.limit();
-        self.connection
-            .request_all(commands, until)
-            .await
-            .map_err(|failure| failure.error)
+    fn refused(&self, error: &ServerError, effect: Effect) -> Error {
+        failed(server_refused(&self.connection.server.config, error).cause, effect)
     }
 
-    fn limit(&self) -> Duration {
-        self.pool.server().config.response_limit
-    }
-
-    fn refused(&self, error: &redis::ServerError) -> StepError {
-        server_refused(&self.pool.server().config, error)
-    }
-
-    /// Asks what the key holds, for the error's text.
+    /// Looks up the type of a key that is not a string, for the error message.
     async fn wrong_kind(&self, key: &[u8]) -> Error {
-        let mut command = redis::cmd("TYPE");
-        command.arg(key);
-        let found = match self.connection.request(&command, Instant::now() + self.limit()).await {
-            Ok(Value::SimpleString(kind)) => kind,
-            _ => "key of another kind".to_owned(),
-        };
-        let name: String = String::from_utf8_lossy(key).chars().flat_map(printable).collect();
+        let replies = self.send(redis::pipe().cmd("TYPE").arg(key), Effect::None).await;
         Error::WrongKind {
-            name,
+            name: String::from_utf8_lossy(key).chars().map(printable).collect(),
             wanted: ObjectKind::Other("string"),
-            found: kind_of_found(&found),
+            found: kind_of_found(match replies.as_deref() {
+                Ok([Value::SimpleString(kind)]) => kind,
+                _ => "key of another kind",
+            }),
         }
     }
 }
 
-/// Control characters escaped, so that no log line can be forged.
-fn printable(character: char) -> Vec<char> {
+/// Escapes control characters, so that a key cannot forge a log line.
+fn printable(character: char) -> String {
     if character.is_control() {
         character.escape_default().collect()
     } else {
-        vec![character]
+        character.into()
     }
 }
 
-fn add(commands: &mut Pipeline, change: &Change) {
-    match &change.kind {
-        ChangeKind::Set { value, life: None } => commands.cmd("SET").arg(&change.key).arg(value).arg("KEEPTTL"),
-        ChangeKind::Set {
-            value,
-            life: Some(life),
-        } => commands
-            .cmd("SET")
-            .arg(&change.key)
-            .arg(value)
-            .arg("PX")
-            .arg(whole_milliseconds(*life).max(1)),
-        ChangeKind::Delete => commands.cmd("DEL").arg(&change.key),
-    };
+fn multi_exec(changes: &[Change]) -> Pipeline {
+    let mut commands = redis::pipe();
+    commands.cmd("MULTI");
+    for Change { key, value, life } in changes {
+        match (value, life.map(whole_milliseconds)) {
+            (Some(value), None) => commands.cmd("SET").arg(key).arg(value).arg("KEEPTTL"),
+            (Some(value), Some(ttl_ms)) => commands.cmd("SET").arg(key).arg(value).arg("PX").arg(ttl_ms.max(1)),
+            (None, _) => commands.cmd("DEL").arg(key),
+        };
+    }
+    commands.cmd("EXEC");
+    commands
 }
 
-fn server_error(value: &Value) -> Option<&redis::ServerError> {
-    match value {
+fn first_error(replies: &[Value]) -> Option<&ServerError> {
+    replies.iter().find_map(|reply| match reply {
         Value::ServerError(error) => Some(error),
         _ => None,
-    }
+    })
+}
+
+fn failed(cause: Cause, effect: Effect) -> Error {
+    StepError { cause, effect }.into_nameless_error("updating")
 }
 
 fn not_understood(effect: Effect) -> Error {
-    failed(&StepError {
-        cause: Cause::Unreachable("the server's reply was not understood".to_owned()),
+    failed(
+        Cause::Unreachable("the server's reply was not understood".to_owned()),
         effect,
-    })
+    )
 }

@@ -1,260 +1,189 @@
-//! Where the master is, as its sentinels tell.
+//! Finds the master through Redis Sentinel.
 //!
-//! A new connection is made to the address that a majority of the *configured* sentinels name, and only used if the server
-//! there says that it is a master. [`watch`] hears of failovers at once. When the master has moved, its old place is over:
-//! connections to it are not used any more, and answers that are still on their way are not waited for.
+//! Each new connection goes to the address that a majority of the *configured* sentinels reports, and is used only if
+//! that server confirms that it is a master. [`watch`] subscribes to failover announcements. A failover retires the
+//! old [`Endpoint`]: the client stops using its connections and stops waiting for their replies.
 
-mod address;
 mod survey;
 mod watch;
 
-use std::collections::HashMap;
-use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Value};
-use tokio::sync::{Notify, watch as channel};
+use redis::Value;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
-pub(super) use self::address::SentinelConfig;
 pub(super) use self::survey::SentinelSurvey;
-pub(super) use self::watch::start;
-use super::config::RedisConfig;
-use super::endpoint::Endpoint;
+use super::config::{RedisConfig, SentinelConfig};
+use super::endpoint::{Endpoint, connect};
 use super::refusal::{not_connected, server_refused};
-use super::reply::text;
+use super::reply::{HostAndPort, host_and_port};
 use crate::engine::{Cause, StepError};
 use crate::error::{Refusal, UrlError};
 
-/// Host and port.
-type Address = (String, u16);
-
-/// The sentinels of one master, and what is known by them.
+/// A client for the sentinels of one master.
 pub(super) struct Sentinels {
     config: RedisConfig,
-    sentinels: SentinelConfig,
-    /// One for each sentinel.
-    reached: Vec<RedisConfig>,
-    known: Mutex<Known>,
-    /// How many times the sentinels have been asked.
-    rounds: AtomicU64,
-    /// A sentinel told of a switch, or may have done so unheard.
-    suspicion: Notify,
-    failovers: channel::Sender<u64>,
+    group: SentinelConfig,
+    /// The connection settings of each sentinel.
+    members: Vec<RedisConfig>,
+    state: Mutex<MasterState>,
+    /// Notified when a sentinel announced a failover, or an announcement may have been missed.
+    recheck: Notify,
+    /// Counts the changes of master.
+    pub(super) failovers: tokio::sync::watch::Sender<u64>,
 }
 
+/// What the client knows about the master's address.
 #[derive(Default)]
-struct Known {
-    master: Option<(Address, Arc<Endpoint>)>,
-    /// Rounds up to this one began before the master was found where it is: they must not lead back.
-    outdated: u64,
-    /// The address of which a sentinel told that the master moves there.
-    announced: Option<Address>,
+struct MasterState {
+    master: Option<(HostAndPort, Arc<Endpoint>)>,
+    /// The number of the next lookup.
+    next_lookup: u64,
+    /// Lookups below this number began before the current master was found, and must not replace it.
+    stale_below: u64,
+    /// The new master that a single sentinel announced.
+    announced: Option<HostAndPort>,
 }
 
 impl Sentinels {
-    pub(super) fn new(config: &RedisConfig, sentinels: &SentinelConfig) -> Result<Self, UrlError> {
-        let reached = |(host, port): &Address| {
-            // Whoever may tell us where to go could lead us to a server of their own.
+    pub(super) fn new(config: &RedisConfig, group: &SentinelConfig) -> Result<Self, UrlError> {
+        let mut members = Vec::new();
+        for (host, port) in &group.hosts {
+            // A remote sentinel could direct the client to any server, so it counts as a remote server.
             let sentinel = config.at(host, *port);
             sentinel.check_credentials()?;
-            let sentinel = sentinel.speaking_as(sentinels.login.clone());
+            let sentinel = sentinel.with_login(|_| group.login.clone());
             sentinel.client()?;
-            Ok::<_, UrlError>(sentinel)
-        };
+            members.push(sentinel);
+        }
         Ok(Self {
-            reached: sentinels.hosts.iter().map(reached).collect::<Result<_, _>>()?,
+            members,
             config: config.clone(),
-            sentinels: sentinels.clone(),
-            known: Mutex::default(),
-            rounds: AtomicU64::new(0),
-            suspicion: Notify::new(),
-            failovers: channel::Sender::new(0),
+            group: group.clone(),
+            state: Mutex::default(),
+            recheck: Notify::new(),
+            failovers: tokio::sync::watch::Sender::new(0),
         })
     }
 
-    /// Counts how often the master has moved.
-    pub(super) fn failovers(&self) -> channel::Receiver<u64> {
-        self.failovers.subscribe()
+    fn state(&self) -> MutexGuard<'_, MasterState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Asks where the master is now.
+    /// Looks up the current master. Returns as soon as a majority agrees, without waiting for slow sentinels.
     pub(super) async fn endpoint(&self) -> Result<Arc<Endpoint>, StepError> {
-        let round = self.rounds.fetch_add(1, Ordering::AcqRel) + 1;
-        let address = self.ask().await?;
-        self.adopt(address, round)
-    }
-
-    /// The address that a majority names. Whoever is slow or frozen is not waited for once there is one.
-    async fn ask(&self) -> Result<Address, StepError> {
-        let majority = self.sentinels.majority();
-        let mut asking: FuturesUnordered<_> = self.reached.iter().map(|one| self.ask_one(one)).collect();
-        let mut votes: HashMap<Address, usize> = HashMap::new();
-        let mut failures = Vec::new();
-        let mut unaware = 0;
-        while let Some(answer) = asking.next().await {
-            match answer {
-                Ok(None) => unaware += 1,
+        let lookup = {
+            let mut state = self.state();
+            state.next_lookup += 1;
+            state.next_lookup - 1
+        };
+        let query = |sentinel| self.query(sentinel, "GET-MASTER-ADDR-BY-NAME");
+        let mut pending: FuturesUnordered<_> = self.members.iter().map(query).collect();
+        let mut votes: Vec<Option<HostAndPort>> = Vec::new();
+        let (mut failures, mut most_votes) = (Vec::new(), 0);
+        while most_votes + pending.len() >= self.group.majority()
+            && let Some(reply) = pending.next().await
+        {
+            match reply.map(|reply| host_and_port(&reply)) {
                 Ok(Some(address)) => {
-                    let count = votes.entry(address.clone()).or_default();
-                    *count += 1;
-                    if *count >= majority {
-                        return Ok(address);
+                    let count = 1 + votes.iter().flatten().filter(|vote| **vote == address).count();
+                    if count >= self.group.majority() {
+                        return self.adopt(address, lookup);
                     }
+                    most_votes = count.max(most_votes);
+                    votes.push(Some(address));
                 }
+                Ok(None) => votes.push(None),
                 Err(error) => failures.push(error),
             }
-            let best = votes.values().max().copied().unwrap_or(0);
-            if best + asking.len() < majority {
-                break;
+        }
+        Err(self.no_majority(&votes, &failures))
+    }
+
+    /// Describes a failed lookup. A vote is `None` if the sentinel does not know the master's name.
+    fn no_majority(&self, votes: &[Option<HostAndPort>], failures: &[StepError]) -> StepError {
+        // Wrong credentials are reported as such, because retrying does not help.
+        let refusals = || {
+            failures
+                .iter()
+                .filter(|error| matches!(error.cause, Cause::Refused(..)))
+        };
+        if refusals().count() >= self.group.majority()
+            && let Some(error) = refusals().next()
+        {
+            return error.clone();
+        }
+        let mut details = Vec::new();
+        for vote in votes {
+            let count = votes.iter().filter(|other| *other == vote).count();
+            let detail = match vote {
+                Some((host, port)) => format!("{count} report {host}:{port}"),
+                None => format!("{count} know no master of this name"),
+            };
+            if !details.contains(&detail) {
+                details.push(detail);
             }
         }
-        Err(self.no_majority(&votes, unaware, failures))
+        if !failures.is_empty() {
+            let reason = failures.iter().find_map(|error| match &error.cause {
+                Cause::Unreachable(reason) => Some(format!(" ({reason})")),
+                _ => None,
+            });
+            details.push(format!(
+                "{} are unavailable{}",
+                failures.len(),
+                reason.unwrap_or_default()
+            ));
+        }
+        let (group, all, details) = (&self.group, self.members.len(), details.join(", "));
+        StepError::not_sent(format!(
+            "{group}: a majority of the sentinels must report the same address, but of {all}, {details}"
+        ))
     }
 
-    fn no_majority(&self, votes: &HashMap<Address, usize>, unaware: usize, failures: Vec<StepError>) -> StepError {
-        let all = self.reached.len();
-        let silent = failures.len();
-        let reason = failures.iter().find_map(|error| match &error.cause {
-            Cause::Unreachable(reason) => Some(reason.clone()),
-            _ => None,
-        });
-        // Wrong credentials are the operator's matter, and do not pass.
-        let refused = failures
-            .iter()
-            .filter(|error| matches!(error.cause, Cause::Refused(..)))
-            .count();
-        if refused >= self.sentinels.majority()
-            && let Some(error) = failures
-                .into_iter()
-                .find(|error| matches!(error.cause, Cause::Refused(..)))
-        {
-            return error;
-        }
-        let mut told = Vec::new();
-        if unaware > 0 {
-            told.push(format!("{unaware} know no master of this name"));
-        }
-        if silent > 0 {
-            let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
-            told.push(format!("{silent} cannot be asked{reason}"));
-        }
-        let votes = votes.iter();
-        told.extend(votes.map(|((host, port), count)| format!("{count} tell {host}:{port}")));
-        StepError::none(Cause::Unreachable(format!(
-            "{}: a majority of the sentinels must tell the same place, and of {all} {}",
-            self.sentinels.described(),
-            told.join(", ")
-        )))
-    }
-
-    /// What one of them says; nothing if it does not know a master of that name.
-    async fn ask_one(&self, sentinel: &RedisConfig) -> Result<Option<Address>, StepError> {
-        let limit = self.patience();
-        let asking = async {
-            let mut connection = self.connect(sentinel, sentinel.connection_config()).await?;
-            let mut command = redis::cmd("SENTINEL");
-            command.arg("GET-MASTER-ADDR-BY-NAME").arg(&self.sentinels.master);
-            let reply = connection
-                .send_packed_command(&command)
-                .await
-                .map_err(|error| not_connected(&self.config, &error))?;
-            match &reply {
-                Value::ServerError(error) => Err(server_refused(&self.config, error)),
-                value => Ok(address(value)),
+    /// Sends `SENTINEL <subcommand> <master>` to one sentinel, on a new connection.
+    fn query<'a>(&'a self, sentinel: &'a RedisConfig, subcommand: &str) -> BoxFuture<'a, Result<Value, StepError>> {
+        let mut command = redis::cmd("SENTINEL");
+        command.arg(subcommand).arg(&self.group.master);
+        let reply = async move {
+            let mut driver = connect(sentinel, &self.config, Box::new(drop)).await?;
+            match driver.send_packed_command(&command).await {
+                Ok(Value::ServerError(error)) => Err(server_refused(&self.config, &error)),
+                reply => reply.map_err(|error| not_connected(&self.config, &error)),
             }
         };
-        timeout(limit, asking)
-            .await
-            .unwrap_or_else(|_| Err(self.silent(&format!("did not answer within {limit:?}"))))
+        let (group, limit) = (&self.group, self.query_limit());
+        let timed_out = move |_| StepError::not_sent(format!("a sentinel of {group} did not reply within {limit:?}"));
+        Box::pin(async move { timeout(limit, reply).await.map_err(timed_out)? })
     }
 
-    /// How long one sentinel may take.
-    fn patience(&self) -> Duration {
+    /// The time limit for connecting to one sentinel and getting its reply.
+    fn query_limit(&self) -> Duration {
         self.config.connect_limit.min(self.config.response_limit) / 2
     }
 
-    fn silent(&self, told: &str) -> StepError {
-        StepError::none(Cause::Unreachable(format!(
-            "a sentinel of {} {told}",
-            self.sentinels.described()
-        )))
-    }
-
-    async fn connect(
-        &self,
-        sentinel: &RedisConfig,
-        config: AsyncConnectionConfig,
-    ) -> Result<MultiplexedConnection, StepError> {
-        let client = sentinel
-            .client()
-            .map_err(|error| StepError::none(Cause::Unreachable(error.to_string())))?;
-        client
-            .get_multiplexed_async_connection_with_config(&config)
-            .await
-            .map_err(|error| not_connected(&self.config, &error))
-    }
-
-    /// Takes note of where the master was found in a round. If it has moved, its old place is over.
-    fn adopt(&self, address: Address, round: u64) -> Result<Arc<Endpoint>, StepError> {
-        let mut known = self.known();
-        if let Some((present, endpoint)) = &known.master
-            && (*present == address || round <= known.outdated)
+    /// Records the result of a lookup. If the master has changed, retires the old endpoint.
+    fn adopt(&self, address: HostAndPort, lookup: u64) -> Result<Arc<Endpoint>, StepError> {
+        let mut state = self.state();
+        if let Some((current, endpoint)) = &state.master
+            && (*current == address || lookup < state.stale_below)
         {
             return Ok(Arc::clone(endpoint));
         }
-        let endpoint = Endpoint::new(self.config.at(&address.0, address.1), true)
+        let endpoint = Endpoint::new(self.config.at(&address.0, address.1))
             .map_err(|error| StepError::none(Cause::Refused(Refusal::Permission, error.to_string())))?;
-        let endpoint = Arc::new(endpoint);
-        known.outdated = self.rounds.load(Ordering::Acquire);
-        let shown = format!("{}:{}", address.0, address.1);
-        let before = known.master.replace((address, Arc::clone(&endpoint)));
-        drop(known);
-        if let Some((_, before)) = before {
-            before.end();
-            tracing::info!(master = %self.sentinels.master, address = %shown, "the master has moved");
+        state.stale_below = state.next_lookup;
+        let previous = state.master.replace((address, Arc::clone(&endpoint)));
+        drop(state);
+        if let Some((_, previous)) = previous {
+            previous.retire();
+            tracing::info!(master = %self.group.master, address = %endpoint.config.server(), "the master has moved");
             self.failovers.send_modify(|count| *count += 1);
         }
         Ok(endpoint)
-    }
-
-    /// A sentinel tells of a switch to `address`.
-    fn announce(&self, address: Address) {
-        self.known().announced = Some(address);
-        self.suspicion.notify_one();
-    }
-
-    /// Whether a sentinel told of a switch that is not known by a majority yet.
-    fn is_announced(&self) -> bool {
-        let mut known = self.known();
-        if let (Some(announced), Some((present, _))) = (&known.announced, &known.master)
-            && announced == present
-        {
-            known.announced = None;
-        }
-        known.announced.is_some()
-    }
-}
-
-fn address(reply: &Value) -> Option<Address> {
-    let [host, port] = reply.as_sequence()? else {
-        return None;
-    };
-    Some((text(host)?.to_owned(), text(port)?.parse().ok()?))
-}
-
-impl fmt::Debug for Sentinels {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sentinels")
-            .field("of", &self.sentinels.described())
-            .finish_non_exhaustive()
     }
 }

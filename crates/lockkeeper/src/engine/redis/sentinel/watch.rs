@@ -1,111 +1,106 @@
-//! Listens to all sentinels, and finds out what is behind what they tell. All of it runs on the keeper's runtime.
+//! Subscribes to the failover announcements of all sentinels, and verifies them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::{PushInfo, PushKind, Value};
+use redis::{PushInfo, PushKind, Value, cmd};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
-use super::{Address, Sentinels};
+use super::{HostAndPort, RedisConfig, Sentinels, connect};
 use crate::base::backoff::Backoff;
-use crate::engine::redis::config::RedisConfig;
 use crate::engine::redis::reply::text;
+use crate::engine::task::spawn;
 
-/// What a sentinel publishes when the master has moved.
-const SWITCH: &str = "+switch-master";
+/// The channel on which a sentinel announces a failover.
+const FAILOVER_CHANNEL: &str = "+switch-master";
 
-/// How often a majority is asked about a switch that a single sentinel told of.
-const ROUNDS: u32 = 30;
+/// How often the client looks up the master to verify one announcement.
+const MAX_LOOKUPS: u32 = 30;
 
-/// Starts one listener for each sentinel, and one who asks around when one of them heard something.
-pub(in crate::engine::redis) fn start(sentinels: &Arc<Sentinels>, keeper: &Handle) {
-    for sentinel in &sentinels.reached {
-        drop(keeper.spawn(listen(Arc::clone(sentinels), sentinel.clone())));
+impl Sentinels {
+    /// Starts one subscriber for each sentinel, and one task that verifies their announcements.
+    pub(crate) fn watch(self: &Arc<Self>, keeper: &Handle) {
+        for sentinel in &self.members {
+            spawn(keeper, Arc::clone(self).stay_subscribed(sentinel.clone()));
+        }
+        spawn(keeper, Arc::clone(self).verify_announcements());
     }
-    drop(keeper.spawn(find_out(Arc::clone(sentinels))));
-}
 
-/// Only a majority is believed: a minority may be cut off from the rest, and fooled.
-async fn find_out(sentinels: Arc<Sentinels>) {
-    loop {
-        sentinels.suspicion.notified().await;
-        let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
-        for _ in 0..ROUNDS {
-            if let Err(error) = sentinels.endpoint().await {
-                tracing::debug!(?error, "no majority of the sentinels");
+    /// Checks announcements against the majority, because a minority may be partitioned from the rest and wrong.
+    async fn verify_announcements(self: Arc<Self>) {
+        loop {
+            self.recheck.notified().await;
+            let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
+            for _ in 0..MAX_LOOKUPS {
+                if let Err(error) = self.endpoint().await {
+                    tracing::debug!(?error, "no majority of the sentinels");
+                }
+                if !self.has_unverified_announcement() {
+                    break;
+                }
+                sleep(backoff.next()).await;
             }
-            if !sentinels.is_announced() {
-                break;
+        }
+    }
+
+    fn has_unverified_announcement(&self) -> bool {
+        let state = &mut *self.state();
+        if let Some((current, _)) = &state.master {
+            state.announced.take_if(|announced| announced == current);
+        }
+        state.announced.is_some()
+    }
+
+    async fn stay_subscribed(self: Arc<Self>, sentinel: RedisConfig) {
+        let mut backoff = Backoff::reconnecting();
+        loop {
+            match self.subscribe(&sentinel).await {
+                Some(()) => backoff.reset(),
+                None => tracing::debug!(sentinel = %sentinel.server(), "a sentinel cannot be heard"),
             }
             sleep(backoff.next()).await;
         }
     }
-}
 
-async fn listen(sentinels: Arc<Sentinels>, sentinel: RedisConfig) {
-    let mut backoff = Backoff::reconnecting();
-    loop {
-        if hear(&sentinels, &sentinel, &mut backoff).await.is_none() {
-            tracing::debug!(sentinel = %sentinel.server(), "a sentinel cannot be heard");
-        }
-        sleep(backoff.next()).await;
-    }
-}
-
-/// Subscribes, and stays until the connection is over; `None` if it could not be made.
-async fn hear(sentinels: &Arc<Sentinels>, sentinel: &RedisConfig, backoff: &mut Backoff) -> Option<()> {
-    let over = Arc::new(Notify::new());
-    let ended = Arc::clone(&over);
-    let hearing = Arc::downgrade(sentinels);
-    let config = sentinel.connection_config().set_push_sender(move |push: PushInfo| {
-        match push.kind {
-            PushKind::Message => {
-                if let Some(sentinels) = hearing.upgrade()
-                    && let Some(address) = switched_to(&push.data, &sentinels.sentinels.master)
-                {
-                    sentinels.announce(address);
+    /// Subscribes, and returns when the connection is lost. Returns `None` if subscribing failed.
+    async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> Option<()> {
+        let disconnected = Arc::new(Notify::new());
+        let (sentinels, on_disconnect) = (Arc::downgrade(self), Arc::clone(&disconnected));
+        let on_push = move |push: PushInfo| match (push.kind, sentinels.upgrade()) {
+            (PushKind::Message, Some(sentinels)) => {
+                if let Some(address) = switched_to(&push.data, &sentinels.group.master) {
+                    sentinels.state().announced = Some(address);
+                    sentinels.recheck.notify_one();
                 }
             }
-            PushKind::Disconnection => ended.notify_one(),
+            (PushKind::Disconnection, _) => on_disconnect.notify_one(),
             _ => {}
-        }
-        Ok::<(), ()>(())
-    });
-    let limit = sentinels.patience();
-    let subscribing = async {
-        let mut connection = sentinels.connect(sentinel, config).await.ok()?;
-        let mut command = redis::cmd("SUBSCRIBE");
-        command.arg(SWITCH);
-        match connection.send_packed_command(&command).await.ok()? {
-            Value::ServerError(_) => None,
-            _ => Some(connection),
-        }
-    };
-    let mut connection = timeout(limit, subscribing).await.ok().flatten()?;
-    backoff.reset();
-    // What was told before is not told again.
-    sentinels.suspicion.notify_one();
-    let period = sentinels.config.heartbeat;
-    let mut beat = interval_at(Instant::now() + period, period);
-    beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            () = over.notified() => return Some(()),
-            _ = beat.tick() => {
-                let ping = redis::cmd("PING");
-                let reply = timeout(limit, connection.send_packed_command(&ping)).await;
-                if !matches!(reply, Ok(Ok(_))) {
-                    return Some(());
-                }
+        };
+        let subscribing = async {
+            let mut driver = connect(sentinel, &self.config, Box::new(on_push)).await.ok()?;
+            let reply = driver
+                .send_packed_command(cmd("SUBSCRIBE").arg(FAILOVER_CHANNEL))
+                .await
+                .ok()?;
+            (!matches!(reply, Value::ServerError(_))).then_some(driver)
+        };
+        let mut driver = timeout(self.query_limit(), subscribing).await.ok()??;
+        // The client missed any announcement that was published before it subscribed.
+        self.recheck.notify_one();
+        while timeout(self.config.heartbeat, disconnected.notified()).await.is_err() {
+            let reply = timeout(self.query_limit(), driver.send_packed_command(&cmd("PING"))).await;
+            if !matches!(reply, Ok(Ok(_))) {
+                break;
             }
         }
+        Some(())
     }
 }
 
-/// Where the master has moved to, if the message is about this one: name, old host and port, new host and port.
-fn switched_to(data: &[Value], master: &str) -> Option<Address> {
+/// Parses `<name> <old host> <old port> <new host> <new port>`. Returns the new address if the name is `master`.
+fn switched_to(data: &[Value], master: &str) -> Option<HostAndPort> {
     let words: Vec<&str> = text(data.get(1)?)?.split(' ').collect();
     match words.as_slice() {
         [name, _, _, host, port] if *name == master => Some(((*host).to_owned(), port.parse().ok()?)),
@@ -118,17 +113,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_switches_of_this_master_count() {
-        let told = |message: &str| {
+    fn only_failovers_of_this_master_count() {
+        let parse = |message: &str| {
             let bulk = |text: &str| Value::BulkString(text.as_bytes().to_vec());
-            switched_to(&[bulk(SWITCH), bulk(message)], "mine")
+            switched_to(&[bulk(FAILOVER_CHANNEL), bulk(message)], "mine")
         };
         assert_eq!(
-            told("mine 10.0.0.1 6379 10.0.0.2 6380"),
+            parse("mine 10.0.0.1 6379 10.0.0.2 6380"),
             Some(("10.0.0.2".to_owned(), 6380))
         );
-        assert_eq!(told("other 10.0.0.1 6379 10.0.0.2 6380"), None);
-        assert_eq!(told("mine 10.0.0.1 6379 10.0.0.2"), None);
-        assert_eq!(told("mine 10.0.0.1 6379 10.0.0.2 port"), None);
+        assert_eq!(parse("other 10.0.0.1 6379 10.0.0.2 6380"), None);
+        assert_eq!(parse("mine 10.0.0.1 6379 10.0.0.2"), None);
+        assert_eq!(parse("mine 10.0.0.1 6379 10.0.0.2 port"), None);
     }
 }

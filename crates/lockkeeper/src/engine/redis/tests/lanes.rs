@@ -56,7 +56,7 @@ async fn runtimes_that_ended_leave_nothing_behind() {
         };
         tokio::task::spawn_blocking(work).await.unwrap().unwrap();
         assert_eq!(
-            stage.engine.connections.foreground_links(),
+            stage.engine.foreground.read().unwrap().len(),
             1,
             "only the last one, until the next comes"
         );

@@ -9,7 +9,7 @@ use crate::base::clock::Clock;
 use crate::engine::object::calls::Window;
 use crate::engine::object::calls_of;
 use crate::engine::redis::renewal::first_renew_call;
-use crate::engine::redis::reply::{Status, told};
+use crate::engine::redis::reply::{ScriptReply, Status};
 use crate::engine::{Cause, ForceRelease, Inspect, Release};
 
 /// A clock that the test can advance.
@@ -32,8 +32,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
     let stage = Stage::new().await;
     let session = stage
         .engine
-        .connections
-        .background()
+        .background
         .connection(Instant::now() + LIMIT)
         .await
         .unwrap();
@@ -49,7 +48,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
             let window = Window { use_by, limit };
             let (script, command) = calls_of(target.spec).acquire(&asking(&target, &owner), window).unwrap();
             let (reply, _) = session.evaluate(script, &command, &Vec::new).await.unwrap();
-            let told = told(&reply).unwrap();
+            let told = ScriptReply::parse(&reply).unwrap();
             assert_eq!(told.status, status);
             assert!(told.server_time >= now);
             let exists: bool = stage.ask(&["EXISTS", target.name.as_str()]).await;
@@ -65,7 +64,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
         ] {
             let (script, command) = first_renew_call(&[renewing(&target, &owner)], Window { use_by, limit });
             let (reply, _) = session.evaluate(script, &command, &Vec::new).await.unwrap();
-            assert_eq!(told(&reply).unwrap().status, status);
+            assert_eq!(ScriptReply::parse(&reply).unwrap().status, status);
             let left: i64 = stage.ask(&["PTTL", target.name.as_str()]).await;
             assert_eq!(left > 5000, status == Status::Done, "{left}");
         }

@@ -1,30 +1,32 @@
+//! The pub/sub messages of a remote hand-off.
+
 use std::fmt;
 use std::time::Duration;
 
 use crate::base::owner::Owner;
 
-/// What the server tells one process that waits in the queue of a mutex.
+/// A message from the server to one process in the queue of a mutex.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum HandoffMessage {
     /// The lock was handed off to this owner.
     Granted(Owner, RemoteGrant),
-    /// Another process has the lock for this long, and may not react. The first in the queue retries then.
+    /// The lock is reserved this long for another process, which may not respond. The next waiter retries then.
     RetryAfter(Duration),
 }
 
-/// A grant that came by a message.
+/// A grant that arrived in a hand-off message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RemoteGrant {
     pub(crate) first_token: u64,
     pub(crate) block: u32,
-    /// When it ends, in milliseconds of the server's time.
+    /// The server time at which the grant expires, in milliseconds.
     pub(crate) ends: u64,
-    /// How long it was given for.
+    /// The lifetime of the grant.
     pub(crate) life: Duration,
 }
 
 impl HandoffMessage {
-    /// `None` if the text is no such message.
+    /// Parses a payload. Returns `None` if it is not a hand-off message.
     pub(crate) fn read(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         let kind = words.next()?;
@@ -65,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_read_as_they_are_written_and_nonsense_is_not() {
+    fn messages_round_trip_and_malformed_ones_are_rejected() {
         let grant = RemoteGrant {
             first_token: 1_700_000_000_000_001,
             block: 1_500,
@@ -82,7 +84,7 @@ mod tests {
             assert_eq!(message.to_string(), text);
             assert_eq!(HandoffMessage::read(text), Some(message));
         }
-        for nonsense in [
+        for malformed in [
             "",
             "granted",
             "granted 1 -1 1 1 uuid:1",
@@ -91,7 +93,7 @@ mod tests {
             "retry-after far",
             "1",
         ] {
-            assert_eq!(HandoffMessage::read(nonsense), None, "{nonsense}");
+            assert_eq!(HandoffMessage::read(malformed), None, "{malformed}");
         }
     }
 }
