@@ -11,7 +11,7 @@
   <name>Redisson, driven over standard input by Lockkeeper's tests</name>
 
   <properties>
-    <!-- Another one by -Dredisson.version=3.52.0: each is built into a folder of its own. -->
+    <!-- Override with -Dredisson.version=3.52.0. Each version is built into its own folder. -->
     <redisson.version>4.7.0</redisson.version>
     <slf4j.version>2.0.17</slf4j.version>
     <maven.compiler.release>17</maven.compiler.release>

@@ -1,4 +1,4 @@
-"""Does with redis-py's Lock what it is told on standard input, one request a line, and prints one reply line each.
+"""Runs calls of redis-py's Lock from standard input, one request and one reply per line.
 
 A request is `NUMBER THREAD lock METHOD NAME ARGUMENT...`, with redis-py's own method names and times in milliseconds. Its reply is
 `NUMBER ok VALUE` or `NUMBER error CLASS: MESSAGE`. Requests for one thread run one after the other on that thread.
@@ -37,7 +37,7 @@ class Locks:
 
 
 class NamedThreads:
-    """Threads that live as long as the driver, each made when it is first named."""
+    """Threads that live as long as the driver, each created on first use."""
 
     def __init__(self, client, reply):
         self.client = client

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_told_from_a_value_that_is_not_whole() {
+    fn malformed_and_incomplete_values_are_distinguished() {
         assert_eq!(value_length(b"hello\r\n"), Err(Malformed));
         assert_eq!(value_length(b"*x\r\n"), Err(Malformed));
         assert_eq!(request_length(b"\0\0"), Err(Malformed));

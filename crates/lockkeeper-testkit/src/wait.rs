@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::real_time;
 
 /// The pause between two checks.
-const REST: Duration = Duration::from_millis(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// The result of one check.
 ///
@@ -49,10 +49,10 @@ impl<T: Debug, E: Debug> Observation for Result<T, E> {
 /// # use std::time::Duration;
 /// # use lockkeeper_testkit::wait_until;
 /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
-/// let mut looks = 0;
-/// wait_until("the third look", Duration::from_secs(1), async || {
-///     looks += 1;
-///     if looks >= 3 { Ok(()) } else { Err(looks) }
+/// let mut checks = 0;
+/// wait_until("the third check", Duration::from_secs(1), async || {
+///     checks += 1;
+///     if checks >= 3 { Ok(()) } else { Err(checks) }
 /// })
 /// .await;
 /// # });
@@ -64,15 +64,17 @@ impl<T: Debug, E: Debug> Observation for Result<T, E> {
 pub async fn wait_until<O: Observation>(
     description: &str,
     limit: Duration,
-    mut look: impl AsyncFnMut() -> O,
+    mut check: impl AsyncFnMut() -> O,
 ) -> O::Reached {
     let start = Instant::now();
     let mut last: Option<O> = None;
     loop {
         let left = limit.saturating_sub(start.elapsed());
         // Give each check a minimum time, or a short limit might allow no check at all.
-        let Ok(seen) = real_time::timeout(left.max(REST), look()).await else {
-            panic!("waited {limit:?} for {description}: the last look did not end; seen before it: {last:?}");
+        let Ok(seen) = real_time::timeout(left.max(POLL_INTERVAL), check()).await else {
+            panic!(
+                "waited {limit:?} for {description}: the last check did not end; the previous one returned: {last:?}"
+            );
         };
         let seen = match seen.reached() {
             Ok(reached) => return reached,
@@ -83,6 +85,6 @@ pub async fn wait_until<O: Observation>(
             "waited {limit:?} for {description}: last seen {seen:?}"
         );
         last = Some(seen);
-        real_time::sleep(REST).await;
+        real_time::sleep(POLL_INTERVAL).await;
     }
 }

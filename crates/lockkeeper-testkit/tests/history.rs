@@ -65,7 +65,7 @@ fn a_recorded_history_is_read_back_as_it_was() {
     assert_eq!((grant.owner.as_str(), grant.token), ("a:1", Some(u64::MAX)));
     assert_eq!(grant.deadline, Some(start + 2 * HOUR_NS));
     assert_eq!(
-        entries[0].believed(),
+        entries[0].active(),
         Some((grant.returned, grant.release_called.unwrap()))
     );
     assert!(start <= entries[0].called && entries[0].called <= grant.returned);
@@ -73,7 +73,7 @@ fn a_recorded_history_is_read_back_as_it_was() {
     assert_eq!(entries[2].ending, Some(Ending::Dropped));
     assert_eq!(entries[3].ending, None);
     assert_eq!(
-        entries[4].believed().unwrap().1,
+        entries[4].active().unwrap().1,
         entries[4].grant().unwrap().lost.unwrap()
     );
     assert!(matches!(history.faults().as_slice(), [Fault::StillWaiting(entry)] if entry.number == 3));
@@ -144,10 +144,10 @@ async fn a_history_survives_the_kill_of_its_process() {
 
     let mut history = History::read([&file]).unwrap();
     assert_eq!(history.grants(), 1);
-    assert!(history.entries()[0].believed().unwrap().1 > ended);
+    assert!(history.entries()[0].active().unwrap().1 > ended);
     assert_eq!(history.endless_waits().len(), 1);
     history.process_ended("victim", ended);
-    assert_eq!(history.entries()[0].believed().unwrap().1, ended);
+    assert_eq!(history.entries()[0].active().unwrap().1, ended);
     assert_eq!(history.entries()[1].ending, Some(Ending::ProcessEnded));
     history.assert_sound();
 }
@@ -160,7 +160,7 @@ fn a_hold_counts_until_the_earliest_of_its_ends() {
             unreachable!()
         };
         change(grant);
-        entry.believed()
+        entry.active()
     };
     assert_eq!(with(|_| {}), Some((100, 200)));
     assert_eq!(with(|grant| grant.release_called = Some(150)), Some((100, 150)));

@@ -47,15 +47,15 @@ fn histories() -> impl Strategy<Value = History> {
 
 /// All ordered pairs of holds of one object that were ever active.
 fn pairs(history: &History) -> Vec<(&Entry, &Entry)> {
-    let believed = || history.entries().iter().filter(|entry| entry.believed().is_some());
-    believed()
-        .flat_map(|first| believed().map(move |second| (first, second)))
+    let active = || history.entries().iter().filter(|entry| entry.active().is_some());
+    active()
+        .flat_map(|first| active().map(move |second| (first, second)))
         .filter(|(first, second)| first.number != second.number && first.object == second.object)
         .collect()
 }
 
 fn times(entry: &Entry) -> (u64, u64) {
-    entry.believed().unwrap()
+    entry.active().unwrap()
 }
 
 /// Sort key: start time, then index in the history.
@@ -151,7 +151,7 @@ proptest! {
         let expected: BTreeSet<u64> = history
             .entries()
             .iter()
-            .filter(|entry| entry.object == "1" && entry.believed().is_some())
+            .filter(|entry| entry.object == "1" && entry.active().is_some())
             .filter(|entry| {
                 let earlier = pairs(&history).into_iter().filter(|(first, second)| {
                     second.number == entry.number

@@ -87,7 +87,7 @@ async fn large_and_nested_values_pass_whole_in_both_protocols() {
 }
 
 #[tokio::test]
-async fn a_shut_door_refuses_and_opens_on_the_same_port() {
+async fn connections_are_refused_and_accepted_again_on_the_same_port() {
     let (_server, proxy) = proxied();
     let mut inside = connect(&proxy.url()).await;
     proxy.refuse_connections();
@@ -157,13 +157,13 @@ async fn a_replica_copies_through_the_proxy() {
     let () = replica
         .query(cmd("REPLICAOF").arg("127.0.0.1").arg(proxy.address().port()))
         .await;
-    wait_until("the first copy", SOON, async || replica.keys().await == ["before"]).await;
+    wait_until("the first request", SOON, async || replica.keys().await == ["before"]).await;
     let held = proxy.on(Matcher::any()).hold_replies();
     let () = server.query(cmd("SET").arg("held").arg(1)).await;
     held.fired().await;
     assert_eq!(replica.keys().await, ["before"]);
     held.release();
-    wait_until("the held copy", SOON, async || {
+    wait_until("the held request", SOON, async || {
         replica.keys().await == ["before", "held"]
     })
     .await;

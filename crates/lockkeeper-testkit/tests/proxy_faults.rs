@@ -333,7 +333,7 @@ async fn the_proxy_works_while_the_clock_of_the_test_is_paused() {
 }
 
 #[tokio::test]
-#[should_panic(expected = "to strike 1 times; it struck 0 times, matched 1")]
+#[should_panic(expected = "to fire 1 times; it fired 0 times, matched 1")]
 async fn a_fault_that_never_strikes_is_described() {
     let bed = Bed::new();
     let rule = bed.proxy.on(Matcher::command("INCR")).nth(2).swallow_reply_then_reset();

@@ -75,7 +75,7 @@ async fn rust_waits_for_python() {
     .await;
     assert!(!waiting.is_finished());
     python.tell("lock release waiting-rust").await;
-    let guard = soon("a grant by looking again", waiting).await.unwrap().unwrap();
+    let guard = soon("a grant by a retry", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
 }
 
@@ -90,10 +90,10 @@ async fn python_waits_for_rust() {
     let guard = mutex.lease(Lease::fixed(LONG)).lock().await.unwrap();
     let before = server.calls("set").await;
     let waiting = python.start("lock acquire waiting-python 60000");
-    wait_until("two looks", SOON, async || server.calls("set").await >= before + 2).await;
+    wait_until("two attempts", SOON, async || server.calls("set").await >= before + 2).await;
     assert!(waiting.is_under_way());
     guard.unlock().await.unwrap();
-    assert!(soon("a grant by looking again", waiting.value::<bool>()).await);
+    assert!(soon("a grant by a retry", waiting.value::<bool>()).await);
     python.tell("lock release waiting-python").await;
 }
 

@@ -8,7 +8,7 @@ use redis::cmd;
 
 use super::stage::{LONG, key, ms, soon, stage};
 
-async fn line(name: &str) -> Vec<String> {
+async fn queue_entries(name: &str) -> Vec<String> {
     let queue = key("redisson_lock_queue", name);
     stage().server.query(cmd("LRANGE").arg(queue).arg(0).arg(-1)).await
 }
@@ -40,20 +40,20 @@ async fn first_come_first_served_across_both() {
                 guard.unlock().await.unwrap();
             }));
         }
-        stage().in_line("fair-1", place + 1).await;
+        stage().queued("fair-1", place + 1).await;
     }
     // Both sides see the same order, and a try overtakes no waiter.
     let found = keeper.inspect("fair-1").await.unwrap();
     assert_eq!(found.kind, Some(lockkeeper::ObjectKind::FairMutex));
     let shown: Vec<String> = found.waiting.into_iter().map(|waiter| waiter.owner).collect();
-    assert_eq!(shown, line("fair-1").await);
+    assert_eq!(shown, queue_entries("fair-1").await);
     assert_eq!(shown.len(), 6);
     guard.unlock().await.unwrap();
     for waiter in waiters {
         soon("a turn", waiter).await.unwrap();
     }
     assert_eq!(*served.lock().unwrap(), [0, 1, 2, 3, 4, 5]);
-    assert_eq!(line("fair-1").await, Vec::<String>::new());
+    assert_eq!(queue_entries("fair-1").await, Vec::<String>::new());
 }
 
 #[tokio::test]
@@ -65,23 +65,23 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
     // One Rust waiter times out, one is dropped, and a Java waiter gives up.
     let refused = keeper.fair_mutex("fair-2").wait(ms(300)).lock().await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
-    stage().in_line("fair-2", 0).await;
+    stage().queued("fair-2", 0).await;
     let dropped = keeper.fair_mutex("fair-2");
     let waiting = tokio::spawn(async move { dropped.lock().await });
-    stage().in_line("fair-2", 1).await;
+    stage().queued("fair-2", 1).await;
     waiting.abort();
-    stage().in_line("fair-2", 0).await;
+    stage().queued("fair-2", 0).await;
     assert!(!other.ask::<bool>("fair tryLock fair-2 300").await);
-    stage().in_line("fair-2", 0).await;
+    stage().queued("fair-2", 0).await;
 
     // A waiter in the middle leaves, and the next one is still served in order.
     let first = keeper.fair_mutex("fair-2").wait(Duration::from_secs(2));
     let first = tokio::spawn(async move { first.lock().await });
-    stage().in_line("fair-2", 1).await;
+    stage().queued("fair-2", 1).await;
     let second = other.start("fair lock fair-2 60000");
-    stage().in_line("fair-2", 2).await;
+    stage().queued("fair-2", 2).await;
     assert!(matches!(first.await.unwrap(), Err(Error::TimedOut { .. })));
-    stage().in_line("fair-2", 1).await;
+    stage().queued("fair-2", 1).await;
     assert!(second.is_under_way());
     java.tell("fair unlock fair-2").await;
     soon("Java's turn", second.value::<String>()).await;
@@ -95,10 +95,10 @@ async fn a_lock_that_ends_without_a_message_strands_nobody() {
     let keeper = stage().keeper().await;
     java.tell("fair lock fair-3 60000").await;
     let first = head.start("fair lock fair-3 60000");
-    stage().in_line("fair-3", 1).await;
+    stage().queued("fair-3", 1).await;
     let mutex = keeper.fair_mutex("fair-3");
     let second = tokio::spawn(async move { mutex.lock().await });
-    stage().in_line("fair-3", 2).await;
+    stage().queued("fair-3", 2).await;
     let () = stage().server.query(cmd("DEL").arg("fair-3")).await;
     // Our waiter retries behind a Java head, and that request wakes the head.
     soon("a call to Java's head", first.value::<String>()).await;
@@ -114,14 +114,14 @@ async fn a_java_head_that_gave_up_strands_nobody_of_ours() {
     let keeper = stage().keeper().await;
     java.tell("fair lock fair-7 60000").await;
     let giving_up = head.start("fair tryLock fair-7 1500");
-    stage().in_line("fair-7", 1).await;
+    stage().queued("fair-7", 1).await;
     let mutex = keeper.fair_mutex("fair-7");
     let waiting = tokio::spawn(async move { mutex.lock().await });
-    stage().in_line("fair-7", 2).await;
+    stage().queued("fair-7", 2).await;
     assert!(!giving_up.value::<bool>().await, "it is held");
-    stage().in_line("fair-7", 1).await;
+    stage().queued("fair-7", 1).await;
     let () = stage().server.query(cmd("DEL").arg("fair-7")).await;
-    let guard = soon("a grant by looking again", waiting).await.unwrap().unwrap();
+    let guard = soon("a grant by a retry", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
 }
 
@@ -133,9 +133,9 @@ async fn a_head_of_ours_that_gives_up_on_a_free_lock_calls_javas() {
     java.tell("fair lock fair-4 60000").await;
     let mutex = keeper.fair_mutex("fair-4").wait(Duration::from_secs(20));
     let head = tokio::spawn(async move { mutex.lock().await });
-    stage().in_line("fair-4", 1).await;
+    stage().queued("fair-4", 1).await;
     let waiting = behind.start("fair lock fair-4 60000");
-    stage().in_line("fair-4", 2).await;
+    stage().queued("fair-4", 2).await;
     // Freed without a message, and then the head is dropped.
     let () = stage().server.query(cmd("DEL").arg("fair-4")).await;
     head.abort();
@@ -148,9 +148,9 @@ async fn a_dead_waiter_of_ours_costs_java_one_grace() {
     let (java, behind) = (stage().thread("fair-5"), stage().thread("fair-5-behind"));
     java.tell("fair lock fair-5 3000").await;
     let mut dead = stage().start_rust(&["fair:fair-5".to_owned()]);
-    stage().in_line("fair-5", 1).await;
+    stage().queued("fair-5", 1).await;
     let waiting = behind.start("fair lock fair-5 60000");
-    stage().in_line("fair-5", 2).await;
+    stage().queued("fair-5", 2).await;
     dead.kill().unwrap();
     // Three seconds of lease and five of grace; Java alone would keep the dead one for five minutes.
     let limit = Duration::from_secs(30);
@@ -165,12 +165,12 @@ async fn a_try_overtakes_no_waiter() {
     let waiter = stage().another_java();
     java.tell("fair lock fair-6 60000").await;
     let _waiting = waiter.thread("waiter").start("fair lock fair-6 60000");
-    stage().in_line("fair-6", 1).await;
+    stage().queued("fair-6", 1).await;
     // The lock is free but the head is dead. Its entry counts until it expires.
     waiter.kill();
     let () = stage().server.query(cmd("DEL").arg("fair-6")).await;
     let refused = keeper.fair_mutex("fair-6").try_lock().await;
     assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
     assert!(!java.ask::<bool>("fair tryLock fair-6").await);
-    stage().in_line("fair-6", 1).await;
+    stage().queued("fair-6", 1).await;
 }

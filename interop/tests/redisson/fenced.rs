@@ -19,7 +19,7 @@ async fn java_takes_it(java: &PeerThread<'_>, name: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn one_row_of_tokens() {
+async fn both_share_one_token_sequence() {
     let (java, keeper) = (stage().thread("fenced-1"), stage().keeper().await);
     let mutex = keeper.fenced_mutex("fenced-1");
     let mut last = java_takes_it(&java, "fenced-1").await;
@@ -87,7 +87,7 @@ async fn java_waits_for_its_token() {
 
 /// An ordinary mutex never creates Redisson's token key. If the key exists, the mutex exceeds and raises it.
 #[tokio::test]
-async fn the_plain_mutex_keeps_to_the_row_too() {
+async fn an_ordinary_mutex_follows_the_sequence_too() {
     let (java, keeper) = (stage().thread("fenced-5"), stage().keeper().await);
     let mut last = java_takes_it(&java, "fenced-5").await;
     for _ in 0..3 {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Keeper, LatchEnd};
 use redis::cmd;
 
-use super::stage::{LONG, heard_until, soon, stage};
+use super::stage::{LONG, messages_until, soon, stage};
 
 /// Braces are always added, also to names that have some.
 fn channel(name: &str) -> String {
@@ -106,8 +106,8 @@ async fn zero_is_published_once_and_only_at_zero() {
         .server
         .query(cmd("PUBLISH").arg("latch-4-over").arg("over"))
         .await;
-    let heard = heard_until(listener, "over").await;
-    assert_eq!(heard, ["1", "0", "1", "0", "1", "1"]);
+    let received = messages_until(listener, "over").await;
+    assert_eq!(received, ["1", "0", "1", "0", "1", "1"]);
 }
 
 #[tokio::test]

@@ -123,8 +123,8 @@ async fn two_of_each() {
     let limit = Duration::from_secs(seconds) + END;
     let mut grants: Vec<u64> = Vec::new();
     for process in &mut ours {
-        let said = process.line_starting_with("grants ", limit).await;
-        grants.push(said.expect("a process without a fault").parse().unwrap());
+        let output = process.line_starting_with("grants ", limit).await;
+        grants.push(output.expect("a process without a fault").parse().unwrap());
     }
     for pending in theirs {
         grants.push(pending.value().await);

@@ -109,7 +109,7 @@ async fn remaining_times_agree() {
     assert!((20_000..=40_000).contains(&left));
     assert!(
         guard.remaining() <= ms(left),
-        "we believe no longer than the server does"
+        "our deadline is not after the key's expiry"
     );
     guard.extend(LONG).await.unwrap();
     assert!((40_001..=60_000).contains(&seen().await));

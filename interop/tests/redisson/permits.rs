@@ -165,8 +165,8 @@ async fn ids_and_leases_are_known_to_both() {
         java.ask::<bool>(format!("permits tryRelease permits-4 {}", ids[0]))
             .await
     );
-    let told = permit.unlock().await;
-    assert!(matches!(told, Err(Error::NotHeld | Error::Lost(_))), "{told:?}");
+    let reported = permit.unlock().await;
+    assert!(matches!(reported, Err(Error::NotHeld | Error::Lost(_))), "{reported:?}");
     java.tell(format!("permits release permits-4 {theirs}")).await;
     assert_eq!(semaphore.available_permits().await.unwrap(), 3);
 }

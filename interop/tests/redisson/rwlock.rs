@@ -165,7 +165,7 @@ async fn javas_downgrade_lets_our_readers_in() {
     let waiting = tokio::spawn(async move { reading.read().await });
     stage().waiting("read", "rwlock-6", 1).await;
     java.tell("write unlock rwlock-6").await;
-    let guard = soon("a read lock by looking again", waiting).await.unwrap().unwrap();
+    let guard = soon("a read lock by a retry", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
     assert!(
         matches!(lock.try_write().await, Err(Error::Busy { .. })),

@@ -4,7 +4,7 @@ use lockkeeper::Error;
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use super::stage::{SOON, heard_until, key, ms, soon, stage};
+use super::stage::{SOON, key, messages_until, ms, soon, stage};
 
 #[tokio::test]
 async fn numbers_agree() {
@@ -122,15 +122,15 @@ async fn we_publish_no_number_below_one() {
         .server
         .query(cmd("PUBLISH").arg("semaphore-4-over").arg("over"))
         .await;
-    let heard = heard_until(listener, "over").await;
+    let received = messages_until(listener, "over").await;
     assert!(
-        heard.contains(&"2".to_owned()) && heard.contains(&"4".to_owned()),
-        "{heard:?}"
+        received.contains(&"2".to_owned()) && received.contains(&"4".to_owned()),
+        "{received:?}"
     );
     assert!(
-        heard
+        received
             .iter()
             .all(|text| text.parse::<u64>().is_ok_and(|number| number > 0)),
-        "{heard:?}"
+        "{received:?}"
     );
 }

@@ -15,13 +15,13 @@ async fn both_wait_without_any_message() {
     stage.waiting("spin", "spin", 1).await;
     assert_eq!(stage.server.pubsub_channels().await, Vec::<String>::new());
     java.tell("spin unlock spin").await;
-    let guard = soon("a grant by looking again", waiting).await.unwrap().unwrap();
+    let guard = soon("a grant by a retry", waiting).await.unwrap().unwrap();
 
     let waiting = java.start("spin lock spin 60000");
     stage.waiting("spin", "spin", 1).await;
     assert_eq!(stage.server.pubsub_channels().await, Vec::<String>::new());
     guard.unlock().await.unwrap();
-    soon("a grant by looking again", waiting.value::<String>()).await;
+    soon("a grant by a retry", waiting.value::<String>()).await;
     java.tell("spin unlock spin").await;
 }
 
@@ -35,7 +35,7 @@ async fn a_lock_of_another_kind_is_kept_out() {
     let waiting = tokio::spawn(async move { mutex.lock().await });
     stage.waiting("spin", "other", 1).await;
     java.tell("mutex unlock other").await;
-    let guard = soon("a grant by looking again", waiting).await.unwrap().unwrap();
+    let guard = soon("a grant by a retry", waiting).await.unwrap().unwrap();
     assert!(!java.ask::<bool>("mutex tryLock other").await);
     assert!(!java.ask::<bool>("fenced tryLock other").await);
     guard.unlock().await.unwrap();

@@ -95,7 +95,7 @@ impl Stage {
             "mutex" | "fenced" => self.listening(&key("redisson_lock__channel", name), count).await,
             "read" | "write" => self.listening(&key("redisson_rwlock", name), count).await,
             "permits" | "semaphore" => self.listening(&key("redisson_sc", name), count).await,
-            "fair" => self.in_line(name, count).await,
+            "fair" => self.queued(name, count).await,
             "spin" => self.asking_again().await,
             other => panic!("no way to see who waits for the kind {other}"),
         }
@@ -111,7 +111,7 @@ impl Stage {
     }
 
     /// Waits until a fair lock's queue has `count` entries.
-    pub(crate) async fn in_line(&self, name: &str, count: u64) {
+    pub(crate) async fn queued(&self, name: &str, count: u64) {
         let queue = key("redisson_lock_queue", name);
         wait_until(&format!("{count} in {queue}"), SOON, async || {
             let waiting: u64 = self.server.query(cmd("LLEN").arg(&queue)).await;
@@ -147,16 +147,16 @@ pub(crate) fn key(prefix: &str, name: &str) -> String {
 }
 
 /// Collects the messages that arrive before the message `last`.
-pub(crate) async fn heard_until(listener: PubSub, last: &str) -> Vec<String> {
+pub(crate) async fn messages_until(listener: PubSub, last: &str) -> Vec<String> {
     let mut messages = listener.into_on_message();
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     loop {
         let next = std::future::poll_fn(|context| Pin::new(&mut messages).poll_next(context));
         let message = soon("a message", next).await.expect("a connection that lasts");
         let text: String = message.get_payload().unwrap();
         if text == last {
-            return heard;
+            return received;
         }
-        heard.push(text);
+        received.push(text);
     }
 }

@@ -23,7 +23,7 @@ mod tests {
     use super::decode;
 
     #[test]
-    fn texts_of_every_rest_are_read() {
+    fn every_padding_length_is_decoded() {
         for (text, bytes) in [
             ("", &b""[..]),
             ("Zg==", b"f"),

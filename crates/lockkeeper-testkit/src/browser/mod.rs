@@ -247,7 +247,7 @@ async fn start_driver(program: &Path) -> (Process, u16) {
         match driver.line_starting_with(STARTED, LIMIT).await {
             Ok(port) => return (driver, port.trim_end_matches('.').parse().expect("a port")),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => problem = Some(error),
-            Err(error) => panic!("the driver does not tell its port: {error}"),
+            Err(error) => panic!("the driver did not print its port: {error}"),
         }
     }
     panic!("the driver found no port in {PORTS} tries: {problem:?}");

@@ -230,22 +230,22 @@ impl RedisCluster {
     async fn is_whole(&self) {
         for node in self.nodes() {
             wait_until("a whole cluster", PATIENCE, async || {
-                let told: String = node.query(cmd("CLUSTER").arg("INFO")).await;
-                if told.contains("cluster_state:ok") {
+                let reported: String = node.query(cmd("CLUSTER").arg("INFO")).await;
+                if reported.contains("cluster_state:ok") {
                     Ok(())
                 } else {
-                    Err(told)
+                    Err(reported)
                 }
             })
             .await;
         }
         for replica in &self.replicas {
             wait_until("a replica in step", PATIENCE, async || {
-                let told: String = replica.query(cmd("INFO").arg("replication")).await;
-                if told.contains("master_link_status:up") {
+                let reported: String = replica.query(cmd("INFO").arg("replication")).await;
+                if reported.contains("master_link_status:up") {
                     Ok(())
                 } else {
-                    Err(told)
+                    Err(reported)
                 }
             })
             .await;
@@ -285,7 +285,7 @@ async fn id(node: &RedisServer) -> String {
 }
 
 async fn setting<T: std::str::FromStr<Err: std::fmt::Debug>>(node: &RedisServer, name: &str) -> T {
-    let told: Vec<String> =
+    let reported: Vec<String> =
         Vec::from_redis_value(node.query(cmd("CONFIG").arg("GET").arg(name)).await).expect("a setting and its value");
-    told[1].parse().expect("a number")
+    reported[1].parse().expect("a number")
 }

@@ -42,7 +42,7 @@ impl fmt::Display for Fault {
 
 /// A hold with the interval in which it was active.
 #[derive(Debug, Clone, Copy)]
-struct Believed<'a> {
+struct ActiveHold<'a> {
     entry: &'a Entry,
     from: u64,
     until: u64,
@@ -53,14 +53,14 @@ fn pair(first: &Entry, second: &Entry) -> Box<(Entry, Entry)> {
 }
 
 /// Groups the holds that were ever active by object, sorted by start time.
-fn by_object(history: &History) -> BTreeMap<&str, Vec<Believed<'_>>> {
-    let mut objects: BTreeMap<&str, Vec<Believed<'_>>> = BTreeMap::new();
+fn by_object(history: &History) -> BTreeMap<&str, Vec<ActiveHold<'_>>> {
+    let mut objects: BTreeMap<&str, Vec<ActiveHold<'_>>> = BTreeMap::new();
     for entry in history.entries() {
-        if let Some((from, until)) = entry.believed() {
+        if let Some((from, until)) = entry.active() {
             objects
                 .entry(&entry.object)
                 .or_default()
-                .push(Believed { entry, from, until });
+                .push(ActiveHold { entry, from, until });
         }
     }
     for holds in objects.values_mut() {
@@ -76,7 +76,7 @@ impl History {
         let mut faults = Vec::new();
         for holds in by_object(self).into_values() {
             // For each sharing mode it is enough to compare with the hold that ends last.
-            let mut longest: [Option<Believed<'_>>; 2] = [None, None];
+            let mut longest: [Option<ActiveHold<'_>>; 2] = [None, None];
             for hold in holds {
                 let own = usize::from(hold.entry.sharing == Sharing::Shared);
                 let excluded = match hold.entry.sharing {
@@ -220,7 +220,7 @@ struct HighestToken<'a> {
 }
 
 impl<'a> HighestToken<'a> {
-    fn of(holds: &[Believed<'a>], sharing: Sharing) -> Self {
+    fn of(holds: &[ActiveHold<'a>], sharing: Sharing) -> Self {
         let mut steps: Vec<(u64, u64, &Entry)> = holds
             .iter()
             .filter(|hold| hold.entry.sharing == sharing)

@@ -92,7 +92,7 @@ impl Entry {
     ///
     /// `None` if it was never granted, or if its deadline passed before the call returned.
     #[must_use]
-    pub fn believed(&self) -> Option<(u64, u64)> {
+    pub fn active(&self) -> Option<(u64, u64)> {
         let grant = self.grant()?;
         let ends = [grant.deadline, grant.release_called, grant.lost, grant.process_ended];
         let until = ends.into_iter().flatten().min().unwrap_or(u64::MAX);
@@ -109,10 +109,10 @@ impl fmt::Display for Entry {
                 if let Some(token) = grant.token {
                     write!(f, " with token {token}")?;
                 }
-                match self.believed() {
-                    Some((from, u64::MAX)) => write!(f, ", believed from {from} on"),
-                    Some((from, until)) => write!(f, ", believed {from} to {until}"),
-                    None => f.write_str(", never believed"),
+                match self.active() {
+                    Some((from, u64::MAX)) => write!(f, ", active from {from} on"),
+                    Some((from, until)) => write!(f, ", active {from} to {until}"),
+                    None => f.write_str(", never active"),
                 }
             }
             Some(ending) => write!(f, ", {ending:?}"),

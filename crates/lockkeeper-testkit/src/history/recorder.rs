@@ -137,7 +137,7 @@ impl Drop for Attempt {
 
 /// A granted hold. Dropping it records nothing, so record its end explicitly.
 #[derive(Debug)]
-#[must_use = "a hold without an end is believed until its deadline"]
+#[must_use = "a hold without an end is active until its deadline"]
 pub struct RecordedHold {
     sink: Arc<Sink>,
     number: u64,

@@ -19,13 +19,13 @@ pub(super) struct Order {
     pub(super) done: std_mpsc::Sender<io::Result<()>>,
 }
 
-enum Door {
+enum Listener {
     Open(TcpListener),
     /// Bound but not listening: the port stays ours and connections are refused.
     Shut(TcpSocket),
 }
 
-impl Door {
+impl Listener {
     fn shut(port: u16) -> io::Result<TcpSocket> {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
@@ -67,7 +67,7 @@ pub(super) async fn run(
     mut orders: mpsc::UnboundedReceiver<Order>,
     address: std_mpsc::Sender<io::Result<SocketAddr>>,
 ) {
-    let opened = Door::shut(0).and_then(|socket| socket.listen(BACKLOG));
+    let opened = Listener::shut(0).and_then(|socket| socket.listen(BACKLOG));
     let listener = match opened.and_then(|listener| Ok((listener.local_addr()?, listener))) {
         Ok((bound, listener)) => {
             let _ = address.send(Ok(bound));
@@ -78,17 +78,17 @@ pub(super) async fn run(
             return;
         }
     };
-    let mut door = Door::Open(listener);
+    let mut socket_state = Listener::Open(listener);
     loop {
         tokio::select! {
             order = orders.recv() => {
                 let Some(order) = order else { return };
-                let (turned, result) = door.turn(order.open);
+                let (turned, result) = socket_state.turn(order.open);
                 let _ = order.done.send(result);
                 let Some(turned) = turned else { return };
-                door = turned;
+                socket_state = turned;
             }
-            client = door.next() => {
+            client = socket_state.next() => {
                 if let Some(client) = client {
                     let number = shared.number_connection();
                     tokio::spawn(link::serve(Arc::clone(&shared), number, client));

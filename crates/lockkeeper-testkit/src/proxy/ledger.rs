@@ -26,7 +26,7 @@ impl PartialEq for Request {
 #[derive(Debug)]
 struct Expected {
     request: Arc<Request>,
-    copy: bool,
+    duplicate: bool,
     /// The number of outstanding confirmations of a subscription request.
     confirmations: Option<usize>,
 }
@@ -58,11 +58,11 @@ pub(super) fn subscribes(command: &str) -> bool {
 
 impl Ledger {
     /// Records a request before it is forwarded.
-    pub(super) fn expect(&mut self, request: &Arc<Request>, copy: bool) {
+    pub(super) fn expect(&mut self, request: &Arc<Request>, duplicate: bool) {
         let confirmations = subscription(&request.command).map(|kind| self.confirmations(kind, request));
         self.open.push_back(Expected {
             request: Arc::clone(request),
-            copy,
+            duplicate,
             confirmations,
         });
     }
@@ -127,7 +127,7 @@ impl Ledger {
 }
 
 fn origin_of(expected: &Expected) -> Origin {
-    if expected.copy {
+    if expected.duplicate {
         Origin::Copy
     } else {
         Origin::Reply(Arc::clone(&expected.request))
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reply_to_a_copy_is_marked() {
+    fn the_reply_to_a_duplicate_is_marked() {
         let (mut ledger, mut journal) = (Ledger::default(), Journal::default());
         let increment = sent(&mut ledger, &mut journal, "INCR a\r\n");
         ledger.expect(&increment, true);

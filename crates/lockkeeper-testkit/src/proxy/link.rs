@@ -42,7 +42,7 @@ struct Piece {
     bytes: Vec<u8>,
     due: Instant,
     request: Option<Arc<Request>>,
-    copy: bool,
+    duplicate: bool,
 }
 
 /// How a connection ends.
@@ -162,7 +162,7 @@ impl Link {
                     bytes,
                     due,
                     request,
-                    copy: false,
+                    duplicate: false,
                 });
             }
         }
@@ -203,15 +203,15 @@ impl Link {
             };
             let repeats = due(|fault| matches!(fault, Fault::RepeatRequest));
             let cuts = due(|fault| matches!(fault, Fault::CutAfterRequest));
-            let copies = if repeats.is_empty() { 1 } else { 2 };
+            let sends = if repeats.is_empty() { 1 } else { 2 };
             if let Some(request) = request {
                 let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
                 ledger.expect(request, false);
-                if copies == 2 {
+                if sends == 2 {
                     ledger.expect(request, true);
                 }
             }
-            for _ in 0..copies {
+            for _ in 0..sends {
                 if !self.write(&mut server, &piece, Way::Requests).await {
                     // The server disconnected. The reply side will end this connection.
                     return Ok(());
@@ -239,12 +239,12 @@ impl Link {
                         .unwrap_or_else(PoisonError::into_inner)
                         .origin(&bytes)
                 };
-                let (request, copy) = match origin {
+                let (request, duplicate) = match origin {
                     Origin::Reply(request) => (Some(request), false),
                     Origin::Copy => (None, true),
                     Origin::Message => (None, false),
                 };
-                let due = if copy {
+                let due = if duplicate {
                     Instant::now()
                 } else {
                     self.due(Way::Replies, request.as_deref())
@@ -253,7 +253,7 @@ impl Link {
                     bytes,
                     due,
                     request,
-                    copy,
+                    duplicate,
                 });
             }
         }
@@ -267,7 +267,7 @@ impl Link {
     ) -> Result<(), End> {
         let mut gone = false;
         while let Some(piece) = queue.recv().await {
-            if piece.copy {
+            if piece.duplicate {
                 continue;
             }
             sleep_until(piece.due).await;

@@ -100,7 +100,7 @@ impl Proxy {
             links: Mutex::default(),
         });
         let (orders, order_queue) = mpsc::unbounded_channel();
-        let (tell_address, address) = std_mpsc::channel();
+        let (report_address, address) = std_mpsc::channel();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -108,7 +108,7 @@ impl Proxy {
         let for_thread = Arc::clone(&shared);
         let thread = thread::Builder::new()
             .name("testkit-proxy".to_owned())
-            .spawn(move || runtime.block_on(gate::run(for_thread, order_queue, tell_address)))
+            .spawn(move || runtime.block_on(gate::run(for_thread, order_queue, report_address)))
             .expect("a thread for the proxy");
         let address = address
             .recv()
@@ -200,7 +200,7 @@ impl Proxy {
     ///
     /// If the system does not allow it.
     pub fn refuse_connections(&self) {
-        self.turn_door(false);
+        self.set_accepting(false);
     }
 
     /// Accepts connections on the same port again after [`refuse_connections`](Self::refuse_connections).
@@ -209,10 +209,10 @@ impl Proxy {
     ///
     /// If the system does not allow it.
     pub fn accept_connections(&self) {
-        self.turn_door(true);
+        self.set_accepting(true);
     }
 
-    fn turn_door(&self, open: bool) {
+    fn set_accepting(&self, open: bool) {
         let (done, result) = std_mpsc::channel();
         let orders = self.orders.as_ref().expect("the proxy runs until it is dropped");
         orders.send(Order { open, done }).expect("the proxy's thread runs");

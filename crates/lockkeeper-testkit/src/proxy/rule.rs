@@ -72,7 +72,7 @@ pub(super) struct RuleState {
     pub(super) turns: Turns,
     seen: AtomicU64,
     /// Counts firings before their effect, so a test that saw the effect also sees the count.
-    struck: AtomicU64,
+    started: AtomicU64,
     /// Counts firings after their effect, for tests that wait for it.
     fired: watch::Sender<u64>,
     over: watch::Sender<bool>,
@@ -85,7 +85,7 @@ impl RuleState {
         let count = self.turns.count;
         let due = seen >= self.turns.first && count.is_none_or(|count| seen - self.turns.first < count);
         if due {
-            self.struck.fetch_add(1, Ordering::SeqCst);
+            self.started.fetch_add(1, Ordering::SeqCst);
         }
         due
     }
@@ -130,7 +130,7 @@ impl RuleBook {
             fault,
             turns,
             seen: AtomicU64::new(0),
-            struck: AtomicU64::new(0),
+            started: AtomicU64::new(0),
             fired: watch::Sender::new(0),
             over: watch::Sender::new(false),
         });
@@ -188,7 +188,7 @@ impl Rule {
             .is_ok();
         assert!(
             reached,
-            "waited {limit:?} for {:?} on {:?} to strike {times} times; it struck {} times, matched {}",
+            "waited {limit:?} for {:?} on {:?} to fire {times} times; it fired {} times, matched {}",
             self.state.fault,
             self.state.matcher,
             self.times_fired(),
@@ -199,7 +199,7 @@ impl Rule {
     /// How often the fault has fired. The count rises before the effect is visible.
     #[must_use]
     pub fn times_fired(&self) -> u64 {
-        self.state.struck.load(Ordering::SeqCst)
+        self.state.started.load(Ordering::SeqCst)
     }
 
     /// Forwards held traffic in order and ends the rule. An alias of [`remove`](Self::remove).

@@ -25,7 +25,7 @@ pub const MASTER_NAME: &str = "the-master";
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Time limit for one query to one server.
-const GLANCE: Duration = Duration::from_secs(2);
+const QUERY_LIMIT: Duration = Duration::from_secs(2);
 
 /// A master, its replicas and their sentinels. Dropping it kills them all.
 ///
@@ -136,12 +136,12 @@ impl ReplicatedGroup {
     ///
     /// That can happen to a healthy node, because sentinels disconnect its clients when they reconfigure it.
     pub async fn ask<T: FromRedisValue>(&self, node: usize, command: &Cmd) -> Option<T> {
-        look(&self.nodes[node], command).await
+        try_query(&self.nodes[node], command).await
     }
 
     fn link(&self, replica: usize) -> &Proxy {
-        let place = replica.checked_sub(1).and_then(|place| self.links.get(place));
-        place.expect("a replica whose link is proxied")
+        let index = replica.checked_sub(1).and_then(|index| self.links.get(index));
+        index.expect("a replica whose link is proxied")
     }
 
     /// Waits until a node has the data of its master.
@@ -152,7 +152,7 @@ impl ReplicatedGroup {
     pub async fn replica_is_up(&self, node: usize) {
         let node = &self.nodes[node];
         wait_until("a replica with its data", PATIENCE, async || {
-            look(node, cmd("INFO").arg("replication"))
+            try_query(node, cmd("INFO").arg("replication"))
                 .await
                 .is_some_and(|text: String| text.contains("master_link_status:up"))
         })
@@ -162,9 +162,9 @@ impl ReplicatedGroup {
     /// The nodes that report the master role. Frozen and dead nodes are skipped.
     pub async fn masters_by_role(&self) -> Vec<usize> {
         let mut masters = Vec::new();
-        for (place, node) in self.nodes.iter().enumerate() {
+        for (index, node) in self.nodes.iter().enumerate() {
             if role(node).await.as_deref() == Some("master") {
-                masters.push(place);
+                masters.push(index);
             }
         }
         masters
@@ -176,15 +176,15 @@ impl ReplicatedGroup {
         for sentinel in self.sentinels.iter().filter(|one| one.is_running()) {
             let command = named_master_command();
             // Skip frozen sentinels.
-            let Some((host, port)) = look::<(String, u16)>(sentinel, &command).await else {
+            let Some((host, port)) = try_query::<(String, u16)>(sentinel, &command).await else {
                 continue;
             };
             let address: SocketAddr = format!("{host}:{port}").parse().ok()?;
-            let place = self.nodes.iter().position(|node| node.address_for_peers() == address)?;
-            if named.is_some_and(|before| before != place) {
+            let index = self.nodes.iter().position(|node| node.address_for_peers() == address)?;
+            if named.is_some_and(|before| before != index) {
                 return None;
             }
-            named = Some(place);
+            named = Some(index);
         }
         named
     }
@@ -235,20 +235,20 @@ impl ReplicatedGroup {
     pub async fn settled(&self) {
         let master = wait_until("a settled group", PATIENCE, async || {
             let named = self.named_master().await.ok_or("no agreement".to_owned())?;
-            for (place, node) in self.nodes.iter().enumerate() {
+            for (index, node) in self.nodes.iter().enumerate() {
                 if !node.is_running() {
                     continue;
                 }
-                let info: Option<String> = look(node, cmd("INFO").arg("replication")).await;
-                let info = info.ok_or_else(|| format!("node {place} does not answer"))?;
+                let info: Option<String> = try_query(node, cmd("INFO").arg("replication")).await;
+                let info = info.ok_or_else(|| format!("node {index} does not answer"))?;
                 let port = format!("master_port:{}", self.nodes[named].address_for_peers().port());
-                let is_up = if place == named {
+                let is_up = if index == named {
                     info.contains("role:master")
                 } else {
                     info.contains("master_link_status:up") && info.contains(&port)
                 };
                 if !is_up {
-                    return Err(format!("node {place}: {info}"));
+                    return Err(format!("node {index}: {info}"));
                 }
             }
             Ok(named)
@@ -307,7 +307,7 @@ fn named_master_command() -> Cmd {
 }
 
 /// Queries a server that may be frozen or dead.
-async fn look<T: FromRedisValue>(server: &RedisServer, command: &Cmd) -> Option<T> {
+async fn try_query<T: FromRedisValue>(server: &RedisServer, command: &Cmd) -> Option<T> {
     if !server.is_running() {
         return None;
     }
@@ -315,7 +315,7 @@ async fn look<T: FromRedisValue>(server: &RedisServer, command: &Cmd) -> Option<
         let mut connection = connection(server).await?;
         command.query_async(&mut connection).await.ok()
     };
-    real_time::timeout(GLANCE, asking).await.ok().flatten()
+    real_time::timeout(QUERY_LIMIT, asking).await.ok().flatten()
 }
 
 async fn connection(server: &RedisServer) -> Option<MultiplexedConnection> {
@@ -324,12 +324,12 @@ async fn connection(server: &RedisServer) -> Option<MultiplexedConnection> {
 }
 
 async fn role(server: &RedisServer) -> Option<String> {
-    let reply: Vec<Value> = look(server, &cmd("ROLE")).await?;
+    let reply: Vec<Value> = try_query(server, &cmd("ROLE")).await?;
     redis::from_redis_value(reply.into_iter().next()?).ok()
 }
 
 async fn of_master<T: FromRedisValue>(sentinel: &RedisServer, what: &str) -> Option<T> {
-    look(sentinel, cmd("SENTINEL").arg(what).arg(MASTER_NAME)).await
+    try_query(sentinel, cmd("SENTINEL").arg(what).arg(MASTER_NAME)).await
 }
 
 /// Sets a sentinel's timer periods. Versions before Redis 7 refuse this and stay slower.
@@ -339,5 +339,5 @@ async fn set_periods(sentinel: &RedisServer, periods: &[(&str, u64)]) {
     for (name, milliseconds) in periods {
         command.arg(name).arg(milliseconds);
     }
-    let _: Option<Value> = look(sentinel, &command).await;
+    let _: Option<Value> = try_query(sentinel, &command).await;
 }

@@ -45,7 +45,7 @@ pub(super) fn first_start(builder: ServerBuilder) -> io::Result<RedisServer> {
     let version = ServerVersion::of_binary(&builder.binary).map_err(|error| missing(&builder.binary, error))?;
     let folder = tempfile::Builder::new()
         .prefix("lockkeeper-server-")
-        .tempdir_in(place(&builder))?;
+        .tempdir_in(parent_folder(&builder))?;
     if builder.own_clock {
         wall_clock::prepare(folder.path())?;
     }
@@ -75,7 +75,7 @@ pub(super) fn first_start(builder: ServerBuilder) -> io::Result<RedisServer> {
 }
 
 /// Chooses where a server keeps its files, preferring RAM. A busy disk can stall a server for seconds.
-fn place(builder: &ServerBuilder) -> PathBuf {
+fn parent_folder(builder: &ServerBuilder) -> PathBuf {
     let has_room = || rustix::fs::statvfs(MEMORY).is_ok_and(|memory| memory.f_bavail * memory.f_frsize >= ROOM);
     // The clock library must be executable, and `/dev/shm` is often mounted `noexec`.
     if !builder.own_clock && has_room() {
@@ -174,8 +174,8 @@ pub(super) fn supports_tls(binary: &Path) -> bool {
         .stdin(Stdio::null())
         .output()
         .is_ok_and(|output| {
-            let told = [output.stdout, output.stderr].concat();
-            !String::from_utf8_lossy(&told).contains("'tls-port")
+            let reported = [output.stdout, output.stderr].concat();
+            !String::from_utf8_lossy(&reported).contains("'tls-port")
         })
 }
 

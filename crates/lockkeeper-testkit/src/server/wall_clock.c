@@ -1,4 +1,4 @@
-/* Moves the wall clock of one process by as many milliseconds as a shared file says. All other clocks stay as they are.
+/* Shifts one process's wall clock by the milliseconds in a shared file. Other clocks are unchanged.
  *
  * To be preloaded. It calls nothing that allocates, since an allocator may ask for the time before it is ready. */
 #define _GNU_SOURCE

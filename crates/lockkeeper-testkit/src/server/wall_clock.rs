@@ -35,8 +35,10 @@ pub(super) fn prepare(folder: &Path) -> io::Result<()> {
     if made.status.success() {
         return Ok(());
     }
-    let told = String::from_utf8_lossy(&made.stderr).into_owned();
-    Err(io::Error::other(format!("the clock was not made: {told}")))
+    let reported = String::from_utf8_lossy(&made.stderr).into_owned();
+    Err(io::Error::other(format!(
+        "failed to build the clock library: {reported}"
+    )))
 }
 
 /// Preloads the library into a server.

@@ -90,8 +90,12 @@ async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
         });
         let channel = format!("redisson_lock__channel:{{{name}}}");
         wait_until("a subscription in the shard", SOON, async || {
-            let told: Vec<String> = cluster.master(index).query(cmd("PUBSUB").arg("SHARDCHANNELS")).await;
-            if told.contains(&channel) { Ok(()) } else { Err(told) }
+            let reported: Vec<String> = cluster.master(index).query(cmd("PUBSUB").arg("SHARDCHANNELS")).await;
+            if reported.contains(&channel) {
+                Ok(())
+            } else {
+                Err(reported)
+            }
         })
         .await;
         guard.unlock().await.unwrap();
@@ -220,8 +224,8 @@ pub(super) async fn listened(cluster: &RedisCluster, prefix: &str, name: &str) {
     wait_until("a subscription in a shard", SOON, async || {
         let mut all = Vec::new();
         for index in 0..3 {
-            let told: Vec<String> = cluster.master(index).query(cmd("PUBSUB").arg("SHARDCHANNELS")).await;
-            all.extend(told);
+            let reported: Vec<String> = cluster.master(index).query(cmd("PUBSUB").arg("SHARDCHANNELS")).await;
+            all.extend(reported);
         }
         let found = all
             .iter()
@@ -442,16 +446,16 @@ async fn a_queued_waiter_is_served_after_an_orderly_failover() {
             drop(keeper);
             before
         });
-        wait_until("a place in line", SOON, async || {
-            let line = format!("lockkeeper_queue:{{{name}}}");
-            let places: usize = cluster.master(0).query(cmd("ZCARD").arg(line)).await;
-            if places == count { Ok(()) } else { Err(places) }
+        wait_until("a queue entry", SOON, async || {
+            let queue = format!("lockkeeper_queue:{{{name}}}");
+            let positions: usize = cluster.master(0).query(cmd("ZCARD").arg(queue)).await;
+            if positions == count { Ok(()) } else { Err(positions) }
         })
         .await;
     }
     cluster.fail_over(0).await;
     guard.unlock().await.unwrap();
-    while let Some(before) = soon("the next in line", waiting.join_next()).await {
+    while let Some(before) = soon("the next waiter", waiting.join_next()).await {
         assert_eq!(before.unwrap(), 0, "two had the lock");
     }
 }

@@ -106,7 +106,7 @@ async fn one_busy_name_on_any_shard_leaves_the_others_free() {
             async move { all.lock().await }
         });
         listened(&cluster, "redisson_lock__channel", name).await;
-        wait_until("nothing in hand", SOON, async || held(&cluster, &names).await == only).await;
+        wait_until("no name held", SOON, async || held(&cluster, &names).await == only).await;
         single.unlock().await.unwrap();
         let all = soon("the waiter", waiting).await.unwrap().unwrap();
         assert_eq!(all.unlock().await, Ok(Unlocked::Freed));
@@ -187,7 +187,7 @@ async fn a_shard_that_is_down_keeps_no_name_of_the_others() {
 }
 
 async fn waits_for(keeper: &Keeper, name: &str, waiting: u32) {
-    wait_until("a party to wait", SOON, async || {
+    wait_until("a participant to wait", SOON, async || {
         keeper.barrier(name, 2).waiting().await == Ok(waiting)
     })
     .await;
@@ -209,9 +209,11 @@ async fn barriers_live_on_the_shards_of_their_names() {
             waits_for(&second, &name, 1).await;
             listened(&cluster, "lockkeeper_barrier_channel", &plain).await;
             assert!(exists(cluster.master(index), &name).await);
-            let came = soon("the second party", second.barrier(&name, 2).wait()).await.unwrap();
+            let came = soon("the second participant", second.barrier(&name, 2).wait())
+                .await
+                .unwrap();
             // Only the message can wake the participant in time, since its next heartbeat is much later.
-            let waited = soon("the first party", waiting).await.unwrap().unwrap();
+            let waited = soon("the first participant", waiting).await.unwrap().unwrap();
             assert_eq!(came.round, waited.round);
 
             let waiting = tokio::spawn({

@@ -57,8 +57,8 @@ impl Stage {
     }
 
     /// Appends a queue entry that expires after the given time.
-    async fn put_in_line(&self, owner: &str, life: Duration) {
-        let end = self.now().await + i64::try_from(life.as_millis()).unwrap();
+    async fn enqueue(&self, owner: &str, ttl: Duration) {
+        let end = self.now().await + i64::try_from(ttl.as_millis()).unwrap();
         let _: i64 = self.server.query(cmd("RPUSH").arg(QUEUE).arg(owner)).await;
         let _: i64 = self.server.query(cmd("ZADD").arg(ENDS).arg(end).arg(owner)).await;
     }
@@ -70,7 +70,7 @@ impl Stage {
     }
 
     /// Subscribes to a waiter's channel and ignores its messages.
-    async fn deaf_listener(&self, owner: &str) -> redis::aio::PubSub {
+    async fn idle_subscriber(&self, owner: &str) -> redis::aio::PubSub {
         let client = redis::Client::open(self.server.url()).unwrap();
         let mut listener = client.get_async_pubsub().await.unwrap();
         listener
@@ -80,8 +80,8 @@ impl Stage {
         listener
     }
 
-    async fn in_line(&self, keeper: &Keeper, count: usize) {
-        wait_until(&format!("{count} in line"), SOON, async || {
+    async fn queued(&self, keeper: &Keeper, count: usize) {
+        wait_until(&format!("{count} queued"), SOON, async || {
             let found = keeper.inspect("f").await.unwrap();
             if found.waiting.len() == count {
                 Ok(())
@@ -94,7 +94,7 @@ impl Stage {
 
     /// Waits until the queue's keys are gone.
     async fn no_queue_is_left(&self) {
-        wait_until("no line", SOON, async || {
+        wait_until("no queue", SOON, async || {
             let keys = self.server.keys().await;
             let left: Vec<_> = keys.into_iter().filter(|key| key == QUEUE || key == ENDS).collect();
             if left.is_empty() { Ok(()) } else { Err(left) }
@@ -121,9 +121,9 @@ async fn a_dead_head_costs_one_grace() {
     let stage = Stage::new();
     let keeper = stage.keeper().await;
     let guard = keeper.fair_mutex("f").lock().await.unwrap();
-    stage.put_in_line(DEAD, Duration::from_secs(3_600)).await;
+    stage.enqueue(DEAD, Duration::from_secs(3_600)).await;
     let behind = locking(&keeper);
-    stage.in_line(&keeper, 2).await;
+    stage.queued(&keeper, 2).await;
     let freed = Instant::now();
     guard.unlock().await.unwrap();
     let (guard, since) = soon("the one behind", behind).await.unwrap().unwrap();
@@ -137,11 +137,11 @@ async fn a_dead_head_costs_one_grace() {
 async fn an_unresponsive_head_costs_one_grace() {
     let stage = Stage::new();
     let keeper = stage.keeper().await;
-    let _deaf = stage.deaf_listener(DEAD).await;
+    let _idle = stage.idle_subscriber(DEAD).await;
     let guard = keeper.fair_mutex("f").lock().await.unwrap();
-    stage.put_in_line(DEAD, Duration::from_secs(3_600)).await;
+    stage.enqueue(DEAD, Duration::from_secs(3_600)).await;
     let behind = locking(&keeper);
-    stage.in_line(&keeper, 2).await;
+    stage.queued(&keeper, 2).await;
     let freed = Instant::now();
     guard.unlock().await.unwrap();
     let (guard, since) = soon("the one behind", behind).await.unwrap().unwrap();
@@ -155,10 +155,10 @@ async fn each_dead_waiter_costs_one_grace() {
     let stage = Stage::new();
     let keeper = stage.keeper().await;
     let guard = keeper.fair_mutex("f").lock().await.unwrap();
-    stage.put_in_line(DEAD, Duration::from_secs(3_600)).await;
-    stage.put_in_line(ALSO_DEAD, Duration::from_secs(3_600)).await;
+    stage.enqueue(DEAD, Duration::from_secs(3_600)).await;
+    stage.enqueue(ALSO_DEAD, Duration::from_secs(3_600)).await;
     let behind = locking(&keeper);
-    stage.in_line(&keeper, 3).await;
+    stage.queued(&keeper, 3).await;
     let freed = Instant::now();
     guard.unlock().await.unwrap();
     let (_guard, since) = soon("the one behind", behind).await.unwrap().unwrap();
@@ -173,7 +173,7 @@ async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
     let lease = Duration::from_millis(800);
     let dead = stage.keeper().await;
     let guard = dead.fair_mutex("f").lease(Lease::fixed(lease)).lock().await.unwrap();
-    stage.put_in_line(DEAD, Duration::from_secs(300)).await;
+    stage.enqueue(DEAD, Duration::from_secs(300)).await;
     let _dead = std::mem::ManuallyDrop::new(guard);
     let begun = Instant::now();
     let (_guard, since) = soon("the new one", locking(&keeper)).await.unwrap().unwrap();
@@ -185,11 +185,11 @@ async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
 async fn a_peer_that_gives_up_in_silence_strands_nobody() {
     let stage = Stage::new();
     let keeper = stage.keeper().await;
-    let _java = stage.deaf_listener(JAVA).await;
+    let _java = stage.idle_subscriber(JAVA).await;
     let guard = keeper.fair_mutex("f").lock().await.unwrap();
-    stage.put_in_line(JAVA, Duration::from_secs(330)).await;
+    stage.enqueue(JAVA, Duration::from_secs(330)).await;
     let behind = locking(&keeper);
-    stage.in_line(&keeper, 2).await;
+    stage.queued(&keeper, 2).await;
     guard.unlock().await.unwrap();
     let left = Instant::now();
     stage.give_up_in_silence(JAVA).await;
@@ -204,9 +204,9 @@ async fn an_entry_behind_a_peer_survives_the_peers_grant() {
     let keeper = stage.keeper().await;
     let _guard = keeper.fair_mutex("f").lock().await.unwrap();
     // This Redisson entry expires soon, since Redisson does not extend it while waiting.
-    stage.put_in_line(JAVA, Duration::from_secs(40)).await;
+    stage.enqueue(JAVA, Duration::from_secs(40)).await;
     let _behind = locking(&keeper);
-    stage.in_line(&keeper, 2).await;
+    stage.queued(&keeper, 2).await;
     wait_until("a moment far enough", SOON, async || {
         let found = keeper.inspect("f").await.unwrap();
         let left = found.waiting[1].time_left.unwrap();
@@ -248,9 +248,9 @@ async fn an_entry_whose_reply_was_lost_is_removed() {
     let held_back = stage.proxy.on(acquires).times(1).hold_replies();
     let caller = locking(&far);
     held_back.fired().await;
-    stage.in_line(&near, 1).await;
+    stage.queued(&near, 1).await;
     caller.abort();
-    stage.in_line(&near, 0).await;
+    stage.queued(&near, 0).await;
     held_back.release();
     stage.no_queue_is_left().await;
 }
@@ -260,12 +260,12 @@ async fn an_entry_whose_reply_was_lost_is_removed() {
 async fn nobody_polls_fast_in_any_state() {
     let stage = Stage::new();
     let (near, far) = (stage.keeper().await, stage.keeper_at(&stage.proxy.url()).await);
-    let _java = stage.deaf_listener(JAVA).await;
+    let _java = stage.idle_subscriber(JAVA).await;
     let guard = near.fair_mutex("f").lock().await.unwrap();
-    stage.put_in_line(JAVA, Duration::from_secs(330)).await;
+    stage.enqueue(JAVA, Duration::from_secs(330)).await;
     let turn = async |mutex: Mutex| mutex.lock().await?.unlock().await;
     let behind: Vec<_> = (0..3).map(|_| tokio::spawn(turn(far.fair_mutex("f")))).collect();
-    stage.in_line(&near, 4).await;
+    stage.queued(&near, 4).await;
     let asked = || {
         let log = stage.proxy.log();
         log.iter().filter(|request| is_acquire(request)).count()

@@ -78,7 +78,7 @@ async fn a_wait_takes_exactly_its_budget() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_longest_hold_is_kept_to() {
+async fn max_hold_is_enforced() {
     let keeper = Keeper::embedded();
     let guard = keeper.mutex("hung").max_hold(100 * SECOND).lock().await.unwrap();
     let started = Instant::now();
@@ -121,7 +121,7 @@ async fn work_is_cancelled_at_the_deadline_and_its_value_kept_before() {
     assert_eq!((ran.value, ran.lost), (Some(()), None));
 }
 
-/// A local waiter gets the lock at the exact virtual time when the holder's lease expires.
+/// A local waiter gets the lock when the holder's lease expires.
 #[tokio::test(start_paused = true)]
 async fn local_waiters_take_over_when_the_holders_lease_ends() {
     let keeper = Keeper::embedded();
@@ -261,7 +261,7 @@ async fn waiting_for_a_latch_costs_nothing_while_nothing_happens() {
     tokio::time::sleep(SECOND).await;
     let looked = keeper.round_trips();
     tokio::time::sleep(25 * SECOND).await;
-    assert_eq!(keeper.round_trips(), looked, "no look, no poll");
+    assert_eq!(keeper.round_trips(), looked, "no re-check and no poll");
     tokio::time::sleep(10 * SECOND).await;
     assert_eq!(keeper.round_trips(), looked + 10, "one re-check each");
     other.latch("quiet").count_down().await.unwrap();

@@ -171,9 +171,9 @@ async fn chaos(server: &RedisServer, exclusive: bool, mischief: impl AsyncFn(&Re
         assert!(report.unconfirmed.is_empty(), "{report:?}");
     }
     for key in server.keys().await {
-        let life: i64 = server.query(cmd("PTTL").arg(&key)).await;
+        let ttl: i64 = server.query(cmd("PTTL").arg(&key)).await;
         assert!(
-            life >= 0 || key == "permits" || key.starts_with("redisson_lock_token"),
+            ttl >= 0 || key == "permits" || key.starts_with("redisson_lock_token"),
             "{key} stays for ever"
         );
     }
@@ -286,7 +286,7 @@ async fn participants_die_at_every_point() {
             let mut turn = number;
             while !stop.load(Ordering::Acquire) {
                 turn += 1;
-                let party = async {
+                let participant = async {
                     if turn % 2 == 0 {
                         return barrier.wait().await;
                     }
@@ -298,12 +298,12 @@ async fn participants_die_at_every_point() {
                 };
                 // Every fourth participant leaves early.
                 let patience = if turn % 4 == 3 { turn % 23 } else { 12_000 };
-                match tokio::time::timeout(Duration::from_millis(patience), party).await {
+                match tokio::time::timeout(Duration::from_millis(patience), participant).await {
                     Ok(Ok(round)) => met.lock().unwrap().entry(round.round).or_default().push(round.index),
                     Ok(Err(Error::BarrierBroken { .. })) if number == 0 => barrier.reset().await.unwrap(),
                     Ok(Err(Error::BarrierBroken { .. })) => pause(3).await,
                     Ok(Err(error)) => assert!(error.is_retryable(), "{error:?}"),
-                    Err(_) => assert!(patience < 12_000, "a party waits for ever"),
+                    Err(_) => assert!(patience < 12_000, "a participant waits for ever"),
                 }
             }
         });

@@ -19,12 +19,12 @@ async fn a_direct_attempt_reports_that_the_keeper_closed() {
     let held = other.mutex("seat").lock().await.unwrap();
     let slow = proxy.on(Matcher::scripts().containing("seat")).times(1).hold_requests();
     let mutex = keeper.mutex("seat");
-    let lone = tokio::spawn(async move { mutex.lock().await });
+    let direct = tokio::spawn(async move { mutex.lock().await });
     slow.fired().await;
     keeper.close().await;
     slow.release();
-    let told = soon("the end of the call", lone).await.unwrap();
-    assert!(matches!(told, Err(Error::Closed)), "{told:?}");
+    let reported = soon("the end of the call", direct).await.unwrap();
+    assert!(matches!(reported, Err(Error::Closed)), "{reported:?}");
     drop(held);
 }
 
@@ -37,7 +37,7 @@ async fn closing_waits_for_attempts_on_their_way() {
     drop(keeper.mutex("warm").lock().await.unwrap());
     let slow = proxy.on(Matcher::scripts().containing("seat")).times(1).hold_replies();
     let mutex = keeper.mutex("seat");
-    let lone = tokio::spawn(async move { mutex.lock().await });
+    let direct = tokio::spawn(async move { mutex.lock().await });
     slow.fired().await;
     let closing = tokio::spawn(async move { keeper.close().await });
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -45,7 +45,7 @@ async fn closing_waits_for_attempts_on_their_way() {
     let report = soon("the close", closing).await.unwrap();
     let left: bool = server.query(cmd("EXISTS").arg("seat")).await;
     assert!(!left, "{report:?}");
-    soon("the call", lone).await.unwrap().unwrap_err();
+    soon("the call", direct).await.unwrap().unwrap_err();
 }
 
 /// A waiter held no lock, so `close` must not count it as freed.
@@ -58,7 +58,7 @@ async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
         let keeper = Keeper::connect(&server.url()).await.unwrap();
         let mutex = keeper.mutex("seat");
         let waiting = tokio::spawn(async move { mutex.lock().await });
-        wait_until("the waiter's place", Duration::from_secs(10), async || {
+        wait_until("the waiter's queue entry", Duration::from_secs(10), async || {
             other.inspect("seat").await.unwrap().waiting.len() == 1
         })
         .await;
@@ -123,7 +123,7 @@ async fn close_within_keeps_its_limit_despite_a_queue_entry() {
     let keeper = Keeper::connect(&server.url()).await.unwrap();
     let waiting = keeper.fair_mutex("seat").wait(Duration::from_secs(2));
     let waiting = tokio::spawn(async move { waiting.lock().await.map(drop) });
-    wait_until("the waiter's place", Duration::from_secs(10), async || {
+    wait_until("the waiter's queue entry", Duration::from_secs(10), async || {
         other.inspect("seat").await.unwrap().waiting.len() == 1
     })
     .await;

@@ -85,7 +85,7 @@ async fn corrupt_data_is_reported_and_blocks_no_caller() {
     let server = RedisServer::start();
     let mut connection = server.connection().await;
     let keeper = Keeper::connect(&server.url()).await.unwrap();
-    let mut told = BTreeMap::<String, Vec<String>>::new();
+    let mut reported = BTreeMap::<String, Vec<String>>::new();
     for key in keys() {
         for value in values() {
             for shape in shapes(&key, &value) {
@@ -109,7 +109,7 @@ async fn corrupt_data_is_reported_and_blocks_no_caller() {
                             refusal: lockkeeper::Refusal::TokenExhausted,
                             ..
                         }) => {}
-                        Err(other) => told
+                        Err(other) => reported
                             .entry(format!("{object}: {other:?}"))
                             .or_default()
                             .push(what.clone()),
@@ -118,14 +118,14 @@ async fn corrupt_data_is_reported_and_blocks_no_caller() {
             }
         }
     }
-    for (error, at) in &told {
+    for (error, at) in &reported {
         println!(
             "{error}\n    {} times, as {}",
             at.len(),
             at[0].chars().take(250).collect::<String>()
         );
     }
-    assert!(told.is_empty());
+    assert!(reported.is_empty());
 }
 
 type Call = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;

@@ -74,7 +74,7 @@ async fn crowds(keeper: Keeper) {
     assert!(
         all.iter()
             .enumerate()
-            .all(|(place, index)| u32::try_from(place) == Ok(*index))
+            .all(|(position, index)| u32::try_from(position) == Ok(*index))
     );
     assert!(keeper.close().await.unconfirmed.is_empty());
 }

@@ -225,10 +225,10 @@ async fn nothing_stays_taken_on_redis() {
         "{report:?}"
     );
     for key in server.keys().await {
-        let life: i64 = server.query(cmd("PTTL").arg(&key)).await;
+        let ttl: i64 = server.query(cmd("PTTL").arg(&key)).await;
         let stays = ["permits", "counter", "given"].contains(&&*key) || key.starts_with("redisson_lock_token");
-        assert!(life >= 0 || stays, "{key} stays for ever");
-        assert!(life < 0 || !key.starts_with("{"), "{key} is left");
+        assert!(ttl >= 0 || stays, "{key} stays for ever");
+        assert!(ttl < 0 || !key.starts_with("{"), "{key} is left");
     }
 }
 

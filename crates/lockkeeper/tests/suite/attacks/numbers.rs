@@ -64,8 +64,8 @@ async fn a_polling_pause_without_end_is_one() {
     for polling in [never, growing] {
         for mutex in [waiter.mutex("seat"), waiter.fair_mutex("fair")] {
             let mutex = mutex.polling(polling).wait(Duration::from_millis(50));
-            let told = soon("the end of the wait", mutex.lock()).await;
-            assert!(told.is_err_and(|error| error.is_contention()));
+            let reported = soon("the end of the wait", mutex.lock()).await;
+            assert!(reported.is_err_and(|error| error.is_contention()));
         }
     }
 }
@@ -91,15 +91,15 @@ async fn limits_without_end_are_long_ones() {
         let gives_up = fair.clone().wait(Duration::from_millis(50)).lock().await;
         assert!(gives_up.is_err_and(|error| error.is_contention()));
         assert!(!next.is_finished());
-        let told = held.extend(Duration::MAX).await;
-        assert!(matches!(told, Err(Error::Lease(_))), "{told:?}");
+        let reported = held.extend(Duration::MAX).await;
+        assert!(matches!(reported, Err(Error::Lease(_))), "{reported:?}");
         held.unlock().await.unwrap();
         soon("the next", next).await.unwrap().unwrap();
 
-        let told = holder.barrier("meet", 2).lease(Duration::MAX).wait().await;
-        assert!(matches!(told, Err(Error::Lease(_))), "{told:?}");
-        let told = holder.job_lock("job").at_least(Duration::MAX).try_start().await;
-        assert!(matches!(told, Err(Error::Lease(_))), "{told:?}");
+        let reported = holder.barrier("meet", 2).lease(Duration::MAX).wait().await;
+        assert!(matches!(reported, Err(Error::Lease(_))), "{reported:?}");
+        let reported = holder.job_lock("job").at_least(Duration::MAX).try_start().await;
+        assert!(matches!(reported, Err(Error::Lease(_))), "{reported:?}");
         let slots = holder.semaphore("slots");
         assert!(slots.try_set_permits_for(1, Duration::MAX).await.is_err());
         assert!(slots.try_set_permits_for(1, Duration::ZERO).await.is_err());

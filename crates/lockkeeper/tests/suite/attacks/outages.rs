@@ -18,11 +18,11 @@ async fn stage() -> (RedisServer, Proxy, Keeper) {
     (server, proxy, keeper)
 }
 
-async fn told_in_time(mutex: &lockkeeper::Mutex) {
+async fn fails_in_time(mutex: &lockkeeper::Mutex) {
     let started = Instant::now();
-    let told = real_time::timeout(PATIENCE * 4, mutex.lock()).await;
+    let reported = real_time::timeout(PATIENCE * 4, mutex.lock()).await;
     let took = started.elapsed();
-    let error = told.unwrap_or_else(|_| panic!("not told in {took:?}")).unwrap_err();
+    let error = reported.unwrap_or_else(|_| panic!("no error in {took:?}")).unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
     assert!(took < PATIENCE + Duration::from_millis(1_500), "{took:?}");
 }
@@ -35,14 +35,14 @@ async fn behind_a_release_that_is_never_answered() {
     let guard = mutex.lock().await.unwrap();
     let _hole = proxy.on(Matcher::any()).black_hole();
     drop(guard);
-    told_in_time(&mutex).await;
+    fails_in_time(&mutex).await;
 }
 
 #[tokio::test]
 async fn at_a_lock_that_nobody_asked_for_before() {
     let (_server, proxy, keeper) = stage().await;
     let _hole = proxy.on(Matcher::any()).black_hole();
-    told_in_time(&keeper.mutex("seat").lease(Lease::renewed(Duration::from_secs(6)))).await;
+    fails_in_time(&keeper.mutex("seat").lease(Lease::renewed(Duration::from_secs(6)))).await;
 }
 
 /// An outage that an earlier caller saw must not fail a later caller.

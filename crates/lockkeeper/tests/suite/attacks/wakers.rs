@@ -31,7 +31,7 @@ fn orphan(work: impl Future<Output = ()> + Send + 'static) {
 
 /// Runs the case on its own thread, so that a deadlock fails the test.
 fn ends(case: impl Future<Output = ()> + Send + 'static) {
-    let (done, told) = mpsc::channel();
+    let (done, finished) = mpsc::channel();
     std::thread::spawn(move || {
         // With one thread, no reply is processed before the orphan is polled.
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -42,12 +42,13 @@ fn ends(case: impl Future<Output = ()> + Send + 'static) {
         done.send(()).unwrap();
         runtime.shutdown_background();
     });
-    told.recv_timeout(Duration::from_secs(10))
+    finished
+        .recv_timeout(Duration::from_secs(10))
         .expect("a deadlock, or a failed case");
 }
 
 #[test]
-fn telling_a_caller_that_the_keeper_closes_may_end_its_task() {
+fn waking_a_caller_on_close_may_drop_its_task() {
     ends(async {
         let keeper = Keeper::embedded();
         let other = keeper.embedded_peer().unwrap();
@@ -59,7 +60,7 @@ fn telling_a_caller_that_the_keeper_closes_may_end_its_task() {
 }
 
 #[test]
-fn telling_of_a_loss_may_end_the_holder() {
+fn reporting_a_loss_may_drop_the_holder() {
     ends(async {
         let keeper = Keeper::embedded();
         let mutex = keeper.mutex("seat").lease(Lease::fixed(Duration::from_millis(200)));

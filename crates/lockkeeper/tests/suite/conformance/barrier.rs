@@ -57,7 +57,7 @@ async fn becomes(barrier: &Barrier, waiting: u32) {
 
 fn is_broken<T: std::fmt::Debug>(outcome: &Result<T, Error>, name: &str) {
     match outcome {
-        Err(Error::BarrierBroken { name: told }) => assert_eq!(told, name),
+        Err(Error::BarrierBroken { name: reported }) => assert_eq!(reported, name),
         other => panic!("{other:?}"),
     }
 }
@@ -81,9 +81,9 @@ async fn participants_of_all_processes_meet(stage: Stage) {
     let met = soon("all parties", parties.join_all()).await;
     let met: Vec<BarrierRound> = met.into_iter().map(Result::unwrap).collect();
     assert!(met.iter().all(|round| round.round == met[0].round), "{met:?}");
-    let mut places: Vec<u32> = met.iter().map(|round| round.index).collect();
-    places.sort_unstable();
-    assert_eq!(places, [0, 1, 2, 3, 4, 5]);
+    let mut positions: Vec<u32> = met.iter().map(|round| round.index).collect();
+    positions.sort_unstable();
+    assert_eq!(positions, [0, 1, 2, 3, 4, 5]);
     let leaders: Vec<_> = met.iter().filter(|round| round.is_leader()).collect();
     assert!(leaders.len() == 1 && leaders[0].index == 5, "{met:?}");
     let state = barriers[0].state().await.unwrap();
@@ -125,11 +125,11 @@ async fn no_participant_continues_before_all_have_arrived(stage: Stage) {
     assert_eq!(barriers[0].waiting().await, Ok(2));
     let last = soon("the last", barriers[0].wait()).await.unwrap();
     assert!(last.is_leader());
-    for (place, waiting) in [first, second].into_iter().enumerate() {
+    for (position, waiting) in [first, second].into_iter().enumerate() {
         let round = soon("the others", waiting).await.unwrap().unwrap();
         assert_eq!(
             (round.round, round.index as usize, round.is_leader()),
-            (last.round, place, false)
+            (last.round, position, false)
         );
     }
 }
@@ -260,7 +260,7 @@ async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
     let early = coming(&barriers[2]);
     assert!(!waiting.is_finished());
     end.send(()).unwrap();
-    let acted = soon("the acting party", acting).await.unwrap().unwrap().unwrap();
+    let acted = soon("the acting participant", acting).await.unwrap().unwrap().unwrap();
     assert_eq!(soon("the other", waiting).await.unwrap().unwrap().round, acted.round);
     let next = soon("the next round", barriers[0].wait()).await.unwrap();
     assert!(next.round > acted.round);

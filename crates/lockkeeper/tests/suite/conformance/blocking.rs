@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, Layout, Lease, Unlocked, blocking};
 use tokio::runtime::Runtime;
 
-use super::deployment::{Lent, Topology};
+use super::deployment::{Checkout, Topology};
 
 /// Two blocking keepers on one engine.
 struct Pair {
     first: blocking::Keeper,
     second: blocking::Keeper,
     layout: Layout,
-    _servers: Option<Lent>,
+    _servers: Option<Checkout>,
 }
 
 impl Pair {
@@ -32,7 +32,7 @@ impl Pair {
 
     fn redis(layout: Layout) -> Self {
         let runtime = Runtime::new().unwrap();
-        let servers = runtime.block_on(Lent::of(Topology::chosen()));
+        let servers = runtime.block_on(Checkout::of(Topology::chosen()));
         Self {
             first: blocking::Keeper::connect(servers.url()).unwrap(),
             second: blocking::Keeper::connect(servers.url()).unwrap(),

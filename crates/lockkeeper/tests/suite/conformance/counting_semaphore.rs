@@ -83,8 +83,8 @@ async fn permits_are_set_once_and_expire_with_their_ttl(stage: Stage) {
     );
     assert_eq!(semaphore.remove().await, Ok(true));
     assert_eq!(semaphore.remove().await, Ok(false));
-    let life = Duration::from_millis(400);
-    assert_eq!(semaphore.try_set_permits_for(1, life).await, Ok(true));
+    let ttl = Duration::from_millis(400);
+    assert_eq!(semaphore.try_set_permits_for(1, ttl).await, Ok(true));
     assert_eq!(available(&semaphore).await, 1);
     wait_until("its end", SOON, async || available(&semaphore).await == 0).await;
     assert_eq!(keeper.inspect("set").await.unwrap().kind, None);

@@ -168,14 +168,14 @@ fn certificates() -> (Authority, Identity, Identity) {
 static FREE: Mutex<Vec<Deployment>> = Mutex::new(Vec::new());
 
 /// A deployment checked out of the pool for one case.
-pub(crate) struct Lent(Option<Deployment>);
+pub(crate) struct Checkout(Option<Deployment>);
 
-impl Lent {
+impl Checkout {
     pub(crate) async fn of(topology: Topology) -> Self {
         let found = {
             let mut free = FREE.lock().unwrap_or_else(PoisonError::into_inner);
-            let place = free.iter().position(|one| one.topology == topology);
-            place.map(|place| free.swap_remove(place))
+            let position = free.iter().position(|one| one.topology == topology);
+            position.map(|position| free.swap_remove(position))
         };
         Self(Some(match found {
             Some(deployment) => {
@@ -187,15 +187,15 @@ impl Lent {
     }
 }
 
-impl Deref for Lent {
+impl Deref for Checkout {
     type Target = Deployment;
 
     fn deref(&self) -> &Deployment {
-        self.0.as_ref().expect("lent until it is dropped")
+        self.0.as_ref().expect("checked out until it is dropped")
     }
 }
 
-impl Drop for Lent {
+impl Drop for Checkout {
     fn drop(&mut self) {
         // Do not pool single servers, which start quickly, or servers that a failed case may have broken.
         let deployment = self

@@ -29,8 +29,8 @@ on_every_topology!(
     callers_of_all_processes_are_served_in_arrival_order
 );
 
-async fn in_line(keeper: &Keeper, name: &str, count: usize) -> Inspection {
-    wait_until(&format!("{count} in line"), SOON, async || {
+async fn queued(keeper: &Keeper, name: &str, count: usize) -> Inspection {
+    wait_until(&format!("{count} queued"), SOON, async || {
         let found = keeper.inspect(name).await.unwrap();
         if found.waiting.len() == count {
             Ok(())
@@ -78,7 +78,7 @@ async fn callers_of_all_processes_are_served_in_arrival_order(stage: Stage) {
             served.lock().unwrap().push(number);
             guard.unlock().await.unwrap();
         }));
-        let found = in_line(&keepers[0], "served", number + 1).await;
+        let found = queued(&keepers[0], "served", number + 1).await;
         assert_eq!(found.kind, Some(ObjectKind::FairMutex));
     }
     guard.unlock().await.unwrap();
@@ -86,14 +86,14 @@ async fn callers_of_all_processes_are_served_in_arrival_order(stage: Stage) {
         soon("a turn", caller).await.unwrap();
     }
     assert_eq!(*served.lock().unwrap(), (0..12).collect::<Vec<_>>());
-    in_line(&keepers[0], "served", 0).await;
+    queued(&keepers[0], "served", 0).await;
 }
 
 async fn a_try_overtakes_nobody(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.fair_mutex("try").lock().await.unwrap();
     let waiting = locking(&second, "try");
-    in_line(&first, "try", 1).await;
+    queued(&first, "try", 1).await;
     guard.unlock().await.unwrap();
     // The lock is briefly free or already with the waiter. The try must fail either way.
     assert!(matches!(
@@ -124,9 +124,9 @@ async fn a_wait_that_ends_leaves_the_queue(stage: Stage) {
         matches!(&error, Error::TimedOut { waited, .. } if *waited >= wait),
         "{error:?}"
     );
-    in_line(&first, "timed", 0).await;
+    queued(&first, "timed", 0).await;
     let behind = locking(&second, "timed");
-    in_line(&first, "timed", 1).await;
+    queued(&first, "timed", 1).await;
     guard.unlock().await.unwrap();
     drop(soon("the one behind", behind).await.unwrap().unwrap());
 }
@@ -135,11 +135,11 @@ async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.fair_mutex("dropped").lock().await.unwrap();
     let head = locking(&second, "dropped");
-    in_line(&first, "dropped", 1).await;
+    queued(&first, "dropped", 1).await;
     let behind = locking(&first, "dropped");
-    in_line(&first, "dropped", 2).await;
+    queued(&first, "dropped", 2).await;
     head.abort();
-    let found = in_line(&first, "dropped", 1).await;
+    let found = queued(&first, "dropped", 1).await;
     assert_eq!(found.holders.len(), 1);
     guard.unlock().await.unwrap();
     soon("the one behind", behind)
@@ -149,7 +149,7 @@ async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
         .unlock()
         .await
         .unwrap();
-    in_line(&first, "dropped", 0).await;
+    queued(&first, "dropped", 0).await;
 }
 
 async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
@@ -195,9 +195,9 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
     let lease = Lease::renewed(Duration::from_millis(600));
     let guard = first.fair_mutex("long").lease(lease).lock().await.unwrap();
     let head = locking(&second, "long");
-    let begun = in_line(&first, "long", 1).await;
+    let begun = queued(&first, "long", 1).await;
     let behind = locking(&first, "long");
-    in_line(&first, "long", 2).await;
+    queued(&first, "long", 2).await;
     // Sleep past the first expiry of the head's entry.
     let first_end = begun.waiting[0].time_left.unwrap();
     assert!(first_end <= grace + Duration::from_millis(600), "{first_end:?}");
@@ -217,7 +217,7 @@ async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let _guard = first.fair_mutex("drift").lock().await.unwrap();
     let _waiting = locking(&second, "drift");
-    in_line(&first, "drift", 1).await;
+    queued(&first, "drift", 1).await;
     let mut callers = tokio::task::JoinSet::new();
     for caller in 0..3 {
         let mutex = [&first, &second][caller % 2].fair_mutex("drift");
@@ -232,11 +232,11 @@ async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
         caller.unwrap();
     }
     let last = locking(&first, "drift");
-    let found = in_line(&first, "drift", 2).await;
+    let found = queued(&first, "drift", 2).await;
     let (lease, grace) = (Duration::from_secs(30), Duration::from_secs(5));
-    for (place, waiter) in (1..).zip(&found.waiting) {
+    for (position, waiter) in (1..).zip(&found.waiting) {
         let left = waiter.time_left.unwrap();
-        assert!(left <= lease + grace * place, "place {place}: {left:?}");
+        assert!(left <= lease + grace * position, "position {position}: {left:?}");
     }
     last.abort();
 }
@@ -256,7 +256,7 @@ async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
             // Kept until it is lost.
             guard.lost().await;
         }));
-        wait_until("a place or the lock", SOON, async || {
+        wait_until("a queue entry or the lock", SOON, async || {
             let found = keepers[0].inspect("lapse").await.unwrap();
             let known = found.waiting.len() + served.lock().unwrap().len();
             if known > number { Ok(()) } else { Err(found) }
@@ -294,14 +294,14 @@ async fn a_counter_under_a_fair_lock_loses_no_update(stage: Stage) {
         task.unwrap();
     }
     assert_eq!(counter.lock().unwrap().0, 9 * 20);
-    in_line(&keepers[0], "counter", 0).await;
+    queued(&keepers[0], "counter", 0).await;
 }
 
 async fn a_forced_unlock_wakes_the_next(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let _guard = first.fair_mutex("forced").lock().await.unwrap();
     let waiting = locking(&second, "forced");
-    in_line(&first, "forced", 1).await;
+    queued(&first, "forced", 1).await;
     assert_eq!(first.fair_mutex("forced").force_unlock().await, Ok(true));
     let next = soon("the next", waiting).await.unwrap().unwrap();
     assert_eq!(first.inspect("forced").await.unwrap().holders[0].owner, next.owner());
@@ -314,14 +314,14 @@ async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(stage: Stage) {
     let _held = first.fair_mutex("held").lock().await.unwrap();
     let held = second.fair_mutex("waited").lock().await.unwrap();
     let waiting = locking(&first, "waited");
-    in_line(&second, "waited", 1).await;
+    queued(&second, "waited", 1).await;
     let report = soon("the end", first.close()).await;
     assert_eq!(
         (&*report.freed, &*report.unconfirmed),
         (&["held".to_owned()][..], &[][..])
     );
     assert!(matches!(soon("the waiter", waiting).await.unwrap(), Err(Error::Closed)));
-    in_line(&second, "waited", 0).await;
+    queued(&second, "waited", 0).await;
     drop(second.fair_mutex("held").try_lock().await.unwrap());
     held.unlock().await.unwrap();
 }

@@ -42,7 +42,7 @@ async fn begin(job_lock: &JobLock) -> Instant {
     let patient = job_lock.clone().wait(SOON);
     let started = soon("the next run", patient.try_start()).await.unwrap();
     let began = Instant::now();
-    let run = started.expect("the rest has an end");
+    let run = started.expect("the cooldown expires");
     assert_eq!(run.unlock().await, Ok(Unlocked::Freed));
     began
 }
@@ -64,8 +64,8 @@ async fn a_run_keeps_others_out_for_its_least_time(stage: Stage) {
     assert!(found.holders.is_empty() && !found.is_held());
     assert!(found.cooldown.is_some_and(|left| left <= LEAST), "{found:?}");
     // The cooldown blocks the same process, other processes and ordinary locks.
-    is_none("a run in the rest", &job).await;
-    is_none("another's run in the rest", &job_lock(&stage, &second, "job")).await;
+    is_none("a run in the cooldown", &job).await;
+    is_none("another's run in the cooldown", &job_lock(&stage, &second, "job")).await;
     for keeper in [&first, &second] {
         let refused = stage.mutex(keeper, "job").try_lock().await;
         assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
@@ -166,9 +166,9 @@ async fn the_old_run_cannot_change_the_cooldown(stage: Stage) {
     let run = job.try_start().await.unwrap().expect("nobody else is here");
     let owner = run.owner().to_owned();
     assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
-    let before = keeper.inspect("late").await.unwrap().cooldown.expect("a rest");
+    let before = keeper.inspect("late").await.unwrap().cooldown.expect("a cooldown");
     // Neither a new attempt nor closing the keeper may change the cooldown.
-    is_none("a run in the rest", &job.clone().at_least(4 * SOON)).await;
+    is_none("a run in the cooldown", &job.clone().at_least(4 * SOON)).await;
     drop(job);
     keeper.close().await;
     let found = stage.keeper().await.inspect("late").await.unwrap();

@@ -43,8 +43,8 @@ async fn set(latch: &CountDownLatch, count: u32) {
 /// Waits until each waiter has checked twice. It then sleeps until a signal or a re-check.
 async fn all_sleep(keeper: &Keeper, before: u64, waits: u64) {
     wait_until("sleeping waiters", SOON, async || {
-        let looks = keeper.round_trips() - before;
-        if looks >= 2 * waits { Ok(()) } else { Err(looks) }
+        let checks = keeper.round_trips() - before;
+        if checks >= 2 * waits { Ok(()) } else { Err(checks) }
     })
     .await;
 }
@@ -116,12 +116,12 @@ async fn as_many_count_downs_as_waiters_open_it_for_all(stage: Stage) {
             tokio::spawn(async move { latch.count_down().await })
         })
         .collect();
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for down in downs {
-        told.push(down.await.unwrap().unwrap());
+        reported.push(down.await.unwrap().unwrap());
     }
-    told.sort_unstable();
-    assert_eq!(told, (0..u64::from(MANY)).collect::<Vec<_>>(), "each number once");
+    reported.sort_unstable();
+    assert_eq!(reported, (0..u64::from(MANY)).collect::<Vec<_>>(), "each number once");
     for wait in waits {
         assert_eq!(soon("a waiter", wait).await.unwrap(), Ok(LatchEnd::Open));
     }

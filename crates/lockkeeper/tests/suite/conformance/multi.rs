@@ -204,10 +204,10 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
         workers.spawn(async move {
             let mut taken = [0; NAMES];
             for _ in 0..ROUNDS {
-                let mut places: Vec<usize> = (0..NAMES).collect();
-                random.shuffle(&mut places);
-                places.truncate(random.usize(1..=4));
-                let names: Vec<String> = places.iter().map(|place| format!("overlap:{place}")).collect();
+                let mut positions: Vec<usize> = (0..NAMES).collect();
+                random.shuffle(&mut positions);
+                positions.truncate(random.usize(1..=4));
+                let names: Vec<String> = positions.iter().map(|position| format!("overlap:{position}")).collect();
                 // Some are taken as a single lock.
                 let (single, several);
                 if let [name] = &*names {
@@ -217,14 +217,14 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
                     single = None;
                     several = Some(keeper.multi_mutex(&names).lock().await.unwrap());
                 }
-                let seen: Vec<u64> = places
+                let seen: Vec<u64> = positions
                     .iter()
-                    .map(|place| counters[*place].load(Ordering::Relaxed))
+                    .map(|position| counters[*position].load(Ordering::Relaxed))
                     .collect();
                 tokio::task::yield_now().await;
-                for (place, seen) in places.iter().zip(seen) {
-                    counters[*place].store(seen + 1, Ordering::Relaxed);
-                    taken[*place] += 1;
+                for (position, seen) in positions.iter().zip(seen) {
+                    counters[*position].store(seen + 1, Ordering::Relaxed);
+                    taken[*position] += 1;
                 }
                 if let Some(guard) = single {
                     guard.unlock().await.unwrap();
@@ -239,9 +239,9 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
     let all = tokio::time::timeout(SOON * 3, workers.join_all())
         .await
         .expect("everyone finishes");
-    for place in 0..NAMES {
-        let expected: u64 = all.iter().map(|taken| taken[place]).sum();
-        assert_eq!(counters[place].load(Ordering::Relaxed), expected, "name {place}");
+    for position in 0..NAMES {
+        let expected: u64 = all.iter().map(|taken| taken[position]).sum();
+        assert_eq!(counters[position].load(Ordering::Relaxed), expected, "name {position}");
     }
 }
 
@@ -258,10 +258,14 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
         }
         let keeper = if round % 2 == 0 { &first } else { &second };
         let guard = keeper.multi_mutex(NAMES).lock().await.unwrap();
-        for ((place, name), (told, token)) in NAMES.iter().enumerate().zip(guard.tokens()) {
-            assert_eq!((told, guard.token(name)), (*name, Some(token)));
-            assert!(last[place] < Some(token), "{name}: {:?} then {token:?}", last[place]);
-            last[place] = Some(token);
+        for ((position, name), (reported, token)) in NAMES.iter().enumerate().zip(guard.tokens()) {
+            assert_eq!((reported, guard.token(name)), (*name, Some(token)));
+            assert!(
+                last[position] < Some(token),
+                "{name}: {:?} then {token:?}",
+                last[position]
+            );
+            last[position] = Some(token);
         }
         assert_eq!(guard.token("d"), None);
         guard.unlock().await.unwrap();

@@ -17,7 +17,7 @@ on_every_stage!(
     a_renewed_lease_outlives_its_length,
     extending_keeps_a_fixed_lease,
     a_forced_unlock_frees_and_is_reported,
-    the_longest_hold_ends_a_renewed_lease,
+    max_hold_ends_a_renewed_lease,
     inspection_reports_the_holder,
     closing_frees_what_is_held,
     run_returns_the_value_and_releases,
@@ -191,7 +191,7 @@ async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
         .unwrap();
 }
 
-async fn the_longest_hold_ends_a_renewed_lease(stage: Stage) {
+async fn max_hold_ends_a_renewed_lease(stage: Stage) {
     let (first, second) = stage.two("hung").await;
     // Long enough to survive a stall of the machine, so that only `max_hold` ends the hold.
     let lease = Lease::renewed(Duration::from_millis(1500));

@@ -65,7 +65,7 @@ impl Number {
 
     /// Makes every call of this kind and returns the results.
     async fn calls(self, keeper: &Keeper, name: &str) -> Vec<Result<(), Error>> {
-        let life = Duration::from_secs(60);
+        let ttl = Duration::from_secs(60);
         match self {
             Semaphore => {
                 let semaphore = keeper.semaphore(name);
@@ -73,7 +73,7 @@ impl Number {
                     semaphore.acquire().await.map(drop),
                     semaphore.try_acquire_many(2).await.map(drop),
                     semaphore.try_set_permits(5).await.map(drop),
-                    semaphore.try_set_permits_for(5, life).await.map(drop),
+                    semaphore.try_set_permits_for(5, ttl).await.map(drop),
                     semaphore.set_permits(5).await,
                     semaphore.add_permits(1).await,
                     semaphore.drain_permits().await.map(drop),
@@ -91,7 +91,7 @@ impl Number {
                     semaphore.release(1).await,
                     semaphore.release_if_exists(1).await.map(drop),
                     semaphore.try_set_permits(5).await.map(drop),
-                    semaphore.try_set_permits_for(5, life).await.map(drop),
+                    semaphore.try_set_permits_for(5, ttl).await.map(drop),
                     semaphore.add_permits(-1).await,
                     semaphore.drain_permits().await.map(drop),
                     semaphore.available_permits().await.map(drop),

@@ -20,7 +20,7 @@ on_both_engines!(
     two_readers_cannot_both_become_writers,
     tokens_rise_from_writer_to_writer,
     a_lost_hold_is_not_converted,
-    a_converted_hold_keeps_its_longest_total_time,
+    a_converted_hold_keeps_its_max_hold,
     other_kinds_are_refused_and_kept,
     each_side_is_freed_by_force_alone,
     an_extended_read_hold_keeps_writers_out_for_longer,
@@ -300,7 +300,7 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
     assert_eq!(other.unlock().await, Ok(Unlocked::Freed));
 }
 
-async fn a_converted_hold_keeps_its_longest_total_time(stage: Stage) {
+async fn a_converted_hold_keeps_its_max_hold(stage: Stage) {
     let (first, _) = two(&stage, "longest").await;
     let longest = ms(700);
     let reader = first.max_hold(longest).read().await.unwrap();
@@ -327,7 +327,7 @@ async fn other_kinds_are_refused_and_kept(stage: Stage) {
     for refused in refused {
         let wanted = ObjectKind::RwLock;
         assert!(
-            matches!(&refused, Err(Error::WrongKind { wanted: told, .. }) if *told == wanted),
+            matches!(&refused, Err(Error::WrongKind { wanted: reported, .. }) if *reported == wanted),
             "{refused:?}"
         );
     }
@@ -390,7 +390,7 @@ async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
     for (reader, seconds) in readers.iter().zip([60, 20]) {
         let holder = found.holders.iter().find(|holder| holder.owner == reader.owner());
         let holder = holder.expect("each reader");
-        let left = holder.time_left.expect("a life");
+        let left = holder.time_left.expect("a TTL");
         assert!(!holder.writes && holder.holds == 1);
         assert!(
             left <= Duration::from_secs(seconds) && left > Duration::from_secs(seconds - 10),

@@ -48,8 +48,8 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
     let second = other.fair_mutex("all:fair");
     let waiting = tokio::spawn(async move { second.lock().await });
     let barrier = other.barrier("all:barrier", 2);
-    let party = tokio::spawn(async move { barrier.wait().await });
-    lockkeeper_testkit::wait_until("a waiter and a party", super::stage::SOON, async || {
+    let participant = tokio::spawn(async move { barrier.wait().await });
+    lockkeeper_testkit::wait_until("a waiter and a participant", super::stage::SOON, async || {
         let fair = keeper.inspect("all:fair").await.unwrap();
         let barrier = keeper.inspect("all:barrier").await.unwrap();
         fair.waiting.len() == 1 && barrier.waiting.len() == 1
@@ -102,7 +102,7 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
         .unwrap();
     drop((reader, writer, permit));
     leader.resign().await.unwrap();
-    party.abort();
+    participant.abort();
 }
 
 async fn a_pattern_that_is_none_is_refused(stage: Stage) {

@@ -179,9 +179,9 @@ async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
         semaphore.try_set_permits(u32::MAX).await,
         Err(Error::Permits(PermitsError::TooMany { .. }))
     ));
-    for life in [Duration::ZERO, Duration::from_micros(900), Duration::MAX] {
+    for ttl in [Duration::ZERO, Duration::from_micros(900), Duration::MAX] {
         assert!(matches!(
-            semaphore.try_set_permits_for(1, life).await,
+            semaphore.try_set_permits_for(1, ttl).await,
             Err(Error::Permits(PermitsError::Ttl))
         ));
     }
@@ -344,8 +344,8 @@ async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
     let semaphore = with_permits(&keeper, "once", 3).await;
     let ending = semaphore.clone().lease(SHORT).acquire_many(2).await.unwrap();
     counts_become(&semaphore, (3, 0, 3)).await;
-    let told = ending.unlock().await;
-    assert!(matches!(told, Err(Error::Lost(_) | Error::NotHeld)), "{told:?}");
+    let reported = ending.unlock().await;
+    assert!(matches!(reported, Err(Error::Lost(_) | Error::NotHeld)), "{reported:?}");
     // The clean-up must not raise the number of permits above the total.
     let kept = semaphore.acquire_many(3).await.unwrap();
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
@@ -473,9 +473,9 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
 async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("brief");
-    let life = Duration::from_millis(400);
-    assert_eq!(semaphore.try_set_permits_for(2, life).await, Ok(true));
-    assert_eq!(semaphore.try_set_permits_for(2, life).await, Ok(false));
+    let ttl = Duration::from_millis(400);
+    assert_eq!(semaphore.try_set_permits_for(2, ttl).await, Ok(true));
+    assert_eq!(semaphore.try_set_permits_for(2, ttl).await, Ok(false));
     let permit = semaphore.acquire().await.unwrap();
     assert_eq!(counts(&semaphore).await, (1, 1, 2));
     counts_become(&semaphore, (0, 0, 0)).await;

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use lockkeeper::{Keeper, Layout, Mutex};
 
-use super::deployment::{Lent, Topology};
+use super::deployment::{Checkout, Topology};
 
 /// An engine and a layout to run a case on. Each keeper acts as a separate process.
 pub(crate) struct Stage {
@@ -12,7 +12,7 @@ pub(crate) struct Stage {
 
 enum Engine {
     Embedded(Keeper),
-    Redis(Box<Lent>),
+    Redis(Box<Checkout>),
 }
 
 impl Stage {
@@ -35,7 +35,7 @@ impl Stage {
         topology.is_possible().then_some(())?;
         Some(Self {
             layout,
-            engine: Engine::Redis(Box::new(Lent::of(topology).await)),
+            engine: Engine::Redis(Box::new(Checkout::of(topology).await)),
         })
     }
 

@@ -116,7 +116,7 @@ async fn local_waiters_are_served_in_order(stage: Stage) {
             task.await.unwrap();
         }
     };
-    soon("all in line", all).await;
+    soon("all queued", all).await;
     assert_eq!(*order.lock().unwrap(), (0..20).collect::<Vec<_>>());
 }
 
@@ -221,7 +221,7 @@ async fn an_unpolled_grant_goes_to_the_next_waiter(stage: Stage) {
     tokio::time::sleep(Duration::from_millis(50)).await;
     drop(guard);
     // The head of the queue is never polled. After the pickup timeout, the next waiter gets the lock.
-    let next = soon("the turn that was passed on", behind).await.unwrap().unwrap();
+    let next = soon("the grant for the next waiter", behind).await.unwrap().unwrap();
     next.unlock().await.unwrap();
     drop(soon("the lock for another process", second.lock()).await.unwrap());
     let late = soon("the sleeper, polled again", sleeper).await.unwrap();

@@ -80,12 +80,12 @@ impl Bed {
     }
 
     /// The `PTTL` of a key: -2 if it is missing, -1 if it has no expiry.
-    pub(super) async fn life(&self, key: &str) -> i64 {
+    pub(super) async fn ttl(&self, key: &str) -> i64 {
         self.ask(cmd("PTTL").arg(key)).await
     }
 
     pub(super) async fn is_locked(&self, name: &str) -> bool {
-        self.life(name).await != -2
+        self.ttl(name).await != -2
     }
 
     /// Waits until `name` is free, no subscription remains, and every remaining key has an expiry.
@@ -106,7 +106,7 @@ impl Bed {
     /// Asserts that every key has an expiry.
     pub(super) async fn every_key_ends(&self) {
         for key in self.server.keys().await {
-            assert_ne!(self.life(&key).await, -1, "{key} never ends");
+            assert_ne!(self.ttl(&key).await, -1, "{key} never ends");
         }
     }
 

@@ -22,15 +22,15 @@ const LEAST: Duration = Duration::from_secs(50);
 const LIMIT: Duration = Duration::from_millis(200);
 
 /// Matches requests that start a cooldown. No other step sends this prefix.
-fn rests() -> Matcher {
+fn cooldowns() -> Matcher {
     Matcher::scripts().containing("lockkeeper_cooldown:")
 }
 
 /// Asserts that `name` has no holder and cools down until `at_least` has passed, regardless of the lease.
-async fn assert_rests(bed: &Bed, keeper: &Keeper, name: &str) {
+async fn assert_cooldown(bed: &Bed, keeper: &Keeper, name: &str) {
     let found = keeper.inspect(name).await.unwrap();
     assert!(found.holders.is_empty(), "{found:?}");
-    let left = found.cooldown.expect("a rest");
+    let left = found.cooldown.expect("a cooldown");
     assert!(left <= LEAST && left > LEAST - SOON, "{left:?}");
     bed.nobody_listens().await;
     bed.every_key_ends().await;
@@ -50,50 +50,50 @@ async fn start(bed: &Bed, name: &str) -> (lockkeeper::JobLockGuard, Keeper) {
 async fn a_lost_cooldown_reply_does_not_free_the_name(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "unheard").await;
-    let lost = bed.proxy.on(rests()).nth(1).swallow_reply_then_reset();
+    let lost = bed.proxy.on(cooldowns()).nth(1).swallow_reply_then_reset();
     // The retry finds the cooldown and gets the same reply.
     assert_eq!(soon("the end", run.unlock()).await, Ok(Unlocked::Cooldown));
     lost.fired().await;
-    assert_rests(&bed, &bed.direct().await, "unheard").await;
+    assert_cooldown(&bed, &bed.direct().await, "unheard").await;
 }
 
 async fn a_lost_cooldown_request_is_repeated(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "swallowed").await;
-    let hole = bed.proxy.on(rests()).nth(1).black_hole();
+    let hole = bed.proxy.on(cooldowns()).nth(1).black_hole();
     assert_eq!(soon("the end", run.unlock()).await, Ok(Unlocked::Cooldown));
     hole.fired().await;
-    assert_rests(&bed, &bed.direct().await, "swallowed").await;
+    assert_cooldown(&bed, &bed.direct().await, "swallowed").await;
 }
 
 async fn clean_up_starts_the_cooldown_of_a_dropped_run(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "dropped").await;
-    let lost = bed.proxy.on(rests()).nth(1).swallow_reply_then_reset();
+    let lost = bed.proxy.on(cooldowns()).nth(1).swallow_reply_then_reset();
     drop(run);
     lost.fired().await;
     let other = bed.direct().await;
-    wait_until("the rest", SOON, async || {
+    wait_until("the cooldown", SOON, async || {
         other.inspect("dropped").await.unwrap().cooldown.is_some()
     })
     .await;
     // The clean-up retries the cooldown request until it is answered. It never sends a plain release.
     wait_until("a repeat", SOON, async || {
         let log = bed.proxy.log();
-        let rests = log.iter().filter(|request| request.contains("lockkeeper_cooldown:"));
-        rests.count() >= 2
+        let cooldowns = log.iter().filter(|request| request.contains("lockkeeper_cooldown:"));
+        cooldowns.count() >= 2
     })
     .await;
-    assert_rests(&bed, &other, "dropped").await;
+    assert_cooldown(&bed, &other, "dropped").await;
 }
 
 async fn a_repeated_cooldown_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let (run, _keeper) = start(&bed, "twice").await;
-    let twice = bed.proxy.on(rests()).times(10).repeat_request();
+    let twice = bed.proxy.on(cooldowns()).times(10).repeat_request();
     assert_eq!(soon("the end", run.unlock()).await, Ok(Unlocked::Cooldown));
     twice.fired().await;
-    assert_rests(&bed, &bed.direct().await, "twice").await;
+    assert_cooldown(&bed, &bed.direct().await, "twice").await;
     // One write for the run, and one for its cooldown.
     wait_until("the record", SOON, async || bed.grants("twice") >= 2).await;
     assert_eq!(bed.grants("twice"), 2);
@@ -128,16 +128,16 @@ async fn a_server_without_memory_keeps_the_hold_until_the_cooldown_starts(layout
     };
     let _: () = bed.ask(&set("1")).await;
     drop(run);
-    wait_until("a refused rest", SOON, async || {
+    wait_until("a refused cooldown", SOON, async || {
         let errors: String = bed.ask(redis::cmd("INFO").arg("errorstats")).await;
         errors.contains("errorstat_OOM:")
     })
     .await;
     assert!(other.inspect("full").await.unwrap().is_held());
     let _: () = bed.ask(&set("0")).await;
-    wait_until("the rest", SOON, async || {
+    wait_until("the cooldown", SOON, async || {
         other.inspect("full").await.unwrap().cooldown.is_some()
     })
     .await;
-    assert_rests(&bed, &other, "full").await;
+    assert_cooldown(&bed, &other, "full").await;
 }

@@ -85,7 +85,7 @@ async fn a_name_of_another_kind_is_refused_and_untouched(layout: Layout) {
         }
         assert!(asked.elapsed() < Duration::from_secs(2), "it was not waited for");
         assert_eq!(dump().await, before, "{kind}");
-        assert_eq!(bed.life(&name).await, -1, "{kind}");
+        assert_eq!(bed.ttl(&name).await, -1, "{kind}");
     }
     // No helper keys were written either.
     let keys = bed.server.keys().await;

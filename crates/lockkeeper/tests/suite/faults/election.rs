@@ -88,8 +88,8 @@ async fn a_lost_message_costs_one_recheck() {
     // Delete the key without publishing a message.
     let _: () = bed.ask(redis::cmd("DEL").arg("unheard")).await;
     let removed = Instant::now();
-    let (told, at) = soon("the vacancy", observing).await.unwrap();
-    assert_eq!(told, Ok(None));
+    let (reported, at) = soon("the vacancy", observing).await.unwrap();
+    assert_eq!(reported, Ok(None));
     // Allow for 10 % jitter and a slow machine.
     assert!(at - removed < recheck * 2, "{:?}", at - removed);
     drop(leadership);
@@ -114,7 +114,7 @@ async fn an_observation_outlives_an_outage_and_reports_it() {
     let leader = soon("what was missed", async {
         loop {
             match observation.changed().await {
-                Ok(told) => break told,
+                Ok(reported) => break reported,
                 Err(error) => assert!(error.is_unreachable(), "{error:?}"),
             }
         }

@@ -48,12 +48,12 @@ async fn a_release_wakes_waiters_of_every_kind() {
                 (guard, waiter, Instant::now())
             });
             // The waiter retries once its subscription is confirmed, and then sleeps.
-            let looks = || {
+            let checks = || {
                 let log = bed.proxy.log();
                 let scripts = log.iter().filter(|request| request.command == "EVALSHA");
                 scripts.filter(|request| request.contains(NAME)).count()
             };
-            wait_until("two refused looks", SOON, async || looks() >= 2).await;
+            wait_until("two refused attempts", SOON, async || checks() >= 2).await;
             real_time::sleep(Duration::from_millis(20)).await;
             let freed = Instant::now();
             drop(guard);

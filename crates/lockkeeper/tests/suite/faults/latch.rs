@@ -13,7 +13,7 @@ use super::bed::{Bed, SOON, soon};
 const CHANNEL: &str = "redisson_countdownlatch__channel__{java}";
 
 /// A keeper that may not subscribe, which simulates the loss of all messages.
-async fn deaf(bed: &Bed) -> Keeper {
+async fn unsubscribed_keeper(bed: &Bed) -> Keeper {
     let config = RedisConfig::from_url(&format!("redis://deaf:x@{}/", bed.server.address())).unwrap();
     Keeper::builder().connect_with(config).await.unwrap()
 }
@@ -27,7 +27,7 @@ fn bed_without_signals() -> Bed {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_message_only_delays_the_result() {
     let bed = bed_without_signals();
-    let (waiter, other) = (deaf(&bed).await, bed.direct().await);
+    let (waiter, other) = (unsubscribed_keeper(&bed).await, bed.direct().await);
     for (ended, name) in [
         (LatchEnd::Open, "opened"),
         (LatchEnd::Removed, "removed"),
@@ -38,7 +38,7 @@ async fn a_lost_message_only_delays_the_result() {
         let before = waiter.round_trips();
         let latch = waiter.latch(name);
         let waiting = tokio::spawn(async move { latch.wait().await });
-        wait_until("two looks", SOON, async || waiter.round_trips() >= before + 4).await;
+        wait_until("two attempts", SOON, async || waiter.round_trips() >= before + 4).await;
         match ended {
             LatchEnd::Open => drop(there.count_down().await.unwrap()),
             LatchEnd::Removed => drop(there.remove().await.unwrap()),
@@ -62,9 +62,9 @@ async fn a_peers_messages_show_how_its_latch_ended() {
         bed.somebody_listens(CHANNEL).await;
         let before = keeper.round_trips();
         // Setting the count publishes `1` too, which must not end the wait.
-        let told: u64 = bed.ask(cmd("PUBLISH").arg(CHANNEL).arg("1")).await;
-        assert_eq!(told, 1);
-        wait_until("another look", SOON, async || keeper.round_trips() > before).await;
+        let reported: u64 = bed.ask(cmd("PUBLISH").arg(CHANNEL).arg("1")).await;
+        assert_eq!(reported, 1);
+        wait_until("another check", SOON, async || keeper.round_trips() > before).await;
         let mut ending = redis::pipe();
         ending.atomic().del("java").publish(CHANNEL, message);
         let mut connection = bed.server.connection().await;
@@ -113,12 +113,12 @@ async fn a_latch_that_opened_while_disconnected_is_seen_after_reconnecting() {
 }
 
 /// Counts the waiter's requests to the server.
-struct Looks<'a> {
+struct Checks<'a> {
     bed: &'a Bed,
     before: u64,
 }
 
-impl<'a> Looks<'a> {
+impl<'a> Checks<'a> {
     /// Loads the script, then starts counting.
     async fn of(bed: &'a Bed, keeper: &Keeper) -> Self {
         assert_eq!(
@@ -130,7 +130,7 @@ impl<'a> Looks<'a> {
     }
 
     async fn come_to(&self, number: u64) {
-        wait_until("a look", SOON, async || {
+        wait_until("a check", SOON, async || {
             self.bed.server.calls("evalsha").await >= self.before + number
         })
         .await;
@@ -143,18 +143,18 @@ impl<'a> Looks<'a> {
 async fn a_count_that_was_set_is_taken_for_no_removal() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.direct().await;
-    let looks = Looks::of(&bed, &keeper).await;
+    let checks = Checks::of(&bed, &keeper).await;
     let _: () = bed.ask(cmd("SET").arg("java").arg(1)).await;
     let latch = keeper.latch("java");
     let waiting = tokio::spawn(async move { latch.wait().await });
     bed.somebody_listens(CHANNEL).await;
-    looks.come_to(2).await;
+    checks.come_to(2).await;
     // Deliver the "count set" message, so that the next check overtakes the opening message.
     let mut late = redis::pipe();
     late.atomic().del("java").publish(CHANNEL, "1");
     let mut connection = bed.server.connection().await;
     let _: () = late.query_async(&mut connection).await.unwrap();
-    looks.come_to(3).await;
+    checks.come_to(3).await;
     let _: u64 = bed.ask(cmd("PUBLISH").arg(CHANNEL).arg("0")).await;
     assert_eq!(soon("the end", waiting).await.unwrap(), Ok(LatchEnd::Open));
 }
@@ -164,12 +164,12 @@ async fn a_count_that_was_set_is_taken_for_no_removal() {
 async fn an_opening_is_not_covered_by_the_next_message() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
-    let looks = Looks::of(&bed, &keeper).await;
+    let checks = Checks::of(&bed, &keeper).await;
     let _: () = bed.ask(cmd("SET").arg("java").arg(1)).await;
     let latch = keeper.latch("java");
     let waiting = tokio::spawn(async move { latch.wait().await });
     bed.somebody_listens(CHANNEL).await;
-    looks.come_to(2).await;
+    checks.come_to(2).await;
     // Both messages arrive before the reply that the latch is gone.
     let held = bed.proxy.on(Matcher::scripts()).hold_replies();
     let mut ending = redis::pipe();
@@ -188,14 +188,14 @@ async fn a_last_check_without_time_left_is_no_outage() {
     let bed = Bed::new(Layout::Redisson);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
     other.latch("java").try_set_count(1).await.unwrap();
-    let looks = Looks::of(&bed, &keeper).await;
+    let checks = Checks::of(&bed, &keeper).await;
     let late = Instant::now() + LIMIT - Duration::from_millis(100);
     let latch = keeper.latch("java");
     let waiting = tokio::spawn(async move { latch.wait_timeout(LIMIT).await });
     bed.somebody_listens(CHANNEL).await;
-    looks.come_to(2).await;
-    let last_look = Matcher::scripts().when(move |request| request.at >= late);
-    let held = bed.proxy.on(last_look).hold_replies();
+    checks.come_to(2).await;
+    let last_check = Matcher::scripts().when(move |request| request.at >= late);
+    let held = bed.proxy.on(last_check).hold_replies();
     // Wake the waiter in time to send a check, but too late for the reply. On a slow machine it times out without one.
     tokio::time::sleep_until(late.into()).await;
     let _: u64 = bed.ask(cmd("PUBLISH").arg(CHANNEL).arg("1")).await;

@@ -363,7 +363,7 @@ async fn a_sleeping_server_costs_the_hold_and_reports_it(layout: Layout) {
         "{:?}",
         started.elapsed()
     );
-    assert!(!asleep.is_finished(), "told while the server still slept");
+    assert!(!asleep.is_finished(), "reported while the server still slept");
     let next = soon("the lock afterwards", bed.mutex(&other, "asleep").lock())
         .await
         .unwrap();

@@ -28,12 +28,12 @@ const FAST: Duration = Duration::from_millis(700);
 
 /// Asserts that `call` is refused at once and without effect, and returns the refusal.
 async fn refused_at_once<T: std::fmt::Debug>(call: impl Future<Output = Result<T, Error>>) -> Refusal {
-    let error = told_at_once(call).await;
+    let error = fails_at_once(call).await;
     assert_eq!(error.effect(), Effect::None, "{error:?}");
     refusal_of(&error)
 }
 
-async fn told_at_once<T: std::fmt::Debug>(call: impl Future<Output = Result<T, Error>>) -> Error {
+async fn fails_at_once<T: std::fmt::Debug>(call: impl Future<Output = Result<T, Error>>) -> Error {
     let asked = Instant::now();
     let error = soon("a refusal", call).await.unwrap_err();
     assert!(asked.elapsed() < FAST, "{:?}: {error:?}", asked.elapsed());
@@ -76,7 +76,7 @@ async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
         "kept by renewals for longer than its lease"
     );
     guard.extend(Duration::from_secs(40)).await.unwrap();
-    assert!(bed.life("full").await > 30_000);
+    assert!(bed.ttl("full").await > 30_000);
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     assert!(!bed.is_locked("full").await);
     configure(&bed, "maxmemory", "0").await;
@@ -166,8 +166,8 @@ async fn a_loading_server_is_waited_for() {
     let mut probe = bed.server.connection().await;
     let reload = tokio::spawn(async move { cmd("DEBUG").arg("RELOAD").exec_async(&mut connection).await });
     wait_until("a loading server", SOON, async || {
-        let told = cmd("GET").arg("x").query_async::<Option<String>>(&mut probe).await;
-        told.is_err_and(|error| error.code() == Some("LOADING"))
+        let reported = cmd("GET").arg("x").query_async::<Option<String>>(&mut probe).await;
+        reported.is_err_and(|error| error.code() == Some("LOADING"))
     })
     .await;
     let error = bed
@@ -329,7 +329,7 @@ async fn a_user_that_was_disabled_is_reported_at_once() {
     bed.proxy.reset_all();
     let mutex = bed.mutex(&keeper, "after").wait(SOON);
     // The reset may have hit an in-flight request, so the effect may be unknown.
-    let error = told_at_once(mutex.lock()).await;
+    let error = fails_at_once(mutex.lock()).await;
     assert_eq!(refusal_of(&error), Refusal::Permission);
     let () = bed.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("on")).await;
     drop(soon("the lock afterwards", mutex.lock()).await.unwrap());
@@ -340,36 +340,36 @@ async fn a_user_that_was_disabled_is_reported_at_once() {
 async fn a_full_server_is_reported_and_waited_for() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
-    let mut door = bed.server.connection().await;
+    let mut admin = bed.server.connection().await;
     let connected: usize = bed.server.client_list().await.len();
     let limit = async |connection: &mut redis::aio::MultiplexedConnection, most: usize| {
         let mut command = cmd("CONFIG");
         command.arg("SET").arg("maxclients").arg(most);
         command.exec_async(connection).await.unwrap();
     };
-    wait_until("the looking connection gone", SOON, async || {
-        let list: String = cmd("CLIENT").arg("LIST").query_async(&mut door).await.unwrap();
+    wait_until("the inspecting connection gone", SOON, async || {
+        let list: String = cmd("CLIENT").arg("LIST").query_async(&mut admin).await.unwrap();
         list.lines().count() < connected
     })
     .await;
-    let list: String = cmd("CLIENT").arg("LIST").query_async(&mut door).await.unwrap();
-    limit(&mut door, list.lines().count()).await;
+    let list: String = cmd("CLIENT").arg("LIST").query_async(&mut admin).await.unwrap();
+    limit(&mut admin, list.lines().count()).await;
     let asked = Instant::now();
     let error = Keeper::connect(&bed.server.url()).await.unwrap_err();
     assert!(asked.elapsed() < FAST && !error.is_contention(), "{error:?}");
     // The server closes the connection right after its error reply, which may get lost.
-    let told = matches!(
+    let reported = matches!(
         error,
         Error::Refused {
             refusal: Refusal::TooManyClients,
             ..
         } | Error::Unreachable { .. }
     );
-    assert!(told, "{error:?}");
+    assert!(reported, "{error:?}");
     drop(bed.mutex(&keeper, "inside").lock().await.expect("who is in stays in"));
     // Break the keeper's connections and leave no room for new ones.
     bed.proxy.reset_all();
-    limit(&mut door, 1).await;
+    limit(&mut admin, 1).await;
     let waiting = locking(&bed.mutex(&keeper, "outside").wait(SOON));
     let before = bed.proxy.connections();
     wait_until("two attempts to connect", SOON, async || {
@@ -377,7 +377,7 @@ async fn a_full_server_is_reported_and_waited_for() {
     })
     .await;
     assert!(!waiting.is_finished());
-    limit(&mut door, 1000).await;
+    limit(&mut admin, 1000).await;
     let (guard, _) = soon("the lock afterwards", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
 }

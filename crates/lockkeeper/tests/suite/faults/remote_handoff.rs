@@ -14,12 +14,12 @@ const NAME: &str = "baton";
 /// The waiters' lease. A lock handed to a silent waiter is reserved for a third of it, plus the margin and the time for
 /// one renewal.
 const LEASE: Duration = Duration::from_secs(6);
-const SILENCE: Duration = Duration::from_millis(2_762);
+const RESERVATION: Duration = Duration::from_millis(2_762);
 
-async fn in_line(bed: &Bed, count: usize) {
-    wait_until("so many processes in line", SOON, async || {
-        let places: usize = bed.ask(cmd("ZCARD").arg(format!("lockkeeper_queue:{{{NAME}}}"))).await;
-        if places == count { Ok(()) } else { Err(places) }
+async fn queued(bed: &Bed, count: usize) {
+    wait_until("the expected queue length", SOON, async || {
+        let length: usize = bed.ask(cmd("ZCARD").arg(format!("lockkeeper_queue:{{{NAME}}}"))).await;
+        if length == count { Ok(()) } else { Err(length) }
     })
     .await;
 }
@@ -40,14 +40,14 @@ async fn a_release_is_the_only_script_of_a_turn() {
     for count in 1..=PROCESSES {
         let keeper = bed.direct().await;
         waiting.push(locking(&bed.mutex(&keeper, NAME)));
-        in_line(&bed, count).await;
+        queued(&bed, count).await;
         keepers.push(keeper);
     }
     let before = bed.server.calls("evalsha").await;
     let mut token = guard.token();
     guard.unlock().await.unwrap();
     for turn in waiting {
-        let (guard, _) = soon("the next in line", turn).await.unwrap().unwrap();
+        let (guard, _) = soon("the next waiter", turn).await.unwrap().unwrap();
         assert!(guard.token() > token);
         token = guard.token();
         guard.unlock().await.unwrap();
@@ -72,14 +72,14 @@ async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
     ] {
         let guard = holder(&bed, &first).await;
         let waiting = locking(&bed.mutex(&second, NAME).lease(lease));
-        in_line(&bed, 1).await;
+        queued(&bed, 1).await;
         guard.unlock().await.unwrap();
         let (guard, _) = soon("the lock", waiting).await.unwrap().unwrap();
         let most = lease.duration() * 9 / 10;
         // A fixed lease is never renewed, so it must be complete from the start.
         assert!(!at_once || guard.remaining() > most, "{:?}", guard.remaining());
         wait_until("the whole lease", SOON, async || {
-            let left = bed.life(NAME).await;
+            let left = bed.ttl(NAME).await;
             if guard.remaining() > most && left > i64::try_from(most.as_millis()).unwrap() {
                 Ok(())
             } else {
@@ -99,9 +99,9 @@ async fn a_dead_waiter_costs_nothing() {
     let (first, dead, last) = (bed.direct().await, bed.behind_proxy().await, bed.direct().await);
     let guard = holder(&bed, &first).await;
     let buried = locking(&bed.mutex(&dead, NAME));
-    in_line(&bed, 1).await;
+    queued(&bed, 1).await;
     let waiting = locking(&bed.mutex(&last, NAME));
-    in_line(&bed, 2).await;
+    queued(&bed, 2).await;
     bed.proxy.refuse_connections();
     bed.proxy.reset_all();
     wait_until("its subscriptions to end", SOON, async || {
@@ -117,7 +117,7 @@ async fn a_dead_waiter_costs_nothing() {
     let freed = Instant::now();
     guard.unlock().await.unwrap();
     let (guard, got) = soon("the one that lives", waiting).await.unwrap().unwrap();
-    assert!(got - freed < SILENCE / 2, "{:?}", got - freed);
+    assert!(got - freed < RESERVATION / 2, "{:?}", got - freed);
     guard.unlock().await.unwrap();
     buried.abort();
 }
@@ -133,15 +133,15 @@ async fn frozen_waiters_cost_a_third_of_their_lease_each() {
         for count in 1..=frozen {
             let keeper = bed.behind_proxy().await;
             stuck.push((locking(&bed.mutex(&keeper, NAME).lease(Lease::renewed(LEASE))), keeper));
-            in_line(&bed, count).await;
+            queued(&bed, count).await;
         }
         let waiting = locking(&bed.mutex(&last, NAME).lease(Lease::renewed(LEASE)));
-        in_line(&bed, frozen + 1).await;
+        queued(&bed, frozen + 1).await;
         let ice = bed.proxy.on(Matcher::any()).black_hole();
         let freed = Instant::now();
         guard.unlock().await.unwrap();
         let (guard, got) = soon("the one that reacts", waiting).await.unwrap().unwrap();
-        let most = SILENCE * u32::try_from(frozen).unwrap() + Duration::from_secs(1);
+        let most = RESERVATION * u32::try_from(frozen).unwrap() + Duration::from_secs(1);
         assert!(got - freed < most, "{:?} for {frozen}", got - freed);
         guard.unlock().await.unwrap();
         ice.remove();
@@ -167,7 +167,7 @@ async fn a_pause_right_after_a_handoff_costs_no_lock() {
     let (first, second) = (bed.direct().await, bed.direct().await);
     let guard = holder(&bed, &first).await;
     let waiting = locking(&bed.mutex(&second, NAME));
-    in_line(&bed, 1).await;
+    queued(&bed, 1).await;
     guard.unlock().await.unwrap();
     let (guard, _) = soon("the lock", waiting).await.unwrap().unwrap();
     bed.server.freeze();
@@ -194,12 +194,12 @@ async fn holds_of_more_than_a_second_are_handed_off_in_order() {
     for count in 1..=4 {
         let keeper = bed.direct().await;
         waiting.push((locking(&bed.mutex(&keeper, NAME)), keeper));
-        in_line(&bed, count).await;
+        queued(&bed, count).await;
     }
     for (next, _keeper) in waiting {
         real_time::sleep(Duration::from_millis(1_100)).await;
         guard.unlock().await.unwrap();
-        (guard, _) = soon("the next in line", next).await.unwrap().unwrap();
+        (guard, _) = soon("the next waiter", next).await.unwrap().unwrap();
     }
     guard.unlock().await.unwrap();
 }
@@ -214,17 +214,17 @@ async fn a_lost_handoff_message_costs_one_retry() {
     );
     let guard = holder(&bed, &first).await;
     let waiting = locking(&bed.mutex(&second, NAME));
-    in_line(&bed, 1).await;
+    queued(&bed, 1).await;
     let swallowed = bed.proxy.on(Matcher::subscribers()).hold_replies();
     let freed = Instant::now();
     guard.unlock().await.unwrap();
-    in_line(&bed, 0).await;
+    queued(&bed, 0).await;
     assert!(bed.is_locked(NAME).await, "it is kept for the next");
     bed.proxy.clear_log();
     bed.proxy.reset_all();
     swallowed.remove();
     let (guard, got) = soon("the lock that is kept", waiting).await.unwrap().unwrap();
-    assert!(got - freed < SILENCE, "{:?}", got - freed);
+    assert!(got - freed < RESERVATION, "{:?}", got - freed);
     assert!(traffic(&bed.proxy, NAME).acquires > 0);
     guard.unlock().await.unwrap();
     bed.nothing_is_left_of(NAME).await;
@@ -234,11 +234,11 @@ async fn a_lost_handoff_message_costs_one_retry() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stale_handoff_message_is_ignored() {
     let bed = Bed::new(Layout::Redisson);
-    let looking = Keeper::builder().recheck(Duration::from_millis(50));
-    let (first, second) = (bed.direct().await, bed.behind_proxy_with(looking).await);
+    let rechecking = Keeper::builder().recheck(Duration::from_millis(50));
+    let (first, second) = (bed.direct().await, bed.behind_proxy_with(rechecking).await);
     let guard = holder(&bed, &first).await;
     let mut waiting = locking(&bed.mutex(&second, NAME));
-    in_line(&bed, 1).await;
+    queued(&bed, 1).await;
     let slow = bed.proxy.on(Matcher::subscribers()).hold_replies();
     guard.unlock().await.unwrap();
     // An operator frees the lock, and another client acquires it at once.
@@ -246,7 +246,7 @@ async fn a_stale_handoff_message_is_ignored() {
     taking.atomic().del(NAME).hset(NAME, "0a1b:7", 1).pexpire(NAME, 60_000);
     let () = taking.query_async(&mut bed.server.connection().await).await.unwrap();
     bed.proxy.clear_log();
-    wait_until("two looks, of which one was answered", SOON, async || {
+    wait_until("two attempts, of which one was answered", SOON, async || {
         traffic(&bed.proxy, NAME).acquires >= 2
     })
     .await;
@@ -279,8 +279,11 @@ async fn a_late_request_leaves_no_entry_in_the_queue() {
     let guard = holder(&bed, &last).await;
     let entries = bed.server.calls("zadd").await;
     slow.release();
-    wait_until("the late copy", SOON, async || bed.server.calls("zadd").await > entries).await;
-    in_line(&bed, 0).await;
+    wait_until("the late request", SOON, async || {
+        bed.server.calls("zadd").await > entries
+    })
+    .await;
+    queued(&bed, 0).await;
     guard.unlock().await.unwrap();
 }
 
@@ -292,9 +295,9 @@ async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter() {
     for round in 0..20 {
         let guard = holder(&bed, &first).await;
         let gone = locking(&bed.mutex(&second, NAME));
-        in_line(&bed, 1).await;
+        queued(&bed, 1).await;
         let waiting = locking(&bed.mutex(&third, NAME));
-        in_line(&bed, 2).await;
+        queued(&bed, 2).await;
         let release = tokio::spawn(guard.unlock());
         if round % 2 == 0 {
             tokio::task::yield_now().await;
@@ -305,7 +308,7 @@ async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter() {
         release.await.unwrap().unwrap();
         let freed = Instant::now();
         let (guard, got) = soon("the one that stayed", waiting).await.unwrap().unwrap();
-        assert!(got - freed < SILENCE / 2, "{:?}", got - freed);
+        assert!(got - freed < RESERVATION / 2, "{:?}", got - freed);
         guard.unlock().await.unwrap();
     }
     bed.nothing_is_left_of(NAME).await;
@@ -347,17 +350,17 @@ async fn a_subscriber_of_a_former_master_is_skipped_without_a_message() {
     let endpoint = Proxy::start(old.address());
     let first = Keeper::connect(&endpoint.url()).await.unwrap();
     let left_behind = Keeper::connect(&old.url()).await.unwrap();
-    let line = format!("lockkeeper_queue:{{{NAME}}}");
-    let in_line = async |count: usize| {
-        wait_until("so many processes in the copied line", SOON, async || {
-            let places: usize = new.query(cmd("ZCARD").arg(&line)).await;
-            if places == count { Ok(()) } else { Err(places) }
+    let queue = format!("lockkeeper_queue:{{{NAME}}}");
+    let queued = async |count: usize| {
+        wait_until("the expected length of the replicated queue", SOON, async || {
+            let length: usize = new.query(cmd("ZCARD").arg(&queue)).await;
+            if length == count { Ok(()) } else { Err(length) }
         })
         .await;
     };
     let guard = soon("the free lock", first.mutex(NAME).lock()).await.unwrap();
-    let deaf = locking(&left_behind.mutex(NAME));
-    in_line(1).await;
+    let on_old_master = locking(&left_behind.mutex(NAME));
+    queued(1).await;
 
     let () = new.query(cmd("REPLICAOF").arg("NO").arg("ONE")).await;
     let address = new.address();
@@ -369,13 +372,13 @@ async fn a_subscriber_of_a_former_master_is_skipped_without_a_message() {
     endpoint.reset_all();
     let last = Keeper::connect(&new.url()).await.unwrap();
     let waiting = locking(&last.mutex(NAME));
-    in_line(2).await;
+    queued(2).await;
 
     guard.unlock().await.unwrap();
     let (guard, _) = soon("the one that the master reaches", waiting).await.unwrap().unwrap();
     // Give any hand-off message time to arrive.
     real_time::sleep(Duration::from_millis(200)).await;
-    assert!(!deaf.is_finished(), "two processes have the lock");
+    assert!(!on_old_master.is_finished(), "two processes have the lock");
     guard.unlock().await.unwrap();
-    deaf.abort();
+    on_old_master.abort();
 }

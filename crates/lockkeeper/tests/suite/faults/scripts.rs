@@ -53,7 +53,7 @@ async fn a_flush_while_held_is_not_noticed(layout: Layout) {
     let held_until = Instant::now() + Duration::from_millis(1500);
     wait_until("a hold kept by renewals", SOON, async || Instant::now() > held_until).await;
     assert_eq!(guard.state(), HoldState::Held);
-    assert!(bed.life("flushed").await > 0);
+    assert!(bed.ttl("flushed").await > 0);
     flush().await;
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     flush().await;
@@ -155,8 +155,8 @@ async fn a_busy_server_is_waited_for(layout: Layout) {
             .await
     });
     wait_until("a busy server", SOON, async || {
-        let told = cmd("PING").query_async::<String>(&mut killer).await;
-        told.is_err_and(|error| error.code() == Some("BUSY"))
+        let reported = cmd("PING").query_async::<String>(&mut killer).await;
+        reported.is_err_and(|error| error.code() == Some("BUSY"))
     })
     .await;
     let calls = bed.proxy.requests_of("SCRIPT");
@@ -195,7 +195,7 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
         let proxy = Proxy::start(bed.server.address());
         let cut = proxy.on(Matcher::any()).nth(prefix).cut_after_request();
         let name = format!("prefix{prefix}");
-        let life = async {
+        let client_run = async {
             let keeper = Keeper::connect(&proxy.url()).await?;
             let mutex = bed.mutex(&keeper, &name);
             let guard = mutex.lock().await?;
@@ -213,16 +213,16 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
         };
         tokio::select! {
             () = died => {}
-            lived = life => {
+            lived = client_run => {
                 // If the cut never fired, every request of the sequence has been tried.
                 complete = lived.is_ok() && cut.times_fired() == 0;
             }
         }
         drop(proxy);
         for key in bed.server.keys().await {
-            let life = bed.life(&key).await;
-            assert!(life != -1, "{key} never ends after {prefix} requests");
-            if life > 0 && key.contains(&name) {
+            let ttl = bed.ttl(&key).await;
+            assert!(ttl != -1, "{key} never ends after {prefix} requests");
+            if ttl > 0 && key.contains(&name) {
                 seen.insert(key.replace(&name, "NAME"));
             }
         }

@@ -296,8 +296,11 @@ async fn a_lost_release_takes_effect_once() {
         } else {
             faults.swallow_reply_then_reset()
         };
-        let told = soon("the release", permit.unlock()).await;
-        assert!(matches!(told, Ok(Unlocked::Freed | Unlocked::Ended)), "{told:?}");
+        let reported = soon("the release", permit.unlock()).await;
+        assert!(
+            matches!(reported, Ok(Unlocked::Freed | Unlocked::Ended)),
+            "{reported:?}"
+        );
         lost.fired().await;
         counts_become(&semaphore, (2, 0)).await;
     }

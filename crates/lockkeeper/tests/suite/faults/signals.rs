@@ -128,7 +128,7 @@ async fn a_refused_subscription_only_costs_speed() {
             .command_stats()
             .await
             .get("subscribe")
-            .is_some_and(|told| told.rejected > 0)
+            .is_some_and(|reported| reported.rejected > 0)
     })
     .await;
     guard.unlock().await.unwrap();
@@ -232,16 +232,16 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
             .await
             .is_err()
     );
-    let looks = traffic(&bed.proxy, "stale").acquires;
+    let checks = traffic(&bed.proxy, "stale").acquires;
     guard.unlock().await.unwrap();
     let freed = Instant::now();
     let (guard, got) = soon("the freed lock", waiting).await.unwrap().unwrap();
     assert!(got - freed < MOMENT, "{:?}", got - freed);
     if layout == Layout::Redisson {
-        assert_eq!(looks, 2, "one on arrival, one after the subscription");
-        assert_eq!(traffic(&bed.proxy, "stale").acquires, 2, "the release passed it on");
+        assert_eq!(checks, 2, "one on arrival, one after the subscription");
+        assert_eq!(traffic(&bed.proxy, "stale").acquires, 2, "the release handed it off");
     } else {
-        assert!(looks <= 8, "{looks} looks in 400 ms");
+        assert!(checks <= 8, "{checks} attempts in 400 ms");
     }
     guard.unlock().await.unwrap();
 }
@@ -351,8 +351,8 @@ async fn a_signal_connection_closed_by_its_output_limit_is_replaced(layout: Layo
         .ask(cmd("CONFIG").arg("SET").arg("client-output-buffer-limit").arg(limit))
         .await;
     let channel = bed.server.pubsub_channels().await.remove(0);
-    let told: u64 = bed.ask(cmd("PUBLISH").arg(channel).arg("x".repeat(4 << 20))).await;
-    assert_eq!(told, 1);
+    let reported: u64 = bed.ask(cmd("PUBLISH").arg(channel).arg("x".repeat(4 << 20))).await;
+    assert_eq!(reported, 1);
     listening.is_replaced(&bed).await;
     listening.recovers(&bed, "output").await;
 }
@@ -409,10 +409,10 @@ async fn polling_makes_no_signal_traffic(layout: Layout) {
     let polling = Polling::every(Duration::from_millis(5));
     for _ in 0..10 {
         let guard = bed.mutex(&holder, "polled").lock().await.unwrap();
-        let looks = traffic(&bed.proxy, "polled").acquires;
+        let checks = traffic(&bed.proxy, "polled").acquires;
         let waiting = locking(&bed.mutex(&waiter, "polled").polling(polling));
-        wait_until("three looks", SOON, async || {
-            traffic(&bed.proxy, "polled").acquires >= looks + 3
+        wait_until("three attempts", SOON, async || {
+            traffic(&bed.proxy, "polled").acquires >= checks + 3
         })
         .await;
         assert!(bed.server.pubsub_channels().await.is_empty());

@@ -118,7 +118,7 @@ async fn calls_find_their_way_around_a_silent_connection(layout: Layout) {
     around_the_silence(&bed, "an extension", guard.extend(ms(40_000)))
         .await
         .unwrap();
-    let seen = around_the_silence(&bed, "a look", keeper.inspect("found"))
+    let seen = around_the_silence(&bed, "a check", keeper.inspect("found"))
         .await
         .unwrap();
     assert_eq!(seen.holders[0].owner, guard.owner());

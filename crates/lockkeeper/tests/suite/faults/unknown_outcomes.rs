@@ -176,8 +176,11 @@ async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
     soon("all clean-up", keeper.close()).await;
     let ran = bed.server.calls("evalsha").await;
     stuck.release();
-    wait_until("the late copy", SOON, async || bed.server.calls("evalsha").await > ran).await;
-    assert_eq!(bed.grants("stuck"), 1, "only the copy that was answered");
+    wait_until("the late request", SOON, async || {
+        bed.server.calls("evalsha").await > ran
+    })
+    .await;
+    assert_eq!(bed.grants("stuck"), 1, "only the request that was answered");
     assert!(!bed.is_locked("stuck").await);
 }
 
@@ -199,7 +202,7 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout)
     slow.fired().await;
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     slow.release();
-    wait_until("the late copy", SOON, async || bed.grants("fresh") == 2).await;
+    wait_until("the late request", SOON, async || bed.grants("fresh") == 2).await;
     // The lock is freed by the request's use-by time at the latest, two seconds after it was sent.
     wait_until("the orphan given back", Duration::from_secs(4), async || {
         !bed.is_locked("fresh").await
@@ -228,7 +231,7 @@ async fn a_lost_reply_of_a_release_is_no_theft(layout: Layout) {
         .await
         .unwrap();
     soon("all clean-up", keeper.close()).await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed), "no late copy freed it");
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed), "no late request freed it");
     bed.nothing_is_left_of("theft").await;
 }
 

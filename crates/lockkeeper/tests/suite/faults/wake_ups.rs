@@ -75,7 +75,7 @@ async fn owns_when_the_lease_ends(bed: &Bed, name: &str) {
     let waiting = locking(&bed.mutex(&other, name));
     bed.somebody_listens(name).await;
     let asked = Instant::now();
-    let left = u64::try_from(bed.life(name).await).expect("still locked");
+    let left = u64::try_from(bed.ttl(name).await).expect("still locked");
     let left = Duration::from_millis(left);
     let (guard, got) = soon("the lock of the dead", waiting).await.unwrap().unwrap();
     let waited = got - asked;

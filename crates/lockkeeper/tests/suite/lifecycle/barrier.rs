@@ -19,7 +19,7 @@ async fn came(stage: &Stage, barrier: &Barrier, parties: u32, lease: Duration) -
     let before = barrier.waiting().await.unwrap();
     let mut worker = Worker::start(&stage.server.url(), Layout::Redisson);
     worker.send(&format!("meet night {parties} {}", lease.as_millis()));
-    wait_until("a party more", SOON, async || {
+    wait_until("a participant more", SOON, async || {
         barrier.waiting().await.unwrap() == before + 1
     })
     .await;
@@ -79,7 +79,7 @@ async fn living_participants_outlast_their_leases() {
     stage.ask::<()>(&["SET", "clock", "1", "PX", "3000"]).await;
     wait_until("the end of two leases", SOON, async || !stage.exists("clock").await).await;
     let round = soon("the parties", barrier.wait()).await.unwrap().round;
-    for party in &mut parties {
-        assert_eq!(party.answer().await, format!("met {round}"));
+    for participant in &mut parties {
+        assert_eq!(participant.answer().await, format!("met {round}"));
     }
 }

@@ -60,7 +60,7 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
     assert_eq!((ran.value, ran.lost), (None, Some(LossReason::DeadlinePassed)));
     assert!(
         woken.elapsed() < Duration::from_secs(4),
-        "told after {:?}",
+        "reported after {:?}",
         woken.elapsed()
     );
     assert_eq!(renewed.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
@@ -117,7 +117,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
             }
             let guard = mutex.lock().await.unwrap();
             // Each sample is an upper bound of the holder's deadline.
-            let believed_until = (0..50)
+            let valid_until = (0..50)
                 .map(|_| {
                     let remaining = u64::try_from(guard.remaining().as_micros()).unwrap();
                     assert!(remaining > 0, "sampled too late");
@@ -127,9 +127,9 @@ async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
                 .unwrap();
             let expires = expires_at(&stage, &name).await;
             assert!(
-                believed_until <= expires,
-                "believed {} us too long with a lease of {lease:?} at {pace}",
-                believed_until - expires
+                valid_until <= expires,
+                "valid for {} us too long with a lease of {lease:?} at {pace}",
+                valid_until - expires
             );
             drop(guard);
         }
@@ -167,7 +167,7 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
 fn the_library_reads_no_wall_clock() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = 0;
-    let mut looks = Vec::new();
+    let mut checks = Vec::new();
     let mut folders = vec![folder];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).unwrap() {
@@ -191,16 +191,16 @@ fn the_library_reads_no_wall_clock() {
                 "OffsetDateTime",
                 "Utc::now",
             ] {
-                looks.extend(text.matches(forbidden).map(|_| (path.clone(), forbidden)));
+                checks.extend(text.matches(forbidden).map(|_| (path.clone(), forbidden)));
             }
         }
     }
     assert!(files > 30, "the sources were looked through: {files}");
-    looks.sort();
+    checks.sort();
     // The embedded engine seeds its server time. The doctor only reports the offset from the server's clock.
     let allowed = ["engine/embedded/mod.rs", "engine/redis/diagnosis/facts.rs"];
-    assert_eq!(looks.len(), allowed.len(), "{looks:?}");
-    for (look, allowed) in looks.iter().zip(allowed) {
-        assert!(look.0.ends_with(allowed), "{looks:?}");
+    assert_eq!(checks.len(), allowed.len(), "{checks:?}");
+    for (look, allowed) in checks.iter().zip(allowed) {
+        assert!(look.0.ends_with(allowed), "{checks:?}");
     }
 }

@@ -277,7 +277,7 @@ async fn names_like_helper_keys_do_not_collide() {
     let twin = keeper.mutex("lockkeeper_token:{a}").try_lock().await;
     assert!(
         matches!(twin, Err(Error::WrongKind { .. })),
-        "the token record of another lock is told, not overwritten: {twin:?}"
+        "the token record of another lock is reported, not overwritten: {twin:?}"
     );
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     let next = keeper.mutex("a").lock().await.unwrap();

@@ -31,7 +31,7 @@ in_both_layouts!(
 type Locking<'a> = Pin<Box<dyn Future<Output = Result<MutexGuard, Error>> + 'a>>;
 
 /// Enqueues a caller by polling its future once.
-fn in_line(mutex: &Mutex) -> Locking<'_> {
+fn queued(mutex: &Mutex) -> Locking<'_> {
     let mut locking: Locking<'_> = Box::pin(mutex.lock());
     let polled = locking.as_mut().poll(&mut Context::from_waker(Waker::noop()));
     assert!(matches!(polled, Poll::Pending), "the lock is held");
@@ -66,11 +66,11 @@ impl Turns {
     ///
     /// The very first hold is released, because it had no waiters and reserved no block.
     async fn begin(&self, waiting: usize) -> (MutexGuard, Vec<Locking<'_>>) {
-        let lone = soon("the first lock", self.mutex.lock()).await.unwrap();
-        let mut line: Vec<Locking<'_>> = (0..=waiting).map(|_| in_line(&self.mutex)).collect();
-        assert_eq!(lone.unlock().await, Ok(Unlocked::Freed));
-        let first = soon("the first of the line", line.remove(0)).await.unwrap();
-        (first, line)
+        let direct = soon("the first lock", self.mutex.lock()).await.unwrap();
+        let mut queue: Vec<Locking<'_>> = (0..=waiting).map(|_| queued(&self.mutex)).collect();
+        assert_eq!(direct.unlock().await, Ok(Unlocked::Freed));
+        let first = soon("the first of the queue", queue.remove(0)).await.unwrap();
+        (first, queue)
     }
 
     /// Last token, first token and size of the block on the server.
@@ -88,16 +88,16 @@ fn long_lease() -> Lease {
 async fn the_budget_ends_by_time(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(ms(20), 1_000_000);
     let turns = Turns::new(layout, builder, long_lease()).await;
-    let (first, mut line) = turns.begin(2).await;
+    let (first, mut queue) = turns.begin(2).await;
     let (owner, token) = (first.owner().to_owned(), first.token().get());
     turns.clock.put_forward(ms(5));
     assert_eq!(first.unlock().await, Ok(Unlocked::HandedOff));
-    let second = soon("the second", line.remove(0)).await.unwrap();
+    let second = soon("the second", queue.remove(0)).await.unwrap();
     assert_eq!(second.owner(), owner, "the same hold");
     assert_eq!(second.token().get(), token + 1);
     turns.clock.put_forward(ms(16));
     assert_eq!(second.unlock().await, Ok(Unlocked::Freed), "the time is over");
-    let third = soon("the third", line.remove(0)).await.unwrap();
+    let third = soon("the third", queue.remove(0)).await.unwrap();
     assert_ne!(third.owner(), owner);
     assert!(third.token().get() > token + 1);
 }
@@ -105,11 +105,11 @@ async fn the_budget_ends_by_time(layout: Layout) {
 async fn the_budget_ends_by_count(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(Duration::from_secs(10), 3);
     let turns = Turns::new(layout, builder, long_lease()).await;
-    let (mut guard, line) = turns.begin(6).await;
+    let (mut guard, queue) = turns.begin(6).await;
     let before = turns.keeper.round_trips();
     let mut owners = vec![(guard.owner().to_owned(), guard.token())];
     let mut unlocked = Vec::new();
-    for next in line {
+    for next in queue {
         unlocked.push(guard.unlock().await.unwrap());
         guard = soon("the next", next).await.unwrap();
         owners.push((guard.owner().to_owned(), guard.token()));
@@ -135,16 +135,16 @@ async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
     ];
     for (builder, expected) in budgets {
         let turns = Turns::new(layout, builder, long_lease()).await;
-        let lone = turns.mutex.lock().await.unwrap();
+        let direct = turns.mutex.lock().await.unwrap();
         assert_eq!(turns.block().await.2, 1, "nobody waits");
-        lone.unlock().await.unwrap();
-        let (first, mut line) = turns.begin(1).await;
+        direct.unlock().await.unwrap();
+        let (first, mut queue) = turns.begin(1).await;
         let (last, start, size) = turns.block().await;
         assert_eq!(size, expected);
         assert_eq!((first.token().get(), last), (start, start + size - 1));
         let unlocked = first.unlock().await.unwrap();
         assert_eq!(unlocked == Unlocked::HandedOff, expected > 1);
-        let second = soon("the second", line.remove(0)).await.unwrap();
+        let second = soon("the second", queue.remove(0)).await.unwrap();
         if expected > 1 {
             assert_eq!(second.token().get(), start + 1);
         } else {
@@ -163,17 +163,17 @@ async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
     let trusted = lease - lease / 100 - ms(2) - lease / 10;
     let builder = Keeper::builder().handoff_budget(ms(50), 100);
     let turns = Turns::new(layout, builder, Lease::fixed(lease)).await;
-    let (first, line) = turns.begin(3).await;
+    let (first, queue) = turns.begin(3).await;
     let started = first.remaining();
     assert_eq!(started, trusted + ms(50), "the lease and the time of the turns");
     let mut guard = first;
-    for (index, next) in (1..).zip(line) {
+    for (index, next) in (1..).zip(queue) {
         turns.clock.put_forward(ms(15));
         assert_eq!(guard.unlock().await, Ok(Unlocked::HandedOff));
         guard = soon("the next", next).await.unwrap();
         let remaining = guard.remaining();
         assert!(remaining >= trusted, "{index}: {remaining:?} of {trusted:?}");
-        assert_eq!(remaining, started - ms(15) * index, "a hand-over moves no deadline");
+        assert_eq!(remaining, started - ms(15) * index, "a hand-off moves no deadline");
     }
     // The TTL includes the clock drift allowed during the hand-off budget.
     assert!(turns.stage.left("turns").await <= 5051);
@@ -183,7 +183,7 @@ async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
     let builder = || Keeper::builder().handoff_budget(Duration::from_secs(7200), 100);
     for dropped in [false, true] {
         let turns = Turns::new(layout, builder(), Lease::renewed(ms(1500))).await;
-        let (first, mut line) = turns.begin(1).await;
+        let (first, mut queue) = turns.begin(1).await;
         let (owner, token) = (first.owner().to_owned(), first.token());
         turns.clock.put_forward(Duration::from_secs(3600));
         if dropped {
@@ -191,7 +191,7 @@ async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
         } else {
             assert_eq!(first.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
         }
-        let second = soon("the second", line.remove(0)).await.unwrap();
+        let second = soon("the second", queue.remove(0)).await.unwrap();
         assert_ne!(second.owner(), owner, "a new hold, asked for anew");
         assert!(second.token() > token);
         assert_eq!(second.state(), HoldState::Held);
@@ -202,14 +202,14 @@ async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
 async fn a_hold_gone_on_the_server_is_not_handed_off(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(Duration::from_secs(7200), 100);
     let turns = Turns::new(layout, builder, Lease::renewed(ms(900))).await;
-    let (first, mut line) = turns.begin(1).await;
+    let (first, mut queue) = turns.begin(1).await;
     let owner = first.owner().to_owned();
     let _: () = turns.stage.ask(&["DEL", "turns"]).await;
     // Advance to the next renewal.
     turns.clock.put_forward(ms(301));
     assert_eq!(soon("the loss", first.lost()).await, LossReason::GoneOnServer);
     assert_eq!(first.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
-    let second = soon("the second", line.remove(0)).await.unwrap();
+    let second = soon("the second", queue.remove(0)).await.unwrap();
     assert_ne!(second.owner(), owner);
     assert_eq!(turns.stage.holder("turns").await.as_deref(), Some(second.owner()));
 }
@@ -217,7 +217,7 @@ async fn a_hold_gone_on_the_server_is_not_handed_off(layout: Layout) {
 async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(Duration::from_secs(7200), 100);
     let turns = Turns::new(layout, builder, long_lease()).await;
-    let (first, mut line) = turns.begin(1).await;
+    let (first, mut queue) = turns.begin(1).await;
     let owner = first.owner().to_owned();
     // Advance until the renewal is overdue.
     turns.stage.server.freeze();
@@ -230,7 +230,7 @@ async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
     };
     let (unlocked, ()) = tokio::join!(unlocking, thawing);
     assert_ne!(unlocked, Ok(Unlocked::HandedOff));
-    let second = soon("the second", line.remove(0)).await.unwrap();
+    let second = soon("the second", queue.remove(0)).await.unwrap();
     assert_ne!(second.owner(), owner);
 }
 
@@ -241,17 +241,17 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
         let hot = builder.connect(&stage.server.url()).await.unwrap();
         let other = stage.mutex(&stage.keeper().await, "hot");
         let over = Arc::new(AtomicBool::new(false));
-        let passed_on = Arc::new(AtomicU64::new(0));
+        let handoffs = Arc::new(AtomicU64::new(0));
         let mut tasks = tokio::task::JoinSet::new();
         for _ in 0..12 {
             let (mutex, over) = (stage.mutex(&hot, "hot"), Arc::clone(&over));
-            let passed_on = Arc::clone(&passed_on);
+            let handoffs = Arc::clone(&handoffs);
             tasks.spawn(async move {
                 while !over.load(Ordering::Relaxed) {
                     let guard = mutex.lock().await.unwrap();
                     tokio::task::yield_now().await;
                     if guard.unlock().await == Ok(Unlocked::HandedOff) {
-                        passed_on.fetch_add(1, Ordering::Relaxed);
+                        handoffs.fetch_add(1, Ordering::Relaxed);
                     }
                 }
             });
@@ -259,7 +259,7 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
         let mut waits = Vec::new();
         // Continue until both the other process's acquires and the local hand-offs are numerous enough.
         for _ in 0..200 {
-            if waits.len() >= 20 && passed_on.load(Ordering::Relaxed) > 50 {
+            if waits.len() >= 20 && handoffs.load(Ordering::Relaxed) > 50 {
                 break;
             }
             let started = Instant::now();
@@ -274,10 +274,10 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
         waits.sort();
         let (median, worst) = (waits[waits.len() / 2], waits[waits.len() - 1]);
         println!("{budget:?}: median {median:?}, worst {worst:?}");
-        let passed_on = passed_on.load(Ordering::Relaxed);
+        let handoffs = handoffs.load(Ordering::Relaxed);
         assert!(
-            passed_on > 50,
-            "{budget:?}: the queue was not hot, {passed_on} hand-overs; {waits:?}"
+            handoffs > 50,
+            "{budget:?}: the queue was not hot, {handoffs} hand-offs; {waits:?}"
         );
         assert!(median < ms(150), "{waits:?}");
         assert!(worst < ms(2000), "{waits:?}");
@@ -318,14 +318,14 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
         let mut first = Box::pin(first.lock());
         assert!(tokio::time::timeout(ms(10), &mut first).await.is_err());
         held.fired().await;
-        let mut line: Vec<Locking<'_>> = (0..2).map(|_| in_line(&mutex)).collect();
+        let mut queue: Vec<Locking<'_>> = (0..2).map(|_| queued(&mutex)).collect();
         // Let the dispatcher see the direct attempt and wait for its result.
         tokio::time::sleep(ms(50)).await;
         held.release();
-        let told = Instant::now();
+        let reported = Instant::now();
         if patient {
-            line.insert(0, first);
-            assert!(tokio::time::timeout(ms(10), &mut line[0]).await.is_err());
+            queue.insert(0, first);
+            assert!(tokio::time::timeout(ms(10), &mut queue[0]).await.is_err());
         } else {
             let ended = soon("the only attempt", first).await;
             assert!(
@@ -338,7 +338,7 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
             !stage.server.pubsub_channels().await.is_empty()
         });
         let polled = async {
-            let first = line[0].as_mut();
+            let first = queue[0].as_mut();
             tokio::time::timeout(ms(900), first).await
         };
         tokio::select! {
@@ -346,10 +346,10 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
             ended = polled => panic!("no subscriber in time: {ended:?}"),
         }
         guard.unlock().await.unwrap();
-        for turn in line {
-            soon("a turn of the line", turn).await.unwrap().unlock().await.unwrap();
+        for turn in queue {
+            soon("a turn of the queue", turn).await.unwrap().unlock().await.unwrap();
         }
-        assert!(told.elapsed() < Duration::from_secs(2), "{:?}", told.elapsed());
+        assert!(reported.elapsed() < Duration::from_secs(2), "{:?}", reported.elapsed());
         stage.nothing_left().await;
     }
 }

@@ -82,7 +82,7 @@ struct Run {
     /// The times at which each fault ended.
     healed: Vec<u64>,
     /// Output lines of workers that have exited.
-    said: Vec<String>,
+    output: Vec<String>,
     seed: u64,
 }
 
@@ -141,7 +141,7 @@ impl Run {
     async fn listen(&mut self, process: &mut Process) {
         while let Ok(line) = process.next_line(ms(5000)).await {
             if let Some(line) = line.strip_prefix("> ") {
-                self.said.push(line.to_owned());
+                self.output.push(line.to_owned());
             }
         }
     }
@@ -163,7 +163,7 @@ async fn run(mix: Mix) {
         files: Vec::new(),
         killed: Vec::new(),
         healed: Vec::new(),
-        said: Vec::new(),
+        output: Vec::new(),
         seed,
     };
     for _ in 0..WORKERS {
@@ -199,7 +199,7 @@ async fn run(mix: Mix) {
 }
 
 async fn judge(run: &Run) {
-    let said = &run.said;
+    let output = &run.output;
     let mut history = History::read(&run.files).unwrap();
     for (name, at) in &run.killed {
         history.process_ended(name, *at);
@@ -210,7 +210,7 @@ async fn judge(run: &Run) {
             *refused.entry(reason.clone()).or_default() += 1;
         }
     }
-    let count = |word: &str| said.iter().filter(|line| line.starts_with(word)).count() as u64;
+    let count = |word: &str| output.iter().filter(|line| line.starts_with(word)).count() as u64;
     let (late, harmed, stale) = (count("late"), count("harmed"), count("stale"));
     let (blind, guarded) = (run.blind.register().tally(), run.guarded.register().tally());
     println!(
@@ -222,7 +222,7 @@ async fn judge(run: &Run) {
     assert!(history.grants() > 500, "{} grants prove little", history.grants());
     assert!(run.healed.len() >= 4, "{} disturbances", run.healed.len());
     assert!(guarded.writes > 100, "{guarded:?}");
-    assert_eq!(stale, 0, "a believed holder's write was refused: {said:?}");
+    assert_eq!(stale, 0, "an active holder's write was refused: {output:?}");
     // A write after its writer's deadline loses at most two updates: itself and a concurrent one.
     assert!(blind.lost_updates <= 2 * late, "{blind:?} with {late} late writes");
     assert!(harmed <= late, "{harmed} holders were harmed by {late} late writes");
@@ -280,11 +280,11 @@ pub(super) fn work(arguments: &[&str]) {
     let seed: u64 = seed.parse().unwrap();
     let recorder = Recorder::open(file, *name).unwrap();
     let over = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&over);
+    let stop_flag = Arc::clone(&over);
     std::thread::spawn(move || {
         // Standard input closes when the test stops the worker or exits.
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-        told.store(true, Ordering::SeqCst);
+        stop_flag.store(true, Ordering::SeqCst);
     });
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

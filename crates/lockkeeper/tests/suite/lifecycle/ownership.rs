@@ -20,12 +20,12 @@ async fn tasks_of_one_thread_exclude_each_other() {
         let stage = Stage::new(layout);
         let mutex = stage.mutex(&stage.keeper().await, "one-thread");
         let (locked, first_locked) = oneshot::channel();
-        let (go, told) = oneshot::channel();
+        let (go, go_received) = oneshot::channel();
         let first = mutex.clone();
         let first = tokio::spawn(async move {
             let guard = first.lock().await.unwrap();
             locked.send(guard.token()).unwrap();
-            told.await.unwrap();
+            go_received.await.unwrap();
             guard.unlock().await.unwrap();
         });
         let token = first_locked.await.unwrap();

@@ -302,7 +302,7 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
     // A backward step of the server's clock has the same effect as a longer TTL.
     let far = || stage.ask::<()>(&["PEXPIRE", "stepped", "3600000"]);
     let cut_to = async |longest: i64| {
-        wait_until("a cut life", SOON, async || {
+        wait_until("a capped TTL", SOON, async || {
             let left = stage.left("stepped").await;
             if (1..=longest).contains(&left) {
                 Ok(())
@@ -351,13 +351,17 @@ async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: La
     let guard = mutex.lock().await.unwrap();
     let hole = stage.proxy.on(Matcher::any()).black_hole();
     let lost = guard.lost();
-    let told = tokio::spawn(async move { (lost.await, boot_time_ns()) });
+    let reported = tokio::spawn(async move { (lost.await, boot_time_ns()) });
     let next = soon("the next holder", other.lock()).await.unwrap();
     let granted = boot_time_ns();
     assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
-    let (reason, told) = soon("the loss", told).await.unwrap();
+    let (reason, reported) = soon("the loss", reported).await.unwrap();
     assert_eq!(reason, LossReason::DeadlinePassed);
-    assert!(told <= granted, "told {} ms late", (told - granted) / 1_000_000);
+    assert!(
+        reported <= granted,
+        "reported {} ms late",
+        (reported - granted) / 1_000_000
+    );
     assert!(hole.times_fired() > 0);
     assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
     hole.remove();

@@ -201,7 +201,7 @@ fn become_a_child() {
     // Wait until the other threads sleep. An in-process mutex held during the fork would stay locked in the child.
     let started = Instant::now();
     while !others_sleep() {
-        assert!(started.elapsed() < Duration::from_secs(10), "threads that never rest");
+        assert!(started.elapsed() < Duration::from_secs(10), "threads that never sleep");
         std::thread::yield_now();
     }
     nix::unistd::daemon(true, true).expect("a fork");

@@ -88,7 +88,7 @@ impl Bed {
     }
 
     /// Writes another owner's lock on one node, optionally with a TTL in milliseconds.
-    pub(super) async fn occupy(&self, node: usize, name: &str, life: Option<u64>) {
+    pub(super) async fn occupy(&self, node: usize, name: &str, ttl: Option<u64>) {
         let server = &self.servers[node];
         if self.layout == Layout::Plain {
             let _: () = server.query(cmd("SET").arg(name).arg("a peer")).await;
@@ -97,12 +97,12 @@ impl Bed {
                 .query(cmd("HSET").arg(name).arg("a-java-service:17").arg(1))
                 .await;
         }
-        if let Some(life) = life {
-            let _: i64 = server.query(cmd("PEXPIRE").arg(name).arg(life)).await;
+        if let Some(ttl) = ttl {
+            let _: i64 = server.query(cmd("PEXPIRE").arg(name).arg(ttl)).await;
         }
     }
 
-    pub(super) async fn life(&self, node: usize, name: &str) -> i64 {
+    pub(super) async fn ttl(&self, node: usize, name: &str) -> i64 {
         self.servers[node].query(cmd("PTTL").arg(name)).await
     }
 

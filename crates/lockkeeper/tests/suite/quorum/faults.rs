@@ -147,8 +147,8 @@ async fn a_cancelled_attempt_is_revoked_everywhere(bed: Bed) {
         let attempt = tokio::spawn(async move { mutex.lock().await });
         // The held nodes may be any, because a node that grants late gets no token write-back.
         wait_until("answers that are held back", SOON, async || {
-            let struck = held.iter().filter(|rule| rule.times_fired() > 0).count();
-            if struck >= minority(&bed) { Ok(()) } else { Err(struck) }
+            let fired = held.iter().filter(|rule| rule.times_fired() > 0).count();
+            if fired >= minority(&bed) { Ok(()) } else { Err(fired) }
         })
         .await;
         attempt.abort();
@@ -207,7 +207,7 @@ async fn a_node_that_lost_the_record_is_given_it_again(bed: Bed) {
     for node in 0..bed.servers.len() {
         bed.remove(node, "a").await;
         bed.everywhere("a", bed.servers.len()).await;
-        assert!(bed.life(node, "a").await <= 900);
+        assert!(bed.ttl(node, "a").await <= 900);
     }
     let found = keeper.inspect("a").await.unwrap();
     assert_eq!(found.holders.len(), 1);
@@ -346,7 +346,7 @@ async fn each_node_reports_its_own_outcome() {
 async fn the_remaining_nodes_wake_a_waiter() {
     let bed = Bed::new(3, lockkeeper::Layout::Redisson);
     let (first, second) = (bed.keeper().await, bed.keeper().await);
-    for deaf in 0..3 {
+    for unreachable in 0..3 {
         let guard = first.mutex("a").lock().await.unwrap();
         let mutex = second.mutex("a");
         let waiting = tokio::spawn(async move { mutex.lock().await });
@@ -358,7 +358,7 @@ async fn the_remaining_nodes_wake_a_waiter() {
             listening == 3
         })
         .await;
-        let rule = bed.proxies[deaf]
+        let rule = bed.proxies[unreachable]
             .on(lockkeeper_testkit::Matcher::subscribers())
             .hold_replies();
         guard.unlock().await.unwrap();

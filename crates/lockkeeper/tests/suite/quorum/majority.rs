@@ -30,8 +30,8 @@ async fn one_holder_on_all_nodes_and_nothing_left_afterwards(bed: Bed) {
     let guard = bed.mutex(&first, "a").lock().await.unwrap();
     bed.everywhere("a", bed.servers.len()).await;
     for node in 0..bed.servers.len() {
-        let life = bed.life(node, "a").await;
-        assert!((1..=30_000).contains(&life), "node {node}: {life}");
+        let ttl = bed.ttl(node, "a").await;
+        assert!((1..=30_000).contains(&ttl), "node {node}: {ttl}");
     }
     assert!(matches!(
         bed.mutex(&second, "a").try_lock().await,
@@ -140,8 +140,8 @@ async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(bed: Be
     let keeper = bed.keeper().await;
     let lives = [60_000, 20_000, 40_000, 5_000, 5_000];
     let occupied = bed.servers.len() / 2 + 2;
-    for (node, life) in lives.into_iter().enumerate().take(occupied.min(bed.servers.len())) {
-        bed.occupy(node, "a", Some(life)).await;
+    for (node, ttl) in lives.into_iter().enumerate().take(occupied.min(bed.servers.len())) {
+        bed.occupy(node, "a", Some(ttl)).await;
     }
     // Three busy nodes need two expiries for a majority. So do five nodes of which one is free.
     let expected = if bed.servers.len() == 3 { 40_000 } else { 20_000 };
@@ -277,7 +277,7 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(bed: Bed)
         .iter()
         .enumerate()
         .filter(|(_, node)| others(node.holders.as_deref().unwrap_or_default()))
-        .map(|(place, _)| place)
+        .map(|(position, _)| position)
         .collect();
     assert_eq!(strange, [0]);
 
@@ -423,7 +423,7 @@ async fn a_server_by_two_addresses_has_one_vote() {
             panic!("{error:?}")
         };
         match &nodes[2].outcome {
-            NodeOutcome::Refused(_, told) if told.contains("same server") => Ok(()),
+            NodeOutcome::Refused(_, reported) if reported.contains("same server") => Ok(()),
             _ => Err(error.to_string()),
         }
     })

@@ -53,13 +53,13 @@ async fn everything(cluster: &RedisCluster) -> Result<(), Error> {
     // Wait until the waiter has subscribed or finished.
     let channel = "redisson_lock__channel:{job}";
     let listens = wait_until("a listener", SOON, async || {
-        let mut heard = next.is_finished();
+        let mut received = next.is_finished();
         for node in cluster.nodes() {
             let counts: (String, u64) = node.query(cmd("PUBSUB").arg("SHARDNUMSUB").arg(channel)).await;
-            heard |= counts.1 > 0;
+            received |= counts.1 > 0;
         }
-        heard |= !refused(cluster).await.is_empty();
-        if heard { Ok(()) } else { Err(()) }
+        received |= !refused(cluster).await.is_empty();
+        if received { Ok(()) } else { Err(()) }
     });
     listens.await;
     guard.unlock().await?;

@@ -82,12 +82,16 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
         });
         let channel = format!("redisson_lock__channel:{{{name}}}");
         wait_until("a subscription in the shard", PATIENCE, async || {
-            let told: Vec<String> = bed
+            let reported: Vec<String> = bed
                 .cluster
                 .master(index)
                 .query(cmd("PUBSUB").arg("SHARDCHANNELS"))
                 .await;
-            if told.contains(&channel) { Ok(()) } else { Err(told) }
+            if reported.contains(&channel) {
+                Ok(())
+            } else {
+                Err(reported)
+            }
         })
         .await;
         held.push((guard, waiting));

@@ -41,8 +41,8 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
     });
     for master in &masters {
         wait_until("a listener", PATIENCE, async || {
-            let told: Vec<String> = master.query(cmd("PUBSUB").arg("CHANNELS")).await;
-            if told.is_empty() { Err(told) } else { Ok(()) }
+            let reported: Vec<String> = master.query(cmd("PUBSUB").arg("CHANNELS")).await;
+            if reported.is_empty() { Err(reported) } else { Ok(()) }
         })
         .await;
     }

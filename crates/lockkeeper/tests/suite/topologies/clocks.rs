@@ -47,7 +47,7 @@ async fn a_clock_that_is_put_back_lengthens_nothing_that_is_held() {
     );
     let guard = first.mutex("a").lease(Lease::renewed(ms(3_000))).lock().await.unwrap();
     server.set_clock(-60 * MINUTE);
-    wait_until("a life that was cut", SOON, async || {
+    wait_until("a capped TTL", SOON, async || {
         let left: i64 = server.query(cmd("PTTL").arg("a")).await;
         if left <= 3_100 { Ok(()) } else { Err(left) }
     })

@@ -55,7 +55,7 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
     }
     assert!(
         fixed.remaining() <= deadline,
-        "looking at a fixed lease does not lengthen it"
+        "confirming a fixed lease does not lengthen it"
     );
     let promoted = group.master_other_than(0).await;
     let other = keeper(&group).await;
@@ -123,20 +123,20 @@ async fn an_old_master_that_comes_back_grants_nothing() {
     assert!(has(&group, promoted, "free").await, "granted by the new master");
     group.nodes()[0].thaw();
     let returned = Instant::now();
-    let mut looks = 0;
+    let mut checks = 0;
     let third = keeper(&group).await;
     // Sentinels demote the old master only after about ten seconds.
     while group.masters_by_role().await.contains(&0) && returned.elapsed() < SOON {
-        looks += 1;
+        checks += 1;
         for keeper in [&first, &second, &third] {
             assert!(matches!(keeper.mutex("mine").try_lock().await, Err(Error::Busy { .. })));
-            let name = format!("new:{looks}");
+            let name = format!("new:{checks}");
             let new = soon("a new lock", keeper.mutex(&name).lock()).await.unwrap();
             assert!(has(&group, promoted, &name).await);
             new.unlock().await.unwrap();
         }
     }
-    assert!(looks > 0, "it never took itself for a master");
+    assert!(checks > 0, "it never took itself for a master");
     assert!(returned.elapsed() < SOON, "it stays a master for ever");
     // Buffered requests ran after their use-by time, or their replies were ignored. The resync then erased the data.
     assert!(granted(&group, 0).await <= before + 2, "{before}");
@@ -147,12 +147,12 @@ async fn an_old_master_that_comes_back_grants_nothing() {
 
 /// How many grants a node has written.
 async fn granted(group: &ReplicatedGroup, node: usize) -> u64 {
-    let told = wait_until("counters", SOON, async || {
-        let told: Option<String> = group.ask(node, cmd("INFO").arg("commandstats")).await;
-        told.ok_or("no answer")
+    let reported = wait_until("counters", SOON, async || {
+        let reported: Option<String> = group.ask(node, cmd("INFO").arg("commandstats")).await;
+        reported.ok_or("no answer")
     })
     .await;
-    let calls = told
+    let calls = reported
         .split("cmdstat_hset:calls=")
         .nth(1)
         .and_then(|rest| rest.split(',').next());

@@ -133,13 +133,13 @@ impl Run {
     fn came_back_to_work(&self, history: &History) {
         assert!(self.failovers.len() >= 3, "{:?}", self.failovers);
         assert!(history.grants() > 50, "{} grants prove little", history.grants());
-        for (place, (.., whole)) in self.failovers.iter().enumerate() {
-            let until = self.failovers.get(place + 1).map_or(u64::MAX, |next| next.0);
+        for (position, (.., whole)) in self.failovers.iter().enumerate() {
+            let until = self.failovers.get(position + 1).map_or(u64::MAX, |next| next.0);
             let granted = history.entries().iter().filter_map(|entry| entry.grant());
             let again = granted
                 .filter(|grant| grant.returned > *whole && grant.returned <= until)
                 .count();
-            assert!(again > 0, "nothing was granted after failover {place}");
+            assert!(again > 0, "nothing was granted after failover {position}");
         }
     }
 }

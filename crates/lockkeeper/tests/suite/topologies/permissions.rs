@@ -44,14 +44,14 @@ async fn each_permission_for_a_replicated_group_is_needed() {
         let rest: Vec<_> = of_master.into_iter().filter(|one| *one != missing).collect();
         set_user(master, &format!("{MUTEX} {}", rest.join(" "))).await;
         let error = soon("a refusal", try_it(&group)).await.unwrap_err();
-        let is_told = matches!(
+        let is_reported = matches!(
             error,
             Error::Refused {
                 refusal: Refusal::Permission,
                 ..
             }
         );
-        assert!(is_told, "{missing}: {error:?}");
+        assert!(is_reported, "{missing}: {error:?}");
     }
     set_user(master, &format!("{MUTEX} {}", of_master.join(" "))).await;
     set_user(sentinel, "+subscribe +ping &+switch-master").await;

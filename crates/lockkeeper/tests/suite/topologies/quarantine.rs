@@ -66,8 +66,8 @@ async fn an_unknown_server_is_held_off_once_and_for_all_clients() {
     )
     .await;
     guard.unwrap().unlock().await.unwrap();
-    let life: i64 = server.query(cmd("PTTL").arg("lockkeeper_quarantine")).await;
-    assert!(life > 0, "the record ends by itself");
+    let ttl: i64 = server.query(cmd("PTTL").arg("lockkeeper_quarantine")).await;
+    assert!(ttl > 0, "the record ends by itself");
 }
 
 /// A longer lease than the quarantine would break its promise.
@@ -132,10 +132,15 @@ async fn after_a_failover_nothing_is_granted_until_old_holds_expire() {
     let first = keeper.mutex("first").lease(Lease::fixed(LONGEST)).wait(SOON);
     soon("the lock", first.lock()).await.unwrap().unlock().await.unwrap();
     // This keeper has a fixed address and never finds the new master.
-    let deaf = on(&group.nodes()[0]).await;
+    let on_old_master = on(&group.nodes()[0]).await;
     group.cut_link(1);
     group.cut_link(2);
-    let held = deaf.mutex("name").lease(Lease::fixed(LONGEST)).lock().await.unwrap();
+    let held = on_old_master
+        .mutex("name")
+        .lease(Lease::fixed(LONGEST))
+        .lock()
+        .await
+        .unwrap();
     assert!(!has(&group, 1, "name").await && !has(&group, 2, "name").await);
     group.nodes()[0].kill();
     let mutex = keeper.mutex("name").lease(Lease::fixed(LONGEST)).wait(SOON);

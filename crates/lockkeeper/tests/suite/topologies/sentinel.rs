@@ -65,10 +65,10 @@ async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
     let unknown = group.url().replace(MASTER_NAME, "nobody");
     let error = soon("an answer", Keeper::connect(&unknown)).await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
-    let told = error.to_string();
+    let reported = error.to_string();
     assert!(
-        told.contains("nobody") && told.contains("know no master of this name"),
-        "{told}"
+        reported.contains("nobody") && reported.contains("know no master of this name"),
+        "{reported}"
     );
     // The address of a sentinel in the place of a server's.
     let error = Keeper::connect(&group.sentinels()[0].url()).await.unwrap_err();

@@ -9,12 +9,12 @@ use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
 use crate::base::token::Token;
 
-async fn life(stage: &Stage, key: &str) -> i64 {
+async fn ttl(stage: &Stage, key: &str) -> i64 {
     stage.ask(&["PTTL", key]).await
 }
 
-fn is_about(life: i64, wanted: i64) -> bool {
-    (wanted - 2000..=wanted).contains(&life)
+fn is_about(ttl: i64, wanted: i64) -> bool {
+    (wanted - 2000..=wanted).contains(&ttl)
 }
 
 #[tokio::test]
@@ -24,7 +24,7 @@ async fn redissons_lock_is_a_hash_of_its_owner_and_one() {
     stage.granted(&asking(&target, &owner)).await;
     let fields: BTreeMap<String, String> = stage.ask(&["HGETALL", "x"]).await;
     assert_eq!(fields, BTreeMap::from([(owner.as_str().to_owned(), "1".to_owned())]));
-    assert!(is_about(life(&stage, "x").await, 30_000));
+    assert!(is_about(ttl(&stage, "x").await, 30_000));
     assert!(
         stage
             .busy(&target)
@@ -46,7 +46,7 @@ async fn the_plain_lock_is_a_string_that_peers_understand() {
     let (target, owner) = (target(Layout::Plain, "x"), owner());
     stage.granted(&asking(&target, &owner)).await;
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, owner.as_str());
-    assert!(is_about(life(&stage, "x").await, 30_000));
+    assert!(is_about(ttl(&stage, "x").await, 30_000));
     let peer: Option<String> = stage.ask(&["SET", "x", "peer", "NX", "PX", "1000"]).await;
     assert_eq!(peer, None);
     assert_eq!(
@@ -135,7 +135,7 @@ async fn every_key_has_a_ttl() {
         stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
     }
     for key in stage.server.keys().await {
-        assert!(life(&stage, &key).await > 0, "{key}");
+        assert!(ttl(&stage, &key).await > 0, "{key}");
     }
 }
 
@@ -195,13 +195,13 @@ async fn inspection_knows_other_kinds() {
         stage.ask::<redis::Value>(&words).await;
         stage.ask::<()>(&["SET", "redisson_lock_token:{k}", "77"]).await;
         let found = stage.inspect(&target(Layout::Redisson, "k")).await;
-        let told: Vec<_> = found
+        let reported: Vec<_> = found
             .holders
             .iter()
             .map(|holder| (&*holder.owner, holder.holds))
             .collect();
         assert_eq!(
-            (found.kind, told, found.token.map(Token::get)),
+            (found.kind, reported, found.token.map(Token::get)),
             (kind, holders, Some(77)),
             "{words:?}"
         );

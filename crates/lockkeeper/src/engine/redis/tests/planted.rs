@@ -95,7 +95,7 @@ const PLANTED: [Planted; 10] = [
         under: name,
     },
     Planted {
-        what: "a long line",
+        what: "a long queue",
         make: "if is_smaller(300000, 'LLEN') then fill(300000, 'RPUSH', function(i) return 'waiter:' .. i end) end
             if redis.call('LINDEX', key, 0) ~= asker then redis.call('LPUSH', key, asker) end",
         under: |target| vec![target.fair_queue_key()],
@@ -152,8 +152,8 @@ async fn plant(connection: &mut MultiplexedConnection, make: &str, key: &str, ki
 
 /// The CPU time that the server's main thread has used.
 async fn work(connection: &mut MultiplexedConnection) -> Duration {
-    let told: String = redis::cmd("INFO").arg("cpu").query_async(connection).await.unwrap();
-    let of = |name: &str| -> Option<f64> { told.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()) };
+    let reported: String = redis::cmd("INFO").arg("cpu").query_async(connection).await.unwrap();
+    let of = |name: &str| -> Option<f64> { reported.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()) };
     let of_thread = of("used_cpu_user_main_thread:").zip(of("used_cpu_sys_main_thread:"));
     let (user, system) = of_thread
         .or_else(|| of("used_cpu_user:").zip(of("used_cpu_sys:")))
@@ -263,9 +263,9 @@ async fn the_queue_length_is_limited() {
         }),
         ..asking(&target, &owner())
     };
-    let told = stage.perform(late.clone()).await.unwrap();
+    let reported = stage.perform(late.clone()).await.unwrap();
     let expected = embedded.perform_now(late).unwrap();
-    for answer in [told, expected] {
+    for answer in [reported, expected] {
         let Acquired::Busy(busy) = answer.reply else {
             panic!("{answer:?}");
         };

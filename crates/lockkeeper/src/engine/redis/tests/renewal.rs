@@ -56,7 +56,7 @@ async fn a_ttl_beyond_the_longest_lease_is_capped() {
                     ..renewing(&target, &owner)
                 };
                 assert_eq!(stage.renew(vec![entry]).await.unwrap(), [Ok(Renewed::Held)]);
-                let left = stage.busy(&target).await.expect("a life");
+                let left = stage.busy(&target).await.expect("a TTL");
                 let wanted = if words[0] == "PERSIST" { lease } else { longest };
                 assert!(left <= wanted && left + 900 > wanted, "{left} of {wanted}");
             }

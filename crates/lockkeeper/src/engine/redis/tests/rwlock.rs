@@ -41,8 +41,8 @@ impl Stage {
         let holds: u32 = self.ask(&["HINCRBY", name, owner.as_str(), "1"]).await;
         assert_eq!(holds, number);
         let key = format!("{{{name}}}:{}:rwlock_timeout:{number}", owner.as_str());
-        let life = (seconds * 1_000).to_string();
-        self.ask::<()>(&["SET", &key, "1", "PX", &life]).await;
+        let ttl = (seconds * 1_000).to_string();
+        self.ask::<()>(&["SET", &key, "1", "PX", &ttl]).await;
     }
 
     async fn busy_about(&self, acquire: &Acquire, seconds: u64) {
@@ -50,7 +50,7 @@ impl Stage {
         let Ok(Acquired::Busy(busy)) = answer else {
             panic!("{answer:?}")
         };
-        let left = busy.time_left.expect("a life");
+        let left = busy.time_left.expect("a TTL");
         assert!((seconds * 1_000 - 900..=seconds * 1_000).contains(&left), "{left}");
     }
 }
@@ -106,13 +106,13 @@ async fn the_vectors_of_writing() {
     stage.left_about("rw", 60).await;
     stage.read_again("rw", &a, 1, 5).await;
     // Unlike Redisson, the release wakes readers and cuts the hash's TTL to the read hold's.
-    let mut heard = listening(&stage).await;
+    let mut received = listening(&stage).await;
     assert_eq!(
         stage.release(&write, &a.writing()).await,
         Ok(Released::Freed { receivers: 1 })
     );
     assert_eq!(
-        next_of(&mut heard).await,
+        next_of(&mut received).await,
         ("redisson_rwlock:{rw}".to_owned(), "1".to_owned())
     );
     assert_eq!(stage.ask::<String>(&["HGET", "rw", "mode"]).await, "read");
@@ -166,38 +166,38 @@ async fn next_of(messages: &mut (impl futures_util::Stream<Item = redis::Msg> + 
 #[tokio::test]
 async fn messages_are_redissons_and_no_others() {
     let stage = Stage::new().await;
-    let mut heard = listening(&stage).await;
+    let mut received = listening(&stage).await;
     for (name, channel) in [("x", "redisson_rwlock:{x}"), ("{x}:y", "redisson_rwlock:{x}:y")] {
         let (read, write) = sides(name);
         let (one, two) = (owner(), owner());
-        let said = async |heard: &mut _, message: &str| {
-            let told: (String, String) = next_of(heard).await;
-            assert_eq!(told, (channel.to_owned(), message.to_owned()));
+        let said = async |received: &mut _, message: &str| {
+            let reported: (String, String) = next_of(received).await;
+            assert_eq!(reported, (channel.to_owned(), message.to_owned()));
         };
         stage.granted(&asking(&read, &one)).await;
         stage.granted(&asking(&read, &two)).await;
         stage.renew(vec![renewing(&read, &one)]).await.unwrap();
         assert_eq!(stage.release(&read, &one).await, FREED, "others read");
         assert_eq!(stage.release(&read, &two).await, Ok(Released::Freed { receivers: 1 }));
-        said(&mut heard, "0").await;
+        said(&mut received, "0").await;
         stage.granted(&asking(&write, &one.writing())).await;
         assert_eq!(stage.release(&read, &one).await, Ok(Released::NotThere));
         assert_eq!(
             stage.release(&write, &one.writing()).await,
             Ok(Released::Freed { receivers: 1 })
         );
-        said(&mut heard, "1").await;
+        said(&mut received, "1").await;
         stage.granted(&asking(&read, &one)).await;
         assert_eq!(stage.force_release(&write).await, Ok(false));
         assert_eq!(stage.force_release(&read).await, Ok(true));
-        said(&mut heard, "0").await;
+        said(&mut received, "0").await;
         stage.granted(&asking(&write, &one.writing())).await;
         assert_eq!(stage.convert(&read, &one.writing()).await, Ok(READING));
-        said(&mut heard, "1").await;
+        said(&mut received, "1").await;
         stage.ask::<()>(&["FLUSHALL"]).await;
     }
     stage.ask::<u64>(&["PUBLISH", "end", "end"]).await;
-    assert_eq!(next_of(&mut heard).await.0, "end");
+    assert_eq!(next_of(&mut received).await.0, "end");
 }
 
 const READING: Acquired = Acquired::Granted {

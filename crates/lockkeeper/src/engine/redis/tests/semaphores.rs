@@ -13,9 +13,9 @@ use crate::engine::{Action, Busy, COUNTING_SEMAPHORE, Cause, LATCH, NEVER, Objec
 use crate::error::Refusal;
 
 /// A separate client that subscribes to every channel.
-struct Ear(PubSub);
+struct Subscriber(PubSub);
 
-impl Ear {
+impl Subscriber {
     async fn new(stage: &Stage) -> Self {
         let client = redis::Client::open(stage.server.url()).unwrap();
         let mut subscriber = client.get_async_pubsub().await.unwrap();
@@ -24,16 +24,16 @@ impl Ear {
     }
 
     /// Returns the messages since the last call, in order. Publishes a marker to find their end.
-    async fn heard(&mut self, stage: &Stage) -> Vec<(String, String)> {
+    async fn received(&mut self, stage: &Stage) -> Vec<(String, String)> {
         let _: u64 = stage.ask(&["PUBLISH", "mark", "mark"]).await;
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         let mut messages = self.0.on_message();
         loop {
             let message = messages.next().await.expect("the connection lives");
             if message.get_channel_name() == "mark" {
-                return heard;
+                return received;
             }
-            heard.push((message.get_channel_name().to_owned(), message.get_payload().unwrap()));
+            received.push((message.get_channel_name().to_owned(), message.get_payload().unwrap()));
         }
     }
 }
@@ -71,7 +71,7 @@ fn leased(target: &Arc<Target>, owner: &Owner, lease: u64) -> Acquire {
     }
 }
 
-fn said(channel: &str, message: &str) -> (String, String) {
+fn published(channel: &str, message: &str) -> (String, String) {
     (channel.to_owned(), message.to_owned())
 }
 
@@ -89,7 +89,7 @@ fn add(permits: i64) -> Action {
 #[tokio::test]
 async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
     let stage = Stage::new().await;
-    let mut ear = Ear::new(&stage).await;
+    let mut messages_seen = Subscriber::new(&stage).await;
     for (name, channel) in [
         ("x", "redisson_countdownlatch__channel__{x}"),
         // Redisson adds braces whatever the name has.
@@ -97,27 +97,30 @@ async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
     ] {
         let target = of(&LATCH, name);
         assert_eq!(operate(&stage, &target, Action::SetCount(2)).await, Outcome::Number(1));
-        assert_eq!(ear.heard(&stage).await, [said(channel, "1")]);
+        assert_eq!(messages_seen.received(&stage).await, [published(channel, "1")]);
         assert_eq!(operate(&stage, &target, Action::SetCount(9)).await, Outcome::Number(0));
         assert_eq!(operate(&stage, &target, Action::CountDown).await, Outcome::Number(1));
         assert_eq!(stage.ask::<String>(&["GET", name]).await, "1");
         assert_eq!(stage.ask::<i64>(&["PTTL", name]).await, -1, "as Redisson leaves it");
-        assert_eq!(ear.heard(&stage).await, []);
+        assert_eq!(messages_seen.received(&stage).await, []);
         let last = owner();
         for _ in 0..2 {
             // The repeat of the last count-down neither counts nor signals.
             let down = operate_as(&stage, &target, Action::CountDown, last.clone()).await;
             assert_eq!(down, Outcome::Number(0));
         }
-        assert_eq!(ear.heard(&stage).await, [said(channel, "0")]);
+        assert_eq!(messages_seen.received(&stage).await, [published(channel, "0")]);
         assert!(!stage.ask::<bool>(&["EXISTS", name]).await);
         assert_eq!(operate(&stage, &target, Action::CountDown).await, Outcome::Number(0));
         assert_eq!(operate(&stage, &target, Action::RemoveLatch).await, Outcome::Number(0));
-        assert_eq!(ear.heard(&stage).await, []);
+        assert_eq!(messages_seen.received(&stage).await, []);
         assert!(!stage.ask::<bool>(&["EXISTS", name]).await, "no key below zero");
         operate(&stage, &target, Action::SetCount(3)).await;
         assert_eq!(operate(&stage, &target, Action::RemoveLatch).await, Outcome::Number(1));
-        assert_eq!(ear.heard(&stage).await, [said(channel, "1"), said(channel, "1")]);
+        assert_eq!(
+            messages_seen.received(&stage).await,
+            [published(channel, "1"), published(channel, "1")]
+        );
     }
     for key in stage.server.keys().await {
         assert_ne!(stage.ask::<i64>(&["PTTL", &key]).await, -1, "{key} never ends");
@@ -128,12 +131,12 @@ async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
 #[tokio::test]
 async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     let stage = Stage::new().await;
-    let mut ear = Ear::new(&stage).await;
+    let mut messages_seen = Subscriber::new(&stage).await;
     let target = of(&COUNTING_SEMAPHORE, "x");
     let channel = "redisson_sc:{x}";
     operate(&stage, &target, add(5)).await;
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "5");
-    assert_eq!(ear.heard(&stage).await, [said(channel, "5")]);
+    assert_eq!(messages_seen.received(&stage).await, [published(channel, "5")]);
     let taker = owner();
     let two = Acquire {
         permits: 2,
@@ -152,14 +155,14 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
         operate_as(&stage, &target, add(1), mark.clone()).await;
     }
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "4");
-    assert_eq!(ear.heard(&stage).await, [said(channel, "4")]);
+    assert_eq!(messages_seen.received(&stage).await, [published(channel, "4")]);
     assert_eq!(operate(&stage, &target, Action::DrainPermits).await, Outcome::Number(4));
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "0");
     // Values below one are not published, because Redisson's listener cannot handle them.
     operate(&stage, &target, add(-3)).await;
     operate(&stage, &target, add(2)).await;
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "-1");
-    assert_eq!(ear.heard(&stage).await, []);
+    assert_eq!(messages_seen.received(&stage).await, []);
     // Revoking an acquire returns its permits once, and a late request acquires nothing.
     for _ in 0..2 {
         let given_back = stage.release(&target, &taker).await.unwrap();
@@ -167,7 +170,7 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
         assert!(first || given_back == Released::NotThere, "{given_back:?}");
     }
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "1");
-    assert_eq!(ear.heard(&stage).await, [said(channel, "1")]);
+    assert_eq!(messages_seen.received(&stage).await, [published(channel, "1")]);
     let one = Acquire { permits: 1, ..two };
     assert_eq!(stage.acquire(&one).await, Ok(Acquired::Busy(Busy::until(None))));
     // The same if the release comes before the request that it undoes.
@@ -192,7 +195,7 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     operate(&stage, &of(&COUNTING_SEMAPHORE, "y"), add(1)).await;
     assert!(
         stage.ask::<i64>(&["PTTL", "y"]).await > 50_000,
-        "adding leaves the life alone"
+        "adding leaves the TTL alone"
     );
 }
 
@@ -201,13 +204,13 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
 #[tokio::test]
 async fn leased_permits_are_kept_as_redisson_keeps_them() {
     let stage = Stage::new().await;
-    let mut ear = Ear::new(&stage).await;
+    let mut messages_seen = Subscriber::new(&stage).await;
     let target = of(&SEMAPHORE, "s");
     let channel = "redisson_sc:{s}";
     let value = async || stage.ask::<String>(&["GET", "s"]).await;
     assert_eq!(operate(&stage, &target, set(3)).await, Outcome::Number(1));
     assert_eq!(operate(&stage, &target, set(9)).await, Outcome::Number(0));
-    assert_eq!(ear.heard(&stage).await, [said(channel, "3")]);
+    assert_eq!(messages_seen.received(&stage).await, [published(channel, "3")]);
     let short = ids(1);
     stage.granted(&leased(&target, &short, 200)).await;
     assert_eq!(value().await, "2");
@@ -230,7 +233,11 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     });
     granted.await;
     assert_eq!(value().await, "0");
-    assert_eq!(ear.heard(&stage).await, [said(channel, "1")], "what ended is told");
+    assert_eq!(
+        messages_seen.received(&stage).await,
+        [published(channel, "1")],
+        "expired permits are reported"
+    );
     let mut members: Vec<Vec<u8>> = {
         let mut command = redis::cmd("ZRANGE");
         stage.server.query(command.arg("{s}:timeout").arg(0).arg(-1)).await
@@ -254,8 +261,8 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     ));
     assert_eq!(stage.release(&target, &next).await, Ok(Released::NotThere));
     assert_eq!(
-        (value().await, ear.heard(&stage).await),
-        ("1".to_owned(), vec![said(channel, "1")])
+        (value().await, messages_seen.received(&stage).await),
+        ("1".to_owned(), vec![published(channel, "1")])
     );
     stage.granted(&leased(&target, &ids(1), 30_000)).await;
     let _: i64 = stage
@@ -277,8 +284,8 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
         Ok(Released::Freed { .. })
     ));
     assert_eq!(
-        (value().await, ear.heard(&stage).await),
-        ("2".to_owned(), vec![said(channel, "2")])
+        (value().await, messages_seen.received(&stage).await),
+        ("2".to_owned(), vec![published(channel, "2")])
     );
 }
 
@@ -298,14 +305,17 @@ async fn any_next_step_reclaims_expired_permits() {
             }
     })
     .await;
-    assert_eq!(stage.ask::<String>(&["GET", "s"]).await, "4", "a look changes nothing");
-    let mut ear = Ear::new(&stage).await;
+    assert_eq!(stage.ask::<String>(&["GET", "s"]).await, "4", "a read changes nothing");
+    let mut messages_seen = Subscriber::new(&stage).await;
     assert_eq!(
         stage.release(&target, &kept).await,
         Ok(Released::Freed { receivers: 1 })
     );
     assert_eq!(stage.ask::<String>(&["GET", "s"]).await, "10");
-    assert_eq!(ear.heard(&stage).await, [said("redisson_sc:{s}", "10")]);
+    assert_eq!(
+        messages_seen.received(&stage).await,
+        [published("redisson_sc:{s}", "10")]
+    );
     assert_eq!(stage.release(&target, &ended).await, Ok(Released::NotThere));
     assert_eq!(stage.ask::<String>(&["GET", "s"]).await, "10", "never twice");
 }
@@ -430,7 +440,7 @@ async fn a_number_is_reported_by_its_known_kind() {
     assert_eq!(
         kind("java").await,
         Some(ObjectKind::Semaphore),
-        "whoever set it, permits are held"
+        "whichever client set it, permits are held"
     );
 }
 

@@ -26,7 +26,7 @@ async fn changed(channel: &Channel, seen: u64) {
 }
 
 /// Publishes on a subscribed channel and waits for the signal.
-async fn is_heard(stage: &Stage, channel: &Channel) {
+async fn is_delivered(stage: &Stage, channel: &Channel) {
     let seen = channel.count();
     stage.ask::<u64>(&["PUBLISH", channel.name(), "0"]).await;
     changed(channel, seen).await;
@@ -49,13 +49,13 @@ async fn messages_reach_their_channel_and_nothing_stays_subscribed() {
     assert!(again.channel().is_live());
     channels_become(&stage, &["a", "b"]).await;
     let quiet = b.channel().count();
-    is_heard(&stage, a.channel()).await;
+    is_delivered(&stage, a.channel()).await;
     assert_eq!(b.channel().count(), quiet);
     drop(a);
-    is_heard(&stage, again.channel()).await;
+    is_delivered(&stage, again.channel()).await;
     drop(again);
     channels_become(&stage, &["b"]).await;
-    is_heard(&stage, b.channel()).await;
+    is_delivered(&stage, b.channel()).await;
     drop(b);
     channels_become(&stage, &[]).await;
 }
@@ -92,7 +92,7 @@ async fn probes_are_sent_only_while_a_caller_waits() {
     tokio::time::sleep(Duration::from_millis(250)).await;
     assert_eq!(stage.server.calls("ping").await, before);
     let subscription = subscribed(&stage, "b").await;
-    is_heard(&stage, subscription.channel()).await;
+    is_delivered(&stage, subscription.channel()).await;
 }
 
 /// The connection is half-open: it discards all traffic and is never closed.
@@ -104,7 +104,7 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
     let stage = Stage::through(server, &proxy.url(), |config| config.heartbeat(heartbeat).unwrap()).await;
     let subscription = subscribed(&stage, "a").await;
     let channel = subscription.channel();
-    is_heard(&stage, channel).await;
+    is_delivered(&stage, channel).await;
 
     let hole = proxy.on(Matcher::subscribers()).black_hole();
     let seen = channel.count();
@@ -115,7 +115,7 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
     assert!(began.elapsed() < heartbeat * 10, "{:?}", began.elapsed());
     hole.remove();
     live(channel).await;
-    is_heard(&stage, channel).await;
+    is_delivered(&stage, channel).await;
 }
 
 #[tokio::test]
@@ -141,7 +141,7 @@ async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
             live(subscription.channel()).await;
         }
     }
-    is_heard(&stage, subscriptions[123].channel()).await;
+    is_delivered(&stage, subscriptions[123].channel()).await;
     subscriptions.truncate(1);
     channels_become(&stage, &["channel0"]).await;
 }
@@ -159,7 +159,7 @@ async fn a_server_that_was_away_is_listened_to_again() {
     stage.server.restart_empty();
     for subscription in [&subscription, &later] {
         live(subscription.channel()).await;
-        is_heard(&stage, subscription.channel()).await;
+        is_delivered(&stage, subscription.channel()).await;
     }
 }
 
@@ -173,14 +173,14 @@ async fn a_refused_subscription_does_not_spoil_the_next() {
     let stage = Stage::through(server, &url, |config| config).await;
     let refused = stage.engine.listen(&"forbidden".into());
     let allowed = subscribed(&stage, "allowed").await;
-    is_heard(&stage, allowed.channel()).await;
+    is_delivered(&stage, allowed.channel()).await;
     let next = subscribed(&stage, "allowed2").await;
-    is_heard(&stage, next.channel()).await;
+    is_delivered(&stage, next.channel()).await;
     assert!(!refused.channel().is_live());
     // The subscription is retried. Changing a user's channels disconnects its subscribers, so this also reconnects.
     stage.ask::<()>(&["ACL", "SETUSER", "bob", "&forbidden"]).await;
     live(refused.channel()).await;
-    is_heard(&stage, refused.channel()).await;
+    is_delivered(&stage, refused.channel()).await;
 }
 
 /// After rapid subscribes and unsubscribes, the last one decides the channel's state.
@@ -192,17 +192,17 @@ async fn channels_that_come_and_go_quickly_end_as_wanted() {
         let subscription = stage.engine.listen(&"a".into());
         if round % 3 == 0 {
             live(subscription.channel()).await;
-            is_heard(&stage, subscription.channel()).await;
+            is_delivered(&stage, subscription.channel()).await;
         }
         if round % 5 == 0 {
             tokio::task::yield_now().await;
         }
     }
     let last = subscribed(&stage, "a").await;
-    is_heard(&stage, last.channel()).await;
+    is_delivered(&stage, last.channel()).await;
     drop(last);
     channels_become(&stage, &["other"]).await;
-    is_heard(&stage, other.channel()).await;
+    is_delivered(&stage, other.channel()).await;
 }
 
 #[tokio::test]
@@ -212,7 +212,7 @@ async fn an_engine_that_is_gone_leaves_no_connection() {
     stage.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
     let Stage { engine, keeper, server } = stage;
     drop(engine);
-    is_heard_on(&server, subscription.channel()).await;
+    is_delivered_on(&server, subscription.channel()).await;
     drop(subscription);
     wait_until("the connections to be closed", PATIENCE, async || {
         let clients = server.client_list().await;
@@ -225,7 +225,7 @@ async fn an_engine_that_is_gone_leaves_no_connection() {
     drop(keeper);
 }
 
-async fn is_heard_on(server: &RedisServer, channel: &Channel) {
+async fn is_delivered_on(server: &RedisServer, channel: &Channel) {
     let seen = channel.count();
     server
         .query::<u64>(redis::cmd("PUBLISH").arg(&**channel.name()).arg("0"))

@@ -6,7 +6,7 @@ use crate::error::{Effect, Refusal};
 
 const END: u64 = 1 << 53;
 
-async fn life(stage: &Stage, key: &str) -> i64 {
+async fn ttl(stage: &Stage, key: &str) -> i64 {
     stage.ask(&["PTTL", key]).await
 }
 
@@ -36,7 +36,7 @@ async fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_ttl() {
         assert!(stage.busy(&target).await.unwrap() > 25_000);
         assert_eq!(stage.granted(&ask(60_000, 1)).await, first);
         assert!(stage.busy(&target).await.unwrap() > 55_000);
-        assert!(life(&stage, &target.token_key).await > 655_000);
+        assert!(ttl(&stage, &target.token_key).await > 655_000);
         assert_eq!(stage.inspect(&target).await.holders[0].holds, 1);
     }
 }
@@ -126,15 +126,15 @@ async fn redissons_token_is_a_floor_raised_where_it_exists_and_never_made() {
     };
     assert_eq!(stage.granted(&acquire).await, (ahead + 1, 10));
     assert_eq!(stage.ask::<u64>(&["GET", "redisson_lock_token:{a}"]).await, ahead + 10);
-    assert_eq!(life(&stage, "redisson_lock_token:{a}").await, -1);
+    assert_eq!(ttl(&stage, "redisson_lock_token:{a}").await, -1);
     // Redisson's next fenced token is above ours.
     assert_eq!(stage.ask::<u64>(&["INCR", "redisson_lock_token:{a}"]).await, ahead + 11);
 
     stage.ask::<u64>(&["PEXPIRE", "redisson_lock_token:{a}", "50000"]).await;
     stage.release(&target, &owner).await.unwrap();
     assert_eq!(stage.granted(&asking(&target, &owner)).await.0, ahead + 12);
-    let left = life(&stage, "redisson_lock_token:{a}").await;
-    assert!((40_000..=50_000).contains(&left), "a life that it has is kept: {left}");
+    let left = ttl(&stage, "redisson_lock_token:{a}").await;
+    assert!((40_000..=50_000).contains(&left), "an existing TTL is kept: {left}");
 }
 
 #[tokio::test]
@@ -143,17 +143,17 @@ async fn the_record_outlives_the_lease_by_ten_minutes() {
     for layout in BOTH {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
         stage.granted(&asking(&target, &owner)).await;
-        let outlives = |life: i64| (628_000..=630_000).contains(&life);
-        assert!(outlives(life(&stage, &target.token_key).await));
+        let outlives = |ttl: i64| (628_000..=630_000).contains(&ttl);
+        assert!(outlives(ttl(&stage, &target.token_key).await));
         stage.ask::<u64>(&["PEXPIRE", &target.token_key, "1000"]).await;
         stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
-        assert!(life(&stage, &target.token_key).await <= 1000);
+        assert!(ttl(&stage, &target.token_key).await <= 1000);
         let refreshing = Renew {
             refresh_token: true,
             ..renewing(&target, &owner)
         };
         stage.renew(vec![renewing(&target, &owner), refreshing]).await.unwrap();
-        assert!(outlives(life(&stage, &target.token_key).await));
+        assert!(outlives(ttl(&stage, &target.token_key).await));
     }
 }
 

@@ -35,7 +35,7 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
         assert!(began.elapsed() < limit * 4);
         assert!(is_unreachable(&outcome, Effect::Possible), "{outcome:?}");
         let use_by = acquire.requests.open_until();
-        assert!(use_by > 0, "the copy is still on its way");
+        assert!(use_by > 0, "the request is still in flight");
         // A rougher estimate of the server's clock makes the use-by time later. The server shares this machine's clock.
         wait_until("its use-by to pass", PATIENCE, async || {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -48,7 +48,7 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
         .await;
         stage.server.thaw();
 
-        wait_until("the copy to run", PATIENCE, async || {
+        wait_until("the request to run", PATIENCE, async || {
             match stage.server.calls("evalsha").await - calls {
                 1 => Ok(()),
                 other => Err(other),
@@ -85,7 +85,7 @@ async fn a_lost_reply_is_unknown_and_the_same_owner_gets_the_same_tokens() {
         assert_eq!(stage.inspect(&acquire.target).await.holders[0].holds, 1);
         assert!(
             acquire.requests.open_until() >= open_until,
-            "the first copy was never answered"
+            "the first request was never answered"
         );
     }
 }

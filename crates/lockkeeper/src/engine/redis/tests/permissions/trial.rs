@@ -98,7 +98,7 @@ impl Trial {
                 let listing = self.stage.engine.list(Cursor::default(), "*", LIMIT);
                 drop(listing.await);
             }
-            self.looks().await;
+            self.checks().await;
         }
         self.refused().await
     }
@@ -382,7 +382,7 @@ impl Trial {
         self.admin(&["DEL", target.name.as_str()]).await;
     }
 
-    async fn looks(&self) {
+    async fn checks(&self) {
         let name = Name::new(&format!("{PREFIX}seen")).unwrap();
         let target = self.target(&FAIR_MUTEX, "seen");
         for words in [

@@ -22,8 +22,8 @@ final class ClientKind implements Objects.Kind {
     }
 
     /**
-     * Whether the thread of this name waits for a message. Before that it is subscribed, but one that comes just then may
-     * pass it by.
+     * Whether the named thread is parked, waiting for a message. A thread that has only subscribed may
+     * still miss one.
      */
     private static boolean isAsleep(String name) {
         return Thread.getAllStackTraces().entrySet().stream()
@@ -32,7 +32,7 @@ final class ClientKind implements Objects.Kind {
                 .anyMatch(frame -> frame.getClassName().equals(Semaphore.class.getName()));
     }
 
-    /** The text by which Redisson marks what the calling thread holds. */
+    /** Redisson's owner id for the calling thread. */
     @SuppressWarnings("deprecation") // Its successor is not in every JDK that this runs on.
     static String owner(RedissonClient client) {
         return client.getId() + ":" + Thread.currentThread().getId();

@@ -11,18 +11,18 @@ import org.redisson.api.RSemaphore;
 import org.redisson.api.RedissonClient;
 
 /**
- * An object that the load fights for.
+ * An object that the load contends for.
  *
- * @param names what it protects, as the history knows it
+ * @param names the names under which the history records a hold
  * @param limit how many may hold it at once; 0 for readers, of whom there may be any number
- * @param mayGiveUp whether a waiter may go away: behind one that leaves a fair queue Redisson strands the next
+ * @param mayGiveUp whether a waiter may time out; in Redisson's fair queue that stalls the next waiter
  * @param way how it is acquired
  */
 record Contended(List<String> names, int limit, boolean mayGiveUp, Way way) {
-    /** A hold, and how it is given back. */
+    /** A hold, and how to release it. */
     record Hold(Long token, Runnable release) {}
 
-    /** Acquires within so many milliseconds, else null. */
+    /** Acquires within the given wait (milliseconds), or returns null. */
     interface Way {
         Hold acquire(long wait) throws InterruptedException;
     }
@@ -37,7 +37,7 @@ record Contended(List<String> names, int limit, boolean mayGiveUp, Way way) {
         return way.acquire(wait.toMillis());
     }
 
-    /** One for each way in which the described object is used: readers and writers are two. */
+    /** Parses a description. A read-write lock gives two entries, one per side. */
     static List<Contended> of(RedissonClient client, Locks locks, String description) {
         String[] parts = description.split(":");
         String kind = parts[0];

@@ -7,11 +7,11 @@ import java.io.PrintStream;
 import java.nio.charset.StandardCharsets;
 
 /**
- * Does with Redisson what it is told on standard input, one request a line, and prints one reply line each.
+ * Runs Redisson calls from standard input, one request and one reply per line.
  *
  * <p>A request is {@code NUMBER THREAD OBJECT METHOD NAME ARGUMENT...}, with Redisson's own method names and times in
  * milliseconds. Its reply is {@code NUMBER ok VALUE} or {@code NUMBER error CLASS: MESSAGE}. Requests for one thread
- * run one after the other on that thread, which owns what it locks; those of other threads go on meanwhile.
+ * run one after the other on that thread, which owns what it locks; other threads run concurrently.
  */
 public final class Driver {
     private Driver() {}
@@ -27,7 +27,7 @@ public final class Driver {
             Request request = Request.parse(line);
             threads.run(request.thread(), () -> replies.println(request.number() + " " + answer(objects, request)));
         }
-        // Whoever started us is gone or wants no more: as a crash, so that nothing is tidied up behind a test's back.
+        // Standard input closed. Exit like a crash, so that no clean-up changes what the test sees.
         Runtime.getRuntime().halt(0);
     }
 

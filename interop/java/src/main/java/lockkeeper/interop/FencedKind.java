@@ -5,7 +5,7 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import org.redisson.api.RFencedLock;
 import org.redisson.api.RedissonClient;
 
-/** What a fenced lock can do beside what all locks do. */
+/** The additional methods of a fenced lock. */
 final class FencedKind implements Objects.Kind {
     private final RedissonClient client;
     private final Objects.Kind lock;

@@ -10,7 +10,7 @@ import java.util.List;
 import java.util.concurrent.atomic.AtomicLong;
 
 /**
- * What this process believed to hold, in the form that the Rust tests' checker reads: a JSON line for each event, by
+ * Records this process's holds for the Rust history checker: one JSON line per event, timed by
  * the clock that all processes of the machine share.
  */
 final class History {
@@ -75,7 +75,7 @@ final class History {
             all("refused\",\"reason\":\"" + reason + "\"");
         }
 
-        /** To be called just before the release: from then on nobody may rely on the hold. */
+        /** To be called just before the release: the hold counts as ended from then on. */
         void releaseCalled() throws IOException {
             all("release-called\"");
         }

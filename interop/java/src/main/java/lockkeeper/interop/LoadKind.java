@@ -12,13 +12,13 @@ import org.redisson.api.RedissonClient;
 import org.redisson.client.RedisTimeoutException;
 
 /**
- * Random work on a few names, as one thread of a busy service does it, with a record of what it believed to hold.
+ * One thread of the random load. It contends for a few names and records its holds.
  *
  * <p>{@code load run PROCESS FILE CLOCK-OFFSET MILLISECONDS SEED CONTENDED...}, where a contended object is written as
  * {@code KIND:NAME} or {@code KIND:NAME:PERMITS}. Several threads of one process may write to one file.
  */
 final class LoadKind implements Objects.Kind {
-    /** A wait that has to end in a grant: nothing is held for longer than a few milliseconds. */
+    /** A wait this long must succeed, because holds last only milliseconds. */
     private static final Duration PATIENCE = Duration.ofSeconds(30);
 
     private final RedissonClient client;
@@ -60,7 +60,7 @@ final class LoadKind implements Objects.Kind {
         try {
             hold = contended.acquire(wait);
         } catch (RedisTimeoutException error) {
-            // So 3.52.0 says that there was no time even to subscribe.
+            // This is how Redisson 3.52.0 reports a wait that was too short to subscribe.
             if (patient) {
                 throw error;
             }

@@ -4,7 +4,7 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import org.redisson.api.RLock;
 
-/** What all of Redisson's locks can do. */
+/** The methods that all of Redisson's locks share. */
 final class LockKind implements Objects.Kind {
     private final Locks locks;
 

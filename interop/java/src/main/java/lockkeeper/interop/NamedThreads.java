@@ -5,7 +5,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 
-/** Threads that live as long as the driver, each made when it is first named. */
+/** Threads that live as long as the driver, each created on first use. */
 final class NamedThreads {
     private final Map<String, ExecutorService> threads = new ConcurrentHashMap<>();
 

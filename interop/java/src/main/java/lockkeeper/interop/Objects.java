@@ -5,7 +5,7 @@ import org.redisson.api.RedissonClient;
 
 /** Every kind of object that the driver knows. */
 final class Objects {
-    /** What can be asked of one kind. */
+    /** Handles the requests for one kind of object. */
     interface Kind {
         Object perform(Request request) throws Exception;
     }

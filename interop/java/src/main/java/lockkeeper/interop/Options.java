@@ -4,7 +4,7 @@ import org.redisson.Redisson;
 import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 
-/** What the driver is started with: the server, and Redisson's two times (in milliseconds). */
+/** The driver's arguments: the server, and the watchdog and fair queue timeouts in milliseconds. */
 record Options(String address, long watchdog, long fairWait) {
     static Options parse(String[] arguments) {
         if (arguments.length != 3) {

@@ -6,7 +6,7 @@ import java.util.List;
 import org.redisson.api.RPermitExpirableSemaphore;
 import org.redisson.api.RedissonClient;
 
-/** A semaphore whose permits are leased and known by ids. Several ids stand in one word with commas between them. */
+/** A semaphore whose permits are leased and known by ids. Several ids are separated by commas. */
 final class PermitsKind implements Objects.Kind {
     private final RedissonClient client;
 
@@ -34,7 +34,7 @@ final class PermitsKind implements Objects.Kind {
             case "acquire" -> words(request.has(1)
                     ? permits.acquire(request.count(0))
                     : permits.acquire(request.count(0), request.number(1), MILLISECONDS));
-            // PERMITS WAIT LEASE, where a lease of -1 is one for ever
+            // PERMITS WAIT LEASE, where a lease of -1 never expires
             case "tryAcquire" -> words(
                     permits.tryAcquire(request.count(0), request.number(1), request.number(2), MILLISECONDS));
             case "tryRelease" -> tryRelease(permits, ids(request));

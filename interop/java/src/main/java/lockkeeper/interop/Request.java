@@ -2,7 +2,7 @@ package lockkeeper.interop;
 
 import java.util.List;
 
-/** One line of input, taken apart. */
+/** One parsed line of input. */
 record Request(String number, String thread, String object, String method, String name, List<String> arguments) {
     static Request parse(String line) {
         List<String> words = List.of(line.split(" "));

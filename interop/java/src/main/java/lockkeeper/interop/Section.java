@@ -25,7 +25,7 @@ final class Section {
         }
     }
 
-    /** Reads, thinks and writes: an update is lost if anybody else is inside. */
+    /** Reads, pauses and writes, so that overlapping holders lose an update. */
     private void increment(String name) throws InterruptedException {
         enter(name, 1);
         RBucket<String> counter = counter(name);
