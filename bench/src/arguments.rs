@@ -1,10 +1,10 @@
-//! What can be typed.
+//! The command line.
 
 use clap::{Parser, Subcommand};
 
 use crate::work::{Role, Work};
 
-/// Measures Lockkeeper beside the bare driver and its peers.
+/// Compares Lockkeeper with the bare Redis driver and with other locks.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 pub(crate) struct Arguments {
@@ -12,11 +12,11 @@ pub(crate) struct Arguments {
     #[arg(long)]
     pub(crate) quick: bool,
 
-    /// Measure only this; may be given more than once.
+    /// Run only this benchmark; may be repeated.
     #[arg(long, value_name = "NAME", value_parser = Work::ALL.map(Work::name))]
     pub(crate) only: Vec<String>,
 
-    /// How many rounds each figure is the median of.
+    /// Number of rounds; each result is their median.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]
     pub(crate) rounds: Option<u16>,
 
@@ -30,7 +30,7 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// One of several processes that a measurement needs; started by the benchmark itself.
+    /// Runs as a child process of a multi-process benchmark.
     #[command(hide = true)]
     Child {
         #[command(subcommand)]

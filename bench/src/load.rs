@@ -1,4 +1,4 @@
-//! Tasks that lock and unlock for a while, and what came of it.
+//! Runs tasks that lock and unlock in a loop, and measures them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,29 +10,29 @@ use tokio::task::{JoinSet, yield_now};
 use crate::client::Lock;
 use crate::processor::processor_time;
 
-/// No task ever does more sections than this, whatever becomes of the clock.
-const MOST_SECTIONS: u64 = 200_000_000;
+/// Limit on the critical sections per task, in case the stop flag is never set.
+const MAX_SECTIONS: u64 = 200_000_000;
 
 /// How long the last sections may take to end once time is up.
-const WIND_DOWN: Duration = Duration::from_secs(60);
+const WIND_DOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a load is made of.
+/// The parameters of a load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
     pub(crate) time: Duration,
-    /// Whether each section gives way once while it holds the lock.
-    pub(crate) gives_way: bool,
+    /// Whether each critical section yields to the runtime once.
+    pub(crate) yields: bool,
 }
 
-/// What came of a load.
+/// The measurements of a load.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
-    /// Sections that ended in time.
+    /// Critical sections completed before the time was up.
     pub(crate) sections: u64,
     pub(crate) elapsed: Duration,
-    /// Seconds of processor time of this process meanwhile.
+    /// Processor time that this process used, in seconds.
     pub(crate) processor: f64,
-    /// How long each caller waited, in nanoseconds; empty unless asked for.
+    /// Wait times in nanoseconds. Only [`Load::waits`] records them.
     pub(crate) waits: Histogram<u64>,
 }
 
@@ -47,19 +47,19 @@ impl Outcome {
     }
 }
 
-/// A count as a number to reckon with; counts here are far below the 2^53 from which that is inexact.
+/// Converts a count to `f64`. All counts here are far below 2^53, so this is exact.
 #[expect(clippy::cast_precision_loss)]
 pub(crate) fn count(number: u64) -> f64 {
     number as f64
 }
 
 impl Load {
-    /// One task for each lock. Nothing but locking is done, so that the figure is that of the lock.
+    /// Measures throughput with one task per lock. The tasks do nothing but lock and unlock.
     pub(crate) async fn rate<L: Lock>(self, locks: Vec<L>) -> Outcome {
         self.run::<L, false>(locks).await
     }
 
-    /// As [`rate`](Self::rate), with two looks at the clock in each section.
+    /// Like [`rate`](Self::rate), but also records wait times, which costs two clock reads per section.
     pub(crate) async fn waits<L: Lock>(self, locks: Vec<L>) -> Outcome {
         self.run::<L, true>(locks).await
     }
@@ -69,7 +69,7 @@ impl Load {
         let mut tasks = JoinSet::new();
         let (start, processor) = (Instant::now(), processor_time());
         for lock in locks {
-            tasks.spawn(sections::<L, TIMED>(lock, self.gives_way, Arc::clone(&stop)));
+            tasks.spawn(sections::<L, TIMED>(lock, self.yields, Arc::clone(&stop)));
         }
         tokio::time::sleep(self.time).await;
         stop.store(true, Ordering::Relaxed);
@@ -89,9 +89,9 @@ impl Load {
                 outcome.waits.add(&waits).expect("the histograms are alike");
             }
         };
-        tokio::time::timeout(WIND_DOWN, wind_down)
+        tokio::time::timeout(WIND_DOWN_TIMEOUT, wind_down)
             .await
-            .expect("every caller gets its turn in the end");
+            .expect("every caller eventually gets the lock");
         outcome
     }
 }
@@ -100,24 +100,20 @@ fn waits() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 120_000_000_000, 3).expect("the bounds are valid")
 }
 
-async fn sections<L: Lock, const TIMED: bool>(
-    lock: L,
-    gives_way: bool,
-    stop: Arc<AtomicBool>,
-) -> (u64, Histogram<u64>) {
+async fn sections<L: Lock, const TIMED: bool>(lock: L, yields: bool, stop: Arc<AtomicBool>) -> (u64, Histogram<u64>) {
     let mut waits = waits();
     let mut sections = 0;
-    while sections < MOST_SECTIONS && !stop.load(Ordering::Relaxed) {
+    while sections < MAX_SECTIONS && !stop.load(Ordering::Relaxed) {
         let asked = TIMED.then(Instant::now);
-        let held = lock.take().await;
+        let held = lock.acquire().await;
         if let Some(asked) = asked {
             let waited = u64::try_from(asked.elapsed().as_nanos()).unwrap_or(u64::MAX);
             waits.saturating_record(waited.max(1));
         }
-        if gives_way {
+        if yields {
             yield_now().await;
         }
-        lock.give_back(held).await;
+        lock.release(held).await;
         if !stop.load(Ordering::Relaxed) {
             sections += 1;
         }

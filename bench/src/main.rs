@@ -1,10 +1,10 @@
-//! Measures Lockkeeper beside the bare driver and its peers, in one run against one server that it starts itself.
+//! Compares Lockkeeper with the bare Redis driver and other locks, on a server that it starts.
 //!
 //! `cargo run --release -p lockkeeper-bench` prints every figure with its ratio and says whether the goal is met.
 
 mod arguments;
 mod client;
-mod line;
+mod contender;
 mod load;
 mod processor;
 mod race;

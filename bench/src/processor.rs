@@ -1,4 +1,4 @@
-//! Processor time of this process: what a client costs, however busy the machine is.
+//! Measures this process's processor time, which depends less on other load than elapsed time does.
 
 use rustix::time::{ClockId, clock_gettime};
 

@@ -1,32 +1,36 @@
-//! Rounds in which the lines take turns, so that what else the machine does hits all of them alike.
+//! Runs the contenders in alternating rounds, so that background load affects them equally.
 
 use std::collections::BTreeMap;
 
-use crate::line::Line;
+use crate::contender::Contender;
 use crate::samples::Samples;
 
-/// What each line had in each round.
+/// The result of each contender in each round.
 #[derive(Debug)]
-pub(crate) struct Race<T>(BTreeMap<Line, Vec<T>>);
+pub(crate) struct Race<T>(BTreeMap<Contender, Vec<T>>);
 
 impl<T> Race<T> {
-    /// Runs `rounds` rounds. Each begins with another line than the one before.
-    pub(crate) async fn run(lines: &[Line], rounds: u16, mut turn: impl AsyncFnMut(Line, u16) -> T) -> Self {
-        let mut results: BTreeMap<Line, Vec<T>> = BTreeMap::new();
+    /// Runs `rounds` rounds, each starting with a different contender.
+    pub(crate) async fn run(
+        contenders: &[Contender],
+        rounds: u16,
+        mut turn: impl AsyncFnMut(Contender, u16) -> T,
+    ) -> Self {
+        let mut results: BTreeMap<Contender, Vec<T>> = BTreeMap::new();
         for round in 0..rounds {
-            let first = usize::from(round) % lines.len().max(1);
-            for line in lines[first..].iter().chain(&lines[..first]) {
-                let result = turn(*line, round).await;
-                results.entry(*line).or_default().push(result);
+            let first = usize::from(round) % contenders.len().max(1);
+            for contender in contenders[first..].iter().chain(&contenders[..first]) {
+                let result = turn(*contender, round).await;
+                results.entry(*contender).or_default().push(result);
             }
         }
         Self(results)
     }
 
-    /// One figure of a line, round by round.
-    pub(crate) fn samples(&self, line: Line, figure: impl Fn(&T) -> f64) -> Samples {
+    /// Extracts one value per round from a contender's results.
+    pub(crate) fn samples(&self, contender: Contender, figure: impl Fn(&T) -> f64) -> Samples {
         let mut samples = Samples::default();
-        for result in self.0.get(&line).into_iter().flatten() {
+        for result in self.0.get(&contender).into_iter().flatten() {
             samples.push(figure(result));
         }
         samples

@@ -1,4 +1,4 @@
-//! What several rounds told of one figure.
+//! Statistics over the rounds of a measurement.
 
 /// The values of the rounds, one each.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +34,7 @@ impl Samples {
         self.0.iter().copied().fold(f64::NAN, f64::max)
     }
 
-    /// The ratio to another line, round by round, so that both sides of each had the same noise.
+    /// The median of the per-round ratios to `other`. Values from the same round share the same noise.
     pub(crate) fn relative_to(&self, other: &Self) -> f64 {
         let ratios = self.0.iter().zip(&other.0).map(|(ours, theirs)| ours / theirs);
         Self(ratios.collect()).median()
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn a_ratio_compares_within_rounds() {
-        // The second round was slow for both: that tells nothing of either.
+        // The second round was slow for both, which must not affect the ratio.
         let (ours, theirs) = (Samples(vec![2.0, 20.0, 2.0]), Samples(vec![1.0, 10.0, 1.0]));
         assert_eq!(ours.relative_to(&theirs), 2.0);
         assert_eq!((ours.smallest(), ours.largest()), (2.0, 20.0));

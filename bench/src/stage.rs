@@ -1,4 +1,4 @@
-//! What all measurements share: the server, and how much is to be measured.
+//! The setup that all benchmarks share: the server, the run length and the runtimes.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::work::Role;
 
-/// How long a child process may take for any one thing it is asked for.
-pub(crate) const CHILD_LIMIT: Duration = Duration::from_secs(60);
+/// Timeout for each reply from a child process.
+pub(crate) const CHILD_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Stage {
@@ -22,12 +22,12 @@ impl Stage {
         Self { server, quick, rounds }
     }
 
-    /// The number of rounds: what was asked for, else `full`, or 3 in a quick run.
+    /// The number of rounds: `--rounds` if given, otherwise `full`, capped at 3 in a quick run.
     pub(crate) fn rounds(&self, full: u16) -> u16 {
         self.rounds.unwrap_or(if self.quick { full.min(3) } else { full })
     }
 
-    /// One of two values.
+    /// Picks the value for a full or a quick run.
     pub(crate) fn choose<T>(&self, full: T, quick: T) -> T {
         if self.quick { quick } else { full }
     }
@@ -40,12 +40,12 @@ impl Stage {
         Process::start(program, arguments).expect("this program can be started again")
     }
 
-    /// Starts these roles, and returns when each has said that it is ready.
+    /// Starts one child per role and waits until all are ready.
     pub(crate) async fn ready_children(roles: impl IntoIterator<Item = Role>) -> Vec<Process> {
         let mut children: Vec<Process> = roles.into_iter().map(|role| Self::child(&role)).collect();
         for child in &mut children {
             child
-                .line_starting_with("ready", CHILD_LIMIT)
+                .line_starting_with("ready", CHILD_TIMEOUT)
                 .await
                 .expect("a child gets ready");
         }
@@ -53,7 +53,7 @@ impl Stage {
     }
 }
 
-/// The runtime that services have.
+/// A multi-threaded runtime, as a typical service has.
 pub(crate) fn two_workers() -> Runtime {
     Builder::new_multi_thread()
         .worker_threads(2)
@@ -62,7 +62,7 @@ pub(crate) fn two_workers() -> Runtime {
         .expect("a runtime can be made")
 }
 
-/// The runtime that costs least.
+/// A single-threaded runtime, which has the least overhead.
 pub(crate) fn one_thread() -> Runtime {
     Builder::new_current_thread()
         .enable_all()

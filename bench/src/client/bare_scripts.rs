@@ -1,4 +1,4 @@
-//! Lockkeeper's own two scripts without Lockkeeper: what the library may cost is measured against this.
+//! Sends Lockkeeper's acquire and release scripts directly, as the baseline for the library's overhead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,11 +11,11 @@ use redis::{Cmd, Value};
 
 use super::{Client, LEASE, Lock, connection};
 
-/// Microseconds in which a copy may run: the response limit that Lockkeeper sends along.
-const WINDOW: u64 = 2_000_000;
+/// How long the server accepts a request after it was sent. Equals Lockkeeper's default.
+const RESPONSE_LIMIT_US: u64 = 2_000_000;
 
-/// What a token record lives beyond its lease, in milliseconds.
-const RECORD_OUTLIVES_LEASE: u128 = 600_000;
+/// How much longer than the lease the server keeps the token record.
+const TOKEN_EXTRA_TTL_MS: u128 = 600_000;
 
 /// The driver with the scripts loaded.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ async fn load(connection: &mut MultiplexedConnection, step: &str) -> Arc<str> {
         .arg(known.expect("the library has the script").text)
         .query_async(connection)
         .await
-        .expect("the server takes the script");
+        .expect("the server accepts the script");
     hash.into()
 }
 
@@ -61,7 +61,7 @@ async fn load(connection: &mut MultiplexedConnection, step: &str) -> Arc<str> {
 pub(crate) struct BareLock {
     client: BareScripts,
     channel: Arc<str>,
-    /// What the scripts declare, in their order.
+    /// The script's `KEYS`, in order.
     acquire_keys: Arc<[String]>,
     release_keys: Arc<[String]>,
     lease: u128,
@@ -73,10 +73,10 @@ impl BareLock {
         &self.channel
     }
 
-    /// Takes the lock; false if it is busy.
-    async fn acquire(&self, owner: &str) -> bool {
+    /// Acquires the lock. Returns `false` if it is busy.
+    async fn send_acquire(&self, owner: &str) -> bool {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let use_by = now.as_micros() + u128::from(WINDOW);
+        let use_by = now.as_micros() + u128::from(RESPONSE_LIMIT_US);
         let mut command = Cmd::with_capacity(12, 320);
         command
             .arg("EVALSHA")
@@ -85,12 +85,12 @@ impl BareLock {
             .arg(&*self.acquire_keys)
             .arg(owner)
             .arg(self.lease.to_string())
-            .arg((self.lease + RECORD_OUTLIVES_LEASE).to_string())
+            .arg((self.lease + TOKEN_EXTRA_TTL_MS).to_string())
             .arg(1)
             .arg(use_by.to_string())
-            .arg(WINDOW);
+            .arg(RESPONSE_LIMIT_US);
         if self.client.layout != Layout::Plain {
-            // It takes no entry in the queue.
+            // Do not enqueue if the lock is busy.
             command.arg(0);
         }
         match self.send(&command).await {
@@ -100,7 +100,7 @@ impl BareLock {
         }
     }
 
-    async fn release(&self, owner: &str) {
+    async fn send_release(&self, owner: &str) {
         let mut command = Cmd::with_capacity(11, 320);
         command
             .arg("EVALSHA")
@@ -109,14 +109,14 @@ impl BareLock {
             .arg(&*self.release_keys)
             .arg(owner);
         if self.client.layout != Layout::Plain {
-            // It has no entry in the queue.
+            // This owner has no queue entry.
             command.arg("");
         }
         let status = self.send(&command).await;
         assert_eq!(status, 0, "the hold must still be there");
     }
 
-    /// The status in the reply.
+    /// Sends a script call and returns the status code of its reply.
     async fn send(&self, command: &Cmd) -> i64 {
         let mut connection = self.client.connection.clone();
         let reply = connection
@@ -162,18 +162,18 @@ impl Client for BareScripts {
     }
 }
 
-/// The bare driver has no waiting: it is measured only where nobody else wants the lock.
+/// The bare driver cannot wait, so it is measured only without contention.
 impl Lock for BareLock {
     type Held = String;
 
-    async fn take(&self) -> String {
+    async fn acquire(&self) -> String {
         let number = self.client.owners.fetch_add(1, Ordering::Relaxed);
         let owner = format!("6b1c1d54-8f0e-4c3e-9d2a-3f5a7b9c1e20:{number:019}");
-        assert!(self.acquire(&owner).await, "the bare driver cannot wait");
+        assert!(self.send_acquire(&owner).await, "the bare driver cannot wait");
         owner
     }
 
-    async fn give_back(&self, owner: String) {
-        self.release(&owner).await;
+    async fn release(&self, owner: String) {
+        self.send_release(&owner).await;
     }
 }

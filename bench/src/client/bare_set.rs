@@ -1,4 +1,4 @@
-//! The lock that everybody writes: `SET NX PX`, and a script that deletes the key if the value is still ours.
+//! The usual hand-written lock: `SET NX PX`, released by a compare-and-delete script.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +26,7 @@ impl BareSet {
             .arg(COMPARE_AND_DELETE)
             .query_async(&mut connection)
             .await
-            .expect("the server takes the script");
+            .expect("the server accepts the script");
         Self {
             connection,
             release: hash.into(),
@@ -62,11 +62,11 @@ impl Client for BareSet {
     }
 }
 
-/// No waiting either: measured only where nobody else wants the lock.
+/// This lock cannot wait, so it is measured only without contention.
 impl Lock for BareSetLock {
     type Held = String;
 
-    async fn take(&self) -> String {
+    async fn acquire(&self) -> String {
         let number = self.client.owners.fetch_add(1, Ordering::Relaxed);
         let owner = format!("6b1c1d54-8f0e-4c3e-9d2a-3f5a7b9c1e20:{number:019}");
         let mut command = Cmd::with_capacity(6, 128);
@@ -82,7 +82,7 @@ impl Lock for BareSetLock {
         owner
     }
 
-    async fn give_back(&self, owner: String) {
+    async fn release(&self, owner: String) {
         let mut command = Cmd::with_capacity(5, 160);
         command
             .arg("EVALSHA")

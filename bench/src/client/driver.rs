@@ -7,7 +7,7 @@ use redis::io::tcp::TcpSettings;
 use redis::{AsyncConnectionConfig, Client, IntoConnectionInfo, ProtocolVersion, PushInfo};
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
-/// As Lockkeeper's: nobody sends requests that may stay unanswered for ever.
+/// The same request timeout as Lockkeeper's, since a real client would have one too.
 const RESPONSE_LIMIT: Duration = Duration::from_secs(2);
 
 fn client(url: &str) -> Client {
@@ -31,7 +31,7 @@ pub(crate) async fn connection(url: &str) -> MultiplexedConnection {
         .expect("the server answers")
 }
 
-/// One multiplexed connection, and the messages that the server sends on it unasked.
+/// Opens a multiplexed connection and returns it with a receiver for its push messages.
 pub(crate) async fn connection_with_messages(url: &str) -> (MultiplexedConnection, UnboundedReceiver<PushInfo>) {
     let (sender, messages) = mpsc::unbounded_channel();
     let connection = client(url)

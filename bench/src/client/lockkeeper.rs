@@ -1,4 +1,4 @@
-//! Lockkeeper as it comes.
+//! Lockkeeper with its default settings.
 
 use lockkeeper::{Keeper, Layout, Mutex, MutexGuard};
 
@@ -13,7 +13,7 @@ pub(crate) struct Lockkeeper {
 impl Lockkeeper {
     pub(crate) async fn connect(url: &str, layout: Layout, local_handoff: bool) -> Self {
         let builder = Keeper::builder();
-        // Said only where it is not the default: what a user gets who sets nothing is what counts.
+        // Call the setter only to disable hand-off, so that the other case measures the real defaults.
         let builder = if local_handoff {
             builder
         } else {
@@ -37,11 +37,11 @@ impl Client for Lockkeeper {
 impl Lock for Mutex {
     type Held = MutexGuard;
 
-    async fn take(&self) -> MutexGuard {
+    async fn acquire(&self) -> MutexGuard {
         self.lock().await.expect("the lock is granted")
     }
 
-    async fn give_back(&self, held: MutexGuard) {
-        held.unlock().await.expect("the lock is given up");
+    async fn release(&self, held: MutexGuard) {
+        held.unlock().await.expect("the lock is released");
     }
 }

@@ -1,4 +1,4 @@
-//! The contenders behind one face, without any cost of its own: each measurement is compiled once for each of them.
+//! A common interface to the contenders. Dispatch is static, so it adds no cost to a measurement.
 
 mod bare_scripts;
 mod bare_set;
@@ -16,7 +16,7 @@ pub(crate) use self::lockkeeper::Lockkeeper;
 pub(crate) use self::rslock::Rslock;
 pub(crate) use self::tokio::Tokio;
 
-/// The lease of every lock that is taken: Lockkeeper's own default.
+/// The lease of every lock. Equals Lockkeeper's default.
 pub(crate) const LEASE: Duration = Duration::from_secs(30);
 
 /// A client with its connection.
@@ -26,11 +26,11 @@ pub(crate) trait Client: Send + Sync + 'static {
     fn lock_named(&self, name: &str) -> Self::Lock;
 }
 
-/// A lock by name. Anything that goes wrong ends the benchmark: a figure beside a failure means nothing.
+/// A named lock. Any error panics, because it would invalidate the measurement.
 pub(crate) trait Lock: Clone + Send + Sync + 'static {
     type Held: Send;
 
-    fn take(&self) -> impl Future<Output = Self::Held> + Send;
+    fn acquire(&self) -> impl Future<Output = Self::Held> + Send;
 
-    fn give_back(&self, held: Self::Held) -> impl Future<Output = ()> + Send;
+    fn release(&self, held: Self::Held) -> impl Future<Output = ()> + Send;
 }

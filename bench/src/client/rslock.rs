@@ -1,4 +1,4 @@
-//! The crate `rslock` as it comes: a waiter asks again after a random pause of up to 200 ms.
+//! The crate `rslock` with its defaults. A waiter retries after a random pause of up to 200 ms.
 
 use std::sync::Arc;
 
@@ -35,14 +35,14 @@ impl Client for Rslock {
 impl Lock for RslockLock {
     type Held = LockGuard;
 
-    async fn take(&self) -> LockGuard {
+    async fn acquire(&self) -> LockGuard {
         self.manager
             .acquire(self.name.as_bytes(), LEASE)
             .await
             .expect("rslock takes the lock")
     }
 
-    async fn give_back(&self, held: LockGuard) {
+    async fn release(&self, held: LockGuard) {
         held.release().await;
     }
 }

@@ -1,4 +1,4 @@
-//! `tokio::sync::Mutex`: what a lock costs that never leaves the process.
+//! `tokio::sync::Mutex`, the baseline for a lock inside one process.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex as StdMutex, PoisonError};
@@ -25,11 +25,11 @@ impl Client for Tokio {
 impl Lock for TokioLock {
     type Held = OwnedMutexGuard<()>;
 
-    async fn take(&self) -> OwnedMutexGuard<()> {
+    async fn acquire(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.0).lock_owned().await
     }
 
-    async fn give_back(&self, held: OwnedMutexGuard<()>) {
+    async fn release(&self, held: OwnedMutexGuard<()>) {
         drop(held);
     }
 }

@@ -8,8 +8,9 @@ use crate::stage::Stage;
 
 const INTRODUCTION: &str = "# Benchmark
 
-Lockkeeper beside the bare driver, a peer, and a lock that never leaves the process: one run, one server that the
-benchmark starts itself, every figure the median of rounds that the lines take in turn.
+This benchmark compares Lockkeeper with the bare Redis driver, the crate `rslock` and tokio's
+in-process mutex. It starts its own server and runs the contenders in alternating rounds. Each
+result is the median of those rounds.
 
 ```sh
 cargo run --release -p lockkeeper-bench                  # everything, some minutes
@@ -18,12 +19,16 @@ cargo run --release -p lockkeeper-bench -- --only many-names --rounds 9
 cargo run --release -p lockkeeper-bench -- --markdown > bench/README.md
 ```
 
-It needs a `redis-server` in the path, or another server program named in `LOCKKEEPER_REDIS_SERVER`.
+It needs `redis-server` on the `PATH`, or another server program in `LOCKKEEPER_REDIS_SERVER`.
 
-How to read it: times and rates depend on the machine and on what else it does, so look at the ratios. A ratio is the
-median of the ratios of the rounds, each to the line named beside it. A dash stands where a line does not have the feature. The bare
-driver sends Lockkeeper's own scripts with the same arguments over one multiplexed connection, with the same connection
-settings, and nothing else.
+How to read the tables:
+
+- Times and rates depend on the machine and its load, so compare the ratios. Each ratio is the
+  median of the per-round ratios to the baseline named next to it.
+- *Bare driver, same scripts* sends Lockkeeper's scripts without the library. It uses the same
+  arguments and connection settings, on one multiplexed connection.
+- *Redisson* and *plain* are Lockkeeper's two storage layouts. No Java code runs here.
+- A dash means that the contender lacks the feature.
 ";
 
 pub(crate) fn render(stage: &Stage, tables: &[Table]) -> String {
@@ -32,11 +37,11 @@ pub(crate) fn render(stage: &Stage, tables: &[Table]) -> String {
     let run = if stage.quick { "a quick run" } else { "a full run" };
     let _ = writeln!(
         text,
-        "\nBelow: {run} on {cores} cores shared with other work, server and clients on the same machine over loopback, {}.",
+        "\nThese results are from {run} on {cores} shared cores, over loopback, with {}.",
         stage.server.version()
     );
     for table in tables {
-        let _ = writeln!(text, "\n## {}\n\n{}\n", table.title, table.note);
+        let _ = writeln!(text, "\n## {}\n\n{}\n", table.title, wrap(&table.note));
         let _ = writeln!(text, "| {} |", HEADINGS.join(" | "));
         let _ = writeln!(text, "|{}", "---|".repeat(HEADINGS.len()));
         for row in &table.rows {
@@ -44,4 +49,16 @@ pub(crate) fn render(stage: &Stage, tables: &[Table]) -> String {
         }
     }
     text
+}
+
+/// Wraps a paragraph at 100 columns.
+fn wrap(paragraph: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in paragraph.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + word.chars().count() < 100 => line.extend([" ", word]),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines.join("\n")
 }

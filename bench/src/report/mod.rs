@@ -1,4 +1,4 @@
-//! Figures, and the tables they stand in.
+//! Result tables and the formatting of their values.
 
 pub(crate) mod markdown;
 pub(crate) mod terminal;
@@ -32,7 +32,7 @@ impl Unit {
     }
 }
 
-/// A whole number with a thin separator every three digits, or one decimal where it matters.
+/// Formats a number with thousands separators. Fractions below 100 keep one decimal.
 fn grouped(value: f64) -> String {
     if value.fract() > 0.0 && value < 100.0 {
         return format!("{value:.1}");
@@ -48,7 +48,7 @@ fn grouped(value: f64) -> String {
     shown
 }
 
-/// A goal: the bound, and on which side of it the value must be.
+/// An upper or lower bound that a result should meet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Goal {
     AtMost(f64),
@@ -71,7 +71,7 @@ impl Goal {
     }
 }
 
-/// One line of a table.
+/// One row of a table.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
     what: String,
@@ -94,18 +94,18 @@ impl Row {
         }
     }
 
-    /// What a line cannot do is shown as a dash.
+    /// A row with a dash, for a contender that lacks the feature.
     pub(crate) fn dash(what: impl Into<String>) -> Self {
         Self::new(what, Unit::Count, &Samples::default())
     }
 
-    /// Sets the ratio, and to what.
+    /// Sets the ratio and the name of its baseline.
     pub(crate) fn ratio(mut self, ratio: f64, to: &'static str) -> Self {
         self.ratio = Some((ratio, to));
         self
     }
 
-    /// Holds the ratio against a goal.
+    /// Checks the ratio against a goal.
     pub(crate) fn ratio_goal(mut self, goal: Goal) -> Self {
         if let Some((ratio, _)) = self.ratio {
             let (sign, bound) = goal.sign();
@@ -114,14 +114,14 @@ impl Row {
         self
     }
 
-    /// Holds the value against a goal.
+    /// Checks the value against a goal.
     pub(crate) fn goal(mut self, goal: Goal) -> Self {
         let (sign, bound) = goal.sign();
         self.goal = Some((format!("{sign} {}", self.unit.show(bound)), goal.is_met(self.value)));
         self
     }
 
-    /// The cells: what, figure, range, ratio, goal, met.
+    /// The cells: label, median, range, ratio, goal, and whether the goal is met.
     fn cells(&self) -> [String; 6] {
         let range = self.range.map_or_else(String::new, |(low, high)| {
             format!("{} to {}", self.unit.show(low), self.unit.show(high))
@@ -147,7 +147,7 @@ impl Row {
 
 const HEADINGS: [&str; 6] = ["", "median", "range", "ratio", "goal", "met"];
 
-/// The figures of one kind of work.
+/// The results of one benchmark.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
     pub(crate) title: String,

@@ -1,4 +1,4 @@
-//! The floor of a hand-over: the message that is published is the ownership itself.
+//! The baseline for a remote hand-off: one script sets the new owner and publishes it.
 
 use lockkeeper_testkit::boot_time_ns;
 use redis::{PushInfo, PushKind, Value};
@@ -6,32 +6,33 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{sleep, timeout};
 
 use crate::client::{LEASE, connection, connection_with_messages};
-use crate::stage::{CHILD_LIMIT, two_workers};
-use crate::work::remote_handoff::HOLD;
-use crate::work::{ready_and_wait, tell};
+use crate::stage::{CHILD_TIMEOUT, two_workers};
+use crate::work::remote_handoff::HOLD_TIME;
+use crate::work::{ready_and_wait, report_to_parent};
 
-const PASS: &str = "redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]) return redis.call('PUBLISH', KEYS[2], ARGV[1])";
+const HANDOFF_SCRIPT: &str =
+    "redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]) return redis.call('PUBLISH', KEYS[2], ARGV[1])";
 
-/// One turn as the parent reads it.
+/// Formats the start and end of one hold for the parent.
 pub(crate) fn turn(acquired: u64, released: u64) -> String {
     format!(" {acquired}-{released}")
 }
 
-/// The child's part: place 0 begins.
-pub(crate) fn carry(url: &str, name: &str, place: u8, turns: u32) {
+/// Runs in each of the two children. The child with `place` 0 holds the lock first.
+pub(crate) fn run(url: &str, name: &str, place: u8, turns: u32) {
     two_workers().block_on(async {
         let (mut signals, messages) = connection_with_messages(url).await;
         let mut commands = connection(url).await;
         signals
             .subscribe(channel(name, place))
             .await
-            .expect("the server takes the subscription");
+            .expect("the server accepts the subscription");
         let script: String = redis::cmd("SCRIPT")
             .arg("LOAD")
-            .arg(PASS)
+            .arg(HANDOFF_SCRIPT)
             .query_async(&mut commands)
             .await
-            .expect("the server takes the script");
+            .expect("the server accepts the script");
         ready_and_wait();
         let name = name.to_owned();
         let events = tokio::spawn(async move {
@@ -42,9 +43,9 @@ pub(crate) fn carry(url: &str, name: &str, place: u8, turns: u32) {
                     message(&mut messages).await;
                 }
                 let acquired = boot_time_ns();
-                sleep(HOLD).await;
+                sleep(HOLD_TIME).await;
                 let released = boot_time_ns();
-                // The last message of all finds nobody who waits for it, and that is fine.
+                // No process waits for the very last message, which is harmless.
                 let next = 1 - place;
                 let _: i64 = redis::cmd("EVALSHA")
                     .arg(&script)
@@ -63,7 +64,7 @@ pub(crate) fn carry(url: &str, name: &str, place: u8, turns: u32) {
         .await
         .expect("no task fails");
         drop(signals);
-        tell(&format!("events{events}"));
+        report_to_parent(&format!("events{events}"));
     });
 }
 
@@ -81,7 +82,7 @@ async fn message(messages: &mut UnboundedReceiver<PushInfo>) -> Vec<Value> {
             }
         }
     };
-    timeout(CHILD_LIMIT, next)
+    timeout(CHILD_TIMEOUT, next)
         .await
-        .expect("the other process passes the lock on")
+        .expect("the other process hands the lock off")
 }

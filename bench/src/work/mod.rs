@@ -1,4 +1,4 @@
-//! The kinds of work that are measured, one a file, and the roles of the processes that some of them need.
+//! The benchmarks, one per file, and the roles of their child processes.
 
 mod baton;
 mod four_processes;
@@ -15,20 +15,20 @@ use std::io::{BufRead, Write};
 
 use clap::Subcommand;
 
-use crate::line::Line;
+use crate::contender::Contender;
 use crate::report::Table;
 use crate::stage::Stage;
 
-/// One kind of work.
+/// A benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     Uncontended,
     ManyNames,
     OneProcess,
     FourProcesses,
-    HandOver,
+    RemoteHandoff,
     IdleWaiters,
-    HandOverScripts,
+    HandoffScripts,
     ReEntry,
     Renewal,
 }
@@ -39,23 +39,23 @@ impl Work {
         Self::ManyNames,
         Self::OneProcess,
         Self::FourProcesses,
-        Self::HandOver,
+        Self::RemoteHandoff,
         Self::IdleWaiters,
-        Self::HandOverScripts,
+        Self::HandoffScripts,
         Self::ReEntry,
         Self::Renewal,
     ];
 
-    /// As typed behind `--only`.
+    /// The name for `--only`.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Uncontended => "uncontended",
             Self::ManyNames => "many-names",
             Self::OneProcess => "one-process",
             Self::FourProcesses => "four-processes",
-            Self::HandOver => "hand-over",
+            Self::RemoteHandoff => "remote-handoff",
             Self::IdleWaiters => "idle-waiters",
-            Self::HandOverScripts => "hand-over-scripts",
+            Self::HandoffScripts => "handoff-scripts",
             Self::ReEntry => "re-entry",
             Self::Renewal => "renewal",
         }
@@ -67,9 +67,9 @@ impl Work {
             Self::ManyNames => many_names::measure(stage),
             Self::OneProcess => one_process::measure(stage),
             Self::FourProcesses => four_processes::measure(stage),
-            Self::HandOver => remote_handoff::measure(stage),
+            Self::RemoteHandoff => remote_handoff::measure(stage),
             Self::IdleWaiters => idle_waiters::measure(stage),
-            Self::HandOverScripts => handoff_scripts::measure(stage),
+            Self::HandoffScripts => handoff_scripts::measure(stage),
             Self::ReEntry => re_entry::measure(stage),
             Self::Renewal => renewal::measure(stage),
         }
@@ -79,59 +79,64 @@ impl Work {
 /// What a child process does.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Role {
-    /// Some tasks that want one name, for a while.
+    /// Runs tasks that contend for one lock for a fixed time.
     Contend {
         url: String,
-        line: Line,
+        contender: Contender,
         name: String,
         tasks: usize,
         milliseconds: u64,
     },
-    /// One of two that pass a lock to and fro.
+    /// Alternates a lock with one other process.
     Pass {
         url: String,
-        line: Line,
+        contender: Contender,
         name: String,
         turns: u32,
     },
-    /// One of two that pass ownership to and fro in a published message.
+    /// Alternates ownership with one other process, using only a published message.
     Baton {
         url: String,
         name: String,
         place: u8,
         turns: u32,
     },
-    /// Some tasks that wait for one name and take it once each.
+    /// Runs tasks that each acquire the same lock once.
     Queue {
         url: String,
-        line: Line,
+        contender: Contender,
         name: String,
         tasks: usize,
     },
 }
 
 impl Role {
-    /// The arguments that bring this role about.
+    /// The command-line arguments that select this role.
     pub(crate) fn arguments(&self) -> Vec<String> {
         match self {
             Self::Contend {
                 url,
-                line,
+                contender,
                 name,
                 tasks,
                 milliseconds,
             } => vec![
                 "contend".to_owned(),
                 url.clone(),
-                line.argument(),
+                contender.argument(),
                 name.clone(),
                 tasks.to_string(),
                 milliseconds.to_string(),
             ],
-            Self::Pass { url, line, name, turns } => vec![
+            Self::Pass {
+                url,
+                contender,
+                name,
+                turns,
+            } => vec![
                 "pass".to_owned(),
                 url.clone(),
-                line.argument(),
+                contender.argument(),
                 name.clone(),
                 turns.to_string(),
             ],
@@ -147,10 +152,15 @@ impl Role {
                 place.to_string(),
                 turns.to_string(),
             ],
-            Self::Queue { url, line, name, tasks } => vec![
+            Self::Queue {
+                url,
+                contender,
+                name,
+                tasks,
+            } => vec![
                 "queue".to_owned(),
                 url.clone(),
-                line.argument(),
+                contender.argument(),
                 name.clone(),
                 tasks.to_string(),
             ],
@@ -158,37 +168,47 @@ impl Role {
     }
 }
 
-/// The whole life of a child process.
+/// The entry point of a child process.
 pub(crate) fn run_child(role: Role) {
     match role {
         Role::Contend {
             url,
-            line,
+            contender,
             name,
             tasks,
             milliseconds,
-        } => four_processes::contend(&url, line, &name, tasks, milliseconds),
-        Role::Pass { url, line, name, turns } => remote_handoff::pass(&url, line, &name, turns),
+        } => four_processes::contend(&url, contender, &name, tasks, milliseconds),
+        Role::Pass {
+            url,
+            contender,
+            name,
+            turns,
+        } => remote_handoff::pass(&url, contender, &name, turns),
         Role::Baton {
             url,
             name,
             place,
             turns,
-        } => baton::carry(&url, &name, place, turns),
-        Role::Queue { url, line, name, tasks } => handoff_scripts::queue(&url, line, &name, tasks),
+        } => baton::run(&url, &name, place, turns),
+        Role::Queue {
+            url,
+            contender,
+            name,
+            tasks,
+        } => handoff_scripts::queue(&url, contender, &name, tasks),
     }
 }
 
-/// Tells the parent something.
-fn tell(line: &str) {
+/// Writes a line to the parent.
+fn report_to_parent(line: &str) {
     let mut out = std::io::stdout().lock();
-    // A parent that is gone has nothing to be told: the watchdog ends this process.
+    // Writing fails only if the parent has exited. The watchdog then kills this process.
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
-/// Says that all is prepared, and waits for the word to begin; without a parent it never comes.
+/// Reports readiness and waits for the parent's next line. Panics if the parent has exited.
 fn ready_and_wait() {
-    tell("ready");
+    report_to_parent("ready");
     let mut line = String::new();
     let read = std::io::stdin().lock().read_line(&mut line);
     assert!(read.is_ok_and(|length| length > 0), "the parent is gone");

@@ -1,4 +1,4 @@
-//! Taking again what one already holds.
+//! Measures re-entering a held lock.
 
 use std::hint::black_box;
 use std::time::Instant;
@@ -10,7 +10,7 @@ use crate::report::{Goal, Row, Table, Unit};
 use crate::samples::Samples;
 use crate::stage::{Stage, two_workers};
 
-/// Entries a round.
+/// Re-entries per round.
 const ENTRIES: u32 = 100_000;
 
 pub(crate) fn measure(stage: &Stage) -> Table {
@@ -24,7 +24,7 @@ pub(crate) fn measure(stage: &Stage) -> Table {
     let runtime = two_workers();
     let keeper = runtime.block_on(Keeper::connect(&url)).expect("the server answers");
     let threads = lockkeeper::blocking::Keeper::connect(&url).expect("the server answers");
-    // The first pair makes connections and loads scripts.
+    // Warm up: the first calls open connections and load scripts.
     runtime.block_on(by_guard(&keeper));
     by_thread(&threads);
     for _ in 0..stage.rounds(9) {
@@ -33,7 +33,7 @@ pub(crate) fn measure(stage: &Stage) -> Table {
             guard.push(by_guard(&keeper).await);
             scope.push(by_scope(&keeper).await);
         });
-        // Two locks were taken and freed by their outer guards.
+        // Subtract the acquire and release of the two outer guards.
         requests.push(count(keeper.round_trips() - before) - 4.0);
         let before = threads.to_async().round_trips();
         blocking.push(by_thread(&threads));
@@ -42,8 +42,8 @@ pub(crate) fn measure(stage: &Stage) -> Table {
     let time = |what, samples| Row::new(what, Unit::Nanoseconds, samples).goal(Goal::AtMost(1_000.0));
     Table {
         title: "Re-entry".to_owned(),
-        note: "Entering again and leaving again, one after the other; the lock is Redisson's layout on a server. The bare driver, \
-               rslock and tokio have no re-entry."
+        note: "The time to re-enter a held lock and drop the inner guard. The lock is on a server, in Redisson's \
+               layout. The bare driver, rslock and tokio have no re-entry."
             .to_owned(),
         rows: vec![
             time("`guard.reenter()`", &guard),
@@ -71,7 +71,7 @@ async fn by_guard(keeper: &Keeper) -> f64 {
         drop(black_box(outer.reenter().expect("it is held")));
     }
     let each = nanoseconds_each(start);
-    outer.unlock().await.expect("the lock is given up");
+    outer.unlock().await.expect("the lock is released");
     each
 }
 
@@ -85,7 +85,7 @@ async fn by_scope(keeper: &Keeper) -> f64 {
                 drop(black_box(scope.lock(&mutex).await.expect("it is held")));
             }
             let each = nanoseconds_each(start);
-            outer.unlock().await.expect("the lock is given up");
+            outer.unlock().await.expect("the lock is released");
             each
         })
         .await
@@ -99,6 +99,6 @@ fn by_thread(keeper: &lockkeeper::blocking::Keeper) -> f64 {
         drop(black_box(mutex.lock().expect("it is held")));
     }
     let each = nanoseconds_each(start);
-    outer.unlock().expect("the lock is given up");
+    outer.unlock().expect("the lock is released");
     each
 }

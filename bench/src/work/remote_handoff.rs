@@ -1,4 +1,4 @@
-//! How long a lock takes from one process to another that already waits for it.
+//! Measures the latency of a hand-off to a waiter in another process.
 
 use std::time::Duration;
 
@@ -6,24 +6,29 @@ use lockkeeper_testkit::boot_time_ns;
 use tokio::time::sleep;
 
 use crate::client::{Client, Lock};
-use crate::line::{Line, with_client};
+use crate::contender::{Contender, with_client};
 use crate::load::count;
 use crate::race::Race;
 use crate::report::{Goal, Row, Table, Unit};
 use crate::samples::Samples;
-use crate::stage::{CHILD_LIMIT, Stage, two_workers};
-use crate::work::{Role, baton, ready_and_wait, tell};
+use crate::stage::{CHILD_TIMEOUT, Stage, two_workers};
+use crate::work::{Role, baton, ready_and_wait, report_to_parent};
 
-/// `BareSet` stands for ownership in the published message here.
-const LINES: [Line; 4] = [Line::BareSet, Line::Rslock, Line::Redisson, Line::Plain];
+/// Here `BareSet` selects the baseline in [`baton`].
+const CONTENDERS: [Contender; 4] = [
+    Contender::BareSet,
+    Contender::Rslock,
+    Contender::Redisson,
+    Contender::Plain,
+];
 
-/// How long each turn holds the lock: long enough that the other process surely waits, whatever it did before.
-pub(crate) const HOLD: Duration = Duration::from_millis(12);
+/// How long each process holds the lock. It is long enough for the other one to start waiting.
+pub(crate) const HOLD_TIME: Duration = Duration::from_millis(12);
 
-/// How long a process stays away after its turn, so that it does not compete with the one it passed the lock to.
-const REST: Duration = Duration::from_millis(1);
+/// Keeps a process from competing with the waiter that it has just released the lock to.
+const PAUSE_AFTER_RELEASE: Duration = Duration::from_millis(1);
 
-/// Something that happened in one of the processes, on the clock that all processes share.
+/// An acquire or release, timed on a clock that all processes share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Event {
     at: u64,
@@ -38,45 +43,45 @@ enum Kind {
 }
 
 pub(crate) fn measure(stage: &Stage) -> Table {
-    let race = two_workers().block_on(Race::run(&LINES, stage.rounds(5), async |line, round| {
-        handoffs(stage, line, round).await
+    let race = two_workers().block_on(Race::run(&CONTENDERS, stage.rounds(5), async |contender, round| {
+        handoffs(stage, contender, round).await
     }));
-    let medians = |line| race.samples(line, Samples::median);
-    let floor = medians(Line::BareSet);
+    let medians = |contender| race.samples(contender, Samples::median);
+    let floor = medians(Contender::BareSet);
     let mut rows = vec![Row::new(
         "bare driver, ownership in the published message",
         Unit::Microseconds,
         &floor,
     )];
-    for line in [Line::Rslock, Line::Redisson, Line::Plain] {
-        let row = Row::new(line.title(), Unit::Microseconds, &medians(line));
-        let row = row.ratio(medians(line).relative_to(&floor), "that");
-        rows.push(if line == Line::Rslock {
+    for contender in [Contender::Rslock, Contender::Redisson, Contender::Plain] {
+        let row = Row::new(contender.title(), Unit::Microseconds, &medians(contender));
+        let row = row.ratio(medians(contender).relative_to(&floor), "baseline");
+        rows.push(if contender == Contender::Rslock {
             row
         } else {
             row.ratio_goal(Goal::AtMost(1.3))
         });
     }
     Table {
-        title: "Hand-over between two processes".to_owned(),
-        note: "From the call that gives the lock up in one process to the moment at which a caller in another has it; the median \
-               of a round's hand-overs. The floor is one script that sets the new owner and publishes it."
+        title: "Hand-off between two processes".to_owned(),
+        note: "The time from calling unlock in one process until a waiter in another has the lock, as the median of \
+               each round. The baseline is one script that sets the new owner and publishes it."
             .to_owned(),
         rows,
     }
 }
 
-/// The hand-overs of one round, in microseconds.
-async fn handoffs(stage: &Stage, line: Line, round: u16) -> Samples {
+/// The hand-off latencies of one round, in microseconds.
+async fn handoffs(stage: &Stage, contender: Contender, round: u16) -> Samples {
     let url = stage.server.url();
-    let name = format!("bench:pass:{}:{round}", line.argument());
-    // A peer that polls every 100 ms or so makes few hand-overs in a reasonable time.
-    let turns = match line {
-        Line::Rslock => stage.choose(12, 5),
+    let name = format!("bench:pass:{}:{round}", contender.argument());
+    // rslock polls about every 100 ms, so the full number of hand-offs would take too long.
+    let turns = match contender {
+        Contender::Rslock => stage.choose(12, 5),
         _ => stage.choose(60, 20),
     };
-    let role = |place| match line {
-        Line::BareSet => Role::Baton {
+    let role = |place| match contender {
+        Contender::BareSet => Role::Baton {
             url: url.clone(),
             name: name.clone(),
             place,
@@ -84,7 +89,7 @@ async fn handoffs(stage: &Stage, line: Line, round: u16) -> Samples {
         },
         _ => Role::Pass {
             url: url.clone(),
-            line,
+            contender,
             name: name.clone(),
             turns,
         },
@@ -95,18 +100,18 @@ async fn handoffs(stage: &Stage, line: Line, round: u16) -> Samples {
     }
     let mut events = Vec::new();
     for (process, child) in children.iter_mut().enumerate() {
-        let told = child
-            .line_starting_with("events", CHILD_LIMIT)
+        let output = child
+            .line_starting_with("events", CHILD_TIMEOUT)
             .await
             .expect("a child ends its work");
-        for pair in told.split_whitespace() {
+        for pair in output.split_whitespace() {
             let (acquired, released) = pair.split_once('-').expect("two moments");
             for (kind, at) in [(Kind::Acquired, acquired), (Kind::Released, released)] {
                 let at = at.parse().expect("a moment is a number");
                 events.push(Event { at, kind, process });
             }
         }
-        child.wait(CHILD_LIMIT).await.expect("a child ends");
+        child.wait(CHILD_TIMEOUT).await.expect("a child ends");
     }
     between_processes(events)
 }
@@ -124,29 +129,29 @@ fn between_processes(mut events: Vec<Event>) -> Samples {
     samples
 }
 
-/// The child's part.
-pub(crate) fn pass(url: &str, line: Line, name: &str, turns: u32) {
+/// Runs in a child: holds the lock `turns` times and reports the timestamps.
+pub(crate) fn pass(url: &str, contender: Contender, name: &str, turns: u32) {
     two_workers().block_on(async {
-        let events = with_client!(line, url, client => {
+        let events = with_client!(contender, url, client => {
             let lock = client.lock_named(name);
             ready_and_wait();
             tokio::spawn(async move {
                 let mut events = String::new();
                 for _ in 0..turns {
-                    let held = lock.take().await;
+                    let held = lock.acquire().await;
                     let acquired = boot_time_ns();
-                    sleep(HOLD).await;
+                    sleep(HOLD_TIME).await;
                     let released = boot_time_ns();
-                    lock.give_back(held).await;
+                    lock.release(held).await;
                     events.push_str(&baton::turn(acquired, released));
-                    sleep(REST).await;
+                    sleep(PAUSE_AFTER_RELEASE).await;
                 }
                 events
             })
             .await
             .expect("no task fails")
         });
-        tell(&format!("events{events}"));
+        report_to_parent(&format!("events{events}"));
     });
 }
 

@@ -1,4 +1,4 @@
-//! What it costs to keep many holds alive.
+//! Measures the cost of renewing many locks.
 
 use std::time::{Duration, Instant};
 
@@ -14,14 +14,14 @@ use crate::report::{Goal, Row, Table, Unit};
 use crate::samples::Samples;
 use crate::stage::{Stage, two_workers};
 
-/// Callers that take the locks at the same time.
-const TAKERS: usize = 64;
+/// Tasks that acquire and release the locks in parallel.
+const TASKS: usize = 64;
 
 /// Lockkeeper renews every third of a lease: at its default of 30 s, every 10 s.
 const DEFAULT_PERIOD: f64 = 10.0;
 
-/// Scripts that are quicker than this are not looked at one by one, in microseconds.
-const SLOW: u64 = 50;
+/// The slow log threshold. Faster scripts are not recorded individually.
+const SLOWLOG_THRESHOLD_US: u64 = 50;
 
 #[derive(Debug, Default)]
 struct Cost {
@@ -30,14 +30,14 @@ struct Cost {
     /// Percent of one core at the default lease.
     core: Samples,
     scripts: Samples,
-    /// Microseconds a script, by the server's count.
+    /// Mean script duration in microseconds, as measured by the server.
     mean: Samples,
     longest: Samples,
 }
 
 pub(crate) fn measure(stage: &Stage) -> Table {
     let holds = stage.choose(&[1_000, 10_000, 100_000][..], &[1_000, 10_000]);
-    // A quick run renews more often, and reckons back to the default lease.
+    // A quick run uses a shorter lease and scales the results to the default one.
     let lease = Duration::from_secs(stage.choose(30, 12));
     let mut rows = Vec::new();
     for layout in [lockkeeper::Layout::Redisson, lockkeeper::Layout::Plain] {
@@ -53,9 +53,9 @@ pub(crate) fn measure(stage: &Stage) -> Table {
     Table {
         title: "Renewal".to_owned(),
         note: format!(
-            "Holds of one keeper with a renewed lease of {} s, watched for one period (a third of it) in which each is renewed \
-             once. Processor time is that of the whole client process; the share of a core is for the default lease of 30 s. \
-             The time of scripts is the server's own count.",
+            "One keeper holds many locks with a renewed lease of {} s. The measurement covers one renewal period, \
+             a third of the lease. Processor time is for the whole client process, and the share of a core is \
+             scaled to the default lease of 30 s. The server measures the script durations.",
             lease.as_secs()
         ),
         rows,
@@ -65,11 +65,11 @@ pub(crate) fn measure(stage: &Stage) -> Table {
 fn rows_of(layout: lockkeeper::Layout, number: usize, cost: &Cost) -> Vec<Row> {
     let what = |figure| format!("{number} holds, {layout:?}: {figure}");
     let core = Row::new(what("share of a core"), Unit::Percent, &cost.core);
-    let scripts = Row::new(what("scripts a period"), Unit::Count, &cost.scripts);
+    let scripts = Row::new(what("scripts per period"), Unit::Count, &cost.scripts);
     let mean = Row::new(what("mean script"), Unit::Microseconds, &cost.mean);
     vec![
         Row::new(
-            what("client processor time a period"),
+            what("client processor time per period"),
             Unit::Milliseconds,
             &cost.processor,
         ),
@@ -104,7 +104,7 @@ async fn renewal(
     let period = lease / 3;
     let client = Lockkeeper::connect(&server.url(), layout, true).await;
     let taking = Instant::now();
-    let guards = take(
+    let guards = acquire(
         &client,
         number,
         lease,
@@ -114,9 +114,8 @@ async fn renewal(
     let taken_in = taking.elapsed();
 
     configure(stage, "slowlog-max-len", 10_000).await;
-    configure(stage, "slowlog-log-slower-than", SLOW).await;
-    // The first holds were due a period after they were granted, the last one after the taking has ended. A whole period in
-    // between sees each hold once, wherever it begins.
+    configure(stage, "slowlog-log-slower-than", SLOWLOG_THRESHOLD_US).await;
+    // Wait until renewals are about to start. From then on, any window of one period contains one renewal of each lock.
     if taken_in < period {
         sleep(period - taken_in - (period - taken_in).min(period / 20)).await;
     }
@@ -138,15 +137,15 @@ async fn renewal(
     configure(stage, "slowlog-log-slower-than", 10_000).await;
 
     let lost = guards.iter().filter(|guard| guard.state() != HoldState::Held).count();
-    assert_eq!(lost, 0, "every hold lives on");
-    give_back(guards).await;
+    assert_eq!(lost, 0, "locks were lost");
+    release(guards).await;
 }
 
-async fn take(client: &Lockkeeper, number: usize, lease: Duration, prefix: &str) -> Vec<MutexGuard> {
+async fn acquire(client: &Lockkeeper, number: usize, lease: Duration, prefix: &str) -> Vec<MutexGuard> {
     let mut takers = JoinSet::new();
-    for taker in 0..TAKERS {
+    for taker in 0..TASKS {
         let mutexes: Vec<_> = (taker..number)
-            .step_by(TAKERS)
+            .step_by(TASKS)
             .map(|place| {
                 client
                     .lock_named(&format!("{prefix}:{place}"))
@@ -168,14 +167,14 @@ async fn take(client: &Lockkeeper, number: usize, lease: Duration, prefix: &str)
     guards
 }
 
-async fn give_back(mut guards: Vec<MutexGuard>) {
+async fn release(mut guards: Vec<MutexGuard>) {
     let mut givers = JoinSet::new();
-    let each = guards.len().div_ceil(TAKERS).max(1);
+    let each = guards.len().div_ceil(TASKS).max(1);
     while !guards.is_empty() {
         let part = guards.split_off(guards.len().saturating_sub(each));
         givers.spawn(async move {
             for guard in part {
-                guard.unlock().await.expect("the lock is given up");
+                guard.unlock().await.expect("the lock is released");
             }
         });
     }
@@ -191,7 +190,7 @@ async fn configure(stage: &Stage, name: &str, value: u64) {
         .await;
 }
 
-/// The longest script that the server noted, in microseconds; NaN if all were quick.
+/// The longest script in the slow log, in microseconds, or NaN if there is none.
 async fn longest(stage: &Stage) -> f64 {
     let entries: Vec<(u64, u64, u64, Vec<String>)> = stage
         .server

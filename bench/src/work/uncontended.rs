@@ -1,24 +1,24 @@
-//! One task that locks and unlocks a name that nobody else wants.
+//! One task locks and unlocks without contention.
 
 use std::time::Duration;
 
 use lockkeeper_testkit::RedisServer;
 
 use crate::client::{Client, Lock};
-use crate::line::{Line, with_client};
+use crate::contender::{Contender, with_client};
 use crate::load::{Load, Outcome, count};
 use crate::race::Race;
 use crate::report::{Goal, Row, Table, Unit};
 use crate::stage::{Stage, one_thread, two_workers};
 
-const LINES: [Line; 7] = [
-    Line::BareRedisson,
-    Line::BarePlain,
-    Line::BareSet,
-    Line::Rslock,
-    Line::Tokio,
-    Line::Redisson,
-    Line::Plain,
+const CONTENDERS: [Contender; 7] = [
+    Contender::BareRedisson,
+    Contender::BarePlain,
+    Contender::BareSet,
+    Contender::Rslock,
+    Contender::Tokio,
+    Contender::Redisson,
+    Contender::Plain,
 ];
 
 /// Pairs whose requests are counted.
@@ -27,17 +27,21 @@ const COUNTED: u32 = 100;
 pub(crate) fn measure(stage: &Stage) -> Table {
     let mut rows = Vec::new();
     for (runtime, workers) in [(two_workers(), "two workers"), (one_thread(), "one thread")] {
-        let race = runtime.block_on(Race::run(&LINES, stage.rounds(9), async |line, _| {
-            outcome(stage, line).await
+        let race = runtime.block_on(Race::run(&CONTENDERS, stage.rounds(9), async |contender, _| {
+            outcome(stage, contender).await
         }));
         rows.extend(rows_of(&race, workers));
     }
-    for line in [Line::Rslock, Line::Redisson, Line::Plain] {
-        let scripts = two_workers().block_on(requests_a_pair(&stage.server, line));
+    for contender in [Contender::Rslock, Contender::Redisson, Contender::Plain] {
+        let scripts = two_workers().block_on(requests_per_pair(&stage.server, contender));
         let mut samples = crate::samples::Samples::default();
         samples.push(scripts);
-        let row = Row::new(format!("{}: requests a pair", line.title()), Unit::Count, &samples);
-        rows.push(if line == Line::Rslock {
+        let row = Row::new(
+            format!("{}: requests per pair", contender.title()),
+            Unit::Count,
+            &samples,
+        );
+        rows.push(if contender == Contender::Rslock {
             row
         } else {
             row.goal(Goal::AtMost(2.0))
@@ -45,95 +49,95 @@ pub(crate) fn measure(stage: &Stage) -> Table {
     }
     Table {
         title: "Uncontended lock + unlock".to_owned(),
-        note: "One task, one name, time for a pair; on a runtime with two workers and on one of a single thread."
+        note: "The time for one task to lock and unlock once, on a runtime with two workers and on a single thread."
             .to_owned(),
         rows,
     }
 }
 
-async fn outcome(stage: &Stage, line: Line) -> Outcome {
+async fn outcome(stage: &Stage, contender: Contender) -> Outcome {
     let url = stage.server.url();
-    let name = format!("bench:uncontended:{}", line.argument());
+    let name = format!("bench:uncontended:{}", contender.argument());
     let load = |milliseconds| Load {
         time: Duration::from_millis(milliseconds),
-        gives_way: false,
+        yields: false,
     };
-    with_client!(line, &url, client => {
+    with_client!(contender, &url, client => {
         load(stage.choose(60, 30)).rate(vec![client.lock_named(&name)]).await;
         load(stage.choose(500, 200)).rate(vec![client.lock_named(&name)]).await
     })
 }
 
-/// `EVALSHA` and `SET` as clients send them, counted by the server. A script's own `SET` counts too, so only the plain
-/// layout's and the peer's are told apart here by what they are known to send.
-async fn requests_a_pair(server: &RedisServer, line: Line) -> f64 {
+/// Counts the requests per lock and unlock in the server's statistics. These include the `SET` calls inside scripts, so
+/// `SET` is counted only for rslock, which sends it directly.
+async fn requests_per_pair(server: &RedisServer, contender: Contender) -> f64 {
     let url = server.url();
-    let name = format!("bench:requests:{}", line.argument());
+    let name = format!("bench:requests:{}", contender.argument());
     let sent = async || {
         let requests = server.calls("evalsha").await;
-        if line == Line::Rslock {
+        if contender == Contender::Rslock {
             requests + server.calls("set").await
         } else {
             requests
         }
     };
-    with_client!(line, &url, client => {
+    with_client!(contender, &url, client => {
         let lock = client.lock_named(&name);
         // The first pair may load scripts.
-        let held = lock.take().await;
-        lock.give_back(held).await;
+        let held = lock.acquire().await;
+        lock.release(held).await;
         let before = sent().await;
         for _ in 0..COUNTED {
-            let held = lock.take().await;
-            lock.give_back(held).await;
+            let held = lock.acquire().await;
+            lock.release(held).await;
         }
         count(sent().await - before) / f64::from(COUNTED)
     })
 }
 
 fn rows_of(race: &Race<Outcome>, workers: &str) -> Vec<Row> {
-    let samples = |line| race.samples(line, |outcome| 1e6 / outcome.rate());
-    let row = |line: Line, against: Line, to: &'static str| {
+    let samples = |contender| race.samples(contender, |outcome| 1e6 / outcome.rate());
+    let row = |contender: Contender, against: Contender, to: &'static str| {
         Row::new(
-            format!("{}, {workers}", line.title()),
+            format!("{}, {workers}", contender.title()),
             Unit::Microseconds,
-            &samples(line),
+            &samples(contender),
         )
-        .ratio(samples(line).relative_to(&samples(against)), to)
+        .ratio(samples(contender).relative_to(&samples(against)), to)
     };
     let mut rows: Vec<Row> = [
-        Line::BareSet,
-        Line::BareRedisson,
-        Line::BarePlain,
-        Line::Rslock,
-        Line::Tokio,
+        Contender::BareSet,
+        Contender::BareRedisson,
+        Contender::BarePlain,
+        Contender::Rslock,
+        Contender::Tokio,
     ]
     .into_iter()
-    .map(|line| row(line, Line::BareSet, "SET NX PX"))
+    .map(|contender| row(contender, Contender::BareSet, "SET NX PX"))
     .collect();
-    for (line, bare, bound) in [
-        (Line::Redisson, Line::BareRedisson, 1.25),
-        (Line::Plain, Line::BarePlain, 1.10),
+    for (contender, bare, bound) in [
+        (Contender::Redisson, Contender::BareRedisson, 1.25),
+        (Contender::Plain, Contender::BarePlain, 1.10),
     ] {
-        rows.push(row(line, bare, "same scripts bare").ratio_goal(Goal::AtMost(1.10)));
-        rows.push(row(line, Line::BareSet, "SET NX PX").ratio_goal(Goal::AtMost(bound)));
+        rows.push(row(contender, bare, "same scripts bare").ratio_goal(Goal::AtMost(1.10)));
+        rows.push(row(contender, Contender::BareSet, "SET NX PX").ratio_goal(Goal::AtMost(bound)));
     }
-    for (line, bare) in [
-        (Line::BareSet, Line::BareSet),
-        (Line::BareRedisson, Line::BareRedisson),
-        (Line::Redisson, Line::BareRedisson),
-        (Line::Plain, Line::BarePlain),
+    for (contender, bare) in [
+        (Contender::BareSet, Contender::BareSet),
+        (Contender::BareRedisson, Contender::BareRedisson),
+        (Contender::Redisson, Contender::BareRedisson),
+        (Contender::Plain, Contender::BarePlain),
     ] {
-        let processor = |line| race.samples(line, Outcome::processor_each);
+        let processor = |contender| race.samples(contender, Outcome::processor_each);
         let row = Row::new(
-            format!("{}, {workers}: client processor time", line.title()),
+            format!("{}, {workers}: client processor time", contender.title()),
             Unit::Microseconds,
-            &processor(line),
+            &processor(contender),
         );
-        rows.push(if line == bare {
+        rows.push(if contender == bare {
             row
         } else {
-            row.ratio(processor(line).relative_to(&processor(bare)), "same scripts bare")
+            row.ratio(processor(contender).relative_to(&processor(bare)), "same scripts bare")
         });
     }
     rows

@@ -1,17 +1,17 @@
-//! Who is measured.
+//! The lock implementations that are compared.
 
 use clap::ValueEnum;
 
-/// One contender.
+/// A lock implementation with its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum)]
-pub(crate) enum Line {
+pub(crate) enum Contender {
     /// Lockkeeper's two scripts of Redisson's layout, sent by the bare driver.
     BareRedisson,
     /// Lockkeeper's two scripts of the plain layout, sent by the bare driver.
     BarePlain,
     /// `SET NX PX` and compare-and-delete, sent by the bare driver.
     BareSet,
-    /// The crate `rslock`, as it comes.
+    /// The crate `rslock` with its defaults.
     Rslock,
     /// `tokio::sync::Mutex`: no server at all.
     Tokio,
@@ -19,20 +19,20 @@ pub(crate) enum Line {
     Redisson,
     /// Lockkeeper in the plain layout.
     Plain,
-    /// Lockkeeper in Redisson's layout, hand-over switched off.
-    RedissonAlone,
-    /// Lockkeeper in the plain layout, hand-over switched off.
-    PlainAlone,
+    /// Lockkeeper in Redisson's layout, without local hand-off.
+    RedissonNoHandoff,
+    /// Lockkeeper in the plain layout, without local hand-off.
+    PlainNoHandoff,
 }
 
-impl Line {
-    /// As typed on the command line.
+impl Contender {
+    /// The name on the command line.
     pub(crate) fn argument(self) -> String {
         self.to_possible_value()
             .map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// As shown in tables.
+    /// The name in tables.
     pub(crate) const fn title(self) -> &'static str {
         match self {
             Self::BareRedisson => "bare driver, same scripts (Redisson)",
@@ -42,51 +42,51 @@ impl Line {
             Self::Tokio => "tokio::sync::Mutex",
             Self::Redisson => "Lockkeeper (Redisson)",
             Self::Plain => "Lockkeeper (plain)",
-            Self::RedissonAlone => "Lockkeeper (Redisson), hand-over off",
-            Self::PlainAlone => "Lockkeeper (plain), hand-over off",
+            Self::RedissonNoHandoff => "Lockkeeper (Redisson), no local hand-off",
+            Self::PlainNoHandoff => "Lockkeeper (plain), no local hand-off",
         }
     }
 }
 
-/// Opens the client of a line and evaluates an expression with it, once for each type of client.
+/// Connects a contender's client and evaluates `$body` with it. The body is compiled for each client type.
 macro_rules! with_client {
-    ($line:expr, $url:expr, $client:ident => $body:expr) => {{
+    ($contender:expr, $url:expr, $client:ident => $body:expr) => {{
         use $crate::client;
-        use $crate::line::Line;
-        match $line {
-            Line::BareRedisson => {
+        use $crate::contender::Contender;
+        match $contender {
+            Contender::BareRedisson => {
                 let $client = client::BareScripts::connect($url, lockkeeper::Layout::Redisson).await;
                 $body
             }
-            Line::BarePlain => {
+            Contender::BarePlain => {
                 let $client = client::BareScripts::connect($url, lockkeeper::Layout::Plain).await;
                 $body
             }
-            Line::BareSet => {
+            Contender::BareSet => {
                 let $client = client::BareSet::connect($url).await;
                 $body
             }
-            Line::Rslock => {
+            Contender::Rslock => {
                 let $client = client::Rslock::connect($url);
                 $body
             }
-            Line::Tokio => {
+            Contender::Tokio => {
                 let $client = client::Tokio::default();
                 $body
             }
-            Line::Redisson => {
+            Contender::Redisson => {
                 let $client = client::Lockkeeper::connect($url, lockkeeper::Layout::Redisson, true).await;
                 $body
             }
-            Line::Plain => {
+            Contender::Plain => {
                 let $client = client::Lockkeeper::connect($url, lockkeeper::Layout::Plain, true).await;
                 $body
             }
-            Line::RedissonAlone => {
+            Contender::RedissonNoHandoff => {
                 let $client = client::Lockkeeper::connect($url, lockkeeper::Layout::Redisson, false).await;
                 $body
             }
-            Line::PlainAlone => {
+            Contender::PlainNoHandoff => {
                 let $client = client::Lockkeeper::connect($url, lockkeeper::Layout::Plain, false).await;
                 $body
             }
