@@ -1,5 +1,5 @@
-// Draws charts as SVG. Knows nothing of sales or locks: what is drawn comes in as numbers, labels, and the name of a colour class.
-// Every text goes in as text, never as markup.
+// Draws SVG charts from numbers, labels and colour class names. It is independent of the sale. Labels are inserted as
+// text, never as markup.
 
 const SPACE = "http://www.w3.org/2000/svg";
 
@@ -31,20 +31,20 @@ function sheet(place, height, label) {
   return { drawing, width };
 }
 
-// Room for the longest label on the left, as far as the sheet allows.
+// The left margin for the longest label, limited to 35% of the width.
 function margin(labels, width) {
   return Math.min(width * 0.35, 14 + 7 * Math.max(0, ...labels.map((label) => label.length)));
 }
 
-// A round number not below this one: 1, 2 or 5 with zeros.
+// Rounds up to 1, 2, 2.5 or 5 times a power of ten.
 export function roundUp(value) {
   if (!(value > 0)) return 1;
   const power = 10 ** Math.floor(Math.log10(value));
   return [1, 2, 2.5, 5, 10].map((step) => step * power).find((step) => step >= value * 0.9999);
 }
 
-// One bar a row: { label, value, text, colour, mark? }. What lies beyond the mark is drawn as harm. The longest bar fills the row, or,
-// with `round`, a round number does.
+// Draws one bar per row: { label, value, text, colour, mark? }. The part beyond the mark is red. The scale ends at the
+// longest bar, or with `round` at the next round number.
 export function bars(place, rows, label, { round = true } = {}) {
   const tall = 34;
   const { drawing, width } = sheet(place, rows.length * tall + 4, label);
@@ -74,7 +74,8 @@ export function bars(place, rows, label, { round = true } = {}) {
   });
 }
 
-// One curve for each of these: { label, colour, points: [[x, y], ..] }, and a mark across. What lies above the mark is washed as harm.
+// Draws one curve per line: { label, colour, points: [[x, y], ..] }. If a curve exceeds the horizontal mark, the area
+// above the mark is shaded red.
 export function curves(place, lines, { mark, sayX, sayY, label, height = 260 }) {
   const { drawing, width } = sheet(place, height, label);
   const all = lines.flatMap((line) => line.points);
@@ -114,7 +115,7 @@ export function curves(place, lines, { mark, sayX, sayY, label, height = 260 }) 
   }
 }
 
-// One row for each of these: { label, colour, steps: [middle, high, higher, highest], text }, on a logarithmic scale.
+// Draws percentiles on a logarithmic scale. Each row is { label, colour, steps: [p50, p90, p99, max], text }.
 export function ranges(place, rows, { say, label }) {
   const tall = 34;
   const height = rows.length * tall + 26;

@@ -1,17 +1,17 @@
-// The page of the sale: orders a run, and shows what the service tells of it. All that is shown goes in as text.
+// Starts a run and shows its progress. All data is inserted as text, never as markup.
 
 import { bars, curves, ranges } from "./chart.js";
 
-// Name, what keeps buyers apart, what it is good for, and whether it is chosen at first.
+// Each entry has a name, a description, a use case, and whether it is selected by default.
 const STRATEGIES = [
   ["none", "no protection: read, think, write", "seeing tickets sold twice", true],
-  ["optimistic", "a version in the row, compared by the write", "few buyers at once; many throw most of their work away", true],
-  ["spin", "a lock that is asked for again and again", "servers without pub/sub", false],
-  ["mutex", "one buyer at a time", "one name that everybody wants, as fast as it goes", true],
-  ["fenced", "a mutex whose token the database checks", "writes that must not come late, whatever happens", true],
-  ["read-write", "readers look together, one writer buys", "far more looking than buying", false],
+  ["optimistic", "the write checks the row's version", "low contention, where retries are rare", true],
+  ["spin", "a mutex that waits by polling", "servers without pub/sub", false],
+  ["mutex", "one buyer at a time", "high throughput on one contended lock", true],
+  ["fenced", "a mutex whose token the database checks", "safety even if a holder is paused", true],
+  ["read-write", "a read lock to check, the write lock to buy", "far more reads than purchases", false],
   ["fair", "one at a time, first come, first served", "buyers who must not be overtaken", true],
-  ["semaphore", "eight at a time, and a conditional write", "a database that must not be overrun", false],
+  ["semaphore", "eight at a time, and a conditional write", "protecting a database from overload", false],
 ];
 const COLUMNS = ["requests", "stock", "sold", "oversold", "lost_updates", "sold_out", "turned_away", "failed"];
 const HARMFUL = new Set(["oversold", "lost_updates", "failed"]);
@@ -20,7 +20,7 @@ const at = (id) => document.getElementById(id);
 const number = new Intl.NumberFormat("en");
 const count = (value) => number.format(value);
 let latest = null;
-// The page's, as the observer below last saw it.
+// The page width that the ResizeObserver last reported.
 let width = 0;
 
 function make(tag, content, className) {
@@ -55,7 +55,7 @@ function chips() {
   }
 }
 
-// Before the first sale there is a card for each strategy that tells what it is.
+// Shows a card that describes each strategy, until the first sale starts.
 function primer(place) {
   if (place.dataset.run === "none yet") return;
   place.dataset.run = "none yet";
@@ -70,10 +70,10 @@ function primer(place) {
   }));
 }
 
-// Tickets: one card for each strategy, kept from view to view.
+// Shows one card per strategy, reusing the elements between updates.
 function tickets(view) {
   const place = at("tickets");
-  // Two even rows rather than a full one and a rest.
+  // Split many cards into two even rows.
   place.dataset.many = view.laps.length === 0 || view.laps.length > 5 ? "yes" : "no";
   if (view.laps.length === 0) return primer(place);
   if (place.dataset.run !== view.id || place.children.length !== view.laps.length) {
@@ -93,13 +93,13 @@ function tickets(view) {
   view.laps.forEach((lap, index) => {
     const card = place.children[index];
     const { figures, state } = lap;
-    // Drawing measures the page, which is slow: only what is new is drawn.
+    // Drawing forces a slow layout, so skip unchanged cards.
     const drawn = JSON.stringify([state, figures, width]);
     if (card.dataset.drawn === drawn) return;
     card.dataset.drawn = drawn;
     card.dataset.state = state;
     card.dataset.harm = figures.oversold > 0 || figures.lost_updates > 0 ? "yes" : "no";
-    card.querySelector("header .say").textContent = { waiting: "to come", running: "selling", done: seconds(figures.seconds * 1000) }[state];
+    card.querySelector("header .say").textContent = { waiting: "pending", running: "selling", done: seconds(figures.seconds * 1000) }[state];
     card.querySelector(".big b").textContent = count(figures.sold);
     card.querySelector(".big small").textContent = `of ${count(figures.stock)} tickets`;
     bar(card.querySelector(".chart"), figures);
@@ -137,14 +137,14 @@ function charts(view) {
   })), { mark: view.order.stock, sayX: seconds, sayY: count, label: "Tickets sold over time" });
   bars(at("chart-rate"), begun.map(({ figures }) => ({
     label: figures.strategy, colour: figures.strategy, value: figures.per_second, text: `${count(Math.round(figures.per_second))}/s`,
-  })), "Answers in a second");
+  })), "Responses per second");
   ranges(at("chart-wait"), begun.map(({ figures }) => {
     const { p50, p90, p99, max } = figures.wait;
     return {
       label: figures.strategy, colour: figures.strategy, steps: [p50, p90, p99, max],
       text: `half within ${time(p50)}, 90 % within ${time(p90)}, 99 % within ${time(p99)}, all within ${time(max)}`,
     };
-  }), { say: time, label: "Waiting for an answer" });
+  }), { say: time, label: "Response time" });
 }
 
 function table(view) {
@@ -187,8 +187,8 @@ function counter(view) {
   if (token) pairs.push(["token", String(token)]);
   if (here.engine?.kind) pairs.push(["kind", here.engine.kind]);
   if (here.engine?.time_left_ms !== undefined) pairs.push(["lease left", seconds(here.engine.time_left_ms)]);
-  if (here.engine?.waiting) pairs.push(["in the server's line", count(here.engine.waiting)]);
-  if (here.engine?.holders && here.serving === 0) pairs.push(["held", "by another process, or on its way"]);
+  if (here.engine?.waiting) pairs.push(["queued on the server", count(here.engine.waiting)]);
+  if (here.engine?.holders && here.serving === 0) pairs.push(["held", "by another process, or being handed off"]);
   at("hold").replaceChildren(...pairs.map(([name, value]) => {
     const pair = make("div");
     pair.append(make("dt", name), make("dd", value));
@@ -206,7 +206,7 @@ function state(view) {
   const says = {
     idle: "No sale yet.",
     running: `Sale ${Math.min(done + 1, view.laps.length)} of ${view.laps.length}.`,
-    done: "All sales are over.",
+    done: "All sales have finished.",
     stopped: "Stopped before the end.",
     failed: "The run failed.",
   };
@@ -215,13 +215,13 @@ function state(view) {
   at("ordered").textContent = order ? `${count(order.requests)} requests for ${count(order.stock)} tickets each, ${count(order.concurrency)} at once.` : "";
   at("start").disabled = view.state === "running";
   at("stop").hidden = view.state !== "running";
-  if (view.trouble) complain(view.trouble);
+  if (view.error) complain(view.error);
   at("engine").textContent = `locks: ${view.engine}`;
   for (const box of document.querySelectorAll("input[name=strategy]")) {
-    if (!view.not_carried.includes(box.value) || box.disabled) continue;
+    if (!view.unsupported.includes(box.value) || box.disabled) continue;
     box.disabled = true;
     box.checked = false;
-    box.parentElement.title = `cannot be kept on a ${view.engine}`;
+    box.parentElement.title = `not supported on a ${view.engine}`;
   }
   at("database").textContent = `stock: ${view.database}`;
 }
@@ -236,8 +236,8 @@ function show(view) {
 }
 
 function complain(words) {
-  at("trouble").textContent = words;
-  at("trouble").hidden = !words;
+  at("error").textContent = words;
+  at("error").hidden = !words;
 }
 
 async function ask(method, path, body) {
@@ -282,7 +282,7 @@ function listen() {
   };
   events.addEventListener("open", () => link("open", "live"));
   events.addEventListener("error", () => link("lost", "not connected"));
-  // Where drawing takes longer than the next view is away, only the latest is drawn, and the page still answers clicks.
+  // Draw only the latest view per frame, so that the page stays responsive when updates arrive faster.
   let newest = null;
   events.addEventListener("run", (event) => {
     if (newest === null) {

@@ -1,4 +1,4 @@
-//! The routes and what lies around them.
+//! The routes, their middleware and the OpenAPI description.
 
 use crate::api::{coupon, health, page, run, stock, ticket};
 use crate::layers;
@@ -18,10 +18,10 @@ use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-/// Of a request's body, in bytes: the longest has some two hundred.
-const BODY_LIMIT: usize = 4 * 1024;
-/// Pages that watch runs at the same time.
-const WATCHERS: usize = 64;
+/// The largest accepted request body. Valid bodies have about 200 bytes at most.
+const MAX_BODY_BYTES: usize = 4 * 1024;
+/// The limit on concurrent event streams.
+const MAX_WATCHERS: usize = 64;
 
 /// What the handlers share.
 #[derive(Clone)]
@@ -29,7 +29,7 @@ pub(crate) struct State {
     pub(crate) shop: Shop,
     pub(crate) runs: Runs,
     pub(crate) watchers: Arc<Semaphore>,
-    /// Cancelled when the service is told to stop.
+    /// Cancelled when shutdown begins.
     pub(crate) stop: CancellationToken,
 }
 
@@ -38,7 +38,7 @@ impl State {
         Self {
             shop,
             runs,
-            watchers: Arc::new(Semaphore::new(WATCHERS)),
+            watchers: Arc::new(Semaphore::new(MAX_WATCHERS)),
             stop,
         }
     }
@@ -48,18 +48,18 @@ impl State {
 #[openapi(
     info(
         title = "Flash sale",
-        description = "Sells a limited stock under Lockkeeper's locks, or without them. An answer that is no success is a problem as in RFC 9457."
+        description = "Sells a limited stock under Lockkeeper's locks, or without them. Errors follow RFC 9457."
     ),
     tags(
         (name = "sale", description = "Buying"),
-        (name = "stock", description = "What there is to buy"),
-        (name = "runs", description = "Sales under load, to be watched"),
-        (name = "health", description = "For whoever looks after the process"),
+        (name = "stock", description = "Reading and resetting the stock"),
+        (name = "runs", description = "Sales under generated load"),
+        (name = "health", description = "Liveness and readiness probes"),
     )
 )]
 struct Description;
 
-/// Routes and their description, which cannot differ: both are made of the same handlers.
+/// Builds the routes and their OpenAPI description from the same handlers, so that they always agree.
 fn api() -> OpenApiRouter<State> {
     OpenApiRouter::with_openapi(Description::openapi())
         .routes(routes!(coupon::add))
@@ -72,10 +72,10 @@ fn api() -> OpenApiRouter<State> {
         .routes(routes!(health::ready))
 }
 
-/// The description of the HTTP API as OpenAPI JSON, one line to a field.
+/// The description of the HTTP API as pretty-printed OpenAPI JSON.
 ///
 /// # Panics
-/// Never: it is made of plain text.
+/// Never, because the description always serializes.
 #[must_use]
 pub fn description() -> String {
     let (_, description) = api().split_for_parts();
@@ -99,11 +99,11 @@ pub(crate) fn router(state: State, hosts: Hosts, time_limit: Duration) -> Router
     api.route("/", get(page::page))
         .route("/assets/{name}", get(page::asset))
         .route("/openapi.json", described)
-        .fallback(async || Problem::new(Kind::NotFound, "see /openapi.json for what there is"))
+        .fallback(async || Problem::new(Kind::NotFound, "see /openapi.json for the available routes"))
         .method_not_allowed_fallback(async || {
-            Problem::new(Kind::MethodNotAllowed, "see /openapi.json for what there is")
+            Problem::new(Kind::MethodNotAllowed, "see /openapi.json for the available routes")
         })
-        .layer(DefaultBodyLimit::max(BODY_LIMIT))
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(middleware::from_fn_with_state(time_limit, layers::limit_time))
         .layer(middleware::from_fn(layers::refuse_cross_site))
         .layer(middleware::from_fn_with_state(hosts, layers::check_host))
@@ -112,7 +112,7 @@ pub(crate) fn router(state: State, hosts: Hosts, time_limit: Duration) -> Router
         .with_state(state)
 }
 
-/// What the second port serves.
+/// The routes of the metrics port.
 pub(crate) fn metrics_router(handle: metrics_exporter_prometheus::PrometheusHandle, hosts: Hosts) -> Router {
     const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
     let metrics = get(async move || ([("content-type", TEXT)], handle.render()));

@@ -1,4 +1,4 @@
-//! The command line. Everything that is set here can be set in the environment as well.
+//! The command line. The service's options can also be set with environment variables.
 
 use crate::sale::Strategy;
 use clap::{Args, Parser, Subcommand};
@@ -10,16 +10,16 @@ use std::time::Duration;
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 pub struct Arguments {
-    /// What to do instead of serving.
+    /// A subcommand to run instead of the service.
     #[command(subcommand)]
     pub command: Option<Command>,
 
-    /// How to serve.
+    /// The service's options.
     #[command(flatten)]
     pub serve: ServeArguments,
 }
 
-/// What to do instead of serving.
+/// A subcommand to run instead of the service.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Start several instances on this machine, send them requests, and print what was sold
@@ -28,7 +28,7 @@ pub enum Command {
     Openapi,
 }
 
-/// How to serve.
+/// The service's options.
 #[derive(Args, Clone)]
 pub struct ServeArguments {
     /// Where to serve the page and the API
@@ -39,68 +39,68 @@ pub struct ServeArguments {
     #[arg(long, env = "FLASH_SALE_METRICS_LISTEN", value_name = "ADDRESS", default_value_t = loopback(9464))]
     pub metrics_listen: SocketAddr,
 
-    /// A name under which the service may be asked for; may be repeated. Addresses and localhost need none
+    /// An allowed host name; may be repeated. IP addresses and localhost are always allowed
     #[arg(long = "host", env = "FLASH_SALE_HOSTS", value_name = "NAME", value_delimiter = ',')]
     pub hosts: Vec<String>,
 
-    /// Where the locks are kept, and the stock
+    /// The lock server and the database
     #[command(flatten)]
     pub stores: StoreArguments,
 
-    /// Tickets for sale at first, if the database has none yet
+    /// Initial number of tickets, if the database has no stock yet
     #[arg(long, env = "FLASH_SALE_STOCK", value_name = "NUMBER", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(..=10_000_000))]
     pub stock: u64,
 
-    /// How long a buyer waits for a turn
+    /// How long a buyer waits for the lock
     #[arg(long, env = "FLASH_SALE_WAIT", value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
     pub wait: Duration,
 
-    /// How long a lock outlives a process that died
+    /// How long a crashed process keeps its lock
     #[arg(long, env = "FLASH_SALE_LEASE", value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     pub lease: Duration,
 
-    /// How long a turn may take, so that a database that hangs does not keep the lock from all others
-    #[arg(long, env = "FLASH_SALE_TURN", value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
-    pub turn: Duration,
+    /// How long a sale may hold the lock, so that a hung database does not block other instances
+    #[arg(long, env = "FLASH_SALE_MAX_HOLD", value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
+    pub max_hold: Duration,
 
-    /// How long a sale thinks between reading the stock and writing it
+    /// Simulated work between reading and writing the stock
     #[arg(long, env = "FLASH_SALE_THINK", value_name = "DURATION", default_value = "1ms", value_parser = humantime::parse_duration)]
     pub think: Duration,
 
-    /// Buyers in the shop at once; further ones are told to come back later
+    /// Limit on concurrent buyers; further requests get status 429
     #[arg(long, env = "FLASH_SALE_MAX_WAITERS", value_name = "NUMBER", default_value_t = 2_000)]
     pub max_waiters: usize,
 
-    /// Connections at once; further ones wait to be accepted
+    /// Limit on concurrent connections; further ones wait to be accepted
     #[arg(long, env = "FLASH_SALE_MAX_CONNECTIONS", value_name = "NUMBER", default_value_t = 4_096, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub max_connections: u32,
 
-    /// How long one request may take in all
+    /// Time limit for a whole request
     #[arg(long, env = "FLASH_SALE_TIME_LIMIT", value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     pub time_limit: Duration,
 
-    /// How long requests under way may go on when the service is told to stop
+    /// How long running requests may continue after shutdown begins
     #[arg(long, env = "FLASH_SALE_GRACE", value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration)]
     pub grace: Duration,
 
-    /// Whether the page may start runs, which put the service under load [default: if --listen is a loopback address]
+    /// Whether the page may start load runs [default: true if --listen is a loopback address]
     #[arg(long, env = "FLASH_SALE_RUNS", value_name = "BOOL")]
     pub runs: Option<bool>,
 
-    /// Stop when standard input ends, as instances of a benchmark do when it does.
+    /// Stop when standard input closes, so that a benchmark's instances exit with it.
     #[arg(long, hide = true)]
     pub stop_with_input: bool,
 }
 
-/// Where the locks are kept, and the stock.
+/// The lock server and the database.
 #[derive(Args, Clone, Default)]
 pub struct StoreArguments {
     /// The stock's database: sqlite:FILE, mysql://, mariadb:// or postgres:// [default: SQLite in a temporary file]
     #[arg(long, env = "FLASH_SALE_DATABASE", hide_env_values = true, value_name = "URL")]
     pub database: Option<String>,
 
-    /// The server of the locks: redis://, redis+sentinel://, redis+cluster://, quorum://, unix://; its password may be in LOCKKEEPER_PASSWORD
-    /// [default: the engine inside this process, for one instance]
+    /// The lock server: redis://, redis+sentinel://, redis+cluster://, quorum:// or unix://; set its password in
+    /// LOCKKEEPER_PASSWORD [default: the embedded engine, for a single instance]
     #[arg(long, env = "FLASH_SALE_REDIS", hide_env_values = true, value_name = "URL")]
     pub redis: Option<String>,
 }
@@ -108,11 +108,11 @@ pub struct StoreArguments {
 /// `flash-sale bench`.
 #[derive(Args, Clone, Debug)]
 pub struct BenchArguments {
-    /// Processes that sell the one stock together; more than one needs --redis
+    /// Number of processes that share the stock; more than one needs --redis
     #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub instances: u16,
 
-    /// Where the locks are kept, and the stock
+    /// The lock server and the database
     #[command(flatten)]
     pub stores: StoreArguments,
 
@@ -124,15 +124,15 @@ pub struct BenchArguments {
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub stock: Option<u64>,
 
-    /// Requests under way at the same time
+    /// Concurrent requests
     #[arg(long, value_name = "NUMBER", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=2_000))]
     pub concurrency: u32,
 
-    /// Only this strategy; may be repeated [default: all that the servers of the locks carry]
+    /// Only this strategy; may be repeated [default: all that the deployment supports]
     #[arg(long = "strategy", value_enum, value_name = "STRATEGY")]
     pub strategies: Vec<Strategy>,
 
-    /// Print one JSON object a line instead of the table
+    /// Print one JSON object per line instead of the table
     #[arg(long)]
     pub json: bool,
 }
@@ -149,7 +149,7 @@ impl ServeArguments {
     }
 }
 
-/// All settings as they are without arguments, on free ports.
+/// The command line's defaults, but on free ports.
 impl Default for ServeArguments {
     fn default() -> Self {
         Self {
@@ -160,7 +160,7 @@ impl Default for ServeArguments {
             stock: 1_000,
             wait: Duration::from_secs(10),
             lease: Duration::from_secs(30),
-            turn: Duration::from_secs(10),
+            max_hold: Duration::from_secs(10),
             think: Duration::from_millis(1),
             max_waiters: 2_000,
             max_connections: 4_096,
@@ -172,7 +172,7 @@ impl Default for ServeArguments {
     }
 }
 
-// The addresses may carry passwords.
+// Written by hand, because the URLs may contain passwords.
 impl fmt::Debug for StoreArguments {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("StoreArguments").finish_non_exhaustive()
@@ -193,13 +193,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_set_is_as_in_the_code() {
+    fn command_line_defaults_match_the_default_impl() {
         let typed = Arguments::parse_from(["flash-sale"]).serve;
         let default = ServeArguments::default();
         assert_eq!((typed.listen, typed.metrics_listen), (loopback(8080), loopback(9464)));
         assert_eq!(
-            (typed.wait, typed.lease, typed.turn, typed.think),
-            (default.wait, default.lease, default.turn, default.think)
+            (typed.wait, typed.lease, typed.max_hold, typed.think),
+            (default.wait, default.lease, default.max_hold, default.think)
         );
         assert_eq!((typed.stock, typed.max_waiters), (default.stock, default.max_waiters));
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Where the locks are kept, and what can be kept there.
+//! The kinds of lock deployment, and the strategies that each supports.
 
 use crate::sale::Strategy;
 
@@ -18,7 +18,7 @@ pub enum Deployment {
 }
 
 impl Deployment {
-    /// By the scheme of the locks' URL; whether the rest of it can be used is found by connecting.
+    /// Detects the deployment from the URL's scheme. The rest of the URL is validated when connecting.
     #[must_use]
     pub fn of_url(url: Option<&str>) -> Self {
         let Some(url) = url else { return Self::Embedded };
@@ -31,7 +31,7 @@ impl Deployment {
         }
     }
 
-    /// The word for people and programs.
+    /// The name on the page and in the API.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -43,30 +43,30 @@ impl Deployment {
         }
     }
 
-    /// Whether the lock of a strategy can be kept here: on a quorum those alone that are a mutex.
+    /// Whether the deployment supports the strategy's lock. A quorum supports only ordinary mutexes.
     #[must_use]
-    pub const fn carries(self, strategy: Strategy) -> bool {
+    pub const fn supports(self, strategy: Strategy) -> bool {
         match strategy {
             Strategy::None | Strategy::Optimistic | Strategy::Spin | Strategy::Mutex | Strategy::Fenced => true,
             Strategy::ReadWrite | Strategy::Fair | Strategy::Semaphore => !matches!(self, Self::Quorum),
         }
     }
 
-    /// The strategies whose lock cannot be kept here.
-    pub(crate) fn not_carried(self) -> Vec<Strategy> {
+    /// The strategies that this deployment does not support.
+    pub(crate) fn unsupported(self) -> Vec<Strategy> {
         let all = Strategy::ALL.into_iter();
-        all.filter(|strategy| !self.carries(*strategy)).collect()
+        all.filter(|strategy| !self.supports(*strategy)).collect()
     }
 
-    /// Why some of these strategies cannot be used here, if so.
-    pub(crate) fn objection(self, wanted: &[Strategy]) -> Option<String> {
-        let refused = wanted.iter().filter(|strategy| !self.carries(**strategy));
+    /// An error message if any of the `wanted` strategies is unsupported.
+    pub(crate) fn unsupported_reason(self, wanted: &[Strategy]) -> Option<String> {
+        let refused = wanted.iter().filter(|strategy| !self.supports(**strategy));
         let names: Vec<_> = refused.map(|strategy| strategy.name()).collect();
         if names.is_empty() {
             return None;
         }
         Some(format!(
-            "a quorum keeps mutexes alone, since independent servers do not agree on lines, readers and permits: \
+            "a quorum supports only mutexes, since independent servers can disagree on queues, readers and permits: \
              instead of {}, use mutex or fenced, or keep the locks on one server",
             names.join(", ")
         ))
@@ -94,10 +94,15 @@ mod tests {
     }
 
     #[test]
-    fn an_objection_names_what_cannot_be_used() {
-        assert_eq!(Deployment::Cluster.objection(&Strategy::ALL), None);
-        let said = Deployment::Quorum.objection(&Strategy::ALL).expect("some cannot");
+    fn the_reason_names_the_unsupported_strategies() {
+        assert_eq!(Deployment::Cluster.unsupported_reason(&Strategy::ALL), None);
+        let said = Deployment::Quorum
+            .unsupported_reason(&Strategy::ALL)
+            .expect("some cannot");
         assert!(said.contains("instead of read-write, fair, semaphore"), "{said}");
-        assert_eq!(Deployment::Quorum.objection(&[Strategy::Mutex, Strategy::None]), None);
+        assert_eq!(
+            Deployment::Quorum.unsupported_reason(&[Strategy::Mutex, Strategy::None]),
+            None
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! What lies around every handler.
+//! The middleware around every handler.
 
 use crate::meters;
 use crate::problem::{Kind, Problem};
@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use lockkeeper_http::Hosts;
 use std::time::{Duration, Instant};
 
-/// Nothing is loaded from another host, nothing runs that is not one of our files, and no other page may frame ours.
+/// Allows only this service's own scripts and assets, and forbids framing the page.
 const CONTENT_SECURITY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                                 form-action 'none'; base-uri 'none'; frame-ancestors 'none'";
 
@@ -30,28 +30,27 @@ pub(crate) async fn observe(request: Request, next: Next) -> Response {
     response
 }
 
-/// Ends a request that takes too long: what waits is given up, what is being written is carried through.
+/// Times out slow requests. This cancels a wait for the lock, but a sale that holds the lock completes.
 pub(crate) async fn limit_time(State(limit): State<Duration>, request: Request, next: Next) -> Response {
     match tokio::time::timeout(limit, next.run(request)).await {
         Ok(response) => response,
-        Err(_) => Problem::new(Kind::TimedOut, format!("there was no answer within {limit:?}")).into_response(),
+        Err(_) => Problem::new(Kind::TimedOut, format!("timed out after {limit:?}")).into_response(),
     }
 }
 
-/// Answers only under the service's own names: any site can let a name of its own point here, and its page would then pass for ours.
+/// Rejects unknown host names to prevent DNS rebinding, by which another site's page could pass as this service's.
 pub(crate) async fn check_host(State(hosts): State<Hosts>, request: Request, next: Next) -> Response {
     if hosts.check(request.headers()).is_some() {
         return next.run(request).await;
     }
     Problem::new(
         Kind::Misdirected,
-        "ask for it by its address, or allow the name with --host",
+        "use the service's IP address, or allow the name with --host",
     )
     .into_response()
 }
 
-/// Pages of other sites that are open in the same browser may not sell, start or stop anything here. Browsers say where a request
-/// comes from; programs do not, and are let through.
+/// Rejects API requests from other sites' pages. Only browsers send `Sec-Fetch-Site`, so other clients are unaffected.
 pub(crate) async fn refuse_cross_site(request: Request, next: Next) -> Response {
     let site = request.headers().get("sec-fetch-site").map(HeaderValue::as_bytes);
     match site {
@@ -62,7 +61,7 @@ pub(crate) async fn refuse_cross_site(request: Request, next: Next) -> Response 
     }
 }
 
-/// Tells browsers to be strict.
+/// Adds security headers for browsers.
 pub(crate) async fn protect(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
     let headers = response.headers_mut();

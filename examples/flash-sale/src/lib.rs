@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! main        the program                  arguments   its command line and environment
-//! service     start and orderly stop
+//! service     startup and shutdown
 //! app         the routes and their layers  layers      time limit, headers, cross-site, metrics
 //! api/        the handlers                 problem     errors as RFC 9457 JSON
-//! sale/       how a ticket is sold: one file for each way to keep buyers apart
+//! sale/       how a ticket is sold: one file per strategy
 //! stock/      the stock and the sales in the database
-//! deployment  where the locks are kept, and what can be kept there
-//! waiting_room  who is served and who waits in this process, and the limit on them
+//! deployment  the kinds of lock deployment and the strategies they support
+//! waiting_room  tracks and limits the buyers in this process
 //! load/       the load generator           run/        runs that the page starts and watches
 //! bench/      `flash-sale bench`           meters      metrics
 //! ```

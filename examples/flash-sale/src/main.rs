@@ -1,4 +1,4 @@
-//! The program: reads its arguments and does what they say.
+//! The entry point, which parses the arguments and runs the service or a subcommand.
 
 use clap::Parser;
 use flash_sale::arguments::{Arguments, Command};
@@ -15,7 +15,7 @@ fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("flash-sale: no runtime: {error}");
+            eprintln!("flash-sale: cannot start the runtime: {error}");
             return ExitCode::FAILURE;
         }
     };

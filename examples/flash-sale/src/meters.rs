@@ -6,12 +6,13 @@ use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, Promet
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// Upper bounds in seconds: from a hand-over within the process to a turn that did not come.
+/// Histogram buckets in seconds, ranging from a local hand-off to a wait that times out.
 const BUCKETS: [f64; 16] = [
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
-/// The process's recorder, installed by the first call. To be called before a keeper is made, which looks its metrics up once.
+/// Returns the global recorder, installing it on the first call. Call this before creating a keeper, which registers
+/// its metrics only once.
 pub(crate) fn recorder() -> Result<PrometheusHandle, BuildError> {
     static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
     if let Some(handle) = RECORDER.get() {
@@ -21,22 +22,22 @@ pub(crate) fn recorder() -> Result<PrometheusHandle, BuildError> {
         .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &BUCKETS)?
         .build_recorder();
     let handle = RECORDER.get_or_init(|| recorder.handle());
-    // Two first calls at once: the other's recorder stays.
+    // This fails if a concurrent call has already installed its recorder, which then stays.
     let _ = metrics::set_global_recorder(recorder);
     metrics::describe_counter!("flash_sale_purchases_total", "Purchases by strategy and result");
-    metrics::describe_gauge!("flash_sale_waiting", "Buyers who wait for their turn in this process");
-    metrics::describe_gauge!("flash_sale_served", "Buyers whose turn it is in this process");
+    metrics::describe_gauge!("flash_sale_waiting", "Buyers waiting in this process");
+    metrics::describe_gauge!("flash_sale_served", "Buyers being served in this process");
     metrics::describe_counter!("http_requests_total", "Requests answered, by route and status");
     metrics::describe_histogram!("http_request_duration_seconds", "Time to answer, by route");
     Ok(handle.clone())
 }
 
-/// How a purchase ended.
+/// Counts a purchase by its result.
 pub(crate) fn purchase(strategy: Strategy, result: &'static str) {
     counter!("flash_sale_purchases_total", "strategy" => strategy.name(), "result" => result).increment(1);
 }
 
-/// A request was answered. Its route is the pattern, never the path that a client made up.
+/// Records a request. `route` is the matched pattern, so clients cannot create labels by inventing paths.
 pub(crate) fn request(method: &'static str, route: &str, status: u16, time: Duration) {
     let route = route.to_owned();
     histogram!("http_request_duration_seconds", "route" => route.clone()).record(time);

@@ -1,6 +1,6 @@
 //! Errors as JSON, in the form of RFC 9457.
 //!
-//! What a client is told says what to do, and nothing of the inside; the details go to the log.
+//! A response says what the client can do. Internal details go only to the log.
 
 use crate::sale::SaleError;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
@@ -25,113 +25,105 @@ pub(crate) enum Kind {
     MethodNotAllowed,
     Misdirected,
     NoRun,
-    NotCarried,
+    Unsupported,
     NotFound,
     NotReady,
-    RunGoingOn,
+    RunInProgress,
     RunsOff,
     SoldOut,
     Stopping,
     TimedOut,
     TooLarge,
     TooManyWaiters,
-    TurnLost,
-    TurnNotReached,
+    LockLost,
+    LockTimeout,
     WrongMediaType,
 }
 
 impl Kind {
-    /// Status, name and title. Each name stands for one thing for ever.
+    /// The status, name and title. Clients match on the name, so its meaning must not change.
     const fn facts(self) -> (StatusCode, &'static str, &'static str) {
         use StatusCode as Is;
         match self {
-            Self::BadRequest => (Is::BAD_REQUEST, "bad-request", "The request cannot be used"),
-            Self::Contended => (Is::SERVICE_UNAVAILABLE, "contended", "Others were faster every time"),
-            Self::CrossSite => (Is::FORBIDDEN, "cross-site", "Another site's page may not do that"),
+            Self::BadRequest => (Is::BAD_REQUEST, "bad-request", "Invalid request"),
+            Self::Contended => (Is::SERVICE_UNAVAILABLE, "contended", "Too many write conflicts"),
+            Self::CrossSite => (Is::FORBIDDEN, "cross-site", "Cross-site requests are forbidden"),
             Self::Database => (
                 Is::SERVICE_UNAVAILABLE,
                 "database-unavailable",
-                "The stock cannot be reached",
+                "The database is unavailable",
             ),
             Self::FencedOff => (
                 Is::SERVICE_UNAVAILABLE,
                 "fenced-off",
-                "The turn was over before the sale was written",
+                "The lock expired before the sale was written",
             ),
-            Self::Internal => (Is::INTERNAL_SERVER_ERROR, "internal", "The service is at fault"),
+            Self::Internal => (Is::INTERNAL_SERVER_ERROR, "internal", "Internal error"),
             Self::LockServer => (
                 Is::SERVICE_UNAVAILABLE,
                 "lock-server-unavailable",
-                "The locks cannot be reached",
+                "The lock server is unavailable",
             ),
-            Self::MethodNotAllowed => (
-                Is::METHOD_NOT_ALLOWED,
-                "method-not-allowed",
-                "There is no such method here",
-            ),
-            Self::Misdirected => (
-                Is::MISDIRECTED_REQUEST,
-                "misdirected",
-                "The service is not served under this host",
-            ),
-            Self::NoRun => (Is::NOT_FOUND, "no-run", "No run is going on here"),
-            Self::NotCarried => (
+            Self::MethodNotAllowed => (Is::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed"),
+            Self::Misdirected => (Is::MISDIRECTED_REQUEST, "misdirected", "Unknown host name"),
+            Self::NoRun => (Is::NOT_FOUND, "no-run", "No run is in progress here"),
+            Self::Unsupported => (
                 Is::UNPROCESSABLE_ENTITY,
-                "strategy-not-carried",
-                "The locks' servers cannot carry that strategy",
+                "strategy-unsupported",
+                "The deployment does not support that strategy",
             ),
-            Self::NotFound => (Is::NOT_FOUND, "not-found", "There is nothing here"),
+            Self::NotFound => (Is::NOT_FOUND, "not-found", "Not found"),
             Self::NotReady => (Is::SERVICE_UNAVAILABLE, "not-ready", "The service is not ready"),
-            Self::RunGoingOn => (Is::CONFLICT, "run-going-on", "A run is going on"),
+            Self::RunInProgress => (Is::CONFLICT, "run-in-progress", "A run is in progress"),
             Self::RunsOff => (Is::FORBIDDEN, "runs-off", "Runs are switched off"),
             Self::SoldOut => (Is::CONFLICT, "sold-out", "Sold out"),
-            Self::Stopping => (Is::SERVICE_UNAVAILABLE, "stopping", "The service stops"),
-            Self::TimedOut => (Is::SERVICE_UNAVAILABLE, "timed-out", "It took too long"),
+            Self::Stopping => (Is::SERVICE_UNAVAILABLE, "stopping", "The service is shutting down"),
+            Self::TimedOut => (Is::SERVICE_UNAVAILABLE, "timed-out", "The request timed out"),
             Self::TooLarge => (Is::PAYLOAD_TOO_LARGE, "too-large", "The body is too large"),
-            Self::TooManyWaiters => (Is::TOO_MANY_REQUESTS, "too-many-waiters", "Too many are waiting"),
-            Self::TurnLost => (
+            Self::TooManyWaiters => (Is::TOO_MANY_REQUESTS, "too-many-waiters", "Too many buyers are waiting"),
+            Self::LockLost => (
                 Is::SERVICE_UNAVAILABLE,
-                "turn-lost",
-                "The turn was lost while the sale was written",
+                "lock-lost",
+                "The lock was lost during the sale",
             ),
-            Self::TurnNotReached => (
+            Self::LockTimeout => (
                 Is::SERVICE_UNAVAILABLE,
-                "turn-not-reached",
-                "The turn did not come in time",
+                "lock-timeout",
+                "Timed out waiting for the lock",
             ),
             Self::WrongMediaType => (Is::UNSUPPORTED_MEDIA_TYPE, "wrong-media-type", "The body must be JSON"),
         }
     }
 
-    /// After how many seconds to try again, where that may help.
+    /// The `Retry-After` value in seconds, if a retry may help.
     const fn retry_after(self) -> Option<u16> {
         match self {
-            Self::Contended | Self::FencedOff | Self::TooManyWaiters | Self::TurnNotReached | Self::TurnLost => Some(1),
+            Self::Contended | Self::FencedOff | Self::TooManyWaiters | Self::LockTimeout | Self::LockLost => Some(1),
             Self::Database | Self::LockServer | Self::NotReady | Self::Stopping | Self::TimedOut => Some(5),
             _ => None,
         }
     }
 }
 
-/// A problem, as it is answered.
+/// An error response.
 #[derive(Debug)]
 pub(crate) struct Problem {
     kind: Kind,
     detail: String,
 }
 
-/// The body of an answer that is no success.
+/// The body of an error response.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Problem)]
 pub(crate) struct ProblemBody {
-    /// Names the kind of problem: `/problems/` and one word.
+    /// The kind of problem, as `/problems/<name>`.
     #[serde(rename = "type")]
     kind: String,
-    /// The kind in words.
+    /// A readable summary of the kind.
     title: &'static str,
-    /// The status code, again.
+    /// The HTTP status code.
     status: u16,
-    /// What is the matter this time, and what to do.
+    /// What went wrong with this request, and what to do.
     detail: String,
 }
 
@@ -143,13 +135,13 @@ impl Problem {
         }
     }
 
-    /// A fault of ours: the client is told no more than that.
+    /// Logs an internal error and returns a response without its details.
     pub(crate) fn internal(error: &dyn std::fmt::Display) -> Self {
         tracing::error!(%error, "a request could not be answered");
         Self::new(Kind::Internal, "the details are in the service's log")
     }
 
-    /// The sold-out answer, which is no fault of anybody.
+    /// The response when the stock is sold out.
     pub(crate) fn sold_out() -> Self {
         Self::new(
             Kind::SoldOut,
@@ -184,35 +176,35 @@ impl From<SaleError> for Problem {
             SaleError::Crowded => Self::new(Kind::TooManyWaiters, "the shop is full; come back in a moment"),
             SaleError::Lock(error) => error.into(),
             SaleError::Stock(error) => {
-                tracing::warn!(%error, "the database did not do its part");
+                tracing::warn!(%error, "database request failed");
                 Self::new(
                     Kind::Database,
-                    "whether a ticket was sold is not known if the sale was being written",
+                    "if the failure happened during the commit, the ticket may have been sold",
                 )
             }
             SaleError::Contended { attempts } => Self::new(
                 Kind::Contended,
-                format!("somebody else bought first {attempts} times; nothing was sold"),
+                format!("all {attempts} attempts conflicted with other buyers; nothing was sold"),
             ),
             SaleError::FencedOff => Self::new(
                 Kind::FencedOff,
                 "a later holder has written, so the database refused the sale; nothing was sold",
             ),
-            SaleError::TurnLost(reason) => {
-                tracing::warn!(%reason, "a turn was lost");
+            SaleError::LockLost(reason) => {
+                tracing::warn!(%reason, "lock lost during a sale");
                 Self::new(
-                    Kind::TurnLost,
-                    "the sale was cancelled; it is on record only if it was being committed",
+                    Kind::LockLost,
+                    "the sale was cancelled; it is recorded only if its commit had already started",
                 )
             }
-            SaleError::TurnTooLong(limit) => {
-                tracing::warn!(?limit, "a turn was given up: the database is slow, or hangs");
+            SaleError::MaxHoldExceeded(limit) => {
+                tracing::warn!(?limit, "sale timed out: the database is slow or hung");
                 Self::new(
-                    Kind::TurnLost,
-                    "it took too long, and was given up; the sale is on record only if it was being committed",
+                    Kind::LockLost,
+                    "the sale exceeded --max-hold; it is recorded only if its commit had already started",
                 )
             }
-            SaleError::Stopping => Self::new(Kind::Stopping, "ask another instance"),
+            SaleError::Stopping => Self::new(Kind::Stopping, "retry on another instance"),
         }
     }
 }
@@ -222,14 +214,13 @@ impl From<lockkeeper::Error> for Problem {
         use lockkeeper::Error as Lock;
         match error {
             Lock::Closed => SaleError::Stopping.into(),
-            Lock::Lost(reason) => SaleError::TurnLost(reason).into(),
-            Lock::Unsupported { .. } => Self::new(Kind::NotCarried, error.to_string()),
-            error if error.is_contention() => Self::new(
-                Kind::TurnNotReached,
-                "others were served all the time; nothing was sold",
-            ),
+            Lock::Lost(reason) => SaleError::LockLost(reason).into(),
+            Lock::Unsupported { .. } => Self::new(Kind::Unsupported, error.to_string()),
+            error if error.is_contention() => {
+                Self::new(Kind::LockTimeout, "other buyers held the lock; nothing was sold")
+            }
             error if error.is_retryable() => {
-                tracing::warn!(%error, "the locks did not do their part");
+                tracing::warn!(%error, "lock request failed");
                 Self::new(Kind::LockServer, "nothing was sold")
             }
             error => Self::internal(&error),

@@ -1,4 +1,4 @@
-//! Start and orderly stop.
+//! Startup and graceful shutdown.
 
 use crate::app::{self, State};
 use crate::arguments::ServeArguments;
@@ -19,43 +19,43 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// What begins the line that tells where the service listens.
+/// The prefix of the output line that gives the service's address.
 pub const LISTENS: &str = "flash-sale listens on ";
-/// Holds the lock server's password, out of sight of `ps`.
+/// The environment variable for the lock server's password. Unlike an argument, it is not shown by `ps`.
 const PASSWORD: &str = "LOCKKEEPER_PASSWORD";
-/// For the answers to those who are told that the service stops.
-const LAST_WORDS: Duration = Duration::from_secs(1);
-/// How long a connection may be idle: clients keep some for their next requests.
+/// The time limit for each step after the grace period: sending the last responses and closing the database.
+const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a keep-alive connection may be idle.
 const IDLE_LIMIT: Duration = Duration::from_secs(30);
-/// How often old samples of histograms are folded away.
+/// How often the metrics recorder drains its histogram samples.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 
 /// Why the service did not start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A port is not to be had.
+    /// A port is unavailable.
     #[error("cannot listen on {address}: {error}; choose another with {option}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What would change it.
+        /// The option that sets the address.
         option: &'static str,
-        /// The system's answer.
+        /// The operating system's error.
         error: std::io::Error,
     },
-    /// The engine of the locks.
-    #[error("the locks: {0}")]
+    /// The lock server is unavailable, or the lock settings are invalid.
+    #[error("cannot set up the locks: {0}")]
     Locks(#[from] lockkeeper::Error),
-    /// The metrics.
-    #[error("the metrics: {0}")]
+    /// The metrics recorder could not be built.
+    #[error("cannot set up the metrics: {0}")]
     Metrics(#[from] metrics_exporter_prometheus::BuildError),
-    /// The database.
+    /// The database is unavailable.
     #[error(transparent)]
     Stock(#[from] StockError),
 }
 
-/// A service that runs.
+/// A running service.
 pub struct Service {
     address: SocketAddr,
     metrics_address: SocketAddr,
@@ -65,13 +65,13 @@ pub struct Service {
 }
 
 impl Service {
-    /// Starts the service. When this returns, it answers.
+    /// Starts the service and returns once it accepts requests.
     ///
     /// # Errors
-    /// If a port, the database or the locks are not to be had.
+    /// If a port, the database or the lock server is unavailable.
     pub async fn start(arguments: ServeArguments) -> Result<Self, StartError> {
         check_lease(arguments.lease).await?;
-        // First the recorder, then the keeper: a keeper looks its metrics up when it is made.
+        // Install the recorder first, because a keeper registers its metrics when it is created.
         let recorder = meters::recorder()?;
         let listener = listen(arguments.listen, "--listen").await?;
         let metrics_listener = listen(arguments.metrics_listen, "--metrics-listen").await?;
@@ -83,7 +83,7 @@ impl Service {
         let rules = Rules {
             wait: arguments.wait,
             lease: arguments.lease,
-            turn: arguments.turn,
+            max_hold: arguments.max_hold,
             think: arguments.think,
             max_waiters: arguments.max_waiters,
         };
@@ -121,7 +121,7 @@ impl Service {
         let serving = lockkeeper_http::serve(listener, router, limits, stop.clone());
         let serving = tokio::spawn(async move {
             let (connections, _) = tokio::join!(serving, metrics);
-            wind_up(connections, &shop, &runs, arguments.grace).await
+            shut_down(connections, &shop, &runs, arguments.grace).await
         });
         Ok(Self {
             address,
@@ -144,7 +144,7 @@ impl Service {
         self.metrics_address
     }
 
-    /// The service's own keeper, to look at its locks.
+    /// The service's keeper, for inspecting its locks.
     #[must_use]
     pub fn keeper(&self) -> &Keeper {
         &self.shop.keeper
@@ -156,45 +156,45 @@ impl Service {
         &self.shop.stock
     }
 
-    /// Buyers who wait or are served now.
+    /// The number of buyers waiting or being served.
     #[must_use]
     pub fn buyers(&self) -> usize {
         self.shop.room.people()
     }
 
-    /// Stops: accepts nobody any more, gives what is under way its grace, and frees what is held.
+    /// Stops accepting connections, gives running requests the grace period, and releases all locks.
     pub async fn stop(self) -> CloseReport {
         self.stop.cancel();
         match self.serving.await {
             Ok(report) => report,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            // The runtime goes down.
+            // The runtime is shutting down.
             Err(_) => CloseReport::default(),
         }
     }
 }
 
-/// Ends what is under way. Whoever still waits for a turn when the grace is over is told to go elsewhere; whoever has one ends it;
-/// whatever is held after that is freed.
-async fn wind_up(connections: GracefulShutdown, shop: &Shop, runs: &Runs, grace: Duration) -> CloseReport {
+/// Lets running requests finish within `grace`, then closes the keeper. That releases the remaining locks, and buyers
+/// who are still waiting get status 503.
+async fn shut_down(connections: GracefulShutdown, shop: &Shop, runs: &Runs, grace: Duration) -> CloseReport {
     let mut answered = pin!(connections.shutdown());
     let mut all_are_answered = false;
     let in_time = tokio::time::timeout(grace, async {
         runs.ended().await;
         answered.as_mut().await;
         all_are_answered = true;
-        shop.turns_ended().await;
+        shop.sales_finished().await;
     });
     let in_time = in_time.await.is_ok();
     let report = shop.keeper.close().await;
     if !in_time {
-        tracing::warn!("some requests were still under way when their grace was over");
+        tracing::warn!("requests were still running at the end of the grace period");
     }
     if !all_are_answered {
-        let _ = tokio::time::timeout(LAST_WORDS, answered).await;
+        let _ = tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, answered).await;
     }
-    // A database that hangs would not let go of its connections.
-    let _ = tokio::time::timeout(LAST_WORDS, shop.stock.close()).await;
+    // Closing would never finish if the database hangs.
+    let _ = tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, shop.stock.close()).await;
     report
 }
 
@@ -215,7 +215,7 @@ fn local_address(listener: &TcpListener, wanted: SocketAddr) -> SocketAddr {
     listener.local_addr().unwrap_or(wanted)
 }
 
-/// Refuses a lease that no lock takes now, and not to each buyer.
+/// Validates the lease at startup, so that an invalid one does not fail every purchase.
 async fn check_lease(lease: Duration) -> Result<(), lockkeeper::Error> {
     let mutex = Keeper::embedded().mutex("lease").lease(Lease::renewed(lease));
     mutex.try_lock().await.map(drop)
@@ -232,11 +232,11 @@ async fn connect(redis: Option<&str>) -> Result<Keeper, lockkeeper::Error> {
     builder.connect(url).await
 }
 
-/// Serves until the process is told to stop.
+/// Serves until the process receives a shutdown signal.
 pub async fn run(arguments: ServeArguments) -> ExitCode {
     let with_input = arguments.stop_with_input;
     let runs = arguments.allows_runs();
-    let told = told_to_stop(with_input);
+    let first_signal = shutdown_signal(with_input);
     let service = match Service::start(arguments).await {
         Ok(service) => service,
         Err(error) => {
@@ -250,30 +250,30 @@ pub async fn run(arguments: ServeArguments) -> ExitCode {
     if runs {
         println!("Open the first address and start a run; Ctrl-C stops the service.");
     }
-    told.await;
+    first_signal.await;
     eprintln!("flash-sale: stopping");
-    let told_again = told_to_stop(false);
+    let second_signal = shutdown_signal(false);
     let report = tokio::select! {
         report = service.stop() => report,
-        () = told_again => {
-            eprintln!("flash-sale: stopped at once; what was held is free when its lease is over");
+        () = second_signal => {
+            eprintln!("flash-sale: stopped immediately; held locks will expire with their leases");
             return ExitCode::FAILURE;
         }
     };
     for name in &report.unconfirmed {
-        eprintln!("flash-sale: {name} was not confirmed to be free; its lease ends it");
+        eprintln!("flash-sale: the release of {name} was not confirmed; it will expire with its lease");
     }
     ExitCode::SUCCESS
 }
 
-/// Ends when the process gets SIGINT or SIGTERM, or when its input ends if that is wanted.
-fn told_to_stop(with_input: bool) -> impl Future<Output = ()> {
+/// Completes on SIGINT or SIGTERM. With `with_input`, it also completes when standard input closes.
+fn shutdown_signal(with_input: bool) -> impl Future<Output = ()> {
     use tokio::signal::unix::{SignalKind, signal};
-    // Registered before anything is served.
+    // Register the handlers now, before the service starts, and not at the first poll.
     let interrupt = signal(SignalKind::interrupt());
     let terminate = signal(SignalKind::terminate());
     async move {
-        let heard = async |registered: std::io::Result<tokio::signal::unix::Signal>| match registered {
+        let received = async |registered: std::io::Result<tokio::signal::unix::Signal>| match registered {
             Ok(mut signal) => {
                 signal.recv().await;
             }
@@ -288,8 +288,8 @@ fn told_to_stop(with_input: bool) -> impl Future<Output = ()> {
             while matches!(input.read(&mut rest).await, Ok(1..)) {}
         };
         tokio::select! {
-            () = heard(interrupt) => {}
-            () = heard(terminate) => {}
+            () = received(interrupt) => {}
+            () = received(terminate) => {}
             () = input_ended => {}
         }
     }

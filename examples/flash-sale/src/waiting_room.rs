@@ -1,7 +1,7 @@
-//! Who is served and who waits in this process, and the limit on how many.
+//! Tracks and limits the buyers in this process.
 //!
-//! The server of the locks knows of processes, not of buyers: a thousand buyers who wait for a mutex here are one waiter there, or
-//! none at all.
+//! The lock server cannot list them. A thousand buyers that wait for a mutex in one process are at most one queue entry
+//! there.
 
 use crate::sale::Strategy;
 use metrics::Gauge;
@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use utoipa::ToSchema;
 
-/// As many buyers are named on the page; the others are counted.
-const NAMED: usize = 12;
+/// The page lists this many buyers by name and only counts the rest.
+const MAX_NAMES_SHOWN: usize = 12;
 
-/// Everybody who is in the shop. Cheap to clone.
+/// All buyers that are waiting or being served. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct WaitingRoom(Arc<Room>);
 
@@ -43,33 +43,33 @@ struct Person {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Full;
 
-/// A buyer's place, given up when it is dropped.
+/// A buyer's place in the room. Dropping it removes the buyer.
 pub(crate) struct Place {
     room: Arc<Room>,
     number: u64,
 }
 
-/// Who is in the shop under one strategy.
+/// The buyers that use one strategy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct Present {
-    /// Buyers whose turn it is.
+    /// The number of buyers being served.
     pub(crate) serving: usize,
-    /// The first of them.
+    /// The first buyers being served.
     pub(crate) served: Vec<Served>,
-    /// Buyers who wait.
+    /// The number of waiting buyers.
     pub(crate) waiting: usize,
-    /// The first of them, in the order in which they came.
+    /// The first waiting buyers, in arrival order.
     pub(crate) next: Vec<String>,
 }
 
-/// A buyer whose turn it is.
+/// A buyer being served.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct Served {
-    /// Who.
+    /// The buyer's name.
     pub(crate) buyer: String,
-    /// The fencing token of the turn; 0 without one.
+    /// The buyer's fencing token, or 0 if there is none.
     pub(crate) token: u64,
-    /// For how long, in microseconds.
+    /// How long the buyer has been served, in microseconds.
     pub(crate) for_us: u64,
 }
 
@@ -83,7 +83,7 @@ impl WaitingRoom {
         }))
     }
 
-    /// Comes in to wait.
+    /// Admits a buyer as waiting, unless the room is full.
     pub(crate) fn enter(&self, strategy: Option<Strategy>, buyer: &str) -> Result<Place, Full> {
         let mut people = self.0.people();
         if people.waiting.len() + people.served.len() >= self.0.limit {
@@ -105,13 +105,13 @@ impl WaitingRoom {
         })
     }
 
-    /// How many are here.
+    /// The number of buyers in the room.
     pub(crate) fn people(&self) -> usize {
         let people = self.0.people();
         people.waiting.len() + people.served.len()
     }
 
-    /// Who is here.
+    /// Lists the buyers that use `strategy`.
     pub(crate) fn present(&self, strategy: Strategy) -> Present {
         let people = self.0.people();
         let mut present = Present::default();
@@ -121,7 +121,7 @@ impl WaitingRoom {
             .filter(|person| person.strategy == Some(strategy))
         {
             present.serving += 1;
-            if present.served.len() < NAMED {
+            if present.served.len() < MAX_NAMES_SHOWN {
                 present.served.push(Served {
                     buyer: person.buyer.to_string(),
                     token: person.token,
@@ -135,7 +135,7 @@ impl WaitingRoom {
             .filter(|person| person.strategy == Some(strategy))
         {
             present.waiting += 1;
-            if present.next.len() < NAMED {
+            if present.next.len() < MAX_NAMES_SHOWN {
                 present.next.push(person.buyer.to_string());
             }
         }
@@ -156,7 +156,7 @@ impl Room {
 }
 
 impl Place {
-    /// The buyer's turn has come.
+    /// Marks the buyer as being served.
     pub(crate) fn served(&self, token: u64) {
         let mut people = self.room.people();
         if let Some(mut person) = people.waiting.remove(&self.number) {

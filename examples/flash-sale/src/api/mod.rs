@@ -9,14 +9,14 @@ pub(crate) mod ticket;
 
 use axum::http::HeaderMap;
 
-/// The longest name of a buyer that is taken over.
-const LONGEST_NAME: usize = 64;
+/// The longest accepted buyer name, in bytes.
+const MAX_NAME_LEN: usize = 64;
 
-/// Who asks: the request's `X-Request-Id`, as far as it is fit to be stored and shown, or a name of ours.
+/// The buyer's name: the `X-Request-Id` header if it is valid, otherwise a random id.
 fn buyer(headers: &HeaderMap) -> String {
     let given = headers.get("x-request-id").and_then(|value| value.to_str().ok());
     match given {
-        Some(name) if !name.is_empty() && name.len() <= LONGEST_NAME => name.to_owned(),
+        Some(name) if !name.is_empty() && name.len() <= MAX_NAME_LEN => name.to_owned(),
         _ => format!("{:08x}", fastrand::u32(..)),
     }
 }

@@ -1,4 +1,4 @@
-//! The page and its files, all from inside the program.
+//! Serves the page and its assets, which are compiled into the program.
 
 use crate::problem::{Kind, Problem};
 use axum::extract::Path;
@@ -29,19 +29,19 @@ const FILES: [(&str, &str, &str); 5] = [
     ),
 ];
 
-/// The page.
+/// Serves the page.
 pub(crate) async fn page() -> Response {
     file("page.html")
 }
 
-/// One of its files.
+/// Serves a script, style sheet or icon.
 pub(crate) async fn asset(Path(name): Path<String>) -> Response {
     file(&name)
 }
 
 fn file(name: &str) -> Response {
     match FILES.iter().find(|(known, ..)| *known == name) {
-        // Asked for again each time: a new version of the program must not meet an old script.
+        // `no-cache` keeps browsers from using an old script with a new version of the program.
         Some((_, kind, text)) => (
             [(header::CONTENT_TYPE, *kind), (header::CACHE_CONTROL, "no-cache")],
             *text,

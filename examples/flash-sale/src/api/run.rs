@@ -1,3 +1,5 @@
+//! Handlers that start, watch and stop load runs.
+
 use crate::app::State;
 use crate::problem::{Kind, PROBLEM_JSON, Problem, ProblemBody};
 use crate::run::{RunOrder, RunView};
@@ -11,7 +13,7 @@ use futures_util::stream;
 use std::convert::Infallible;
 use std::time::Duration;
 
-const STILL_HERE: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const VIEW: &str = "/api/v1/runs/current";
 
 /// Starts a run: each strategy sells the stock to requests that this instance sends to itself.
@@ -21,14 +23,14 @@ const VIEW: &str = "/api/v1/runs/current";
     tag = "runs",
     request_body = RunOrder,
     responses(
-        (status = 202, description = "It was started", body = RunView, headers(("Location" = String, description = "Where to look"))),
-        (status = 400, description = "The order cannot be used", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 202, description = "The run has started", body = RunView, headers(("Location" = String, description = "The URL of the run"))),
+        (status = 400, description = "Invalid parameters", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 403, description = "Runs are switched off", body = ProblemBody, content_type = PROBLEM_JSON),
-        (status = 409, description = "A run is going on, here or on another instance", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 409, description = "A run is in progress, here or on another instance", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 413, description = "The body is too large", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 415, description = "The body is not JSON", body = ProblemBody, content_type = PROBLEM_JSON),
-        (status = 422, description = "The servers of the locks cannot carry a strategy of the order", body = ProblemBody, content_type = PROBLEM_JSON),
-        (status = 503, description = "The locks cannot be reached", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 422, description = "The deployment does not support one of the strategies", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 503, description = "The lock server is unavailable", body = ProblemBody, content_type = PROBLEM_JSON),
     )
 )]
 pub(crate) async fn start(
@@ -40,7 +42,7 @@ pub(crate) async fn start(
     Ok((StatusCode::ACCEPTED, [(header::LOCATION, VIEW)], Json(view)))
 }
 
-/// Shows the run that is going on, or the last one.
+/// Returns the current run, or the last one.
 #[utoipa::path(
     get,
     path = "/api/v1/runs/current",
@@ -51,42 +53,42 @@ pub(crate) async fn show(From(state): From<State>) -> Json<RunView> {
     Json(state.runs.watch().borrow().clone())
 }
 
-/// Stops the run that is going on.
+/// Stops the current run.
 #[utoipa::path(
     delete,
     path = "/api/v1/runs/current",
     tag = "runs",
     responses(
-        (status = 202, description = "It stops"),
-        (status = 404, description = "No run is going on in this instance", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 202, description = "The run is stopping"),
+        (status = 404, description = "No run is in progress in this instance", body = ProblemBody, content_type = PROBLEM_JSON),
     )
 )]
 pub(crate) async fn stop(From(state): From<State>) -> Result<StatusCode, Problem> {
     if state.runs.stop() {
         Ok(StatusCode::ACCEPTED)
     } else {
-        Err(Problem::new(Kind::NoRun, "it may be going on in another instance"))
+        Err(Problem::new(Kind::NoRun, "it may be running in another instance"))
     }
 }
 
-/// Shows the run as it goes, as server-sent events: each is named `run`, and its data is what `GET /api/v1/runs/current` shows.
+/// Streams progress as server-sent events named `run`, with the same data as `GET /api/v1/runs/current`.
 #[utoipa::path(
     get,
     path = "/api/v1/runs/events",
     tag = "runs",
     responses(
-        (status = 200, description = "Events without end", body = String, content_type = "text/event-stream"),
-        (status = 429, description = "Too many are watching: see Retry-After", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 200, description = "An endless event stream", body = String, content_type = "text/event-stream"),
+        (status = 429, description = "Too many event streams are open: see Retry-After", body = ProblemBody, content_type = PROBLEM_JSON),
     )
 )]
 pub(crate) async fn events(From(state): From<State>) -> Result<impl IntoResponse, Problem> {
     let watcher = state.watchers.try_acquire_owned();
-    let watcher = watcher.map_err(|_full| Problem::new(Kind::TooManyWaiters, "too many watch the runs"))?;
+    let watcher = watcher.map_err(|_full| Problem::new(Kind::TooManyWaiters, "too many event streams are open"))?;
     let mut views = state.runs.watch();
     views.mark_changed();
     let stop = state.stop;
     let events = stream::unfold((views, stop, watcher), |(mut views, stop, watcher)| async move {
-        // Ends with the service, so that an open page does not keep it from stopping.
+        // End the stream on shutdown, so that an open page does not delay it.
         stop.run_until_cancelled(views.changed()).await?.ok()?;
         let event = Event::default()
             .event("run")
@@ -94,5 +96,5 @@ pub(crate) async fn events(From(state): From<State>) -> Result<impl IntoResponse
             .ok()?;
         Some((Ok::<_, Infallible>(event), (views, stop, watcher)))
     });
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(STILL_HERE)))
+    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))
 }

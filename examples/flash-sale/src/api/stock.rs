@@ -1,3 +1,5 @@
+//! Handlers that read and reset the stock.
+
 use crate::app::State;
 use crate::problem::{Kind, PROBLEM_JSON, Problem, ProblemBody};
 use crate::sale::{SaleError, TICKET};
@@ -8,25 +10,25 @@ use axum::extract::rejection::JsonRejection;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-const MOST: u64 = 10_000_000;
+const MAX_STOCK: u64 = 10_000_000;
 
-/// How many tickets there shall be.
+/// The new stock.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct PutUp {
+pub(crate) struct NewStock {
     /// Tickets for sale.
     #[schema(maximum = 10_000_000)]
     left: u64,
 }
 
-/// Tells the stock, and what was sold of it, as counted in the database.
+/// Returns the stock and its sales, as counted in the database.
 #[utoipa::path(
     get,
     path = "/api/v1/stock",
     tag = "stock",
     responses(
         (status = 200, description = "The stock", body = Books),
-        (status = 503, description = "The stock cannot be reached", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 503, description = "The database is unavailable", body = ProblemBody, content_type = PROBLEM_JSON),
     )
 )]
 pub(crate) async fn show(From(state): From<State>) -> Result<Json<Books>, Problem> {
@@ -34,35 +36,38 @@ pub(crate) async fn show(From(state): From<State>) -> Result<Json<Books>, Proble
     Ok(Json(books))
 }
 
-/// Puts tickets up for sale, and forgets what was sold before.
+/// Resets the stock and deletes earlier sales.
 #[utoipa::path(
     put,
     path = "/api/v1/stock",
     tag = "stock",
-    request_body = PutUp,
+    request_body = NewStock,
     responses(
-        (status = 200, description = "They are for sale", body = Books),
-        (status = 400, description = "The body cannot be used", body = ProblemBody, content_type = PROBLEM_JSON),
-        (status = 409, description = "A run of this instance is going on", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 200, description = "The new stock", body = Books),
+        (status = 400, description = "Invalid body", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 409, description = "A run of this instance is in progress", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 413, description = "The body is too large", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 415, description = "The body is not JSON", body = ProblemBody, content_type = PROBLEM_JSON),
-        (status = 503, description = "The stock or the locks cannot be reached", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 503, description = "The database or the lock server is unavailable", body = ProblemBody, content_type = PROBLEM_JSON),
     )
 )]
 pub(crate) async fn put(
     From(state): From<State>,
-    body: Result<Json<PutUp>, JsonRejection>,
+    body: Result<Json<NewStock>, JsonRejection>,
 ) -> Result<Json<Books>, Problem> {
-    let Json(PutUp { left }) = body?;
-    if left > MOST {
-        return Err(Problem::new(Kind::BadRequest, format!("left must be at most {MOST}")));
+    let Json(NewStock { left }) = body?;
+    if left > MAX_STOCK {
+        return Err(Problem::new(
+            Kind::BadRequest,
+            format!("left must be at most {MAX_STOCK}"),
+        ));
     }
     if state.runs.is_running() {
         return Err(Problem::new(
-            Kind::RunGoingOn,
-            "it counts what it sells; wait for its end, or stop it",
+            Kind::RunInProgress,
+            "resetting the stock would distort its results; wait for the run to finish, or stop it",
         ));
     }
-    state.shop.put_up(left).await?;
+    state.shop.restock(left).await?;
     show(From(state)).await
 }

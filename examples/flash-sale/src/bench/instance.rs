@@ -1,4 +1,4 @@
-//! This program again, as an instance that sells.
+//! Runs the service as a child process of the benchmark.
 
 use crate::arguments::StoreArguments;
 use crate::service::LISTENS;
@@ -11,7 +11,8 @@ use tokio::process::{Child, ChildStdin, Command};
 const START_LIMIT: Duration = Duration::from_secs(30);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
-/// An instance that runs. Dropping it kills it; its input ends with this process, however that ends, and it stops then.
+/// A running instance. Dropping it kills the process. It also stops when its standard input closes, so it cannot
+/// outlive the benchmark.
 #[derive(Debug)]
 pub(super) struct Instance {
     child: Child,
@@ -19,18 +20,18 @@ pub(super) struct Instance {
     address: SocketAddr,
 }
 
-/// Why there is no instance.
+/// Why an instance failed to start.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InstanceError {
     #[error("an instance could not be started: {0}")]
     Process(#[from] std::io::Error),
-    #[error("an instance did not begin to serve; what it said is above")]
+    #[error("an instance failed to start; see its output above")]
     Silent,
 }
 
 impl Instance {
-    /// Starts one on free ports and waits until it serves. The addresses go by the environment, where `ps` does not show their
-    /// passwords.
+    /// Starts an instance on free ports and waits until it listens. The URLs are passed in the environment, so that
+    /// `ps` does not show their passwords.
     pub(super) async fn start(stores: &StoreArguments, concurrency: u32) -> Result<Self, InstanceError> {
         let mut command = Command::new(std::env::current_exe()?);
         command
@@ -45,7 +46,7 @@ impl Instance {
             .args(["--wait", "60s", "--time-limit", "70s", "--runs", "false"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            // Ctrl-C is for the benchmark alone, which then ends them in order.
+            // Ctrl-C must reach only the benchmark, which then stops the instances gracefully.
             .process_group(0)
             .kill_on_drop(true);
         for (variable, url) in [
@@ -71,7 +72,7 @@ impl Instance {
             None
         };
         let address = tokio::time::timeout(START_LIMIT, address).await.ok().flatten();
-        // What else it prints is a few lines, which fit in the pipe.
+        // The remaining output is only a few lines.
         let address = address.ok_or(InstanceError::Silent)?;
         tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
         Ok(Self { child, input, address })
@@ -81,7 +82,7 @@ impl Instance {
         self.address
     }
 
-    /// Ends it in its own way.
+    /// Stops the instance gracefully.
     pub(super) async fn stop(mut self) {
         drop(self.input);
         let _ = tokio::time::timeout(STOP_LIMIT, self.child.wait()).await;

@@ -1,4 +1,4 @@
-//! `flash-sale bench`: starts instances of this program on this machine, sends them requests from here, and prints what was sold.
+//! `flash-sale bench` starts local instances, sends them requests, and prints what they sold.
 
 mod instance;
 mod table;
@@ -16,11 +16,11 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
-/// Why a benchmark came to no end.
+/// Why a benchmark did not finish.
 #[derive(Debug, thiserror::Error)]
 enum BenchError {
     #[error(transparent)]
-    Client(#[from] crate::load::NoAnswer),
+    Client(#[from] crate::load::NoResponse),
     #[error("an instance answered {status} to {request}: {body}")]
     Answer {
         status: u16,
@@ -31,20 +31,20 @@ enum BenchError {
     Instance(#[from] InstanceError),
     #[error("interrupted")]
     Interrupted,
-    #[error("no temporary folder: {0}")]
+    #[error("cannot create a temporary folder: {0}")]
     Folder(#[from] std::io::Error),
     #[error("--instances {0} needs --redis: the embedded engine lives inside one process")]
     NeedsRedis(u16),
     #[error("{0}")]
-    NotCarried(String),
+    Unsupported(String),
     #[error(transparent)]
     Stock(#[from] StockError),
 }
 
-/// Runs the benchmark. Fails if a strategy that promises to keep buyers apart has sold a ticket twice or forgotten a sale.
+/// Runs the benchmark. Fails if a protected strategy oversold or lost an update.
 ///
-/// What was measured is printed, however it ends. Told to end, it lets the instances free their locks, so that the next benchmark does not
-/// wait for a lease; told once more, it does not.
+/// Completed results are always printed. After Ctrl-C the instances release their locks, so that the next benchmark
+/// need not wait for a lease to expire. A second Ctrl-C skips that.
 pub async fn run(arguments: BenchArguments) -> ExitCode {
     let stop = CancellationToken::new();
     let mut sales = Vec::new();
@@ -62,7 +62,7 @@ pub async fn run(arguments: BenchArguments) -> ExitCode {
         exit = ExitCode::FAILURE;
     }
     for sale in sales.iter().filter(|sale| sale.broke_a_promise()) {
-        eprintln!("flash-sale: {} did not keep the buyers apart", sale.strategy.name());
+        eprintln!("flash-sale: {} oversold or lost an update", sale.strategy.name());
         exit = ExitCode::FAILURE;
     }
     if let Err(error) = ended {
@@ -87,17 +87,17 @@ async fn measure(
     let (stores, _folder) = shared_stores(&arguments.stores)?;
     let mut instances = Vec::new();
     for _ in 0..arguments.instances {
-        // One after the other: the first makes the tables.
+        // Start them one by one, because the first creates the tables.
         instances.push(Instance::start(&stores, arguments.concurrency).await?);
     }
     let targets: Vec<SocketAddr> = instances.iter().map(Instance::address).collect();
     let ended = sell_all(arguments, &strategies, &targets, sales, stop).await;
-    // All at once: each may take its time.
+    // Stop them in parallel, because each may be slow.
     futures_util::future::join_all(instances.into_iter().map(Instance::stop)).await;
     ended
 }
 
-/// One sale after the other. One that was interrupted is not told of: its figures would be wrong.
+/// Runs the sales in sequence. An interrupted sale is left out, because its results would be wrong.
 async fn sell_all(
     arguments: &BenchArguments,
     strategies: &[Strategy],
@@ -146,20 +146,20 @@ fn shared_stores(stores: &StoreArguments) -> Result<(StoreArguments, Option<Temp
     Ok((stores, Some(folder)))
 }
 
-/// What was asked for, or all that the deployment carries.
+/// The requested strategies, or by default all that the deployment supports.
 fn chosen(wanted: &[Strategy], deployment: Deployment) -> Result<Vec<Strategy>, BenchError> {
-    if let Some(objection) = deployment.objection(wanted) {
-        return Err(BenchError::NotCarried(objection));
+    if let Some(unsupported_reason) = deployment.unsupported_reason(wanted) {
+        return Err(BenchError::Unsupported(unsupported_reason));
     }
     let all = Strategy::ALL.into_iter();
     let chosen = all.filter(|strategy| match wanted {
-        [] => deployment.carries(*strategy),
+        [] => deployment.supports(*strategy),
         wanted => wanted.contains(strategy),
     });
     Ok(chosen.collect())
 }
 
-/// One sale: puts the stock up, sends everything, and counts in the database what came of it.
+/// Runs one sale: resets the stock, sends the requests, and reads the totals from the database.
 async fn sell(load: Load, stock: u64, stop: &CancellationToken) -> Result<Figures, BenchError> {
     let client = Client::new();
     let instances = load.targets.clone();
@@ -172,7 +172,7 @@ async fn sell(load: Load, stock: u64, stop: &CancellationToken) -> Result<Figure
     Ok(tally.figures(strategy, requests, books))
 }
 
-/// Asks the first instance that answers: they share one stock, and one that died shall not end the benchmark.
+/// Sends a stock request to each instance until one replies. They share the stock, so a dead instance does not matter.
 async fn ask(
     client: &Client,
     instances: &[SocketAddr],

@@ -1,9 +1,9 @@
-//! The figures as people read them.
+//! Formats the results for the terminal.
 
 use crate::load::Figures;
 use comfy_table::{Attribute, Cell, CellAlignment, Color, Table, presets};
 
-/// The table that `flash-sale bench` prints; the page shows the same columns. It fits on a hundred columns of a terminal.
+/// The table that `flash-sale bench` prints. It has the same columns as the page, and is at most 100 characters wide.
 pub(super) fn table(sales: &[Figures]) -> Table {
     const HEADINGS: [&str; 13] = [
         "strategy",
@@ -53,7 +53,7 @@ pub(super) fn table(sales: &[Figures]) -> Table {
     table
 }
 
-/// Two or three digits, and the unit that they need.
+/// Formats a duration with two or three digits and a suitable unit.
 fn time(microseconds: u64) -> String {
     match microseconds {
         0..1_000 => format!("{microseconds} µs"),
@@ -97,13 +97,13 @@ mod tests {
 
     #[test]
     fn times_are_short() {
-        for (microseconds, told) in [
+        for (microseconds, expected) in [
             (999, "999 µs"),
             (1_250, "1.2 ms"),
             (99_999, "99 ms"),
             (7_196_600, "7.1 s"),
         ] {
-            assert_eq!(time(microseconds), told);
+            assert_eq!(time(microseconds), expected);
         }
     }
 }

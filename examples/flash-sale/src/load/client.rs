@@ -1,4 +1,4 @@
-//! A small HTTP client: many requests at once, over connections that are kept.
+//! A small HTTP client with a connection pool.
 
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
@@ -10,17 +10,17 @@ use std::error::Error;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-const ANSWER_LIMIT: Duration = Duration::from_secs(60);
-const LONGEST_ANSWER: usize = 1024 * 1024;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 
 /// The client. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Client(Connections<HttpConnector, Full<Bytes>>);
 
-/// Why there is no answer.
+/// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
-#[error("no answer: {0}")]
-pub struct NoAnswer(String);
+#[error("no response: {0}")]
+pub struct NoResponse(String);
 
 impl Client {
     /// A client without connections yet.
@@ -30,15 +30,15 @@ impl Client {
         connector.set_nodelay(true);
         let mut builder = Connections::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new());
-        // The service ends connections that are idle for half a minute; ours must be gone before.
+        // Close idle connections before the service does, which is after 30 seconds.
         builder.pool_idle_timeout(Duration::from_secs(10));
         Self(builder.build(connector))
     }
 
-    /// Sends a request, with a JSON body if there is one, and reads the whole answer.
+    /// Sends a request with an optional JSON body, and reads the whole response.
     ///
     /// # Errors
-    /// If there is none within a minute, or it is longer than a MiB.
+    /// If no response arrives within a minute, or it is larger than 1 MiB.
     pub async fn send(
         &self,
         method: &str,
@@ -46,7 +46,7 @@ impl Client {
         path: &str,
         buyer: Option<&str>,
         body: Option<&serde_json::Value>,
-    ) -> Result<Response<Bytes>, NoAnswer> {
+    ) -> Result<Response<Bytes>, NoResponse> {
         let mut request = Request::builder().method(method).uri(format!("http://{address}{path}"));
         if let Some(buyer) = buyer {
             request = request.header("x-request-id", buyer);
@@ -60,26 +60,26 @@ impl Client {
         };
         let request = request
             .body(Full::new(body))
-            .map_err(|error| NoAnswer(error.to_string()))?;
+            .map_err(|error| NoResponse(error.to_string()))?;
         let answer = async {
             let response = self
                 .0
                 .request(request)
                 .await
-                .map_err(|error| NoAnswer(with_source(&error)))?;
+                .map_err(|error| NoResponse(with_source(&error)))?;
             let (parts, body) = response.into_parts();
-            let body = Limited::new(body, LONGEST_ANSWER).collect().await;
-            let body = body.map_err(|error| NoAnswer(error.to_string()))?;
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+            let body = body.map_err(|error| NoResponse(error.to_string()))?;
             Ok(Response::from_parts(parts, body.to_bytes()))
         };
-        match tokio::time::timeout(ANSWER_LIMIT, answer).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, answer).await {
             Ok(answer) => answer,
-            Err(_) => Err(NoAnswer(format!("nothing came within {ANSWER_LIMIT:?}"))),
+            Err(_) => Err(NoResponse(format!("timed out after {RESPONSE_TIMEOUT:?}"))),
         }
     }
 }
 
-/// The error says at which step it failed, and its source why.
+/// Formats an error with its sources, because the outer error names only the step that failed.
 fn with_source(error: &dyn Error) -> String {
     match error.source() {
         Some(source) => format!("{error}: {}", with_source(source)),

@@ -1,53 +1,53 @@
-//! What came of a sale, in numbers.
+//! The results of a sale.
 
 use crate::sale::Strategy;
 use crate::stock::Books;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// One sale under one strategy. The same on the page, in its JSON and in the table of `flash-sale bench`.
+/// The results of one sale under one strategy, as shown by the page, the API and `flash-sale bench`.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 pub struct Figures {
-    /// How buyers were kept apart.
+    /// The strategy used.
     pub strategy: Strategy,
     /// Requests to be sent.
     pub requests: u64,
-    /// Requests that have ended, one way or the other.
+    /// Finished requests, including failed ones.
     pub answered: u64,
-    /// Buyers who were told "yours".
+    /// Buyers who got a ticket.
     pub bought: u64,
-    /// Buyers who were told "sold out".
+    /// Buyers who got "sold out".
     pub sold_out: u64,
-    /// Buyers who were told to come back later.
+    /// Buyers who were rejected with status 429.
     pub turned_away: u64,
-    /// Requests that ended in another way.
+    /// Requests with any other status, or with no response.
     pub failed: u64,
     /// The stock, as counted in the database.
     #[serde(flatten)]
     pub books: Books,
-    /// From the first request to the last answer so far.
+    /// Time from the first request to the latest response.
     pub seconds: f64,
-    /// Answers in a second.
+    /// Responses per second.
     pub per_second: f64,
-    /// How long buyers waited for their answer.
+    /// Response times.
     pub wait: Waits,
 }
 
-/// How long buyers waited for their answer, in microseconds: half of them no longer than `p50`, and so on.
+/// Response times in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Waits {
-    /// Half of them.
+    /// The median.
     pub p50: u64,
-    /// Nine of ten.
+    /// The 90th percentile.
     pub p90: u64,
-    /// 99 of 100.
+    /// The 99th percentile.
     pub p99: u64,
-    /// All of them.
+    /// The maximum.
     pub max: u64,
 }
 
 impl Figures {
-    /// Before the first request.
+    /// The results before the first request.
     #[must_use]
     pub fn none_yet(strategy: Strategy, requests: u64, stock: u64) -> Self {
         Self {
@@ -65,9 +65,9 @@ impl Figures {
         }
     }
 
-    /// Whether a strategy that promises to keep buyers apart sold a ticket twice or forgot a sale.
+    /// Whether a protected strategy oversold or lost an update.
     #[must_use]
     pub const fn broke_a_promise(&self) -> bool {
-        self.strategy.keeps_buyers_apart() && !self.books.add_up()
+        self.strategy.prevents_overselling() && !self.books.add_up()
     }
 }

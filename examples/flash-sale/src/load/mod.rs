@@ -1,10 +1,10 @@
-//! The load generator: buyers who ask over HTTP, as many at a time as wanted, each request once.
+//! The load generator. It sends concurrent purchases over HTTP and never retries.
 
 mod client;
 mod figures;
 mod tally;
 
-pub use client::{Client, NoAnswer};
+pub use client::{Client, NoResponse};
 pub use figures::{Figures, Waits};
 pub use tally::{Ending, Tally};
 
@@ -17,23 +17,23 @@ use std::time::Instant;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// What is to be sent, and to whom.
+/// The parameters of a load.
 #[derive(Clone, Debug)]
 pub struct Load {
-    /// The instances, which get the requests in turn.
+    /// The instances, which get the requests round-robin.
     pub targets: Vec<SocketAddr>,
-    /// How buyers are kept apart.
+    /// The strategy to request.
     pub strategy: Strategy,
-    /// Requests in all.
+    /// Total requests.
     pub requests: u64,
-    /// Requests under way at the same time.
+    /// Concurrent requests.
     pub concurrency: u32,
 }
 
 /// Sends all requests and counts how they end, or stops early.
 ///
 /// # Cancelling
-/// What is under way is given up.
+/// Requests in flight are aborted.
 pub async fn send(load: Load, tally: &Arc<Tally>, stop: &CancellationToken) {
     let client = Client::new();
     let next = Arc::new(AtomicU64::new(0));
@@ -44,7 +44,7 @@ pub async fn send(load: Load, tally: &Arc<Tally>, stop: &CancellationToken) {
         let (tally, stop) = (Arc::clone(tally), stop.clone());
         buyers.spawn(async move {
             let buying = buy(&client, &load, &next, &tally);
-            // Never fails: it either ends or is given up.
+            // It makes no difference whether the buyer finished or was stopped.
             let _ = stop.run_until_cancelled(buying).await;
         });
     }
@@ -58,8 +58,8 @@ async fn buy(client: &Client, load: &Load, next: &AtomicU64, tally: &Tally) {
         if number >= load.requests {
             return;
         }
-        let turn = usize::try_from(number).unwrap_or(0) % load.targets.len().max(1);
-        let Some(target) = load.targets.get(turn) else { return };
+        let index = usize::try_from(number).unwrap_or(0) % load.targets.len().max(1);
+        let Some(target) = load.targets.get(index) else { return };
         let name = format!("buyer {}", number + 1);
         let asked = Instant::now();
         let ending = match client.send("POST", *target, &path, Some(&name), None).await {

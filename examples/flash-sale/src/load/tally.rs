@@ -1,4 +1,4 @@
-//! Counts answers while they come in.
+//! Counts responses as they arrive.
 
 use super::figures::{Figures, Waits};
 use crate::sale::Strategy;
@@ -7,15 +7,15 @@ use hdrhistogram::Histogram;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The longest wait that is told apart from longer ones: two minutes, in microseconds.
-const LONGEST: u64 = 120_000_000;
+/// The histogram's upper bound, two minutes. Longer waits are recorded as this value.
+const MAX_WAIT_US: u64 = 120_000_000;
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// 200.
     Bought,
-    /// Another one, or none.
+    /// Any other status, or no response.
     Failed,
     /// 409.
     SoldOut,
@@ -23,7 +23,7 @@ pub enum Ending {
     TurnedAway,
 }
 
-/// Counts answers.
+/// Counts responses and records their times.
 #[derive(Debug)]
 pub struct Tally {
     begun: Instant,
@@ -47,7 +47,7 @@ impl Tally {
     /// Never: the bounds of the histogram are valid.
     #[must_use]
     pub fn begin() -> Self {
-        let waits = Histogram::new_with_bounds(1, LONGEST, 3).expect("1 to two minutes is a range");
+        let waits = Histogram::new_with_bounds(1, MAX_WAIT_US, 3).expect("1 to two minutes is a range");
         Self {
             begun: Instant::now(),
             counts: Mutex::new(Counts {
@@ -61,7 +61,7 @@ impl Tally {
         }
     }
 
-    /// A request ended after this time.
+    /// Records a finished request and its duration.
     pub fn count(&self, ending: Ending, waited: Duration) {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         match ending {
@@ -71,11 +71,11 @@ impl Tally {
             Ending::TurnedAway => counts.turned_away += 1,
         }
         counts.last = self.begun.elapsed();
-        let waited = u64::try_from(waited.as_micros()).unwrap_or(LONGEST);
-        counts.waits.saturating_record(waited.clamp(1, LONGEST));
+        let waited = u64::try_from(waited.as_micros()).unwrap_or(MAX_WAIT_US);
+        counts.waits.saturating_record(waited.clamp(1, MAX_WAIT_US));
     }
 
-    /// What was counted so far, beside what the database says.
+    /// Combines the counts so far with the totals from the database.
     #[must_use]
     pub fn figures(&self, strategy: Strategy, requests: u64, books: Books) -> Figures {
         let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_counted_is_told() {
+    fn figures_report_counts_and_percentiles() {
         let tally = Tally::begin();
         for wait in 1..=100 {
             let ending = if wait <= 60 { Ending::Bought } else { Ending::SoldOut };
@@ -123,6 +123,6 @@ mod tests {
             (101, 60, 40, 1)
         );
         assert!((50_000..52_000).contains(&figures.wait.p50), "{:?}", figures.wait);
-        assert!(figures.wait.max >= LONGEST && !figures.broke_a_promise());
+        assert!(figures.wait.max >= MAX_WAIT_US && !figures.broke_a_promise());
     }
 }

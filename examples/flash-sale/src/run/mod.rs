@@ -1,6 +1,6 @@
-//! Runs that the page starts and watches: one strategy after the other, under load from this process over real HTTP.
+//! Load runs, which the page starts and watches. A run tries strategies in sequence, over real HTTP.
 //!
-//! One run at a time over all instances that share the engine: it holds a lock of Lockkeeper's for as long as it lasts.
+//! A run holds a mutex, so only one is active among all instances that share the lock server.
 
 mod order;
 mod view;
@@ -22,12 +22,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use view::{Counter, EngineView, Lap, LapState};
 
-/// How often the page is shown something new.
-const LOOK_EVERY: Duration = Duration::from_millis(150);
-/// Held by whichever instance has a run going.
+/// How often the page is updated.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(150);
+/// The lock that an instance holds during its run.
 const RUN_LOCK: &str = "lock:sale:run";
 
-/// All runs of this process, one after the other. Cheap to clone.
+/// Starts and tracks this process's runs. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Runs(Arc<Inner>);
 
@@ -37,13 +37,13 @@ struct Inner {
     address: SocketAddr,
     allowed: bool,
     view: watch::Sender<RunView>,
-    /// The run that is going on.
+    /// The current run.
     running: Mutex<Option<Running>>,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
 
-/// A run that is going on.
+/// A run in progress.
 struct Running {
     id: String,
     stop: CancellationToken,
@@ -54,9 +54,9 @@ impl Runs {
         let idle = RunView {
             id: String::new(),
             state: RunState::Idle,
-            trouble: None,
+            error: None,
             engine: shop.deployment.name(),
-            not_carried: shop.deployment.not_carried(),
+            unsupported: shop.deployment.unsupported(),
             database: match shop.stock.dialect() {
                 Dialect::MySql => "mysql",
                 Dialect::Postgres => "postgres",
@@ -77,7 +77,7 @@ impl Runs {
         }))
     }
 
-    /// The latest view, and all that come.
+    /// Subscribes to the current view and its updates.
     pub(crate) fn watch(&self) -> watch::Receiver<RunView> {
         self.0.view.subscribe()
     }
@@ -95,14 +95,14 @@ impl Runs {
             ));
         }
         order.check()?;
-        if let Some(objection) = self.0.shop.deployment.objection(&order.strategies) {
-            return Err(Problem::new(Kind::NotCarried, objection));
+        if let Some(unsupported_reason) = self.0.shop.deployment.unsupported_reason(&order.strategies) {
+            return Err(Problem::new(Kind::Unsupported, unsupported_reason));
         }
         let guard = match self.0.shop.keeper.mutex(RUN_LOCK).try_lock().await {
             Ok(guard) => guard,
             Err(error) if error.is_contention() => {
-                let detail = "one at a time over all instances; wait for its end, or stop it";
-                return Err(Problem::new(Kind::RunGoingOn, detail));
+                let detail = "only one run is allowed across all instances; wait for it to finish, or stop it";
+                return Err(Problem::new(Kind::RunInProgress, detail));
             }
             Err(error) => return Err(error.into()),
         };
@@ -117,7 +117,7 @@ impl Runs {
         self.0.view.send_modify(|view| {
             view.id.clone_from(&id);
             view.state = RunState::Running;
-            view.trouble = None;
+            view.error = None;
             view.laps = laps;
             view.order = Some(order.clone());
         });
@@ -135,7 +135,7 @@ impl Runs {
         Ok(view)
     }
 
-    /// Stops the run that is going on; tells whether there was one.
+    /// Stops the current run. Returns `false` if there is none.
     pub(crate) fn stop(&self) -> bool {
         match self.0.running().as_ref() {
             Some(running) => {
@@ -146,7 +146,7 @@ impl Runs {
         }
     }
 
-    /// Waits until no run is going on any more.
+    /// Waits until all runs have ended.
     pub(crate) async fn ended(&self) {
         self.0.tasks.close();
         self.0.tasks.wait().await;
@@ -158,10 +158,11 @@ impl Inner {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells how a run ended. Its lock is free by then, so another may have begun, which is left alone.
-    fn end(&self, id: &str, (state, trouble): (RunState, Option<String>)) {
-        if let Some(trouble) = &trouble {
-            tracing::warn!(trouble, "a run failed");
+    /// Publishes a run's final state. Its lock is already released, so a newer run may have started and must not be
+    /// changed.
+    fn end(&self, id: &str, (state, error): (RunState, Option<String>)) {
+        if let Some(error) = &error {
+            tracing::warn!(error, "a run failed");
         }
         self.running().take_if(|running| running.id == id);
         self.view.send_if_modified(|view| {
@@ -169,7 +170,7 @@ impl Inner {
                 return false;
             }
             view.state = state;
-            view.trouble = trouble;
+            view.error = error;
             view.counter = None;
             true
         });
@@ -202,7 +203,7 @@ impl Inner {
         order: &RunOrder,
         stop: &CancellationToken,
     ) -> Result<(), SaleError> {
-        self.shop.put_up(order.stock).await?;
+        self.shop.restock(order.stock).await?;
         let load = Load {
             targets: vec![self.address],
             strategy,
@@ -212,13 +213,13 @@ impl Inner {
         let tally = Arc::new(Tally::begin());
         let begun = Instant::now();
         let mut sending = std::pin::pin!(crate::load::send(load, &tally, stop));
-        let mut looks = tokio::time::interval(LOOK_EVERY);
-        looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut samples = tokio::time::interval(UPDATE_INTERVAL);
+        samples.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut over = false;
         while !over {
             tokio::select! {
                 () = &mut sending => over = true,
-                _ = looks.tick() => {}
+                _ = samples.tick() => {}
             }
             let books = self.shop.stock.books(TICKET).await?;
             let figures = tally.figures(strategy, order.requests, books);
@@ -235,11 +236,11 @@ impl Inner {
         Ok(())
     }
 
-    /// Who is at the counter. What the engine does not tell in time is left out: it is only to be looked at.
+    /// The current holders and waiters. This is only for display, so a slow reply from the lock server is left out.
     async fn counter(&self, strategy: Strategy) -> Counter {
         let lock = strategy.lock_name();
         let engine = match lock {
-            Some(lock) => tokio::time::timeout(LOOK_EVERY, self.shop.keeper.inspect(lock)).await,
+            Some(lock) => tokio::time::timeout(UPDATE_INTERVAL, self.shop.keeper.inspect(lock)).await,
             None => return Counter::without_lock(strategy, self.shop.room.present(strategy)),
         };
         Counter {
@@ -283,12 +284,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_run_is_not_ended_by_the_end_of_the_one_before() {
-        // It takes connections and never answers, so that the run goes on.
+        // This listener accepts connections but never replies, which keeps the run active.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let rules = Rules {
             wait: Duration::from_secs(1),
             lease: Duration::from_secs(30),
-            turn: Duration::from_secs(10),
+            max_hold: Duration::from_secs(10),
             think: Duration::ZERO,
             max_waiters: 10,
         };

@@ -1,50 +1,50 @@
-//! What a run is to do.
+//! The request that starts a run.
 
 use crate::problem::{Kind, Problem};
 use crate::sale::Strategy;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-const MOST_TICKETS: u64 = 100_000;
-const MOST_REQUESTS: u64 = 200_000;
-const MOST_AT_ONCE: u32 = 1_000;
+const MAX_TICKETS: u64 = 100_000;
+const MAX_REQUESTS: u64 = 200_000;
+const MAX_CONCURRENCY: u32 = 1_000;
 
-/// What a run is to do.
+/// The parameters of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RunOrder {
-    /// Tickets for sale, for each strategy anew.
+    /// Tickets for sale. The stock is reset for each strategy.
     #[schema(minimum = 1, maximum = 100_000)]
     pub(crate) stock: u64,
     /// Requests for each strategy.
     #[schema(minimum = 1, maximum = 200_000)]
     pub(crate) requests: u64,
-    /// Requests under way at the same time.
+    /// Concurrent requests.
     #[schema(minimum = 1, maximum = 1_000)]
     pub(crate) concurrency: u32,
-    /// The strategies, one after the other, each once.
+    /// The strategies to run, in order and without duplicates.
     #[schema(min_items = 1, max_items = 8)]
     pub(crate) strategies: Vec<Strategy>,
 }
 
 impl RunOrder {
-    /// Refuses what is out of bounds.
+    /// Validates the parameters.
     pub(super) fn check(&self) -> Result<(), Problem> {
         let refuse = |detail: String| Err(Problem::new(Kind::BadRequest, detail));
-        if !(1..=MOST_TICKETS).contains(&self.stock) {
-            return refuse(format!("stock must be from 1 to {MOST_TICKETS}"));
+        if !(1..=MAX_TICKETS).contains(&self.stock) {
+            return refuse(format!("stock must be from 1 to {MAX_TICKETS}"));
         }
-        if !(1..=MOST_REQUESTS).contains(&self.requests) {
-            return refuse(format!("requests must be from 1 to {MOST_REQUESTS}"));
+        if !(1..=MAX_REQUESTS).contains(&self.requests) {
+            return refuse(format!("requests must be from 1 to {MAX_REQUESTS}"));
         }
-        if !(1..=MOST_AT_ONCE).contains(&self.concurrency) {
-            return refuse(format!("concurrency must be from 1 to {MOST_AT_ONCE}"));
+        if !(1..=MAX_CONCURRENCY).contains(&self.concurrency) {
+            return refuse(format!("concurrency must be from 1 to {MAX_CONCURRENCY}"));
         }
         let mut once = self.strategies.clone();
         once.sort_unstable();
         once.dedup();
         if once.is_empty() || once.len() != self.strategies.len() {
-            return refuse("strategies must name at least one, and each no more than once".to_owned());
+            return refuse("strategies must not be empty or contain duplicates".to_owned());
         }
         Ok(())
     }

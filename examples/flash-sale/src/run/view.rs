@@ -1,4 +1,4 @@
-//! What the page is shown of a run.
+//! The data that the page shows for a run.
 
 use super::RunOrder;
 use crate::load::Figures;
@@ -7,59 +7,59 @@ use crate::waiting_room::Present;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// Points of a curve; when there are more, every other one goes.
-const MOST_POINTS: usize = 160;
+/// The limit on a curve's points. Above it, every second point is dropped.
+const MAX_POINTS: usize = 160;
 
-/// How a run stands.
+/// The state of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum RunState {
-    /// It was never started.
+    /// No run has started.
     Idle,
-    /// It is going on.
+    /// The run is in progress.
     Running,
-    /// All is sold, or could be.
+    /// All sales have finished.
     Done,
-    /// It was stopped before its end.
+    /// The run was stopped early.
     Stopped,
-    /// It could not go on.
+    /// The run ended with an error.
     Failed,
 }
 
-/// How one strategy's sale stands.
+/// The state of one strategy's sale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum LapState {
-    /// Its turn comes later.
+    /// The sale has not started.
     Waiting,
-    /// It sells.
+    /// The sale is in progress.
     Running,
-    /// It is over.
+    /// The sale has finished.
     Done,
 }
 
-/// A run, as far as it has come.
+/// A snapshot of a run.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct RunView {
-    /// Tells runs apart.
+    /// The run's unique id.
     pub(crate) id: String,
-    /// How it stands.
+    /// The run's state.
     pub(crate) state: RunState,
     /// Why it failed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) trouble: Option<String>,
+    pub(crate) error: Option<String>,
     /// Where the locks are kept: `embedded`, `redis`, `sentinel`, `cluster` or `quorum`.
     pub(crate) engine: &'static str,
-    /// Strategies whose lock cannot be kept there; a run of them is refused.
-    pub(crate) not_carried: Vec<Strategy>,
+    /// Strategies that this deployment does not support. A run that includes one is rejected.
+    pub(crate) unsupported: Vec<Strategy>,
     /// Which database keeps the stock: `sqlite`, `mysql` or `postgres`.
     pub(crate) database: &'static str,
-    /// What was ordered.
+    /// The run's parameters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) order: Option<RunOrder>,
     /// A sale for each strategy, in order.
     pub(crate) laps: Vec<Lap>,
-    /// Who is at the counter now.
+    /// The current holders and waiters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) counter: Option<Counter>,
 }
@@ -67,57 +67,57 @@ pub(crate) struct RunView {
 /// One strategy's sale.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct Lap {
-    /// How it stands.
+    /// The sale's state.
     pub(crate) state: LapState,
-    /// The numbers.
+    /// The results so far.
     pub(crate) figures: Figures,
-    /// How they came about.
+    /// The progress over time.
     pub(crate) curve: Vec<Point>,
-    /// Each so many looks make a point.
+    /// Samples per point of the curve.
     #[serde(skip)]
     stride: usize,
     #[serde(skip)]
-    looks: usize,
+    samples: usize,
 }
 
-/// A moment of a sale.
+/// A point on a sale's progress curve.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, ToSchema)]
 pub(crate) struct Point {
-    /// Milliseconds since its beginning.
+    /// Milliseconds since the sale started.
     ms: u64,
-    /// Tickets that buyers were told are theirs.
+    /// Buyers who got a ticket.
     bought: u64,
-    /// Requests that had ended.
+    /// Finished requests.
     answered: u64,
 }
 
-/// Who is served and who waits.
+/// The sales counter: the buyers being served and those waiting.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct Counter {
-    /// Under which strategy.
+    /// The current strategy.
     pub(crate) strategy: Strategy,
     /// The lock's name, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lock: Option<&'static str>,
-    /// In this process.
+    /// The buyers in this process.
     #[serde(flatten)]
     pub(crate) present: Present,
-    /// What the engine knows of the lock.
+    /// The lock's state on the server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) engine: Option<EngineView>,
 }
 
-/// What the engine knows of a lock.
+/// A lock's state on the server.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct EngineView {
-    /// What kind of object it is; absent while there is no such key.
+    /// The kind of object; absent if the key does not exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kind: Option<String>,
-    /// Holds.
+    /// The number of holders.
     pub(crate) holders: usize,
-    /// Processes or buyers in a line on the server.
+    /// The number of entries in the server's queue.
     pub(crate) waiting: usize,
-    /// When the longest of the holds ends unless it is renewed, in milliseconds.
+    /// The longest remaining lease, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) time_left_ms: Option<u64>,
     /// The last fencing token on record.
@@ -132,11 +132,11 @@ impl Lap {
             figures: Figures::none_yet(strategy, order.requests, order.stock),
             curve: Vec::new(),
             stride: 1,
-            looks: 0,
+            samples: 0,
         }
     }
 
-    /// Takes the numbers over, and adds a point to the curve now and then.
+    /// Updates the results, and adds a point to the curve for every `stride` samples.
     pub(super) fn note(&mut self, figures: Figures, ms: u64, last: bool) {
         let point = Point {
             ms,
@@ -144,11 +144,11 @@ impl Lap {
             answered: figures.answered,
         };
         self.figures = figures;
-        if last || self.looks.is_multiple_of(self.stride) {
+        if last || self.samples.is_multiple_of(self.stride) {
             self.curve.push(point);
         }
-        self.looks += 1;
-        if self.curve.len() > MOST_POINTS {
+        self.samples += 1;
+        if self.curve.len() > MAX_POINTS {
             let mut keep = false;
             self.curve.retain(|_| {
                 keep = !keep;
@@ -172,12 +172,12 @@ mod tests {
             strategies: vec![Strategy::Mutex],
         };
         let mut lap = Lap::waiting(Strategy::Mutex, &order);
-        for look in 0..10_000 {
+        for sample in 0..10_000 {
             let mut figures = lap.figures.clone();
-            figures.answered = look;
-            lap.note(figures, look, look == 9_999);
+            figures.answered = sample;
+            lap.note(figures, sample, sample == 9_999);
         }
-        assert!((60..=MOST_POINTS + 1).contains(&lap.curve.len()), "{}", lap.curve.len());
+        assert!((60..=MAX_POINTS + 1).contains(&lap.curve.len()), "{}", lap.curve.len());
         assert!(lap.curve.windows(2).all(|pair| pair[0].ms < pair[1].ms));
         assert_eq!(lap.curve.last().map(|point| point.answered), Some(9_999));
         assert_eq!(lap.curve.first().map(|point| point.answered), Some(0));

@@ -1,7 +1,7 @@
-//! One buyer at a time, and the database refuses a write whose token is lower than one that it has seen.
+//! Sells under a mutex, and has the database reject writes with a stale fencing token.
 //!
-//! The other strategies cancel their work when the hold is lost, which is as good as this process's clock and scheduler. Here the
-//! work goes on, and the database decides: it is the only one that a paused process cannot deceive.
+//! The other lock strategies cancel their work when the lock is lost, which a paused process cannot do in time. Here
+//! the work continues and the database decides, which is safe even after a pause.
 
 use super::{Outcome, Purchase, SaleError};
 use crate::stock::Condition;
@@ -12,29 +12,29 @@ pub(super) async fn sell(purchase: Purchase, mutex: Mutex) -> Result<Outcome, Sa
     let token = guard.token().get();
     purchase.place.served(token);
     let shop = purchase.shop.clone();
-    let turn = async move {
-        let outcome = purchase.in_time(buy(&purchase, token)).await;
+    let work = async move {
+        let outcome = purchase.with_timeout(buy(&purchase, token)).await;
         if let Err(error) = guard.unlock().await {
-            tracing::debug!(%error, "a turn was not given up in the normal way");
+            tracing::debug!(%error, "failed to release the lock");
         }
         outcome
     };
-    shop.carry(turn).await?
+    shop.run_to_completion(work).await?
 }
 
 async fn buy(purchase: &Purchase, token: u64) -> Result<Outcome, SaleError> {
     let waited = purchase.asked.elapsed();
-    let sight = purchase.look().await?;
-    if sight.left == 0 {
+    let snapshot = purchase.read().await?;
+    if snapshot.left == 0 {
         return Ok(Outcome::SoldOut);
     }
     purchase.think().await;
     if purchase.record(token, Condition::NotFencedOff).await? {
-        return Ok(purchase.asked.receipt(sight.left - 1, token, waited));
+        return Ok(purchase.asked.receipt(snapshot.left - 1, token, waited));
     }
-    if purchase.look().await?.fence > token {
+    if purchase.read().await?.fence > token {
         return Err(SaleError::FencedOff);
     }
-    // Nobody wrote after us, so the stock was taken off sale meanwhile.
+    // No later holder has written, so the write failed because the stock was emptied in the meantime.
     Ok(Outcome::SoldOut)
 }

@@ -7,6 +7,6 @@ pub(super) async fn sell(purchase: Purchase, mutex: Mutex) -> Result<Outcome, Sa
     let guard = mutex.lease(purchase.lease()).wait(purchase.wait()).lock().await?;
     purchase.place.served(guard.token().get());
     let shop = purchase.shop.clone();
-    let turn = guard.run(move |hold| async move { purchase.in_time(purchase.buy(hold.token().get())).await });
-    settle(shop.carry(turn).await?)
+    let work = guard.run(move |hold| async move { purchase.with_timeout(purchase.buy(hold.token().get())).await });
+    settle(shop.run_to_completion(work).await?)
 }

@@ -1,11 +1,11 @@
-//! How tickets are sold: one file for each way to keep buyers apart.
+//! Sells tickets, with one file per strategy.
 //!
-//! All do the same: read what is left, think for a moment, write one less. They differ in who may do so at the same time, and in
-//! the condition under which the database takes the write.
+//! Every strategy reads the stock, simulates some work, and writes the stock minus one. They differ in how many buyers
+//! may do so at once, and in the condition on the write.
 //!
-//! A buyer *waits* inside the request's own future: when the client goes away, that future is dropped, and nothing is left in any
-//! line. A *turn* that has come is carried through in a task of its own, client or not: else the lock could be freed while
-//! the write is still on its way to the database.
+//! A buyer waits for the lock in the request's future. If the client disconnects, that future is dropped and the buyer
+//! leaves the queue. Once the lock is acquired, the work moves to its own task and completes even without the client.
+//! Otherwise the lock could be released while the write is still in flight.
 
 mod coupon;
 mod fenced;
@@ -22,10 +22,10 @@ pub use strategy::Strategy;
 pub(crate) use outcome::{Outcome, Receipt, SaleError};
 
 use crate::deployment::Deployment;
-use crate::stock::{Condition, Sale, Sight, Stock};
+use crate::stock::{Condition, Sale, Snapshot, Stock};
 use crate::waiting_room::{Place, WaitingRoom};
 use lockkeeper::{Keeper, Lease, Mutex, RunOutcome};
-use outcome::Asked;
+use outcome::RequestTime;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::task::TaskTracker;
@@ -33,18 +33,18 @@ use tokio_util::task::TaskTracker;
 /// What `/ticket/sell` sells.
 pub const TICKET: &str = "ticket";
 
-/// How the shop works.
+/// The shop's settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
-    /// How long a buyer waits for a turn.
+    /// How long a buyer waits for the lock.
     pub(crate) wait: Duration,
-    /// How long a lock outlives a process that died.
+    /// How long a crashed process keeps its lock.
     pub(crate) lease: Duration,
-    /// How long a turn may take.
-    pub(crate) turn: Duration,
-    /// Between reading and writing.
+    /// How long a sale may hold the lock.
+    pub(crate) max_hold: Duration,
+    /// Simulated work between reading and writing the stock.
     pub(crate) think: Duration,
-    /// Buyers in the shop at once.
+    /// The limit on concurrent buyers.
     pub(crate) max_waiters: usize,
 }
 
@@ -56,16 +56,16 @@ pub(crate) struct Shop {
     pub(crate) stock: Stock,
     pub(crate) room: WaitingRoom,
     rules: Rules,
-    /// Turns that are carried through.
-    turns: TaskTracker,
+    /// The tasks of the sales that hold a lock.
+    tasks: TaskTracker,
 }
 
-/// One buyer's purchase on its way.
+/// A purchase in progress.
 struct Purchase {
     shop: Shop,
     event: Arc<str>,
     buyer: Arc<str>,
-    asked: Asked,
+    asked: RequestTime,
     place: Place,
 }
 
@@ -77,14 +77,14 @@ impl Shop {
             stock,
             room: WaitingRoom::new(rules.max_waiters),
             rules,
-            turns: TaskTracker::new(),
+            tasks: TaskTracker::new(),
         }
     }
 
     /// Sells one ticket.
     ///
     /// # Cancelling
-    /// A buyer who waits leaves the line. A turn that has come is carried through.
+    /// A waiting buyer leaves the queue. A sale that already holds the lock completes.
     pub(crate) async fn sell(&self, strategy: Strategy, buyer: &str) -> Result<Outcome, SaleError> {
         let purchase = self.purchase(Some(strategy), TICKET, buyer)?;
         match strategy {
@@ -99,26 +99,26 @@ impl Shop {
         }
     }
 
-    /// Puts tickets up for sale, and makes ready what a strategy needs on the server.
-    pub(crate) async fn put_up(&self, tickets: u64) -> Result<(), SaleError> {
+    /// Resets the stock and initialises the semaphore.
+    pub(crate) async fn restock(&self, tickets: u64) -> Result<(), SaleError> {
         self.make_ready().await?;
         Ok(self.stock.put(TICKET, tickets).await?)
     }
 
-    /// Makes ready what the first sale needs.
+    /// Initialises the stock and the semaphore if they do not exist.
     pub(crate) async fn open(&self, tickets: u64) -> Result<(), SaleError> {
         self.make_ready().await?;
         Ok(self.stock.put_if_new(TICKET, tickets).await?)
     }
 
     async fn make_ready(&self) -> Result<(), SaleError> {
-        if self.deployment.carries(Strategy::Semaphore) {
+        if self.deployment.supports(Strategy::Semaphore) {
             semaphore::make_ready(&self.keeper).await?;
         }
         Ok(())
     }
 
-    /// Redisson counts the tokens of its fenced locks in one place, which a quorum has not. Those of a plain mutex rise there as well.
+    /// The mutex for the `fenced` strategy. A quorum has no fenced mutex, but its ordinary mutex has rising tokens too.
     fn fenced_mutex(&self, name: &str) -> Mutex {
         match self.deployment {
             Deployment::Quorum => self.keeper.mutex(name),
@@ -126,10 +126,10 @@ impl Shop {
         }
     }
 
-    /// Waits until no turn is under way any more.
-    pub(crate) async fn turns_ended(&self) {
-        self.turns.close();
-        self.turns.wait().await;
+    /// Waits until all sales that hold a lock have finished.
+    pub(crate) async fn sales_finished(&self) {
+        self.tasks.close();
+        self.tasks.wait().await;
     }
 
     fn purchase(&self, strategy: Option<Strategy>, event: &str, buyer: &str) -> Result<Purchase, SaleError> {
@@ -138,16 +138,19 @@ impl Shop {
             shop: self.clone(),
             event: event.into(),
             buyer: buyer.into(),
-            asked: Asked::now(),
+            asked: RequestTime::now(),
             place,
         })
     }
 
-    /// Carries a turn through, whatever becomes of the caller.
-    async fn carry<T: Send + 'static>(&self, turn: impl Future<Output = T> + Send + 'static) -> Result<T, SaleError> {
-        let carried = self.turns.spawn(turn).await;
-        // A task ends early only if it panicked or the runtime goes down.
-        carried.map_err(|_ended| SaleError::Stopping)
+    /// Runs `work` in its own task, so that it completes even if the caller is cancelled.
+    async fn run_to_completion<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, SaleError> {
+        let result = self.tasks.spawn(work).await;
+        // The task fails only on a panic or when the runtime shuts down.
+        result.map_err(|_ended| SaleError::Stopping)
     }
 }
 
@@ -156,13 +159,12 @@ impl Purchase {
         Lease::renewed(self.shop.rules.lease)
     }
 
-    /// Does the work of a turn, and gives it up when that takes too long: the lock is held for as long as the turn lasts, also when the
-    /// database hangs.
-    async fn in_time<T>(&self, work: impl Future<Output = Result<T, SaleError>>) -> Result<T, SaleError> {
-        let limit = self.shop.rules.turn;
+    /// Runs `work` with the `max_hold` timeout. Without it, a hung database would keep the lock held indefinitely.
+    async fn with_timeout<T>(&self, work: impl Future<Output = Result<T, SaleError>>) -> Result<T, SaleError> {
+        let limit = self.shop.rules.max_hold;
         match tokio::time::timeout(limit, work).await {
             Ok(done) => done,
-            Err(_) => Err(SaleError::TurnTooLong(limit)),
+            Err(_) => Err(SaleError::MaxHoldExceeded(limit)),
         }
     }
 
@@ -170,9 +172,9 @@ impl Purchase {
         self.shop.rules.wait
     }
 
-    async fn look(&self) -> Result<Sight, SaleError> {
-        let sight = self.shop.stock.look(&self.event).await?;
-        Ok(sight.ok_or_else(|| crate::stock::StockError::NotForSale(self.event.to_string()))?)
+    async fn read(&self) -> Result<Snapshot, SaleError> {
+        let snapshot = self.shop.stock.read(&self.event).await?;
+        Ok(snapshot.ok_or_else(|| crate::stock::StockError::NotForSale(self.event.to_string()))?)
     }
 
     async fn think(&self) {
@@ -188,27 +190,27 @@ impl Purchase {
         Ok(self.shop.stock.record(sale, condition).await?)
     }
 
-    /// Reads, thinks, and writes one less over whatever is there: right as long as nobody else does.
+    /// Reads the stock and overwrites it with one less. This is correct only without concurrent writers.
     async fn buy(&self, token: u64) -> Result<Outcome, SaleError> {
         let waited = self.asked.elapsed();
-        let sight = self.look().await?;
-        if sight.left == 0 {
+        let snapshot = self.read().await?;
+        if snapshot.left == 0 {
             return Ok(Outcome::SoldOut);
         }
         self.think().await;
-        self.record(token, Condition::Overwrite(sight)).await?;
-        Ok(self.asked.receipt(sight.left - 1, token, waited))
+        self.record(token, Condition::Overwrite(snapshot)).await?;
+        Ok(self.asked.receipt(snapshot.left - 1, token, waited))
     }
 }
 
-/// What came of a turn that is cancelled when its hold is lost.
+/// Converts the outcome of work under a guard into the result of the sale.
 fn settle(ran: RunOutcome<Result<Outcome, SaleError>>) -> Result<Outcome, SaleError> {
     if let Err(error) = &ran.release {
-        tracing::debug!(%error, "a turn was not given up in the normal way");
+        tracing::debug!(%error, "failed to release the lock");
     }
     match (ran.value, ran.lost) {
         (Some(outcome), _) => outcome,
-        (None, Some(reason)) => Err(SaleError::TurnLost(reason)),
+        (None, Some(reason)) => Err(SaleError::LockLost(reason)),
         (None, None) => Err(SaleError::Stopping),
     }
 }

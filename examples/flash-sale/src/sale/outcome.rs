@@ -6,26 +6,26 @@ use serde::Serialize;
 use std::time::{Duration, Instant};
 use utoipa::ToSchema;
 
-/// A purchase that came to its end.
+/// The result of a completed purchase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Sold(Receipt),
     SoldOut,
 }
 
-/// What a buyer is told of a ticket.
+/// The buyer's receipt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct Receipt {
-    /// Tickets left after this one, as far as the seller knew.
+    /// Tickets left after this one, based on the stock that this sale read.
     pub(crate) left: u64,
-    /// The fencing token of the turn in which it was sold; absent without one.
+    /// The sale's fencing token; absent if the strategy has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<u64>,
-    /// How long the buyer waited until the reading that decided the sale, in microseconds.
+    /// Time from the request until the final read of the stock, in microseconds.
     pub(crate) waited_us: u64,
 }
 
-/// Why a purchase came to no end.
+/// Why a purchase failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SaleError {
     #[error("too many buyers are in the shop")]
@@ -34,23 +34,23 @@ pub(crate) enum SaleError {
     Lock(#[from] lockkeeper::Error),
     #[error(transparent)]
     Stock(#[from] StockError),
-    #[error("others were faster {attempts} times")]
+    #[error("all {attempts} attempts conflicted with other buyers")]
     Contended { attempts: u32 },
     #[error("the database has seen a later holder's write, and refused this one")]
     FencedOff,
-    #[error("the turn was lost while the sale was written: {0}")]
-    TurnLost(LossReason),
-    #[error("the turn took longer than {0:?}")]
-    TurnTooLong(Duration),
-    #[error("the service stops")]
+    #[error("the lock was lost during the sale: {0}")]
+    LockLost(LossReason),
+    #[error("the sale held the lock for longer than {0:?}")]
+    MaxHoldExceeded(Duration),
+    #[error("the service is shutting down")]
     Stopping,
 }
 
 /// When a buyer asked for a ticket.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked(Instant);
+pub(super) struct RequestTime(Instant);
 
-impl Asked {
+impl RequestTime {
     pub(super) fn now() -> Self {
         Self(Instant::now())
     }

@@ -1,4 +1,4 @@
-//! Readers together to see whether any ticket is left, and one writer to buy it: when all is sold, nobody waits for anybody.
+//! Checks the stock under a read lock and buys under the write lock. Once sold out, buyers no longer wait.
 
 use super::{Outcome, Purchase, SaleError, settle};
 use lockkeeper::RwLock;
@@ -6,7 +6,7 @@ use lockkeeper::RwLock;
 pub(super) async fn sell(purchase: Purchase, rwlock: RwLock) -> Result<Outcome, SaleError> {
     let rwlock = rwlock.lease(purchase.lease()).wait(purchase.wait());
     let reader = rwlock.read().await?;
-    let left = purchase.in_time(purchase.look()).await?.left;
+    let left = purchase.with_timeout(purchase.read()).await?.left;
     reader.unlock().await?;
     if left == 0 {
         return Ok(Outcome::SoldOut);
@@ -17,7 +17,7 @@ pub(super) async fn sell(purchase: Purchase, rwlock: RwLock) -> Result<Outcome, 
         .await?;
     purchase.place.served(writer.token().get());
     let shop = purchase.shop.clone();
-    // What was seen as a reader may be gone: the turn looks again.
-    let turn = writer.run(move |hold| async move { purchase.in_time(purchase.buy(hold.token().get())).await });
-    settle(shop.carry(turn).await?)
+    // The stock may have changed since the read lock was released, so `buy` reads it again.
+    let work = writer.run(move |hold| async move { purchase.with_timeout(purchase.buy(hold.token().get())).await });
+    settle(shop.run_to_completion(work).await?)
 }

@@ -1,33 +1,33 @@
-//! The ways to keep buyers apart.
+//! The strategies for handling concurrent buyers.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// How buyers are kept apart.
+/// The concurrency control of a sale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ValueEnum, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Strategy {
-    /// Not at all: read, think, write. Oversells
+    /// No protection; oversells
     None,
-    /// A version in the row, compared by the write; tried again when it changed
+    /// The write checks the row's version and is retried on a conflict
     Optimistic,
-    /// A lock that is asked for again and again
+    /// A mutex that waits by polling
     Spin,
-    /// Lockkeeper's mutex, passed on inside a process without asking the server
+    /// Lockkeeper's mutex, with local hand-off
     Mutex,
     /// A mutex whose token the database checks: safe even against a holder that was paused
     Fenced,
-    /// Readers together to see whether any is left, one writer to buy
+    /// A read lock to check the stock, and the write lock to buy
     ReadWrite,
-    /// A mutex that serves buyers of all processes in the order in which they came
+    /// A mutex that serves the buyers of all processes in arrival order
     Fair,
-    /// At most so many buyers at the database at once, and a conditional write
+    /// A limit on concurrent buyers, and a conditional write
     Semaphore,
 }
 
 impl Strategy {
-    /// All of them, in the order of the table.
+    /// All strategies, in display order.
     pub const ALL: [Self; 8] = [
         Self::None,
         Self::Optimistic,
@@ -39,7 +39,7 @@ impl Strategy {
         Self::Semaphore,
     ];
 
-    /// The word that is typed, sent and printed.
+    /// The name on the command line and in the API.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -54,7 +54,7 @@ impl Strategy {
         }
     }
 
-    /// The name of its lock, if it has one. Each strategy has its own: a name is one kind of object for ever.
+    /// The name of the strategy's lock, if it has one. The names differ because a key can be only one kind of object.
     #[must_use]
     pub const fn lock_name(self) -> Option<&'static str> {
         match self {
@@ -70,7 +70,7 @@ impl Strategy {
 
     /// Whether it promises that no ticket is sold twice.
     #[must_use]
-    pub const fn keeps_buyers_apart(self) -> bool {
+    pub const fn prevents_overselling(self) -> bool {
         !matches!(self, Self::None)
     }
 }

@@ -1,4 +1,4 @@
-//! No protection: between one buyer's reading and writing all the others read and write as well. It is here to be seen going wrong.
+//! Sells without protection, to demonstrate how concurrent buyers overwrite each other's updates.
 
 use super::{Outcome, Purchase, SaleError};
 

@@ -1,4 +1,4 @@
-//! What the database says of a sale.
+//! The totals of a sale, as stored in the database.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -6,20 +6,20 @@ use utoipa::ToSchema;
 /// The stock and its sales, as counted in the database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Books {
-    /// Tickets there were to sell.
+    /// The initial stock.
     pub stock: u64,
-    /// What the database says is left.
+    /// The remaining stock.
     pub left: u64,
     /// Sales on record.
     pub sold: u64,
     /// Sales beyond the stock.
     pub oversold: u64,
-    /// Sales on record, less what the stock went down by: each is a write that another one undid.
+    /// Sales whose decrement of the stock was overwritten by another sale.
     pub lost_updates: u64,
 }
 
 impl Books {
-    /// From the three numbers that are stored.
+    /// Derives the totals from the three stored numbers.
     #[must_use]
     pub fn new(stock: u64, left: u64, sold: u64) -> Self {
         Self {
@@ -31,7 +31,7 @@ impl Books {
         }
     }
 
-    /// Whether no ticket was sold twice and no sale forgotten.
+    /// Whether nothing was oversold and the stock fell by exactly the number of sales.
     #[must_use]
     pub const fn add_up(&self) -> bool {
         self.oversold == 0 && self.stock - self.left == self.sold
@@ -43,7 +43,7 @@ mod tests {
     use super::Books;
 
     #[test]
-    fn sales_that_undid_each_other_are_told() {
+    fn lost_updates_are_counted() {
         let books = Books::new(100, 40, 130);
         assert_eq!((books.oversold, books.lost_updates), (30, 70));
         assert!(!books.add_up());

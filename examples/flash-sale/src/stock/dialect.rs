@@ -1,4 +1,4 @@
-//! Where the three kinds of database differ in what is sent to them.
+//! The SQL differences between the supported databases.
 
 use super::StockError;
 
@@ -14,7 +14,7 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// By the scheme of a URL. The URL itself, which may carry a password, is not repeated in the error.
+    /// Detects the dialect from the URL's scheme. The error omits the URL, which may contain a password.
     pub(super) fn of_url(url: &str) -> Result<Self, StockError> {
         let scheme = url.split(':').next().unwrap_or_default();
         match scheme {
@@ -45,7 +45,7 @@ impl Dialect {
         adapted
     }
 
-    /// The tables, made if they are not there.
+    /// The statements that create missing tables.
     pub(super) fn tables(self) -> [String; 2] {
         let number = match self {
             Self::MySql => "bigint auto_increment primary key",
@@ -73,7 +73,7 @@ impl Dialect {
         ]
     }
 
-    /// Adds an event unless it is there.
+    /// The statement that inserts an event unless it exists.
     pub(super) fn insert_new(self) -> &'static str {
         match self {
             Self::MySql => "insert ignore into ticket_stock (event, stock, remaining) values (?, ?, ?)",
@@ -89,7 +89,7 @@ mod tests {
     use super::Dialect;
 
     #[test]
-    fn a_dialect_follows_from_the_scheme_and_the_url_is_never_told() {
+    fn the_scheme_selects_the_dialect_and_errors_omit_the_url() {
         for (url, dialect) in [
             ("sqlite:/tmp/a.db", Dialect::Sqlite),
             ("mariadb://u:p@h/d", Dialect::MySql),

@@ -1,7 +1,7 @@
-//! The stock in a real database: a row for what is left, and a row for each sale.
+//! The stock in a database, with one row for the remaining tickets and one row per sale.
 //!
-//! A sale is one transaction of two statements, so that the stock never goes down without a sale on record. What differs from
-//! strategy to strategy is the condition of its first statement.
+//! A sale updates the stock and inserts its row in one transaction, so the stock never falls without a recorded sale.
+//! The strategies differ in the condition on the update.
 
 mod books;
 mod dialect;
@@ -18,27 +18,27 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Connections to a server of databases, or SQLite connections that only read.
+/// The pool size. For SQLite, this counts only the reading connections.
 const CONNECTIONS: u32 = 16;
 /// How long a statement waits for a connection.
 const ACQUIRE_LIMIT: Duration = Duration::from_secs(10);
 
 /// The stock and its sales. Cheap to clone.
 #[derive(Clone)]
-pub struct Stock(Arc<Shelf>);
+pub struct Stock(Arc<Pools>);
 
-struct Shelf {
+struct Pools {
     dialect: Dialect,
     reading: AnyPool,
-    /// SQLite has one writer at a time; one connection for it saves all others their polling.
+    /// SQLite allows one writer at a time. With a single connection, writers queue in the pool instead of polling.
     writing: AnyPool,
-    /// Removed with the stock.
+    /// The temporary SQLite folder, deleted on drop.
     _folder: Option<TempDir>,
 }
 
-/// What a buyer saw of the stock.
+/// The stock as a buyer read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sight {
+pub struct Snapshot {
     /// Tickets left.
     pub left: u64,
     /// Rises with every write.
@@ -52,19 +52,19 @@ pub struct Sight {
 pub struct Sale<'a> {
     /// What is for sale.
     pub event: &'a str,
-    /// Who buys.
+    /// The buyer's name.
     pub buyer: &'a str,
-    /// The fencing token of the buyer's turn; 0 without one.
+    /// The buyer's fencing token, or 0 if there is none.
     pub token: u64,
 }
 
-/// On which condition a sale is written.
+/// The condition under which a sale is written.
 #[derive(Clone, Copy, Debug)]
 pub enum Condition {
-    /// None: what was seen, less one, is written over whatever is there. Right only if nobody else could write since.
-    Overwrite(Sight),
-    /// Nobody wrote since this was seen.
-    Unchanged(Sight),
+    /// No condition: writes the snapshot's stock minus one. This is correct only without concurrent writers.
+    Overwrite(Snapshot),
+    /// The row has not changed since the snapshot.
+    Unchanged(Snapshot),
     /// A ticket is left at the moment of writing.
     SomeLeft,
     /// A ticket is left, and no later holder has written: the highest token is not above the sale's.
@@ -72,7 +72,7 @@ pub enum Condition {
 }
 
 impl Stock {
-    /// Opens the database at a URL, or a new SQLite file that goes away with the stock, and makes the tables.
+    /// Opens the database and creates missing tables. Without a URL, uses a temporary SQLite file.
     ///
     /// # Errors
     /// If it cannot be opened. The error never repeats the URL.
@@ -90,19 +90,19 @@ impl Stock {
         let (reading, writing) = match dialect {
             Dialect::Sqlite => {
                 let url = for_sqlite(&url)?;
-                // The writer is first: it makes the file and switches it to write-ahead logging, which lasts.
+                // Open the writer first. It creates the file and switches it permanently to write-ahead logging.
                 let writing = sqlite_pool(&url, 1).await?;
                 make_tables(dialect, &writing).await?;
                 (sqlite_pool(&url, CONNECTIONS).await?, writing)
             }
             _ => {
-                greet_server(&url).await?;
+                check_connection(&url).await?;
                 let pool = options(CONNECTIONS).connect(&url).await?;
                 make_tables(dialect, &pool).await?;
                 (pool.clone(), pool)
             }
         };
-        Ok(Self(Arc::new(Shelf {
+        Ok(Self(Arc::new(Pools {
             dialect,
             reading,
             writing,
@@ -116,10 +116,10 @@ impl Stock {
         self.0.dialect
     }
 
-    /// Puts so many tickets up for sale, and forgets earlier sales. The fence stays: a write that was late before is late still.
+    /// Sets the stock to `left` and deletes earlier sales. Keeps the fence, so that stale tokens are still rejected.
     ///
     /// # Errors
-    /// The database's.
+    /// If the database fails.
     pub async fn put(&self, event: &str, left: u64) -> Result<(), StockError> {
         let left = stored(left);
         let mut writing = self.0.writing.begin().await?;
@@ -144,10 +144,10 @@ impl Stock {
         Ok(writing.commit().await?)
     }
 
-    /// Puts so many tickets up for sale unless the event is known already.
+    /// Creates the event with `left` tickets, unless it exists.
     ///
     /// # Errors
-    /// The database's.
+    /// If the database fails.
     pub async fn put_if_new(&self, event: &str, left: u64) -> Result<(), StockError> {
         let left = stored(left);
         sqlx::query(self.0.dialect.insert_new())
@@ -162,25 +162,25 @@ impl Stock {
     /// Reads the stock; `None` if the event is not for sale.
     ///
     /// # Errors
-    /// The database's.
-    pub async fn look(&self, event: &str) -> Result<Option<Sight>, StockError> {
+    /// If the database fails.
+    pub async fn read(&self, event: &str) -> Result<Option<Snapshot>, StockError> {
         let statement = self.adapt("select remaining, version, fence from ticket_stock where event = $1");
         let row = sqlx::query(&statement)
             .bind(event.to_owned())
             .fetch_optional(&self.0.reading)
             .await?;
         let Some(row) = row else { return Ok(None) };
-        Ok(Some(Sight {
+        Ok(Some(Snapshot {
             left: loaded(row.try_get(0)?),
             version: row.try_get(1)?,
             fence: loaded(row.try_get(2)?),
         }))
     }
 
-    /// Writes a sale, if the condition holds at that moment; tells whether it did.
+    /// Writes a sale if the condition holds. Returns whether it did.
     ///
     /// # Errors
-    /// The database's. If the connection broke during the commit, the sale may be on record all the same.
+    /// If the database fails. If the connection broke during the commit, the sale may be recorded anyway.
     ///
     /// # Cancelling
     /// Nothing is written, unless the commit was already on its way.
@@ -236,7 +236,7 @@ impl Stock {
     /// Counts what was sold.
     ///
     /// # Errors
-    /// The database's, and [`StockError::NotForSale`].
+    /// If the database fails, or [`StockError::NotForSale`] for an unknown event.
     pub async fn books(&self, event: &str) -> Result<Books, StockError> {
         let statement = self.adapt(
             "select s.stock, s.remaining, (select count(*) from ticket_sale t where t.event = s.event) \
@@ -254,16 +254,16 @@ impl Stock {
         ))
     }
 
-    /// Whether the database answers.
+    /// Checks that the database replies.
     ///
     /// # Errors
-    /// The database's.
-    pub async fn greet(&self) -> Result<(), StockError> {
+    /// If the database fails.
+    pub async fn ping(&self) -> Result<(), StockError> {
         self.0.reading.execute("select 1").await?;
         Ok(())
     }
 
-    /// Ends all connections.
+    /// Closes all connections.
     pub async fn close(&self) {
         self.0.reading.close().await;
         self.0.writing.close().await;
@@ -290,7 +290,7 @@ impl fmt::Debug for Stock {
 /// The address of a SQLite file.
 ///
 /// # Errors
-/// If its path is no text.
+/// If the path is not UTF-8.
 pub fn sqlite_url(file: &std::path::Path) -> Result<String, StockError> {
     let path = file
         .to_str()
@@ -301,10 +301,10 @@ pub fn sqlite_url(file: &std::path::Path) -> Result<String, StockError> {
 fn for_sqlite(url: &str) -> Result<String, StockError> {
     if url.contains(":memory:") || url.contains("mode=memory") {
         return Err(StockError::Address(
-            "a SQLite database in memory is another one for each connection; name a file, or none at all".to_owned(),
+            "connections cannot share an in-memory SQLite database; name a file or omit --database".to_owned(),
         ));
     }
-    // Makes the file if it is not there.
+    // `mode=rwc` creates a missing file.
     Ok(match url {
         _ if url.contains("mode=") => url.to_owned(),
         _ if url.contains('?') => format!("{url}&mode=rwc"),
@@ -321,7 +321,7 @@ fn options(connections: u32) -> AnyPoolOptions {
 async fn sqlite_pool(url: &str, connections: u32) -> Result<AnyPool, StockError> {
     let pool = options(connections).after_connect(|connection, _| {
         Box::pin(async move {
-            // The time to wait comes first: the other two may have to.
+            // Set the timeout first, because the other two pragmas may have to wait for a lock.
             for pragma in [
                 "pragma busy_timeout = 10000",
                 "pragma journal_mode = wal",
@@ -335,8 +335,8 @@ async fn sqlite_pool(url: &str, connections: u32) -> Result<AnyPool, StockError>
     Ok(pool.connect(url).await?)
 }
 
-/// A pool tries until its time is over, and then tells that alone; one connection tells what is the matter.
-async fn greet_server(url: &str) -> Result<(), StockError> {
+/// Tries a single connection to get the real error. A pool would retry and report only a timeout.
+async fn check_connection(url: &str) -> Result<(), StockError> {
     let connection = tokio::time::timeout(ACQUIRE_LIMIT, AnyConnection::connect(url)).await;
     let connection = connection.map_err(|_| StockError::Database(sqlx::Error::PoolTimedOut))??;
     Ok(connection.close().await?)

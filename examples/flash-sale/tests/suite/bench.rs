@@ -24,8 +24,8 @@ fn processes_share_one_sale() {
         .args(["--strategy", "mutex", "--strategy", "fenced", "--strategy", "semaphore"])
         .output()
         .expect("it runs");
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
     let lines = String::from_utf8(output.stdout).expect("text");
     let sales: Vec<Value> = lines
         .lines()

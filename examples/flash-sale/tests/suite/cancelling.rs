@@ -1,4 +1,4 @@
-//! A client that goes away cancels its wait, and leaves nothing.
+//! A client that disconnects cancels its wait and leaves nothing on the server.
 
 use crate::stage::{SOON, on_redis, start};
 use flash_sale::sale::TICKET;
@@ -27,7 +27,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
     for strategy in ["spin", "mutex", "fenced", "fair", "read-write", "semaphore"] {
         let name = format!("lock:ticket:{strategy}");
         let idle = redis.keys().await;
-        // Somebody else holds it, so that buyers must wait.
+        // Hold the lock from another keeper, so that the buyers must wait.
         let held: Box<dyn Send> = match strategy {
             "read-write" => Box::new(other.rwlock(&name).write().await.expect("the lock")),
             "semaphore" => Box::new(other.semaphore(&name).acquire_many(8).await.expect("the permits")),
@@ -41,7 +41,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
         }
         wait_until("three wait", SOON, async || service.buyers() == 3).await;
         if strategy == "fair" {
-            wait_until("they stand in line on the server", SOON, async || {
+            wait_until("the buyers are queued on the server", SOON, async || {
                 let found = other.inspect(&name).await.expect("an answer");
                 if found.waiting.len() == 3 { Ok(()) } else { Err(found) }
             })
@@ -55,13 +55,13 @@ async fn nothing_is_left_of_buyers_who_go_away() {
         })
         .await;
         drop(held);
-        wait_until("nothing is left but what is kept", SOON, async || {
+        wait_until("only long-lived keys remain", SOON, async || {
             let kept: Vec<String> = redis.keys().await;
             let kept: Vec<String> = kept
                 .into_iter()
                 .filter(|key| !idle.contains(key) && !key.contains("token"))
                 .collect();
-            // A semaphore's number stays, and nothing of it is acquired.
+            // A semaphore's counter stays, but no permit may be held.
             let found = other.inspect(&name).await.expect("an answer");
             if kept.is_empty() && !found.is_held() && found.waiting.is_empty() {
                 Ok(())
@@ -77,11 +77,11 @@ async fn nothing_is_left_of_buyers_who_go_away() {
 }
 
 #[tokio::test]
-async fn a_turn_that_has_come_is_carried_through() {
+async fn a_sale_that_holds_the_lock_survives_a_disconnect() {
     let service = start(|arguments| arguments.think = Duration::from_millis(300)).await;
     for (number, strategy) in ["mutex", "fenced", "read-write", "semaphore"].into_iter().enumerate() {
         let buyer = ask_and_wait(service.address(), strategy).await;
-        wait_until("it is the buyer's turn", SOON, async || {
+        wait_until("the buyer holds the lock", SOON, async || {
             let found = service
                 .keeper()
                 .inspect(format!("lock:ticket:{strategy}"))
@@ -96,7 +96,7 @@ async fn a_turn_that_has_come_is_carried_through() {
         })
         .await;
         drop(buyer);
-        wait_until("the turn is over", SOON, async || service.buyers() == 0).await;
+        wait_until("the sale has finished", SOON, async || service.buyers() == 0).await;
         let books = service.stock().books(TICKET).await.expect("the books");
         assert_eq!(books.sold, number as u64 + 1, "{strategy}");
         assert!(books.add_up());

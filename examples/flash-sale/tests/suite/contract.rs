@@ -1,6 +1,6 @@
 //! The HTTP contract.
 
-use crate::stage::{SOON, ask, buy, metrics_of, put_up, start, start_process};
+use crate::stage::{SOON, ask, buy, metrics_of, restock, start, start_process};
 use lockkeeper_testkit::wait_until;
 use serde_json::json;
 use std::net::SocketAddr;
@@ -9,10 +9,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 #[tokio::test]
-async fn what_is_sold_and_what_is_left_are_told() {
+async fn responses_report_sales_and_remaining_stock() {
     let service = start(|_| {}).await;
     let at = service.address();
-    put_up(at, 2).await;
+    restock(at, 2).await;
     let first = buy(at, "mutex").await;
     assert_eq!((first.status, first.kind.as_str()), (200, "application/json"));
     let ticket = first.json();
@@ -39,7 +39,7 @@ async fn a_coupon_is_taken_under_the_lock_of_its_number() {
     assert_eq!((&taken["coupon_id"], &taken["left"]), (&json!(7), &json!(99)));
     let guard = service.keeper().mutex("lock:coupon:7").lock().await.expect("the lock");
     let refused = ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await;
-    refused.is_problem(503, "turn-not-reached");
+    refused.is_problem(503, "lock-timeout");
     assert_eq!(refused.retry_after.as_deref(), Some("1"));
     assert_eq!(ask(at, "GET", "/api/v1/coupon/add?coupon_id=8", None).await.status, 200);
     guard.unlock().await.expect("freed");
@@ -54,7 +54,7 @@ async fn a_coupon_is_taken_under_the_lock_of_its_number() {
     assert_eq!(
         ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await.json()["left"],
         97,
-        "who only looks takes nothing"
+        "HEAD uses up no coupon"
     );
     for bad in [
         "coupon_id=0",
@@ -70,7 +70,7 @@ async fn a_coupon_is_taken_under_the_lock_of_its_number() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_used_is_refused_with_a_reason() {
+async fn invalid_requests_are_rejected_with_a_reason() {
     let service = start(|_| {}).await;
     let at = service.address();
     let put = async |body: serde_json::Value| ask(at, "PUT", "/api/v1/stock", Some(&body)).await;
@@ -134,7 +134,7 @@ async fn a_full_shop_turns_buyers_away_at_once() {
 }
 
 #[tokio::test]
-async fn a_request_ends_in_time_and_leaves_the_line() {
+async fn a_timed_out_request_leaves_the_queue() {
     let service = start(|arguments| arguments.time_limit = Duration::from_millis(50)).await;
     let guard = service
         .keeper()
@@ -146,7 +146,7 @@ async fn a_request_ends_in_time_and_leaves_the_line() {
     late.is_problem(503, "timed-out");
     assert_eq!(late.retry_after.as_deref(), Some("5"));
     wait_until("nobody is left", SOON, async || service.buyers() == 0).await;
-    wait_until("the line is empty", SOON, async || {
+    wait_until("the queue is empty", SOON, async || {
         let found = service.keeper().inspect("lock:ticket:fair").await.expect("an answer");
         if found.waiting.is_empty() { Ok(()) } else { Err(found) }
     })
@@ -181,7 +181,7 @@ async fn ask_plainly(address: SocketAddr, path: &str, headers: &str) -> String {
     text
 }
 
-/// Any site can let a name of its own point to this machine.
+/// Guards against DNS rebinding, where another site points its own name at this machine.
 #[tokio::test]
 async fn only_the_services_own_names_are_answered() {
     let service = start(|arguments| arguments.hosts = vec!["shop.example".to_owned()]).await;
@@ -208,7 +208,7 @@ async fn only_the_services_own_names_are_answered() {
 }
 
 #[tokio::test]
-async fn health_tells_life_from_readiness() {
+async fn liveness_is_independent_of_readiness() {
     let redis = lockkeeper_testkit::RedisServer::start();
     let service = start(|arguments| arguments.stores = crate::stage::on_redis(&redis.url())).await;
     let at = service.address();
@@ -217,14 +217,14 @@ async fn health_tells_life_from_readiness() {
     redis.kill();
     let ill = ask(at, "GET", "/health/ready", None).await;
     ill.is_problem(503, "not-ready");
-    assert!(ill.text.contains("locks"), "{ill:?}");
+    assert!(ill.text.contains("lock server"), "{ill:?}");
     assert_eq!(ask(at, "GET", "/health/live", None).await.status, 204);
     service.stop().await;
 }
 
 #[tokio::test]
 async fn metrics_have_a_port_of_their_own() {
-    // Metrics are those of a whole process, which other tests share with this one.
+    // Metrics are global to a process, so use a separate one that other tests cannot affect.
     let (mut process, at) = start_process(&[]).await;
     let metrics = metrics_of(&mut process).await;
     assert_eq!(buy(at, "mutex").await.status, 200);

@@ -1,4 +1,4 @@
-//! Clients that take all they can get.
+//! Clients that try to exhaust the service's connections.
 
 use crate::stage::{SOON, ask, start};
 use flash_sale::service::Service;
@@ -22,7 +22,7 @@ async fn clients_that_never_read_shut_nobody_out() {
     for _ in 0..20 {
         let mut stream = TcpStream::connect(at).await.expect("the service listens");
         let requests = format!("GET /assets/sale.js HTTP/1.1\r\nhost: {at}\r\n\r\n").repeat(1_000);
-        // More answers than any buffer holds, and nobody who reads them. The service stops reading before it has all requests.
+        // The unread responses fill all buffers, so the service stops reading and this write may never finish.
         let _ = tokio::time::timeout(Duration::from_millis(100), stream.write_all(requests.as_bytes())).await;
         crowd.push(stream);
     }

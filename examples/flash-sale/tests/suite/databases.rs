@@ -1,4 +1,4 @@
-//! The stock in the other databases, each on a server that the test starts itself. Without the programs the test says so.
+//! Tests the stock on each database. A test starts its own server, and is skipped if that is not installed.
 
 use crate::stage::SOON;
 use flash_sale::sale::TICKET;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
-/// A server of databases; stopped when dropped.
+/// A database server, stopped on drop.
 struct Server {
     child: Child,
     _folder: TempDir,
@@ -48,14 +48,14 @@ async fn opened(url: &str) -> Stock {
     wait_until("the database answers", SOON, async || Stock::open(Some(url)).await).await
 }
 
-/// What every database must do, as SQLite does.
+/// The checks that every database must pass.
 async fn sells(stock: Stock, dialect: Dialect) {
     assert_eq!(stock.dialect(), dialect);
     stock.put_if_new(TICKET, 5).await.expect("for sale");
     stock.put_if_new(TICKET, 9).await.expect("it was there");
-    let seen = stock.look(TICKET).await.expect("an answer").expect("for sale");
+    let seen = stock.read(TICKET).await.expect("an answer").expect("for sale");
     assert_eq!((seen.left, seen.fence), (5, 0));
-    assert_eq!(stock.look("nothing").await.expect("an answer"), None);
+    assert_eq!(stock.read("nothing").await.expect("an answer"), None);
     let record = async |token, condition| {
         let sale = Sale {
             event: TICKET,
@@ -68,7 +68,7 @@ async fn sells(stock: Stock, dialect: Dialect) {
     assert!(record(high, Condition::NotFencedOff).await);
     assert!(!record(high - 1, Condition::NotFencedOff).await);
     assert!(!record(0, Condition::Unchanged(seen)).await);
-    let seen = stock.look(TICKET).await.expect("an answer").expect("for sale");
+    let seen = stock.read(TICKET).await.expect("an answer").expect("for sale");
     assert_eq!(seen.fence, high);
     assert!(record(0, Condition::Unchanged(seen)).await);
     assert!(
@@ -81,7 +81,7 @@ async fn sells(stock: Stock, dialect: Dialect) {
     assert!(record(0, Condition::SomeLeft).await && !record(0, Condition::SomeLeft).await);
     let books = stock.books(TICKET).await.expect("the books");
     assert!(books.add_up() && books.sold == 1);
-    // Many at once: one ticket, one buyer.
+    // Of many concurrent buyers, only one gets the last ticket.
     stock.put(TICKET, 1).await.expect("for sale");
     let mut buyers = tokio::task::JoinSet::new();
     for _ in 0..20 {
@@ -105,7 +105,7 @@ async fn sqlite() {
     let folder = tempfile::tempdir().expect("a folder");
     let url = flash_sale::stock::sqlite_url(&folder.path().join("a b.db")).expect("text");
     sells(opened(&url).await, Dialect::Sqlite).await;
-    // What was sold is there for the next one.
+    // Sales survive reopening the file.
     assert_eq!(opened(&url).await.books(TICKET).await.expect("the books").sold, 1);
     for bad in ["sqlite::memory:", "sqlite:a?mode=memory", "redis://h", "nonsense"] {
         Stock::open(Some(bad)).await.expect_err(bad);
@@ -168,8 +168,8 @@ async fn postgres_over_tls() {
     .await;
 }
 
-/// On a server that takes connections over TLS alone: `known` is what comes before the file of the authority, and the other two
-/// ask for TLS whoever answers, and for none.
+/// Tests a server that requires TLS. `known` is the query string that precedes the CA file's path. `other` has the
+/// query strings for unverified TLS and for no TLS.
 #[cfg(feature = "tls")]
 async fn sells_over_tls_alone(url: &str, authority: &Authority, known: &str, other: [&str; 2], dialect: Dialect) {
     let with = |said: &str| format!("{url}?{said}");
@@ -182,7 +182,7 @@ async fn sells_over_tls_alone(url: &str, authority: &Authority, known: &str, oth
     }
 }
 
-/// A server with a database `test`, and its port; with a certificate it wants TLS of everybody.
+/// Starts a server with a database `test`. With a certificate, it requires TLS.
 fn start_mariadb(certificate: Option<&Identity>) -> Option<(Server, u16)> {
     if !present("mariadbd") || !present("mariadb-install-db") {
         println!("SKIPPED: no mariadbd here; install the package mariadb-server to run this test");
@@ -221,7 +221,7 @@ fn start_mariadb(certificate: Option<&Identity>) -> Option<(Server, u16)> {
     Some((Server { child, _folder: folder }, port))
 }
 
-/// A server with a database `postgres` and a user `shop`, and its port; with a certificate it wants TLS of everybody.
+/// Starts a server with a database `postgres` and a user `shop`. With a certificate, it requires TLS.
 fn start_postgres(certificate: Option<&Identity>) -> Option<(Server, u16)> {
     let (Some(initdb), Some(postgres)) = (postgres_program("initdb"), postgres_program("postgres")) else {
         println!("SKIPPED: no PostgreSQL server here; install the package postgresql to run this test");
@@ -260,7 +260,7 @@ fn start_postgres(certificate: Option<&Identity>) -> Option<(Server, u16)> {
     server.args(["-F", "-h", "127.0.0.1", "-p"]).arg(port.to_string());
     server.arg("-D").arg(&data).arg("-k").arg(folder.path() as &Path);
     if let Some(identity) = certificate {
-        // It reads no key that others could read as well.
+        // PostgreSQL rejects a key file that other users can read.
         for (name, from) in [("server.crt", identity.certificate()), ("server.key", identity.key())] {
             let own = data.join(name);
             std::fs::copy(from, &own).expect("a copy");
@@ -276,7 +276,7 @@ fn start_postgres(certificate: Option<&Identity>) -> Option<(Server, u16)> {
     Some((Server { child, _folder: folder }, port))
 }
 
-/// On the path, or where Debian keeps each version's programs.
+/// Finds a program on the `PATH` or in Debian's per-version folders.
 fn postgres_program(name: &str) -> Option<PathBuf> {
     if present(name) {
         return Some(name.into());
@@ -294,7 +294,7 @@ fn is_root() -> bool {
     number_of("-u", "").is_some_and(|uid| uid == 0)
 }
 
-/// What `id` says of a user, or of us.
+/// Runs `id` for `user`, or for the current user if `user` is empty.
 fn number_of(option: &str, user: &str) -> Option<u32> {
     let mut command = Command::new("id");
     command.arg(option);

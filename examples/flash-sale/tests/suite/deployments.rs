@@ -1,7 +1,7 @@
-//! The sale on every kind of deployment: two instances that share the servers of the locks and a database.
+//! Runs the sale on every kind of deployment, with two instances that share the locks and a database.
 
 use crate::sales::{assert_sold_out, sell};
-use crate::stage::{PROGRAM, SOON, ask, buy, on_redis, put_up, start};
+use crate::stage::{PROGRAM, SOON, ask, buy, on_redis, restock, start};
 use flash_sale::deployment::Deployment;
 use flash_sale::sale::{Strategy, TICKET};
 use flash_sale::service::Service;
@@ -9,7 +9,7 @@ use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup, independent
 use serde_json::{Value, json};
 use std::process::Command;
 
-/// Sells out under each strategy that the deployment carries, by turns through both instances.
+/// Sells out under each supported strategy, alternating between both instances.
 async fn sells_each_ticket_once(url: &str) {
     let folder = tempfile::tempdir().expect("a folder");
     let database = flash_sale::stock::sqlite_url(&folder.path().join("stock.db")).expect("text");
@@ -31,7 +31,7 @@ async fn sells_each_ticket_once(url: &str) {
     let view = ask(targets[0], "GET", "/api/v1/runs/current", None).await.json();
     assert_eq!(view["engine"], deployment.name());
     for strategy in Strategy::ALL {
-        if strategy.keeps_buyers_apart() && deployment.carries(strategy) {
+        if strategy.prevents_overselling() && deployment.supports(strategy) {
             let sale = sell(targets.clone(), &instances[0], strategy).await;
             assert_sold_out(&sale);
         }
@@ -47,7 +47,7 @@ async fn sells_each_ticket_once(url: &str) {
 async fn one_server() {
     let redis = RedisServer::start();
     sells_each_ticket_once(&redis.url()).await;
-    // What stays is the semaphore's number; and for some minutes tokens, and whose turn it was.
+    // The semaphore's counter stays. Token and yield records stay for some minutes.
     let kept = redis.keys().await;
     let may_stay = |key: &String| {
         ["token", "yield", "lock:ticket:semaphore"]
@@ -77,12 +77,12 @@ async fn a_quorum_whole_and_without_one_of_its_masters() {
     sells_each_ticket_once(&url).await;
 }
 
-/// The service goes on where the new master is; what is sold while nobody knows who is master is not sold twice.
+/// The service continues on the new master, and sells no ticket twice during the failover.
 #[tokio::test]
 async fn a_sale_goes_on_after_a_failover() {
     let group = ReplicatedGroup::start().await;
     let service = start(|arguments| arguments.stores = on_redis(&group.url())).await;
-    put_up(service.address(), 1_000).await;
+    restock(service.address(), 1_000).await;
     assert_eq!(buy(service.address(), "fenced").await.status, 200);
     group.nodes()[0].kill();
     group.master_other_than(0).await;
@@ -100,30 +100,30 @@ async fn a_sale_goes_on_after_a_failover() {
 }
 
 #[tokio::test]
-async fn what_a_quorum_cannot_carry_is_refused_with_the_reason() {
+async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
     let (_masters, url) = independent_masters(3);
     let service = start(|arguments| arguments.stores = on_redis(&url)).await;
     let at = service.address();
-    put_up(at, 10).await;
+    restock(at, 10).await;
     let refused = ["read-write", "fair", "semaphore"];
     for strategy in refused {
         let answer = buy(at, strategy).await;
-        answer.is_problem(422, "strategy-not-carried");
+        answer.is_problem(422, "strategy-unsupported");
         assert_eq!(answer.retry_after, None, "it will be no different later");
         let detail = answer.json()["detail"].to_string();
         assert!(detail.contains("is not supported on this deployment: "), "{detail}");
         let order = json!({"stock": 5, "requests": 5, "concurrency": 2, "strategies": ["mutex", strategy]});
         let answer = ask(at, "POST", "/api/v1/runs", Some(&order)).await;
-        answer.is_problem(422, "strategy-not-carried");
+        answer.is_problem(422, "strategy-unsupported");
         let detail = answer.json()["detail"].to_string();
         assert!(
-            detail.contains("a quorum keeps mutexes alone") && detail.contains(strategy),
+            detail.contains("a quorum supports only mutexes") && detail.contains(strategy),
             "{detail}"
         );
     }
     let view = ask(at, "GET", "/api/v1/runs/current", None).await.json();
     assert_eq!(
-        (&view["state"], &view["not_carried"]),
+        (&view["state"], &view["unsupported"]),
         (&json!("idle"), &json!(refused))
     );
     let books = service.stock().books(TICKET).await.expect("the books");
@@ -149,7 +149,7 @@ async fn what_a_quorum_cannot_carry_is_refused_with_the_reason() {
 }
 
 #[test]
-fn the_benchmark_measures_what_the_deployment_carries() {
+fn the_benchmark_runs_only_supported_strategies() {
     let (_masters, url) = independent_masters(3);
     let bench = |strategies: &[&str]| {
         Command::new(PROGRAM)
@@ -170,8 +170,8 @@ fn the_benchmark_measures_what_the_deployment_carries() {
             .expect("it runs")
     };
     let output = bench(&[]);
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
     let lines = String::from_utf8(output.stdout).expect("text");
     let strategies: Vec<_> = lines
         .lines()
@@ -179,9 +179,9 @@ fn the_benchmark_measures_what_the_deployment_carries() {
         .collect();
     assert_eq!(strategies, ["none", "optimistic", "spin", "mutex", "fenced"]);
     let refused = bench(&["--strategy", "mutex", "--strategy", "fair"]);
-    let told = String::from_utf8_lossy(&refused.stderr);
+    let stderr = String::from_utf8_lossy(&refused.stderr);
     assert!(
-        !refused.status.success() && told.contains("a quorum keeps mutexes alone"),
-        "{told}"
+        !refused.status.success() && stderr.contains("a quorum supports only mutexes"),
+        "{stderr}"
     );
 }

@@ -28,9 +28,9 @@ async fn the_late_write_of_a_frozen_holder_is_refused() {
     let keeper = Keeper::connect(&url).await.expect("a keeper");
 
     let buying = tokio::spawn(async move { buy(slow_at, "fenced").await });
-    // By its own account: one that is frozen before it knows that it holds the lock asks for it again.
+    // Check the holder's own metrics. If it were frozen before it had seen the grant, it would just acquire again.
     let metrics = metrics_of(&mut slow).await;
-    wait_until("the slow one has its turn", SOON, async || {
+    wait_until("the slow instance holds the lock", SOON, async || {
         let text = ask(metrics, "GET", "/metrics", None).await.text;
         text.lines().any(|line| line == "flash_sale_served 1")
     })
@@ -43,7 +43,7 @@ async fn the_late_write_of_a_frozen_holder_is_refused() {
         "frozen before its write"
     );
 
-    // Its lease runs out, and another buyer gets the turn.
+    // The lease expires, and another buyer acquires the lock.
     let bought = buy(quick_at, "fenced").await;
     assert_eq!(bought.status, 200, "{bought:?}");
     let token = bought.json()["token"].as_u64();
@@ -51,8 +51,8 @@ async fn the_late_write_of_a_frozen_holder_is_refused() {
 
     slow.thaw();
     buying.await.expect("no panic").is_problem(503, "fenced-off");
-    let sight = stock.look(TICKET).await.expect("an answer").expect("for sale");
-    assert_eq!((sight.left, Some(sight.fence)), (9, token));
+    let snapshot = stock.read(TICKET).await.expect("an answer").expect("for sale");
+    assert_eq!((snapshot.left, Some(snapshot.fence)), (9, token));
     assert_eq!(stock.books(TICKET).await.expect("the books").sold, 1);
 }
 
@@ -60,7 +60,7 @@ async fn the_late_write_of_a_frozen_holder_is_refused() {
 async fn a_write_is_taken_under_its_condition_only() {
     let stock = Stock::open(None).await.expect("a stock");
     stock.put(TICKET, 3).await.expect("for sale");
-    let seen = stock.look(TICKET).await.expect("an answer").expect("for sale");
+    let seen = stock.read(TICKET).await.expect("an answer").expect("for sale");
     let record = async |token, condition| {
         let sale = Sale {
             event: TICKET,
@@ -73,14 +73,14 @@ async fn a_write_is_taken_under_its_condition_only() {
     assert!(!record(6, Condition::NotFencedOff).await, "late");
     assert!(
         record(7, Condition::NotFencedOff).await,
-        "the same turn may write again"
+        "the same holder may write again"
     );
     assert!(!record(0, Condition::Unchanged(seen)).await, "somebody wrote since");
     assert!(record(0, Condition::SomeLeft).await);
     assert!(!record(0, Condition::SomeLeft).await, "none is left");
     assert!(!record(9, Condition::NotFencedOff).await, "none is left");
     assert!(stock.books(TICKET).await.expect("the books").add_up());
-    // A new sale does not let a late write in.
+    // Resetting the stock keeps the fence.
     stock.put(TICKET, 3).await.expect("for sale");
     assert!(!record(6, Condition::NotFencedOff).await);
 }

@@ -1,4 +1,4 @@
-//! A database that does not answer while somebody has the turn.
+//! The database hangs while a buyer holds the lock.
 
 use crate::stage::{SOON, ask, buy, on_redis, start};
 use flash_sale::service::Service;
@@ -7,7 +7,7 @@ use lockkeeper_testkit::{RedisServer, wait_until};
 use sqlx::{Connection, Executor, SqliteConnection};
 use std::time::Duration;
 
-/// Keeps all others from writing for as long as it lives.
+/// Blocks all other writers until the connection is closed.
 async fn writer(database: &str) -> SqliteConnection {
     let mut writer = SqliteConnection::connect(database).await.expect("the database");
     writer.execute("begin immediate").await.expect("nobody writes");
@@ -20,19 +20,19 @@ async fn is_held(service: &Service, strategy: &str) -> bool {
 }
 
 #[tokio::test]
-async fn a_turn_that_hangs_gives_the_lock_up() {
+async fn a_hung_sale_releases_the_lock() {
     let redis = RedisServer::start();
     let folder = tempfile::tempdir().expect("a folder");
     let database = sqlite_url(&folder.path().join("stock.db")).expect("text");
     let service = start(|arguments| {
         arguments.stores = on_redis(&redis.url());
         arguments.stores.database = Some(database.clone());
-        arguments.turn = Duration::from_millis(300);
+        arguments.max_hold = Duration::from_millis(300);
     })
     .await;
     for strategy in ["mutex", "fenced", "read-write", "semaphore"] {
         let writer = writer(&database).await;
-        buy(service.address(), strategy).await.is_problem(503, "turn-lost");
+        buy(service.address(), strategy).await.is_problem(503, "lock-lost");
         wait_until("the lock is free", SOON, async || !is_held(&service, strategy).await).await;
         writer.close().await.expect("closed");
         wait_until("the sale goes on", SOON, async || {
@@ -51,7 +51,7 @@ async fn a_turn_that_hangs_gives_the_lock_up() {
 }
 
 #[tokio::test]
-async fn a_turn_that_hangs_does_not_keep_the_service_from_stopping() {
+async fn a_hung_sale_does_not_block_shutdown() {
     let folder = tempfile::tempdir().expect("a folder");
     let database = sqlite_url(&folder.path().join("stock.db")).expect("text");
     let service = start(|arguments| {
@@ -60,10 +60,10 @@ async fn a_turn_that_hangs_does_not_keep_the_service_from_stopping() {
     })
     .await;
     let _writer = writer(&database).await;
-    // The client goes away, so all that is left is its turn.
+    // The client disconnects, so only the task that holds the lock remains.
     let at = service.address();
     let buyer = tokio::spawn(async move { buy(at, "mutex").await });
-    wait_until("it is the buyer's turn", SOON, async || {
+    wait_until("the buyer holds the lock", SOON, async || {
         is_held(&service, "mutex").await
     })
     .await;

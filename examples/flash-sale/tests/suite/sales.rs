@@ -1,6 +1,6 @@
 //! The sale under each strategy, over HTTP, with the counts checked in the database.
 
-use crate::stage::{SOON, ask, on_redis, put_up, start};
+use crate::stage::{SOON, ask, on_redis, restock, start};
 use flash_sale::load::{Figures, Load, Tally, send};
 use flash_sale::sale::{Strategy, TICKET};
 use flash_sale::service::Service;
@@ -14,7 +14,7 @@ const STOCK: u64 = 40;
 const REQUESTS: u64 = 70;
 
 pub(crate) async fn sell(targets: Vec<SocketAddr>, service: &Service, strategy: Strategy) -> Figures {
-    put_up(targets[0], STOCK).await;
+    restock(targets[0], STOCK).await;
     let tally = Arc::new(Tally::begin());
     let load = Load {
         targets,
@@ -27,7 +27,7 @@ pub(crate) async fn sell(targets: Vec<SocketAddr>, service: &Service, strategy: 
     tally.figures(strategy, REQUESTS, books)
 }
 
-/// Everybody was answered, each ticket was sold once, and whoever was told "yours" is on record.
+/// Asserts that every request got a response, each ticket was sold once, and every sale is recorded.
 #[track_caller]
 pub(crate) fn assert_sold_out(sale: &Figures) {
     assert_eq!((sale.bought, sale.sold_out), (STOCK, REQUESTS - STOCK), "{sale:?}");
@@ -57,7 +57,7 @@ async fn every_other_strategy_sells_each_ticket_once() {
     let service = start(|_| {}).await;
     for strategy in Strategy::ALL
         .into_iter()
-        .filter(|strategy| strategy.keeps_buyers_apart())
+        .filter(|strategy| strategy.prevents_overselling())
     {
         assert_sold_out(&sell(vec![service.address()], &service, strategy).await);
         assert_eq!(service.buyers(), 0);
@@ -66,7 +66,7 @@ async fn every_other_strategy_sells_each_ticket_once() {
 }
 
 #[tokio::test]
-async fn a_run_is_watched_to_its_end_and_tells_what_the_database_counts() {
+async fn a_finished_run_reports_the_database_totals() {
     let service = start(|_| {}).await;
     let at = service.address();
     let order = json!({"stock": 30, "requests": 60, "concurrency": 8, "strategies": ["mutex", "fenced"]});
@@ -116,10 +116,10 @@ async fn one_run_at_a_time_over_all_instances_and_it_can_be_stopped() {
     for at in [first.address(), second.address()] {
         ask(at, "POST", "/api/v1/runs", Some(&order))
             .await
-            .is_problem(409, "run-going-on");
+            .is_problem(409, "run-in-progress");
     }
     let put = ask(first.address(), "PUT", "/api/v1/stock", Some(&json!({"left": 1}))).await;
-    put.is_problem(409, "run-going-on");
+    put.is_problem(409, "run-in-progress");
     assert_eq!(
         ask(first.address(), "DELETE", "/api/v1/runs/current", None)
             .await

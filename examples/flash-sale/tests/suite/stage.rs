@@ -8,13 +8,13 @@ use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// For whatever must happen; far more than it takes.
+/// A generous timeout for events that must happen.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
 /// The built program.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_flash-sale");
 
-/// An answer, read to its end.
+/// A complete HTTP response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -52,7 +52,7 @@ pub(crate) async fn start(change: impl FnOnce(&mut ServeArguments)) -> Service {
     Service::start(arguments).await.expect("a service")
 }
 
-/// The same on a server.
+/// Arguments that put the locks on a Redis server.
 pub(crate) fn on_redis(url: &str) -> StoreArguments {
     StoreArguments {
         redis: Some(url.to_owned()),
@@ -91,7 +91,7 @@ pub(crate) async fn buy(address: SocketAddr, strategy: &str) -> Answer {
 }
 
 /// Puts tickets up for sale.
-pub(crate) async fn put_up(address: SocketAddr, left: u64) {
+pub(crate) async fn restock(address: SocketAddr, left: u64) {
     let answer = ask(
         address,
         "PUT",

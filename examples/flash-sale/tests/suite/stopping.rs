@@ -1,17 +1,17 @@
-//! The orderly stop, of real processes.
+//! Graceful shutdown and startup errors, with real processes.
 
 use crate::stage::{SOON, buy, start_process};
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{RedisServer, wait_until};
 
 #[tokio::test]
-async fn a_turn_under_way_is_ended_and_its_lock_freed() {
+async fn shutdown_completes_a_running_sale_and_releases_its_lock() {
     let redis = RedisServer::start();
     let keeper = Keeper::connect(&redis.url()).await.expect("a keeper");
     let url = redis.url();
     let (mut process, at) = start_process(&["--redis", &url, "--think", "700ms"]).await;
     let buying = tokio::spawn(async move { buy(at, "mutex").await });
-    wait_until("it is the buyer's turn", SOON, async || {
+    wait_until("the buyer holds the lock", SOON, async || {
         keeper.inspect("lock:ticket:mutex").await.expect("an answer").is_held()
     })
     .await;
@@ -26,14 +26,14 @@ async fn a_turn_under_way_is_ended_and_its_lock_freed() {
 }
 
 #[tokio::test]
-async fn who_waits_is_told_to_go_elsewhere_when_the_grace_is_over() {
+async fn waiters_get_503_after_the_grace_period() {
     let redis = RedisServer::start();
     let keeper = Keeper::connect(&redis.url()).await.expect("a keeper");
     let url = redis.url();
     let (mut process, at) = start_process(&["--redis", &url, "--grace", "200ms"]).await;
     let held = keeper.fair_mutex("lock:ticket:fair").lock().await.expect("the lock");
     let waiting = tokio::spawn(async move { buy(at, "fair").await });
-    wait_until("a buyer stands in line", SOON, async || {
+    wait_until("a buyer is queued", SOON, async || {
         keeper
             .inspect("lock:ticket:fair")
             .await
@@ -59,7 +59,7 @@ async fn a_second_signal_ends_the_grace() {
     let (mut process, at) = start_process(&["--redis", &url, "--grace", "1h"]).await;
     let _held = keeper.fair_mutex("lock:ticket:fair").lock().await.expect("the lock");
     let waiting = tokio::spawn(async move { buy(at, "fair").await });
-    wait_until("a buyer stands in line", SOON, async || {
+    wait_until("a buyer is queued", SOON, async || {
         let found = keeper.inspect("lock:ticket:fair").await.expect("an answer");
         found.waiting.len() == 1
     })
@@ -75,7 +75,7 @@ async fn a_second_signal_ends_the_grace() {
 }
 
 #[test]
-fn what_cannot_work_is_told_at_the_start() {
+fn invalid_settings_fail_at_startup() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let database = format!("postgres://shop@{}/shop", closed.local_addr().expect("an address"));
     drop(closed);
@@ -95,22 +95,25 @@ fn what_cannot_work_is_told_at_the_start() {
             ])
             .output()
             .expect("it runs");
-        let told = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && told.contains(reason), "{option}: {told}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && stderr.contains(reason),
+            "{option}: {stderr}"
+        );
     }
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_told_with_what_would_help() {
+async fn the_error_for_a_busy_port_names_the_option() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("an address").to_string();
     let output = std::process::Command::new(crate::stage::PROGRAM)
         .args(["--listen", &address])
         .output()
         .expect("it runs");
-    let told = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
-        !output.status.success() && told.contains("--listen") && told.contains(&address),
-        "{told}"
+        !output.status.success() && stderr.contains("--listen") && stderr.contains(&address),
+        "{stderr}"
     );
 }

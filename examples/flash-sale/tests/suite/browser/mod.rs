@@ -1,5 +1,6 @@
-//! The page in a real headless browser. The same tests make the pictures of the README: `FLASH_SALE_SCREENSHOTS=1 cargo test -p
-//! flash-sale browser` renews them.
+//! Tests the page in a headless browser.
+//!
+//! To update the README's screenshots, run `FLASH_SALE_SCREENSHOTS=1 cargo test -p flash-sale browser`.
 
 use crate::stage::{SOON, ask, buy, on_redis, start};
 use flash_sale::sale::TICKET;
@@ -23,10 +24,10 @@ const PHONE: Window = Window {
     dark: false,
 };
 
-/// For a whole run, whose sales come one after the other.
-const A_RUN: Duration = SOON.saturating_mul(4);
+/// The timeout for a whole run of several sales.
+const RUN_TIMEOUT: Duration = SOON.saturating_mul(4);
 
-/// Where pictures go: into the tree if that is wanted, else away.
+/// The folder for screenshots: the source tree if requested, otherwise a temporary one.
 struct Pictures {
     folder: PathBuf,
     _away: Option<TempDir>,
@@ -69,11 +70,11 @@ async fn choose(browser: &Browser, strategies: &[&str]) {
         .await;
 }
 
-/// The run is over, by what the page says.
+/// Waits until the page shows that the run has finished.
 async fn run_ended(browser: &Browser) {
-    wait_until("the page shows the end", A_RUN, async || {
+    wait_until("the page shows the end", RUN_TIMEOUT, async || {
         let state = browser.text("#state").await;
-        if state == "All sales are over." {
+        if state == "All sales have finished." {
             Ok(())
         } else {
             Err(state)
@@ -93,7 +94,7 @@ async fn cell(browser: &Browser, strategy: &str, column: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn a_run_is_started_watched_and_told_as_the_api_tells_it() {
+async fn the_page_starts_a_run_and_matches_the_api() {
     let service = start(|_| {}).await;
     let Some(browser) = opened(DESK, &service).await else {
         return;
@@ -105,7 +106,7 @@ async fn a_run_is_started_watched_and_told_as_the_api_tells_it() {
     browser.click("#start").await;
     wait_until(
         "somebody is at the counter of the mutex, and others wait",
-        A_RUN,
+        RUN_TIMEOUT,
         async || {
             let seen = browser.run(
                 "return [document.querySelector('#lock').textContent, document.querySelectorAll('#queue li').length, \
@@ -174,7 +175,7 @@ async fn it_is_readable_at_night_and_on_a_phone() {
             .status,
         202
     );
-    // Both windows are told of a run that neither of them started.
+    // Both windows show a run that neither of them started.
     run_ended(&phone).await;
     run_ended(&night).await;
     phone.assert_fits().await;
@@ -201,7 +202,7 @@ async fn a_refusal_is_shown_and_a_run_can_be_stopped() {
     browser.fill("#stock", "0").await;
     browser.click("#start").await;
     wait_until("the refusal is shown", SOON, async || {
-        browser.text("#trouble").await.contains("stock must be from 1")
+        browser.text("#error").await.contains("stock must be from 1")
     })
     .await;
     browser.fill("#stock", "90000").await;
@@ -211,7 +212,7 @@ async fn a_refusal_is_shown_and_a_run_can_be_stopped() {
         browser.text("#state").await.starts_with("Sale 1 of 1")
     })
     .await;
-    assert_eq!(browser.text("#trouble").await, "");
+    assert_eq!(browser.text("#error").await, "");
     browser.click("#stop").await;
     wait_until("it stops", SOON, async || {
         browser.text("#state").await == "Stopped before the end."
@@ -221,7 +222,7 @@ async fn a_refusal_is_shown_and_a_run_can_be_stopped() {
 }
 
 #[tokio::test]
-async fn what_a_quorum_cannot_carry_cannot_be_chosen_and_is_refused_with_the_reason() {
+async fn unsupported_strategies_are_disabled_and_rejected() {
     let (_masters, url) = independent_masters(3);
     let service = start(|arguments| arguments.stores = on_redis(&url)).await;
     let Some(browser) = opened(DESK, &service).await else {
@@ -248,7 +249,7 @@ async fn what_a_quorum_cannot_carry_cannot_be_chosen_and_is_refused_with_the_rea
             .await,
         3
     );
-    // A page that was opened before, and knows nothing of that.
+    // Simulate a stale page on which the strategy is still enabled.
     browser
         .run(&format!(
             "const box = document.querySelector('{fair}'); box.disabled = false; box.checked = true"
@@ -256,8 +257,8 @@ async fn what_a_quorum_cannot_carry_cannot_be_chosen_and_is_refused_with_the_rea
         .await;
     browser.click("#start").await;
     wait_until("the refusal is shown", SOON, async || {
-        let text = browser.text("#trouble").await;
-        if text.contains("cannot carry that strategy") && text.contains("instead of fair") {
+        let text = browser.text("#error").await;
+        if text.contains("does not support that strategy") && text.contains("instead of fair") {
             Ok(())
         } else {
             Err(text)
@@ -270,7 +271,7 @@ async fn what_a_quorum_cannot_carry_cannot_be_chosen_and_is_refused_with_the_rea
     browser.fill("#concurrency", "6").await;
     browser.click("#start").await;
     run_ended(&browser).await;
-    assert_eq!(browser.text("#trouble").await, "");
+    assert_eq!(browser.text("#error").await, "");
     for strategy in ["optimistic", "spin", "mutex", "fenced"] {
         assert_eq!(
             (
@@ -347,8 +348,8 @@ async fn an_open_page_does_not_keep_the_service_from_stopping() {
     })
     .await;
     browser.click("#start").await;
-    wait_until("and says so to who starts a sale", SOON, async || {
-        browser.text("#trouble").await.contains("does not answer")
+    wait_until("starting a sale shows an error", SOON, async || {
+        browser.text("#error").await.contains("does not answer")
     })
     .await;
 }
