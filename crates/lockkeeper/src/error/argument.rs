@@ -19,8 +19,8 @@ pub enum NameError {
     },
     /// The braces in the name are not a valid Redis hash tag.
     #[error(
-        "its braces are not a valid hash tag, so a cluster would put its helper keys in another slot; use no braces, \
-         or one non-empty pair as in {{orders}}:42"
+        "its braces are not a valid hash tag, so a cluster would put its helper keys in another slot; omit them, \
+         or write one non-empty pair as in {{orders}}:42"
     )]
     Braces,
     /// A multi mutex was given no names.
@@ -72,7 +72,7 @@ pub enum LeaseError {
     },
     /// The allowance for clock drift and the margin would take half of the lease or more.
     #[error(
-        "drift and margin reserve {reserved:?} of {lease:?}, which is half or more; use a longer lease or a smaller \
+        "drift and margin reserve {reserved:?} of {lease:?}, which is half or more; set a longer lease or a smaller \
          margin"
     )]
     ConsumedByMargin {
@@ -100,7 +100,7 @@ pub enum PartiesError {
     },
     /// The barrier is already in use with a different number.
     #[error(
-        "the barrier expects {stored} participants, not {wanted}; use the same number everywhere, or reset the \
+        "the barrier expects {stored} participants, not {wanted}; pass the same number everywhere, or reset the \
          barrier"
     )]
     Differ {

@@ -254,7 +254,7 @@ pub enum Error {
     /// A re-entrant call requested a lease that could outlast the outer hold's fixed lease.
     #[error(
         "cannot re-enter the lock: the inner lease ({:?}) could outlast the fixed outer lease ({:?}); \
-         use a shorter fixed lease",
+         request a shorter fixed lease",
         rounded(*inner), rounded(*outer)
     )]
     InnerLease {

@@ -213,7 +213,10 @@ macro_rules! hold_methods {
             /// assert!(working.await.unwrap().value.is_some());
             /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
             /// ```
-            pub async fn run<F: Future>(self, work: impl FnOnce($crate::HoldHandle) -> F) -> $crate::RunOutcome<F::Output> {
+            pub async fn run<F: Future>(
+                self,
+                work: impl FnOnce($crate::HoldHandle) -> F,
+            ) -> $crate::RunOutcome<F::Output> {
                 $crate::object::guard::run_under(self.0, work).await
             }
         }
