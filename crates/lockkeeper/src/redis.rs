@@ -1,4 +1,4 @@
-//! What is Redis' own: the settings of its connections, the scripts, and optimistic updates.
+//! Redis-specific features: connection settings, diagnosis, script loading and optimistic updates.
 
 pub use crate::engine::redis::{
     Diagnosis, Finding, Guarantee, Loaded, LuaScript, RedisConfig, Severity, diagnose, diagnose_all, load_scripts,
@@ -6,7 +6,7 @@ pub use crate::engine::redis::{
 };
 
 pub mod optimistic {
-    #![doc = "Optimistic updates: read some keys, decide, and write only if nobody changed them in between."]
+    #![doc = "Optimistic updates: read some keys, decide, and write only if they have not changed meanwhile."]
     #![doc = ""]
     #![doc = "See [`Keeper::optimistic`](crate::Keeper::optimistic) and [`Updates`]."]
 

@@ -1,43 +1,41 @@
-//! Walking through the keys of a deployment, a small step at a time.
+//! Scanning the keys of a deployment, one page at a time.
 
-use std::future::Future;
-use std::pin::Pin;
+use futures_util::future::BoxFuture;
 
 use super::StepError;
 
-/// How many keys a server looks at in one step: it stands still for others while it does.
+/// The `COUNT` of one `SCAN`. It is small because the server serves no other client meanwhile.
 pub(crate) const KEYS_PER_STEP: u32 = 100;
 
-/// The keys that one step met, and where the next one goes on; `None` at the end.
+/// The keys that one step found, and the cursor for the next step, or `None` at the end.
 pub(crate) type Page = (Vec<String>, Option<Cursor>);
 
-/// A boxed future of one step through the keys.
-pub(crate) type Listing<'a> = Pin<Box<dyn Future<Output = Result<Page, StepError>> + Send + 'a>>;
+/// The future of one page.
+pub(crate) type Listing<'a> = BoxFuture<'a, Result<Page, StepError>>;
 
-/// Where a walk through the keys has got to. Only the engine that made it can read it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The position of a scan. Only the engine that returned it can interpret it.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Cursor {
-    /// The servers that are still to be walked through, the present one first; `None` if that is not known yet.
-    pub(crate) servers: Option<Vec<(String, u16)>>,
-    /// The server's own word for the place.
+    /// The index of the current server, among the nodes of a quorum or in `masters`.
+    pub(crate) server: usize,
+    /// The current server's own `SCAN` cursor.
     pub(crate) position: u64,
-    /// How often the state had moved when the walk began: what another server says is no continuation.
-    pub(crate) moves: Option<u64>,
-    /// How many servers could not be walked through.
-    pub(crate) missed: usize,
+    /// The number of failovers when the scan began. After another one, `position` is meaningless.
+    pub(crate) failovers: Option<u64>,
+    /// Host and port of a cluster's masters when the scan began.
+    pub(crate) masters: Vec<(String, u16)>,
+    /// How many unreachable nodes of a quorum were skipped.
+    pub(crate) skipped: usize,
 }
 
 impl Cursor {
-    /// Where a walk through `servers` goes on, once the first of them has told where it goes on itself.
-    pub(crate) fn onward(next: Option<Self>, mut servers: Vec<(String, u16)>, missed: usize) -> Option<Self> {
-        let next = next.unwrap_or_else(|| {
-            servers.remove(0);
-            Self::default()
-        });
-        (!servers.is_empty()).then_some(Self {
-            servers: Some(servers),
-            missed,
-            ..next
+    /// The start of the next server, or `None` after the last of `servers`.
+    pub(crate) fn next_server(self, servers: usize) -> Option<Self> {
+        (self.server + 1 < servers).then_some(Self {
+            server: self.server + 1,
+            position: 0,
+            failovers: None,
+            ..self
         })
     }
 }

@@ -8,6 +8,7 @@ mod hold;
 mod inspection;
 mod layout;
 mod listing;
+mod relay;
 mod requests;
 mod script;
 mod signal;

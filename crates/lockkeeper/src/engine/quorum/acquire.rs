@@ -1,300 +1,200 @@
-//! Taking a lock on more than half of the nodes.
+//! Acquires a lock on a majority of the nodes.
 //!
-//! The first round asks all nodes for a record of the same owner. The second writes the highest token of a majority back as a
-//! floor, so that whoever gets a majority later meets a node with a token at least as high, and is given a higher one.
+//! The first round acquires on all nodes under one owner id. The second round writes the highest granted token back to
+//! a majority. Any later majority includes one of these nodes, so the next holder gets a higher token.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use tokio::time::Instant;
 
-use super::ballot::{Ballot, OPEN};
-use super::member::Standing;
-use super::round::Round;
-use super::tally::Tally;
-use super::{Members, TWINS, parts};
-use crate::engine::{Acquire, Acquired, Action, Answer, Busy, Cause, Lane, Operation, Reply, StepError, Target};
-use crate::error::{Effect, NodeOutcome, Refusal};
+use super::broadcast::Broadcast;
+use super::owner_state::{OPEN_USE_BY, OwnerState};
+use super::tally::NodeTally;
+use super::{DUPLICATE_NODE, QuorumCall};
+use crate::engine::{Acquire, Acquired, Action, Busy, Cause, Operation, Reply, StepError, Target, TypedStep};
+use crate::error::{NodeOutcome, Refusal};
 
-/// How long slow nodes are waited for at least, once a majority has answered and one of them may make the difference.
-const GRACE: Duration = Duration::from_millis(10);
+/// Minimum wait for slow nodes that could still complete a majority of grants.
+const UNDECIDED_GRACE: Duration = Duration::from_millis(10);
 
-/// And where it cannot.
-const LINGER: Duration = Duration::from_millis(2);
+/// Minimum wait for slow nodes once the refusal is certain. Their replies may make a clean-up unnecessary.
+const REFUSED_GRACE: Duration = Duration::from_millis(2);
 
-/// One node's answer to the first round.
-enum Vote {
-    /// With a token for each part.
-    Granted(Vec<u64>),
-    Busy(Busy),
-    Abstains(Duration),
-    Failed(StepError),
+/// The replies to the first round, from at least a majority of the nodes.
+struct FirstRound {
+    /// The nodes that granted, each with one token per name.
+    grants: Vec<(usize, Vec<u64>)>,
+    /// The refusals, ordered by time left.
+    refusals: Vec<Busy>,
 }
 
-pub(super) async fn acquire(
-    members: &Arc<Members>,
-    lane: Lane,
-    step: Acquire,
-    until: Instant,
-) -> Result<Answer, StepError> {
-    let sent = members.now();
-    members.note_lease(step.lease);
-    let ballot = members.ballots.of(&step.owner, &step.requests, members.nodes.len());
-    ballot.may_count();
-    let ticket = step.requests.sending(sent, OPEN);
-    let answer = |acquired| Answer {
-        reply: Reply::Acquired(acquired),
-        sent,
-        server_time: 0,
-    };
+pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquired, StepError> {
+    let quorum = &call.quorum;
+    quorum.note_lease(step.lease);
+    let state = quorum.owners.track(&step.owner, &step.requests, quorum.nodes.len());
+    state.refused.store(false, Ordering::Release);
+    let in_flight = step.requests.sending(call.sent, OPEN_USE_BY);
 
-    let outcome = match first_round(members, lane, &step, &ballot, until).await {
-        FirstRound::Granted(votes) => {
-            let tokens = write_back(members, lane, &step, &ballot, &votes, until).await?;
-            members.contention.granted(&step.target.name);
-            // As long as the hold lives there is something to be taken back: the copies stay open.
-            return Ok(answer(granted(&step.target, &tokens)));
+    let result = match first_round(call, step, &state).await {
+        Ok(FirstRound { grants, .. }) if grants.len() >= quorum.majority => {
+            let tokens = write_back_tokens(call, step, &state, &grants).await?;
+            quorum.backoff.reset(&step.target.name);
+            // `in_flight` stays unanswered, so the release will be repeated until every node is clean.
+            return Ok(match step.target.spec.member {
+                Some(_) => Acquired::GrantedAll { tokens: tokens.into() },
+                None => Acquired::Granted {
+                    first_token: tokens[0],
+                    block: 1,
+                },
+            });
         }
-        FirstRound::Busy { busy, split } => {
-            ballot.was_refused();
-            let retry_after = members.contention.refused(&step.target.name, split, sent);
-            Ok(answer(Acquired::Busy(Busy {
-                retry_after: Some(retry_after),
-                ..busy
-            })))
+        Ok(FirstRound { grants, refusals }) => {
+            state.refused.store(true, Ordering::Release);
+            // A majority is free when this record expires, unless it is renewed.
+            let mut busy = refusals[quorum.majority - grants.len() - 1];
+            let is_split = !grants.is_empty();
+            busy.retry_after = Some(quorum.backoff.next_pause_ms(&step.target.name, is_split, call.sent));
+            Ok(Acquired::Busy(busy))
         }
-        FirstRound::Failed(error) => Err(error),
+        Err(error) => Err(error),
     };
-    if ballot.is_all_clean() {
-        ticket.answered();
-        // An earlier copy that was given up is still to be closed, and that needs to know that nothing came of it.
+    if state.is_clean() {
+        in_flight.answered();
+        // If an earlier attempt was abandoned, its revocation still needs the state to see that all nodes are clean.
         if !step.requests.is_open() {
-            members.ballots.forget(&step.owner);
+            quorum.owners.remove(&step.owner);
         }
     }
-    outcome
+    result
 }
 
-fn granted(target: &Target, tokens: &[u64]) -> Acquired {
-    match target.spec.member {
-        Some(_) => Acquired::GrantedAll { tokens: tokens.into() },
-        None => Acquired::Granted {
-            first_token: tokens.first().copied().unwrap_or(0),
-            block: 1,
-        },
+async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>) -> Result<FirstRound, StepError> {
+    let mut broadcast = Broadcast::new();
+    for node in 0..state.nodes.len() {
+        broadcast.send(node, vote(call.clone(), node, step.clone(), Arc::clone(state)));
     }
-}
-
-enum FirstRound {
-    /// The nodes that granted, with their tokens: more than half.
-    Granted(Vec<(usize, Vec<u64>)>),
-    Busy {
-        busy: Busy,
-        /// Some nodes granted all the same.
-        split: bool,
-    },
-    Failed(StepError),
-}
-
-async fn first_round(
-    members: &Arc<Members>,
-    lane: Lane,
-    step: &Acquire,
-    ballot: &Arc<Ballot>,
-    until: Instant,
-) -> FirstRound {
-    let mut round = Round::new();
-    for node in 0..members.nodes.len() {
-        let step = Acquire {
-            block: 1,
-            requests: Arc::clone(ballot.requests(node)),
-            ..step.clone()
-        };
-        round.ask(
-            node,
-            vote(Arc::clone(members), node, lane, step, Arc::clone(ballot), until),
-        );
-    }
-
-    let needed = members.needed;
-    let mut tally = Tally::new(members);
-    let mut votes = Vec::new();
-    let mut busy = Vec::new();
-    while let Some((node, vote)) = round.next().await {
-        match vote {
-            Vote::Granted(tokens) => {
-                tally.done(node);
-                votes.push((node, tokens));
+    let majority = call.quorum.majority;
+    let mut tally = NodeTally::new(&call.quorum);
+    let (mut grants, mut refusals) = (Vec::new(), Vec::new());
+    while let Some((node, reply)) = broadcast.next().await {
+        match reply.and_then(Acquire::reply) {
+            Ok(Acquired::Granted { first_token, .. }) => grants.push((node, vec![first_token])),
+            Ok(Acquired::GrantedAll { tokens }) => grants.push((node, tokens.into())),
+            Ok(Acquired::Busy(busy)) => {
+                tally.set(node, NodeOutcome::Busy);
+                let time_left = |busy: &Busy| busy.time_left.unwrap_or(u64::MAX);
+                let index = refusals.partition_point(|other| time_left(other) <= time_left(&busy));
+                refusals.insert(index, busy);
             }
-            Vote::Busy(refused) => {
-                tally.outcome(node, NodeOutcome::Busy);
-                busy.push(refused);
-            }
-            Vote::Abstains(counts_in) => tally.outcome(node, NodeOutcome::Restarted { counts_in }),
-            Vote::Failed(error) => tally.failed(node, &error),
+            Err(error) => tally.failed(node, &error),
         }
-        let answered = votes.len() + busy.len();
-        if votes.len() >= needed {
-            return FirstRound::Granted(votes);
-        }
-        if answered >= needed {
-            // One more may make the difference, or at least leave nothing to be taken back; but a node that is slow must not
-            // hold up what the others have decided.
-            let is_decided = votes.len() + round.pending() < needed;
-            round.hurry(if is_decided { LINGER } else { GRACE });
-        } else if answered + round.pending() < needed {
+        let replied = grants.len() + refusals.len();
+        if grants.len() >= majority || replied + broadcast.pending() < majority {
             break;
         }
-    }
-    if votes.len() + busy.len() < needed {
-        if !ballot.is_all_clean() {
-            tally.may_have_worked();
+        if replied >= majority {
+            let is_refused = grants.len() + broadcast.pending() < majority;
+            broadcast.limit_wait(if is_refused { REFUSED_GRACE } else { UNDECIDED_GRACE });
         }
-        return FirstRound::Failed(tally.no_quorum());
     }
-    FirstRound::Busy {
-        busy: busy_until(busy, needed - votes.len()),
-        split: !votes.is_empty(),
+    if grants.len() + refusals.len() >= majority {
+        return Ok(FirstRound { grants, refusals });
     }
-}
-
-/// The refusal with whose end so many of the busy nodes are free, if nothing is renewed.
-fn busy_until(mut busy: Vec<Busy>, wanted: usize) -> Busy {
-    busy.sort_by_key(|busy| busy.time_left.unwrap_or(u64::MAX));
-    busy.swap_remove(wanted.saturating_sub(1).min(busy.len() - 1))
-}
-
-async fn vote(
-    members: Arc<Members>,
-    node: usize,
-    lane: Lane,
-    step: Acquire,
-    ballot: Arc<Ballot>,
-    until: Instant,
-) -> Vote {
-    let member = &members.nodes[node];
-    let _asking = ballot.asking(node);
-    let too_late = || Vote::Failed(StepError::none(Cause::Late));
-    // Nothing is sent yet: a node that is not reached holds up nobody who has done with the others.
-    let standing = tokio::select! {
-        standing = member.standing(&members, lane, until) => standing,
-        () = ballot.given_up() => return too_late(),
-    };
-    let run = match standing {
-        // It may have been reached only now, long after the start.
-        Ok(Standing::Counts { .. }) if members.is_twin(node) => {
-            let same = Cause::Refused(Refusal::Other, TWINS.to_owned());
-            return Vote::Failed(StepError::none(same));
-        }
-        Ok(Standing::Counts { run }) => run,
-        Ok(Standing::Abstains { counts_in }) => return Vote::Abstains(counts_in),
-        Err(error) => return Vote::Failed(error),
-    };
-    if ballot.is_given_up() {
-        // It took so long that the others decided, and what came of that is given back.
-        return too_late();
+    for (node, _) in grants {
+        tally.set(node, NodeOutcome::Done);
     }
-    let answer = match member.ask(lane, step, until).await {
-        Ok(answer) => answer,
-        Err(error) => return Vote::Failed(error),
-    };
-    // One token for each part.
-    let tokens = match answer.reply {
-        Acquired::Granted { first_token, .. } => vec![first_token],
-        Acquired::GrantedAll { tokens } => tokens.into(),
-        Acquired::Busy(busy) => return Vote::Busy(busy),
-    };
-    ballot.held(node, answer.server_time);
-    if member.is_in_run(run) {
-        Vote::Granted(tokens)
+    if state.is_clean() {
+        Err(tally.no_quorum())
     } else {
-        Vote::Abstains(members.quarantine())
+        Err(tally.no_quorum_with_effect())
     }
 }
 
-/// Writes the tokens of the hold back, and tells them.
-async fn write_back(
-    members: &Arc<Members>,
-    lane: Lane,
-    step: &Acquire,
-    ballot: &Arc<Ballot>,
-    votes: &[(usize, Vec<u64>)],
-    until: Instant,
-) -> Result<Arc<[u64]>, StepError> {
-    let parts = parts(&step.target);
-    let highest = |part: usize| votes.iter().map(|(_, tokens)| tokens[part]).max().unwrap_or(0);
-    let tokens = match ballot.tokens() {
-        // A repeat of what was granted before.
-        Some(tokens) => tokens,
-        None => (0..parts.len()).map(highest).collect(),
+/// Acquires on one node, provided that its grant would count towards a majority.
+async fn vote(call: QuorumCall, node: usize, step: Acquire, state: Arc<OwnerState>) -> Result<Reply, StepError> {
+    let quorum = &call.quorum;
+    let _acquiring = state.acquiring(node);
+    // Nothing has been sent yet, so a revocation need not wait for an unreachable node.
+    let run = tokio::select! {
+        run = quorum.nodes[node].check_uptime(&call) => run?,
+        () = state.wait_until(OwnerState::is_revoked) => return Err(StepError::none(Cause::Late)),
     };
-    let mut round = Round::new();
-    let mut tally = Tally::new(members);
-    for node in 0..members.nodes.len() {
-        let own = votes.iter().find(|(voter, _)| *voter == node);
-        if own.is_some_and(|(_, own)| own[..] == tokens[..]) {
-            tally.done(node);
+    // The check at start-up misses nodes that connect later.
+    if quorum.is_duplicate(node) {
+        let cause = Cause::Refused(Refusal::Other, DUPLICATE_NODE.to_owned());
+        return Err(StepError::none(cause));
+    }
+    let acquired = acquire_on_node(&call, node, step, &state).await?;
+    if !matches!(acquired, Acquired::Busy(_)) && !quorum.nodes[node].is_in_run(run) {
+        let left = quorum.quarantine();
+        return Err(StepError::none(Cause::Quarantined { left }));
+    }
+    Ok(Reply::Acquired(acquired))
+}
+
+/// Acquires on one node and updates the owner state. Sends nothing if the owner id was revoked meanwhile.
+pub(super) async fn acquire_on_node(
+    call: &QuorumCall,
+    node: usize,
+    mut step: Acquire,
+    state: &OwnerState,
+) -> Result<Acquired, StepError> {
+    let _acquiring = state.acquiring(node);
+    if state.is_revoked() {
+        return Err(StepError::none(Cause::Late));
+    }
+    step.block = 1;
+    step.requests = Arc::clone(&state.nodes[node].requests);
+    let answer = call.on_node(node, step.into()).await?.of::<Acquire>()?;
+    if !matches!(answer.reply, Acquired::Busy(_)) {
+        state.nodes[node].note_held(answer.server_time);
+    }
+    Ok(answer.reply)
+}
+
+/// Raises the token records of a majority to the tokens of the hold. Returns one token per name.
+async fn write_back_tokens(
+    call: &QuorumCall,
+    step: &Acquire,
+    state: &OwnerState,
+    grants: &[(usize, Vec<u64>)],
+) -> Result<Vec<u64>, StepError> {
+    let shared = |member: &Target| Arc::new(Target::new(member.spec, member.name.clone()));
+    let parts = match step.target.spec.member {
+        Some(_) => step.target.members.iter().map(shared).collect(),
+        None => vec![Arc::clone(&step.target)],
+    };
+    let highest = |part: usize| grants.iter().map(|(_, tokens)| tokens[part]).max().unwrap_or(0);
+    // A repeated request keeps the tokens of its first grant.
+    let tokens = state.tokens.get().cloned();
+    let tokens = tokens.unwrap_or_else(|| (0..parts.len()).map(highest).collect());
+    let lease = step.lease;
+    let raise = |(part, &floor)| Operation::new(part, Action::RaiseToken { floor, lease }, &step.owner);
+
+    let mut broadcast = Broadcast::new();
+    let mut tally = NodeTally::new(&call.quorum);
+    for node in 0..state.nodes.len() {
+        if grants.iter().any(|(by, granted)| *by == node && *granted == tokens) {
+            tally.set(node, NodeOutcome::Done);
             continue;
         }
-        let raises: Vec<_> = parts
-            .iter()
-            .zip(tokens.iter())
-            .map(|(part, floor)| {
-                Operation::new(
-                    part,
-                    Action::RaiseToken {
-                        floor: *floor,
-                        lease: step.lease,
-                    },
-                    &step.owner,
-                )
-            })
-            .collect();
-        let members = Arc::clone(members);
-        round.ask(node, async move {
-            let raises = raises
-                .into_iter()
-                .map(|raise| members.nodes[node].ask(lane, raise, until));
+        let raises: Vec<_> = parts.iter().zip(&tokens).map(raise).collect();
+        let call = call.clone();
+        broadcast.send(node, async move {
+            let raises = raises.into_iter().map(|raise| call.on_node(node, raise.into()));
             try_join_all(raises).await.map(drop)
         });
     }
-    while tally.count() < tally.needed() && tally.count() + round.pending() >= tally.needed() {
-        match round.next().await {
-            Some((node, Ok(()))) => tally.done(node),
-            Some((node, Err(error))) => tally.failed(node, &error),
-            None => break,
+    while !tally.has_majority() {
+        if tally.count(&NodeOutcome::Done) + broadcast.pending() >= call.quorum.majority
+            && let Some((node, result)) = broadcast.next().await
+        {
+            tally.record(node, result);
+        } else {
+            return Err(tally.no_quorum_with_effect());
         }
     }
-    if tally.count() < tally.needed() {
-        return Err(StepError {
-            effect: Effect::Possible,
-            ..tally.no_quorum()
-        });
-    }
-    Ok(ballot.fix_tokens(tokens))
-}
-
-/// Gives a node that has no record of a hold its record again. The hold is confirmed by the others.
-pub(super) async fn give_again(members: &Arc<Members>, node: usize, lane: Lane, step: Acquire, ballot: &Arc<Ballot>) {
-    let until = Instant::now() + Duration::from_secs(2);
-    let member = &members.nodes[node];
-    let _asking = ballot.asking(node);
-    if ballot.is_given_up() {
-        return;
-    }
-    let step = Acquire {
-        requests: Arc::clone(ballot.requests(node)),
-        ..step
-    };
-    let name = step.target.name.clone();
-    if let Ok(Answer {
-        reply: Acquired::Granted { .. } | Acquired::GrantedAll { .. },
-        server_time,
-        ..
-    }) = member.ask(lane, step, until).await
-    {
-        ballot.held(node, server_time);
-        tracing::info!(%name, node = member.name(), "a node that had lost a hold has it again");
-    }
+    Ok(state.tokens.get_or_init(|| tokens).clone())
 }

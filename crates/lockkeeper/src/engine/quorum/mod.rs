@@ -1,23 +1,19 @@
-//! The engine on a quorum: N independent masters, of which a majority decides (Redlock).
+//! The quorum engine: several independent masters, of which a majority decides (Redlock).
 //!
-//! Each node has an engine of its own. [`acquire`], [`renewal`], [`release`] and [`inspect`] put one step to all nodes at once
-//! ([`round`]) and make one answer of theirs ([`tally`]); [`ballot`] knows what one owner may still have where. [`signals`]
-//! listens on all nodes. [`contention`] keeps those that get in each other's way apart.
+//! Each [`node`] has its own Redis engine. [`acquire`], [`renewal`], [`release`] and [`inspect`] send one step to all
+//! nodes ([`broadcast`]) and merge the replies ([`tally`]). [`owner_state`] tracks what an owner id may still hold on
+//! each node. [`signals`] subscribes on all nodes, and [`backoff`] spreads the retries of competing clients.
 
 mod acquire;
-mod ballot;
-mod contention;
+mod backoff;
+mod broadcast;
 mod inspect;
-mod listing;
-mod member;
+mod node;
+mod owner_state;
 mod release;
 mod renewal;
-mod round;
 mod signals;
 mod tally;
-
-#[cfg(test)]
-mod tests;
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,196 +23,203 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use self::ballot::{Ballots, CLOSED};
-use self::contention::Contention;
-use self::member::Member;
-use self::round::Round;
-use self::tally::Tally;
+use self::backoff::ContentionBackoff;
+use self::broadcast::Broadcast;
+use self::node::QuorumNode;
+use self::owner_state::OwnerStates;
 use super::redis::{QuorumConfig, keeper_ended};
 use super::{
-    Answer, Cursor, Engine, Lane, Listing, ObjectSpec, Released, Reply, SignalTable, Step, StepError, StepFuture,
-    Subscription, Target, Topic,
+    Answer, Cause, Cursor, Engine, Lane, Listing, ObjectSpec, Reply, SignalTable, Step, StepError, StepFuture,
+    Subscription, Target, Topic, task,
 };
 use crate::base::clock::{Clock, Moment};
 use crate::error::{Error, UrlError};
 
+/// Minimum wait for the remaining nodes once a majority is connected, so that duplicate nodes are detected at once.
+const CONNECT_GRACE: Duration = Duration::from_millis(50);
+
+/// How often a request that arrived after its use-by is retried at once. The refusal reveals the node's time.
+const MAX_LATE_RETRIES: u32 = 2;
+
+const DUPLICATE_NODE: &str = "two nodes of the quorum are the same server";
+
 /// Keeps the state on several independent masters.
 pub(crate) struct QuorumEngine {
-    members: Arc<Members>,
+    quorum: Arc<Quorum>,
     signals: Arc<SignalTable>,
 }
 
-/// The nodes, and what this process knows of them.
-struct Members {
-    nodes: Box<[Member]>,
-    /// More than half.
-    needed: usize,
+/// The nodes, and the state that all steps share.
+struct Quorum {
+    nodes: Vec<QuorumNode>,
+    /// The smallest number of nodes that is more than half.
+    majority: usize,
     clock: Arc<dyn Clock>,
     keeper: Handle,
-    ballots: Ballots,
-    contention: Contention,
-    /// A node that restarted grants nothing for at least so long.
-    quarantine: Duration,
-    /// The longest lease that was ever asked for, in milliseconds.
-    longest_lease: AtomicU64,
+    owners: OwnerStates,
+    backoff: ContentionBackoff,
+    /// The configured quarantine of a restarted node.
+    min_quarantine: Duration,
+    /// The longest lease requested so far.
+    longest_lease_ms: AtomicU64,
+}
+
+/// The context of one step, cloned into the request to each node.
+#[derive(Clone)]
+struct QuorumCall {
+    quorum: Arc<Quorum>,
+    lane: Lane,
+    /// When the step began. Deadlines count from here.
+    sent: Moment,
+    /// When the step times out.
+    until: Instant,
 }
 
 impl QuorumEngine {
-    /// Connects to all nodes, and waits for more than half of them; the others may come later.
+    /// Connects to all nodes and waits for a majority. The others may connect later.
     ///
     /// # Errors
-    /// [`Error::NoQuorum`] if too few can be reached, [`Error::Url`].
+    /// [`Error::NoQuorum`] if too few nodes are reachable, [`Error::Url`] if two of them are the same server.
     pub(crate) async fn connect(
         config: QuorumConfig,
         clock: Arc<dyn Clock>,
         keeper: Handle,
     ) -> Result<Arc<Self>, Error> {
-        let nodes = config
-            .nodes
-            .into_iter()
-            .map(|node| Member::new(node, &clock, &keeper))
-            .collect::<Result<Box<[_]>, Error>>()?;
-        let members = Arc::new(Members {
-            needed: nodes.len() / 2 + 1,
-            nodes,
+        let node = |config| QuorumNode::new(config, &clock, &keeper);
+        let quorum = Arc::new(Quorum {
+            majority: config.nodes.len() / 2 + 1,
+            nodes: config.nodes.into_iter().map(node).collect::<Result<_, _>>()?,
             clock,
-            keeper: keeper.clone(),
-            ballots: Ballots::default(),
-            contention: Contention::default(),
-            quarantine: config.quarantine,
-            longest_lease: AtomicU64::new(0),
+            keeper,
+            owners: OwnerStates::default(),
+            backoff: ContentionBackoff::default(),
+            min_quarantine: config.quarantine,
+            longest_lease_ms: AtomicU64::new(0),
         });
-        let connecting = keeper.spawn(connect(Arc::clone(&members)));
-        match connecting.await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => return Err(error.into_nameless_error("connecting")),
-            Err(_) => return Err(keeper_ended().into_nameless_error("connecting")),
+        let connecting = task::run_on(&quorum.keeper, Arc::clone(&quorum).connect());
+        let connected = connecting.await.unwrap_or_else(|_| Err(keeper_ended()));
+        connected.map_err(|error| error.into_nameless_error("connecting"))?;
+        if (0..quorum.nodes.len()).any(|node| quorum.is_duplicate(node)) {
+            return Err(UrlError::Limit(DUPLICATE_NODE).into());
         }
-        members.are_different()?;
-        Ok(Arc::new(Self {
-            signals: signals::start(&members, &keeper),
-            members,
-        }))
+        let signals = signals::start(&quorum);
+        Ok(Arc::new(Self { quorum, signals }))
     }
 }
 
-/// How long nodes are waited for at least at the start, once a majority is reached.
-const GREETING: Duration = Duration::from_millis(50);
-
-async fn connect(members: Arc<Members>) -> Result<(), StepError> {
-    let mut round = Round::new();
-    for node in 0..members.nodes.len() {
-        let members = Arc::clone(&members);
-        round.ask(node, async move { members.nodes[node].reach().await });
+impl Quorum {
+    async fn connect(self: Arc<Self>) -> Result<(), StepError> {
+        let mut broadcast = Broadcast::new();
+        for (index, QuorumNode { engine, name }) in self.nodes.iter().cloned().enumerate() {
+            broadcast.send(index, async move {
+                let warn = |error: &_| tracing::warn!(node = name, ?error, "a quorum node is unreachable");
+                engine.reach().await.inspect_err(warn)
+            });
+        }
+        broadcast.majority(&self, CONNECT_GRACE).await.map(drop)
     }
-    let mut tally = Tally::new(&members);
-    while let Some((node, reached)) = round.next().await {
-        match reached {
-            Ok(()) => tally.done(node),
-            Err(error) => {
-                tracing::warn!(
-                    node = members.nodes[node].name(),
-                    ?error,
-                    "one of several nodes is not reached"
-                );
-                tally.failed(node, &error);
+
+    /// Raises the quarantine to a requested lease.
+    fn note_lease(&self, lease_ms: u64) {
+        self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel);
+    }
+
+    /// The uptime after which a node counts. By then every lock that it lost in a restart has expired.
+    fn quarantine(&self) -> Duration {
+        let longest_lease = Duration::from_millis(self.longest_lease_ms.load(Ordering::Acquire));
+        self.min_quarantine.max(longest_lease)
+    }
+
+    /// Whether a node is known to be the same server as an earlier one. That server could form a majority alone.
+    fn is_duplicate(&self, node: usize) -> bool {
+        let run_id = self.nodes[node].run_id();
+        run_id.is_some() && self.nodes[..node].iter().any(|other| other.run_id() == run_id)
+    }
+}
+
+impl QuorumCall {
+    /// Performs a step on one node. Retries if a wrong estimate of the node's clock made the request late.
+    async fn on_node(&self, node: usize, step: Step) -> Result<Answer, StepError> {
+        let engine = &self.quorum.nodes[node].engine;
+        let mut retries = 0;
+        loop {
+            let limit = self.until.saturating_duration_since(Instant::now());
+            match engine.perform(self.lane, step.clone(), limit).await {
+                Err(StepError { cause: Cause::Late, .. }) if retries < MAX_LATE_RETRIES => retries += 1,
+                result => return result,
             }
         }
-        if tally.count() >= members.needed {
-            // Whoever is there tells at once whether it is another server.
-            round.hurry(GREETING);
+    }
+
+    /// Performs the same step on all nodes, and returns their replies as [`Broadcast::majority`] does.
+    async fn on_all_nodes(&self, step: Step, grace: Duration) -> Result<Vec<Option<Reply>>, StepError> {
+        let mut broadcast = Broadcast::new();
+        for node in 0..self.quorum.nodes.len() {
+            let (call, step) = (self.clone(), step.clone());
+            broadcast.send(node, async move { Ok(call.on_node(node, step).await?.reply) });
         }
+        broadcast.majority(&self.quorum, grace).await
     }
-    if tally.count() >= members.needed {
-        return Ok(());
-    }
-    Err(tally.no_quorum())
 }
 
-impl Members {
-    fn now(&self) -> Moment {
-        Moment::of(&*self.clock)
-    }
-
-    /// Notes a lease that is asked for.
-    fn note_lease(&self, lease: u64) {
-        self.longest_lease.fetch_max(lease, Ordering::AcqRel);
-    }
-
-    /// How long a node must have been up to be counted: whatever it may have known when it ended is over by then.
-    fn quarantine(&self) -> Duration {
-        let longest = Duration::from_millis(self.longest_lease.load(Ordering::Acquire));
-        self.quarantine.max(longest)
-    }
-
-    /// Two nodes that are one server would be a majority by itself.
-    fn are_different(&self) -> Result<(), UrlError> {
-        if (0..self.nodes.len()).any(|node| self.is_twin(node)) {
-            return Err(UrlError::Limit(TWINS));
+async fn perform(quorum: Arc<Quorum>, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
+    let call = QuorumCall {
+        sent: Moment::of(&*quorum.clock),
+        until: Instant::now() + limit,
+        quorum,
+        lane,
+    };
+    // A quorum has no single server time. Only a release reports one, to say that it is final.
+    let mut server_time = 0;
+    let reply = match step {
+        Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),
+        Step::Renew(entries) => Reply::Renewed(renewal::renew(&call, entries).await),
+        Step::Release(step) => {
+            let (released, is_final) = release::release(&call, &step).await?;
+            server_time = if is_final { owner_state::FINAL_TIME } else { 0 };
+            Reply::Released(released)
         }
-        Ok(())
-    }
-
-    /// Whether it is the same server as a node before it, as far as both are known by now.
-    fn is_twin(&self, node: usize) -> bool {
-        let run = self.nodes[node].run_id();
-        run.is_some() && self.nodes[..node].iter().any(|other| other.run_id() == run)
-    }
-}
-
-const TWINS: &str = "two nodes of the quorum are the same server";
-
-/// The answer to a release of what can be nowhere.
-fn nothing_there(sent: Moment) -> Answer {
-    Answer {
-        reply: Reply::Released(Released::NotThere),
-        sent,
-        server_time: CLOSED,
-    }
-}
-
-async fn perform(members: Arc<Members>, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
-    let until = Instant::now() + limit;
-    match step {
-        Step::Acquire(step) => acquire::acquire(&members, lane, step, until).await,
-        Step::Renew(entries) => renewal::renew(&members, lane, entries, until).await,
-        Step::Release(step) => release::release(&members, lane, step.target, step.owner, until).await,
-        Step::ForceRelease(step) => release::force_release(&members, lane, step, until).await,
-        Step::Operate(step) => Err(StepError::not_offered(&step.target)),
-        Step::Inspect(step) => inspect::inspect(&members, lane, step, until).await,
-    }
-}
-
-/// What has a record, and tokens, of its own on each node.
-fn parts(target: &Arc<Target>) -> Vec<Arc<Target>> {
-    if target.spec.member.is_none() {
-        return vec![Arc::clone(target)];
-    }
-    let members = target.members.iter();
-    members
-        .map(|member| Arc::new(Target::new(member.spec, member.name.clone())))
-        .collect()
+        Step::ForceRelease(step) => Reply::ForceReleased(release::force_release(&call, step).await?),
+        Step::Operate(step) => return Err(StepError::not_offered(&step.target)),
+        Step::Inspect(step) => Reply::Inspected(inspect::inspect(&call, step).await?),
+    };
+    Ok(Answer {
+        reply,
+        sent: call.sent,
+        server_time,
+    })
 }
 
 impl Engine for QuorumEngine {
     fn clock(&self) -> &Arc<dyn Clock> {
-        &self.members.clock
+        &self.quorum.clock
     }
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
         Box::pin(async move {
-            let work = perform(Arc::clone(&self.members), lane, step, limit);
+            let work = perform(Arc::clone(&self.quorum), lane, step, limit);
             if Handle::try_current().is_ok() {
                 return work.await;
             }
-            // No runtime drives this future, so the keeper's does the work.
-            let work = self.members.keeper.spawn(work);
+            // The caller is outside any tokio runtime, so the keeper's runtime does the work.
+            let work = task::run_on(&self.quorum.keeper, work);
             work.await.unwrap_or_else(|_| Err(keeper_ended()))
         })
     }
 
-    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
-        Box::pin(listing::list(&self.members, cursor, pattern, limit))
+    /// Scans the nodes in turn. An unreachable minority is skipped, since every held lock is also on another node.
+    fn list<'a>(&'a self, mut cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
+        Box::pin(async move {
+            let Quorum { nodes, majority, .. } = &*self.quorum;
+            let (keys, next) = match nodes[cursor.server].engine.list(cursor.clone(), pattern, limit).await {
+                Err(error) if error.is_unanswered() && cursor.skipped + 1 < *majority => {
+                    cursor.skipped += 1;
+                    (Vec::new(), None)
+                }
+                page => page?,
+            };
+            Ok((keys, next.or_else(|| cursor.next_server(nodes.len()))))
+        })
     }
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
@@ -228,14 +231,13 @@ impl Engine for QuorumEngine {
     }
 
     fn round_trips(&self) -> u64 {
-        self.members.nodes.iter().map(Member::round_trips).sum()
+        self.quorum.nodes.iter().map(|node| node.engine.round_trips()).sum()
     }
 }
 
 impl fmt::Debug for QuorumEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("QuorumEngine")
-            .field("nodes", &self.members.nodes)
-            .finish_non_exhaustive()
+        let nodes: Vec<_> = self.quorum.nodes.iter().map(|node| &node.name).collect();
+        f.debug_struct("QuorumEngine").field("nodes", &nodes).finish()
     }
 }

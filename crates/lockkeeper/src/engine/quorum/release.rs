@@ -1,142 +1,110 @@
-//! Freeing a lock on all nodes.
+//! Releases a lock on all nodes.
 
-use std::pin::pin;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::time::{Instant, timeout_at};
 
-use super::ballot::{Ballot, CLOSED};
-use super::round::Round;
-use super::tally::Tally;
-use super::{Members, nothing_there};
-use crate::base::name::Name;
-use crate::base::owner::Owner;
-use crate::engine::{Answer, ForceRelease, Lane, Release, Released, Reply, StepError, Target};
-use crate::error::{Effect, NodeOutcome};
+use super::QuorumCall;
+use super::broadcast::Broadcast;
+use super::owner_state::OwnerState;
+use super::tally::NodeTally;
+use crate::engine::{ForceRelease, Release, Released, Reply, StepError, Target, TypedStep};
+use crate::error::NodeOutcome;
 
-/// How long a release waits for an earlier one of the same owner that is on its way to the same node, instead of sending
-/// another.
-const IN_FLIGHT: Duration = Duration::from_millis(50);
+/// How long a release waits for earlier releases of the same owner id, instead of sending duplicates.
+const EARLIER_RELEASE_WAIT: Duration = Duration::from_millis(50);
 
-/// How long slow nodes are waited for at least, once a majority has answered and the outcome depends on the others.
-const PATIENCE: Duration = Duration::from_millis(250);
+/// Minimum wait for slow nodes, when a majority has replied but the outcome depends on the others.
+const RELEASE_GRACE: Duration = Duration::from_millis(250);
 
-/// The time of a release that leaves something to be done.
-const TOO_EARLY: u64 = 0;
+/// Minimum wait for slow nodes in a forced release, once a majority has replied.
+const FORCE_RELEASE_GRACE: Duration = Duration::from_millis(50);
 
-/// Frees what this owner has, wherever that may be.
+/// Releases on every node that may have a record of the owner. Returns the outcome, and whether it is final.
 ///
-/// The answer is that of the first majority. The hold was *freed* if a majority of nodes freed it, counting earlier releases
-/// of the same owner, and *not there* if a majority knew nothing of it. In between the others are waited for, but not for long:
-/// this owner is in nobody's way on a majority, so those who come next must not wait for a node that is slow or dead.
-/// An owner who never had a majority has nothing to be told but that the answers of a majority are in.
-pub(super) async fn release(
-    members: &Arc<Members>,
-    lane: Lane,
-    target: Arc<Target>,
-    owner: Owner,
-    until: Instant,
-) -> Result<Answer, StepError> {
-    let sent = members.now();
-    let ballot = match members.ballots.known(&owner) {
-        Some(ballot) => {
-            ballot.give_up();
-            in_flight(&ballot, members.nodes.len(), until).await;
-            ballot
+/// The hold was *freed* if a majority freed it, counting earlier releases of the same owner id. It was *not there* if
+/// a majority had no record. With mixed replies the other nodes get only a short time: the lock is already available
+/// on a majority, and the next caller must not wait for a slow or dead node. After a refused attempt, any majority of
+/// replies is enough.
+pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Released, bool), StepError> {
+    let quorum = &call.quorum;
+    let tracked = quorum.owners.get(&step.owner);
+    let is_tracked = tracked.is_some();
+    let state = tracked.unwrap_or_else(|| OwnerState::new(quorum.nodes.len(), Weak::new()));
+    state.revoke();
+    let earlier_releases = state.wait_until(|state| !state.is_releasing()).boxed();
+    let _ = timeout_at(call.until.min(Instant::now() + EARLIER_RELEASE_WAIT), earlier_releases).await;
+
+    let was_refused = || state.refused.load(Ordering::Acquire);
+    let mut step = Release::new(&step.target, &step.owner);
+    if was_refused() {
+        step.target = Arc::new(without_signal(&step.target));
+    }
+    let mut broadcast = Broadcast::new();
+    let mut tally = NodeTally::new(quorum);
+    for (node, node_state) in state.nodes.iter().enumerate() {
+        // An untracked owner id may have a record on any node.
+        if is_tracked && node_state.is_clean() {
+            tally.set(node, NodeOutcome::NotThere);
+        } else {
+            let request = release_on_node(call.clone(), node, step.clone(), Arc::clone(&state));
+            broadcast.send(node, request);
         }
-        // Nobody asks for it here who has sent something; still it may be known there.
-        None => Arc::new(Ballot::unknown(members.nodes.len())),
-    };
-    let asked: Vec<usize> = (0..members.nodes.len())
-        .filter(|node| ballot.is_unknown() || !ballot.is_clean(*node))
-        .collect();
-    if asked.is_empty() {
-        members.ballots.forget(&owner);
-        return Ok(match freed(&ballot, members) {
-            count if count >= members.needed => released(Released::Freed { receivers: 0 }, sent, CLOSED),
-            _ => nothing_there(sent),
-        });
+        if node_state.was_freed() {
+            tally.set(node, NodeOutcome::Done);
+        }
+    }
+    if broadcast.pending() == 0 {
+        quorum.owners.remove(&step.owner);
+        return Ok((freed_if(tally.has_majority(), 0), true));
     }
 
-    let target = if ballot.is_counted() { target } else { quiet(&target) };
-    let mut round = Round::new();
-    for node in asked {
-        let step = Release::new(&target, &owner);
-        let release = release_there(Arc::clone(members), node, lane, step, Arc::clone(&ballot), until);
-        round.ask(node, release);
-    }
-    let mut tally = Tally::new(members);
-    for node in 0..members.nodes.len() {
-        if ballot.freed(node) {
-            tally.done(node);
-        } else if ballot.is_clean(node) && !ballot.is_unknown() {
-            tally.outcome(node, NodeOutcome::NotThere);
-        }
-    }
-    let mut receivers = 0;
-    let mut heard = false;
-    // Nodes that have nothing of it any more, and may have freed it with a reply that was lost.
+    let mut most_receivers = 0;
+    // Nodes that were clean without a request do not decide the outcome alone.
+    let mut has_reply = false;
+    // Nodes without a record, where an earlier request with a lost reply may have freed it.
     let mut unclear = 0;
     let outcome = loop {
-        let (done, not_there) = (tally.count(), tally.count_of(&NodeOutcome::NotThere));
-        let is_certain = done >= members.needed || not_there >= members.needed;
-        let is_settled = done + not_there + unclear >= members.needed;
-        // Those that are clean without being asked say nothing of a hold by themselves.
-        // Of an owner that is not known here only all of them together are the last word.
-        let is_last = !ballot.is_unknown() || round.pending() == 0;
-        if (is_certain && heard && is_last) || (!ballot.is_counted() && is_settled) {
-            let freed = done >= members.needed || (!ballot.is_counted() && done > 0);
-            break Some(freed_if(freed, receivers));
+        let freed = tally.count(&NodeOutcome::Done);
+        let is_certain = tally.has_majority() || tally.is_gone();
+        let is_available = freed + tally.count(&NodeOutcome::NotThere) + unclear >= quorum.majority;
+        if is_available && was_refused() {
+            break Some(freed_if(freed > 0, most_receivers));
         }
-        if is_settled {
-            round.hurry(PATIENCE);
+        // For an untracked owner id, only the results of all nodes make the release final.
+        if is_certain && has_reply && is_tracked {
+            break Some(freed_if(tally.has_majority(), most_receivers));
         }
-        match round.next().await {
-            Some((node, Ok(Released::Freed { receivers: told }))) => {
-                heard = true;
-                receivers = receivers.max(told);
-                tally.done(node);
+        if is_available {
+            broadcast.limit_wait(RELEASE_GRACE);
+        }
+        let (node, reply) = match broadcast.next().await {
+            Some((node, reply)) => (node, reply.and_then(Release::reply)),
+            None if is_certain => break Some(freed_if(tally.has_majority(), most_receivers)),
+            None => break is_available.then_some(Released::Unclear),
+        };
+        has_reply |= reply.is_ok();
+        match reply {
+            Ok(Released::Freed { receivers }) => {
+                most_receivers = most_receivers.max(receivers);
+                tally.set(node, NodeOutcome::Done);
             }
-            Some((node, Ok(Released::Unclear))) if !ballot.freed(node) => {
-                heard = true;
-                unclear += 1;
-            }
-            Some((node, Ok(_))) => {
-                heard = true;
-                // Freed by an earlier release of this owner, it stays freed.
-                if !ballot.freed(node) {
-                    tally.outcome(node, NodeOutcome::NotThere);
-                }
-            }
-            Some((node, Err(error))) => tally.failed(node, &error),
-            None if is_certain => break Some(freed_if(done >= members.needed, receivers)),
-            None => break is_settled.then_some(Released::Unclear),
+            // A node that an earlier release freed still counts as freed.
+            Ok(_) if state.nodes[node].was_freed() => {}
+            Ok(Released::Unclear) => unclear += 1,
+            Ok(_) => tally.set(node, NodeOutcome::NotThere),
+            Err(error) => tally.failed(node, &error),
         }
     };
-    let server_time = if ballot.is_all_clean() && !ballot.is_unknown() {
-        members.ballots.forget(&owner);
-        CLOSED
-    } else if ballot.is_unknown() && round.pending() == 0 {
-        CLOSED
-    } else {
-        TOO_EARLY
-    };
-    match outcome {
-        Some(outcome) => Ok(released(outcome, sent, server_time)),
-        None => Err(StepError {
-            effect: Effect::Possible,
-            ..tally.no_quorum()
-        }),
+    let is_clean = is_tracked && state.is_clean();
+    if is_clean {
+        quorum.owners.remove(&step.owner);
     }
-}
-
-const fn released(released: Released, sent: crate::base::clock::Moment, server_time: u64) -> Answer {
-    Answer {
-        reply: Reply::Released(released),
-        sent,
-        server_time,
-    }
+    let is_final = is_clean || (!is_tracked && broadcast.pending() == 0);
+    Ok((outcome.ok_or_else(|| tally.no_quorum_with_effect())?, is_final))
 }
 
 const fn freed_if(freed: bool, receivers: u64) -> Released {
@@ -147,70 +115,33 @@ const fn freed_if(freed: bool, receivers: u64) -> Released {
     }
 }
 
-fn freed(ballot: &Ballot, members: &Members) -> usize {
-    (0..members.nodes.len()).filter(|node| ballot.freed(*node)).count()
-}
-
-/// Waits for releases that are on their way, for a while.
-async fn in_flight(ballot: &Ballot, nodes: usize, until: Instant) {
-    let until = until.min(Instant::now() + IN_FLIGHT);
-    loop {
-        let mut answers = pin!(ballot.answers().notified());
-        answers.as_mut().enable();
-        if !(0..nodes).any(|node| ballot.is_being_released(node)) || timeout_at(until, answers).await.is_err() {
-            return;
-        }
-    }
-}
-
-/// The same with a channel on which nobody listens: a record that never was part of a hold is taken back in silence, since
-/// those who wait would be called to a lock that somebody holds.
-fn quiet(target: &Target) -> Arc<Target> {
-    Arc::new(silenced(target))
-}
-
-fn silenced(target: &Target) -> Target {
+/// The same target with a channel that has no subscribers.
+///
+/// Removing the records of a refused attempt must not wake waiters, because another owner probably holds the lock.
+fn without_signal(target: &Target) -> Target {
     Target {
-        channel: Name::prefixed(&target.name, "lockkeeper_quiet").into(),
-        members: target.members.iter().map(silenced).collect(),
+        channel: target.name.prefixed("lockkeeper_quiet").into(),
+        members: target.members.iter().map(without_signal).collect(),
         ..Target::new(target.spec, target.name.clone())
     }
 }
 
-async fn release_there(
-    members: Arc<Members>,
+async fn release_on_node(
+    call: QuorumCall,
     node: usize,
-    lane: Lane,
     step: Release,
-    ballot: Arc<Ballot>,
-    until: Instant,
-) -> Result<Released, StepError> {
-    let releasing = ballot.releasing(node);
-    let answer = members.nodes[node].ask(lane, step, until).await?;
-    releasing.answered(matches!(answer.reply, Released::Freed { .. }), answer.server_time);
+    state: Arc<OwnerState>,
+) -> Result<Reply, StepError> {
+    let _releasing = state.releasing(node);
+    let answer = call.on_node(node, step.into()).await?;
+    let freed = matches!(answer.reply, Reply::Released(Released::Freed { .. }));
+    state.nodes[node].note_released(freed, answer.server_time);
     Ok(answer.reply)
 }
 
-/// Frees it on every node, whoever holds it there. A majority must have answered.
-pub(super) async fn force_release(
-    members: &Arc<Members>,
-    lane: Lane,
-    step: ForceRelease,
-    until: Instant,
-) -> Result<Answer, StepError> {
-    let sent = members.now();
-    let mut round = Round::new();
-    for node in 0..members.nodes.len() {
-        let (members, step) = (Arc::clone(members), step.clone());
-        round.ask(node, async move {
-            let answer = members.nodes[node].ask(lane, step, until).await?;
-            Ok(answer.reply)
-        });
-    }
-    let freed = round.of_majority(members, IN_FLIGHT).await?;
-    Ok(Answer {
-        reply: Reply::ForceReleased(freed.contains(&Some(true))),
-        sent,
-        server_time: 0,
-    })
+/// Frees the lock on every node, regardless of its holder. Returns whether any node held it. A majority must reply.
+pub(super) async fn force_release(call: &QuorumCall, step: ForceRelease) -> Result<bool, StepError> {
+    let replies = call.on_all_nodes(step.into(), FORCE_RELEASE_GRACE).await?;
+    let was_held = |reply: &_| matches!(reply, Some(Reply::ForceReleased(true)));
+    Ok(replies.iter().any(was_held))
 }

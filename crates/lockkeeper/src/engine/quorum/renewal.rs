@@ -1,187 +1,114 @@
-//! Lengthening holds by a majority, and giving nodes that lost a hold their record again.
+//! Renews holds on a majority, and restores them on nodes that lost their record.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Members;
-use super::acquire::give_again;
-use super::ballot::{Ballot, OPEN};
-use super::round::Round;
-use super::tally::Tally;
-use crate::engine::{Acquire, Answer, Lane, Renew, Renewed, Reply, StepError};
-use crate::error::{Effect, NodeOutcome};
+use super::QuorumCall;
+use super::acquire::acquire_on_node;
+use super::broadcast::Broadcast;
+use super::owner_state::{OPEN_USE_BY, OwnerState};
+use super::tally::NodeTally;
+use crate::engine::{Acquire, Acquired, Renew, Renewed, Reply, StepError, task};
+use crate::error::NodeOutcome;
 
-/// How long slow nodes are waited for at least, once some holds are certain and others are not.
-const GRACE: Duration = Duration::from_millis(10);
+/// Minimum wait for slow nodes once part of a batch is decided. The undecided holds are retried.
+const RENEWAL_GRACE: Duration = Duration::from_millis(10);
 
-/// One node's word on each entry.
-type Told = Result<Vec<Result<Renewed, StepError>>, StepError>;
+/// Time limit for restoring a hold on one node.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn renew(
-    members: &Arc<Members>,
-    lane: Lane,
-    entries: Vec<Renew>,
-    until: Instant,
-) -> Result<Answer, StepError> {
-    let sent = members.now();
-    let nodes = members.nodes.len();
-    let ballots: Vec<Arc<Ballot>> = entries
-        .iter()
-        .map(|entry| {
-            members.note_lease(entry.lease);
-            drop(entry.requests.sending(sent, OPEN));
-            members.ballots.of(&entry.owner, &entry.requests, nodes)
-        })
-        .collect();
-    let mut round = Round::new();
-    for node in 0..nodes {
-        let entries = entries.iter().zip(&ballots).map(|(entry, ballot)| Renew {
-            requests: Arc::clone(ballot.requests(node)),
-            ..entry.clone()
-        });
-        round.ask(
-            node,
-            renew_there(
-                Arc::clone(members),
-                node,
-                lane,
-                entries.collect(),
-                ballots.clone(),
-                until,
-            ),
-        );
-    }
+/// The entries of one renewal, each with the state of its owner id.
+type TrackedRenewals = Arc<[(Renew, Arc<OwnerState>)]>;
 
-    let mut tallies: Vec<Tally<'_>> = entries.iter().map(|_| Tally::new(members)).collect();
-    let mut gone = Vec::new();
-    while tallies.iter().any(|tally| verdict(tally).is_none()) {
-        let Some((node, told)) = round.next().await else { break };
-        gone.extend(take(&mut tallies, node, &told).map(|entry| (node, entry)));
-        // A hold that is certain must not wait long for one that is not, which is asked for again.
-        if tallies.iter().any(|tally| verdict(tally).is_some()) {
-            round.hurry(GRACE);
-        }
-    }
-    let verdicts: Vec<Option<Renewed>> = tallies.iter().map(verdict).collect();
-    let results = tallies.into_iter().zip(&verdicts).map(|(tally, verdict)| {
-        verdict.ok_or_else(|| StepError {
-            effect: Effect::Possible,
-            ..tally.no_quorum()
-        })
-    });
-    let answer = Answer {
-        reply: Reply::Renewed(results.collect()),
-        sent,
-        server_time: 0,
+pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<Renewed, StepError>> {
+    let quorum = &call.quorum;
+    let track = |entry: Renew| {
+        quorum.note_lease(entry.lease);
+        drop(entry.requests.sending(call.sent, OPEN_USE_BY));
+        let state = quorum.owners.track(&entry.owner, &entry.requests, quorum.nodes.len());
+        (entry, state)
     };
-    mend(members, lane, entries, ballots, &verdicts, gone, round);
-    Ok(answer)
-}
-
-/// What a majority says, if it agrees.
-fn verdict(tally: &Tally<'_>) -> Option<Renewed> {
-    if tally.count() >= tally.needed() {
-        Some(Renewed::Held)
-    } else if tally.count_of(&NodeOutcome::NotThere) >= tally.needed() {
-        Some(Renewed::Gone)
-    } else {
-        None
+    let batch: TrackedRenewals = entries.into_iter().map(track).collect();
+    let mut broadcast = Broadcast::new();
+    for node in 0..quorum.nodes.len() {
+        broadcast.send(node, renew_on_node(call.clone(), node, Arc::clone(&batch)));
     }
-}
 
-/// Takes in what a node said; tells the entries of which it has no record.
-fn take(tallies: &mut [Tally<'_>], node: usize, told: &Told) -> impl Iterator<Item = usize> + use<> {
-    for (entry, tally) in tallies.iter_mut().enumerate() {
-        match told.as_ref().map(|told| told.get(entry)) {
-            Ok(Some(Ok(Renewed::Held))) => tally.done(node),
-            Ok(Some(Ok(Renewed::Gone))) => tally.outcome(node, NodeOutcome::NotThere),
-            Ok(Some(Err(error))) | Err(error) => tally.failed(node, error),
-            Ok(None) => {}
-        }
-    }
-    gone_of(told).into_iter()
-}
-
-fn gone_of(told: &Told) -> Vec<usize> {
-    let told = told.as_deref().unwrap_or_default();
-    let gone = told.iter().enumerate().filter(|(_, told)| **told == Ok(Renewed::Gone));
-    gone.map(|(entry, _)| entry).collect()
-}
-
-/// Gives nodes the records that they lack, of holds that a majority has just confirmed: those that said so by now, and those
-/// that will.
-fn mend(
-    members: &Arc<Members>,
-    lane: Lane,
-    entries: Vec<Renew>,
-    ballots: Vec<Arc<Ballot>>,
-    verdicts: &[Option<Renewed>],
-    gone: Vec<(usize, usize)>,
-    round: Round<Told>,
-) {
-    let held: Vec<bool> = verdicts.iter().map(|verdict| *verdict == Some(Renewed::Held)).collect();
-    let mending = Arc::new(Mending {
-        members: Arc::clone(members),
-        lane,
-        entries,
-        ballots,
-        held,
-    });
-    for (node, entry) in gone {
-        if mending.held[entry] {
-            let mending = Arc::clone(&mending);
-            drop(members.keeper.spawn(async move { mending.mend(node, entry).await }));
-        }
-    }
-    round.and_then(move |node, told| {
-        let mending = Arc::clone(&mending);
-        async move {
-            for entry in gone_of(&told) {
-                mending.mend(node, entry).await;
+    let mut tallies: Vec<_> = batch.iter().map(|_| NodeTally::new(quorum)).collect();
+    let mut replies = Vec::new();
+    while tallies.iter().any(|tally| verdict(tally).is_none())
+        && let Some((node, reply)) = broadcast.next().await
+    {
+        for (index, tally) in tallies.iter_mut().enumerate() {
+            match entry_result(&reply, index) {
+                Some(Ok(Renewed::Held)) => tally.set(node, NodeOutcome::Done),
+                Some(Ok(Renewed::Gone)) => tally.set(node, NodeOutcome::NotThere),
+                Some(Err(error)) => tally.failed(node, error),
+                None => {}
             }
         }
+        replies.push((node, reply));
+        if tallies.iter().any(|tally| verdict(tally).is_some()) {
+            broadcast.limit_wait(RENEWAL_GRACE);
+        }
+    }
+
+    // Only holds that a majority has just confirmed are restored. That includes nodes that reply later.
+    let confirmed: Vec<_> = tallies.iter().map(NodeTally::has_majority).collect();
+    let call = call.clone();
+    let restore_missing = move |(node, reply)| {
+        for (index, (entry, state)) in batch.iter().enumerate() {
+            if confirmed[index] && matches!(entry_result(&reply, index), Some(Ok(Renewed::Gone))) {
+                let restoring = restore(call.clone(), node, entry.clone(), Arc::clone(state));
+                task::spawn(&call.quorum.keeper, restoring);
+            }
+        }
+    };
+    replies.into_iter().for_each(&restore_missing);
+    broadcast.detach(restore_missing);
+
+    let result = |tally| verdict(&tally).ok_or_else(|| tally.no_quorum_with_effect());
+    tallies.into_iter().map(result).collect()
+}
+
+/// The result on which a majority agrees, if any.
+fn verdict(tally: &NodeTally<'_>) -> Option<Renewed> {
+    let gone = || tally.is_gone().then_some(Renewed::Gone);
+    tally.has_majority().then_some(Renewed::Held).or_else(gone)
+}
+
+/// One node's result for one entry. A failed request fails all entries.
+fn entry_result(reply: &Result<Reply, StepError>, index: usize) -> Option<Result<&Renewed, &StepError>> {
+    match reply {
+        Ok(Reply::Renewed(results)) => results.get(index).map(Result::as_ref),
+        other => other.as_ref().err().map(Err),
+    }
+}
+
+async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) -> Result<Reply, StepError> {
+    let entries = batch.iter().map(|(entry, state)| Renew {
+        requests: Arc::clone(&state.nodes[node].requests),
+        ..entry.clone()
     });
-}
-
-struct Mending {
-    members: Arc<Members>,
-    lane: Lane,
-    entries: Vec<Renew>,
-    ballots: Vec<Arc<Ballot>>,
-    held: Vec<bool>,
-}
-
-impl Mending {
-    async fn mend(&self, node: usize, entry: usize) {
-        if !self.held[entry] {
-            return;
-        }
-        let Renew {
-            target, owner, lease, ..
-        } = &self.entries[entry];
-        let step = Acquire {
-            requests: Arc::clone(self.ballots[entry].requests(node)),
-            ..Acquire::new(target, owner, *lease)
-        };
-        give_again(&self.members, node, self.lane, step, &self.ballots[entry]).await;
-    }
-}
-
-async fn renew_there(
-    members: Arc<Members>,
-    node: usize,
-    lane: Lane,
-    entries: Vec<Renew>,
-    ballots: Vec<Arc<Ballot>>,
-    until: Instant,
-) -> Told {
-    let answer = members.nodes[node].ask(lane, entries, until).await?;
-    for (told, ballot) in answer.reply.iter().zip(&ballots) {
-        if *told == Ok(Renewed::Held) {
-            ballot.held(node, answer.server_time);
+    let entries: Vec<_> = entries.collect();
+    let answer = call.on_node(node, entries.into()).await?.of::<Vec<Renew>>()?;
+    for (result, (_, state)) in answer.reply.iter().zip(&*batch) {
+        if matches!(result, Ok(Renewed::Held)) {
+            state.nodes[node].note_held(answer.server_time);
         }
     }
-    Ok(answer.reply)
+    Ok(Reply::Renewed(answer.reply))
+}
+
+/// Recreates the record of a confirmed hold on a node that lacks it.
+async fn restore(mut call: QuorumCall, node: usize, entry: Renew, state: Arc<OwnerState>) {
+    call.until = Instant::now() + RESTORE_TIMEOUT;
+    let step = Acquire::new(&entry.target, &entry.owner, entry.lease);
+    let acquired = acquire_on_node(&call, node, step, &state).await;
+    if let Ok(Acquired::Granted { .. } | Acquired::GrantedAll { .. }) = acquired {
+        let (name, node) = (&entry.target.name, &call.quorum.nodes[node].name);
+        tracing::info!(%name, node, "restored a hold on a quorum node");
+    }
 }

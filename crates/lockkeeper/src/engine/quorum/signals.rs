@@ -1,118 +1,91 @@
-//! Listening on all nodes: a signal from any of them counts, and the subscription is live while that of a majority is, since a
-//! release is told by a majority.
+//! Merges the signals of all nodes into one channel.
+//!
+//! A signal from any node counts. A release is published on a majority, so the merged subscription is live while the
+//! subscriptions of a majority are.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use tokio::runtime::Handle;
-use tokio::task::AbortHandle;
+use futures_util::FutureExt;
+use futures_util::future::select_all;
 use tokio::time::{Instant, timeout_at};
 
-use super::Members;
-use crate::engine::{Channel, SignalChange, SignalTable, Subscription};
+use super::Quorum;
+use crate::engine::relay::relayed_signals;
+use crate::engine::{Channel, SignalTable, Subscription};
 
-/// A release reaches one node before the others. A moment later more of them are free, and an attempt is no waste.
-const GATHER: Duration = Duration::from_millis(2);
+/// How long the first signal of a release waits for those of a majority. An earlier attempt would be refused.
+const MAJORITY_SIGNAL_WAIT: Duration = Duration::from_millis(2);
 
-/// The other nodes' word on the same release comes within this time, and is no news.
-const ECHO: Duration = Duration::from_millis(20);
+/// For this long after a relayed signal, one signal from each remaining node counts as the same release.
+const SIGNAL_DEDUP_WINDOW: Duration = Duration::from_millis(20);
 
-pub(super) fn start(members: &Arc<Members>, keeper: &Handle) -> Arc<SignalTable> {
-    let members: Weak<Members> = Arc::downgrade(members);
-    let keeper = keeper.clone();
-    let listening: Mutex<HashMap<Arc<str>, AbortHandle>> = Mutex::default();
-    Arc::new(SignalTable::new(move |change| {
-        let mut listening = listening.lock().unwrap_or_else(PoisonError::into_inner);
-        match change {
-            SignalChange::First(channel) => {
-                let Some(members) = members.upgrade() else { return };
-                let name = Arc::clone(channel.name());
-                let task = keeper.spawn(listen(members, channel));
-                listening.insert(name, task.abort_handle());
-            }
-            SignalChange::Last(channel) => {
-                if let Some(task) = listening.remove(channel.name()) {
-                    task.abort();
-                }
-            }
-        }
-    }))
+pub(super) fn start(quorum: &Arc<Quorum>) -> Arc<SignalTable> {
+    let weak = Arc::downgrade(quorum);
+    relayed_signals(&quorum.keeper, move |channel| relay(weak.clone(), channel).boxed())
 }
 
-/// One node's channel, as far as it was heard.
-struct Ear {
+/// The subscription to a channel on one node.
+struct NodeSubscription {
     subscription: Subscription,
-    seen: u64,
-    live: bool,
-    /// Until when its next signal is an echo of one that was heard from others.
-    echoes_until: Option<Instant>,
+    signals_seen: u64,
+    is_live: bool,
+    /// The node has sent a signal that is not relayed yet.
+    has_signal: bool,
+    /// Until then, the node's next signal duplicates one that was already relayed.
+    duplicate_until: Option<Instant>,
 }
 
-impl Ear {
-    fn channel(&self) -> &Arc<Channel> {
-        self.subscription.channel()
-    }
-
-    /// Whether it has news, and not only of its connection.
-    fn hears(&mut self) -> bool {
-        let (count, live) = (self.channel().count(), self.channel().is_live());
-        let news = count - self.seen > u64::from(live != self.live);
-        (self.seen, self.live) = (count, live);
-        if news && self.echoes_until.take().is_some_and(|until| Instant::now() < until) {
-            return false;
+impl NodeSubscription {
+    /// Reads the state of the channel.
+    fn update(&mut self) {
+        let channel = self.subscription.channel();
+        let (count, is_live) = (channel.count(), channel.is_live());
+        // A change of liveness also raises the count, but is not a release.
+        if count - self.signals_seen > u64::from(is_live != self.is_live) {
+            self.has_signal |= self.duplicate_until.take().is_none_or(|until| Instant::now() >= until);
         }
-        news
+        (self.signals_seen, self.is_live) = (count, is_live);
     }
 }
 
-/// Ends by being aborted, when nobody listens any more.
-async fn listen(members: Arc<Members>, channel: Arc<Channel>) {
-    let mut ears: Vec<Ear> = members
-        .nodes
-        .iter()
-        .map(|member| Ear {
-            subscription: member.subscribe(channel.name()),
-            seen: 0,
-            live: false,
-            echoes_until: None,
-        })
-        .collect();
-    let needed = members.needed;
-    drop(members);
+/// Relays the nodes' signals to `channel` until the task is aborted.
+async fn relay(quorum: Weak<Quorum>, channel: Arc<Channel>) {
+    let Some(quorum) = quorum.upgrade() else { return };
+    let nodes = quorum.nodes.iter().map(|node| NodeSubscription {
+        subscription: node.engine.listen(channel.name()),
+        signals_seen: 0,
+        is_live: false,
+        has_signal: false,
+        duplicate_until: None,
+    });
+    let (mut nodes, majority): (Vec<_>, _) = (nodes.collect(), quorum.majority);
+    drop(quorum);
+    let count_signals = |nodes: &mut [NodeSubscription]| {
+        nodes.iter_mut().for_each(NodeSubscription::update);
+        channel.set_live(nodes.iter().filter(|node| node.is_live).count() >= majority);
+        nodes.iter().filter(|node| node.has_signal).count()
+    };
     loop {
-        let mut signalled = vec![false; ears.len()];
-        hear(&mut ears, &mut signalled, &channel, needed);
-        while !signalled.contains(&true) {
-            any_changed(&ears).await;
-            hear(&mut ears, &mut signalled, &channel, needed);
+        while count_signals(&mut nodes) == 0 {
+            any_changed(&nodes).await;
         }
-        let until = Instant::now() + GATHER;
-        while signalled.iter().filter(|heard| **heard).count() < needed {
-            if timeout_at(until, any_changed(&ears)).await.is_err() {
+        let until = Instant::now() + MAJORITY_SIGNAL_WAIT;
+        while count_signals(&mut nodes) < majority {
+            if timeout_at(until, any_changed(&nodes).boxed()).await.is_err() {
                 break;
             }
-            hear(&mut ears, &mut signalled, &channel, needed);
         }
         channel.message(Some(0));
-        let echoes_until = Instant::now() + ECHO;
-        for (ear, heard) in ears.iter_mut().zip(&signalled) {
-            ear.echoes_until = (!heard).then_some(echoes_until);
+        for node in &mut nodes {
+            node.duplicate_until = (!node.has_signal).then(|| Instant::now() + SIGNAL_DEDUP_WINDOW);
+            node.has_signal = false;
         }
     }
 }
 
-fn hear(ears: &mut [Ear], signalled: &mut [bool], channel: &Channel, needed: usize) {
-    for (ear, heard) in ears.iter_mut().zip(signalled) {
-        *heard |= ear.hears();
-    }
-    channel.set_live(ears.iter().filter(|ear| ear.live).count() >= needed);
-}
-
-/// Ends when any of the channels has changed since it was last heard.
-async fn any_changed(ears: &[Ear]) {
-    let mut changes: FuturesUnordered<_> = ears.iter().map(|ear| ear.channel().changed(ear.seen)).collect();
-    changes.next().await;
+/// Waits until the channel of any node has changed since its last update.
+async fn any_changed(nodes: &[NodeSubscription]) {
+    let nodes = nodes.iter();
+    select_all(nodes.map(|node| node.subscription.channel().changed(node.signals_seen).boxed())).await;
 }

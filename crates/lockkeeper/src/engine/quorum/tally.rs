@@ -1,119 +1,102 @@
-//! What each node said to one question.
+//! Counts the outcomes of one step on the nodes.
 
-use super::Members;
+use super::Quorum;
 use crate::engine::{Cause, NO_REPLY_AFTER, NoQuorum, StepError, kind_of_found, no_reply};
 use crate::error::{Effect, NodeOutcome, NodeReport, Refusal};
 
-pub(super) struct Tally<'a> {
-    members: &'a Members,
-    outcome: Vec<NodeOutcome>,
-    /// Something may have been done somewhere.
+pub(super) struct NodeTally<'a> {
+    quorum: &'a Quorum,
+    outcomes: Vec<NodeOutcome>,
+    /// Whether the step may have run on any node.
     effect: Effect,
-    /// Some node's quarantine is shorter than the lease. They are all configured alike.
-    too_long: Option<Cause>,
-    /// The first that the key, or one of several, is something else.
-    wrong: Option<Cause>,
+    /// Set if the lease exceeds a node's quarantine. All nodes are configured alike, so one refusal decides.
+    lease_too_long: Option<Cause>,
+    /// The first report of a key of another kind.
+    wrong_kind: Option<Cause>,
 }
 
-impl<'a> Tally<'a> {
-    pub(super) fn new(members: &'a Members) -> Self {
+impl<'a> NodeTally<'a> {
+    pub(super) fn new(quorum: &'a Quorum) -> Self {
         Self {
-            members,
-            outcome: vec![NodeOutcome::Pending; members.nodes.len()],
+            quorum,
+            outcomes: vec![NodeOutcome::Pending; quorum.nodes.len()],
             effect: Effect::None,
-            too_long: None,
-            wrong: None,
+            lease_too_long: None,
+            wrong_kind: None,
         }
     }
 
-    pub(super) fn done(&mut self, node: usize) {
-        self.effect = Effect::Possible;
-        self.outcome[node] = NodeOutcome::Done;
+    pub(super) fn set(&mut self, node: usize, outcome: NodeOutcome) {
+        if outcome == NodeOutcome::Done {
+            self.effect = Effect::Possible;
+        }
+        self.outcomes[node] = outcome;
     }
 
-    /// Something may be done somewhere, though nobody said so.
-    pub(super) fn may_have_worked(&mut self) {
-        self.effect = Effect::Possible;
-    }
-
-    pub(super) fn outcome(&mut self, node: usize, outcome: NodeOutcome) {
-        self.outcome[node] = outcome;
+    /// Counts the result of a step for which every reply is a success, and returns the reply.
+    pub(super) fn record<T>(&mut self, node: usize, result: Result<T, StepError>) -> Option<T> {
+        match &result {
+            Ok(_) => self.set(node, NodeOutcome::Done),
+            Err(error) => self.failed(node, error),
+        }
+        result.ok()
     }
 
     pub(super) fn failed(&mut self, node: usize, error: &StepError) {
         if error.effect == Effect::Possible {
             self.effect = Effect::Possible;
         }
-        self.outcome[node] = match &error.cause {
+        self.outcomes[node] = match &error.cause {
             Cause::Unreachable(detail) => NodeOutcome::Unreachable(detail.clone()),
             Cause::NoReply(_, silence) if *silence < NO_REPLY_AFTER => NodeOutcome::Pending,
             Cause::NoReply(missing, silence) => NodeOutcome::Unreachable(no_reply(missing, *silence)),
             Cause::Late => NodeOutcome::Unreachable("too slow".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
             Cause::WrongKind(found) | Cause::WrongMember(_, found) => {
-                self.wrong.get_or_insert_with(|| error.cause.clone());
+                self.wrong_kind.get_or_insert_with(|| error.cause.clone());
                 NodeOutcome::WrongKind(kind_of_found(found))
             }
             Cause::Tls(fault, detail) => NodeOutcome::Unreachable(format!("{fault}: {detail}")),
             Cause::NotHeld => NodeOutcome::NotThere,
             Cause::Quarantined { left } => NodeOutcome::Restarted { counts_in: *left },
-            Cause::Unconfirmed { confirmed, wanted } => NodeOutcome::Unconfirmed {
-                confirmed: *confirmed,
-                wanted: *wanted,
-            },
+            &Cause::Unconfirmed { confirmed, wanted } => NodeOutcome::Unconfirmed { confirmed, wanted },
             Cause::LeaseTooLong { .. } => {
-                self.too_long = Some(error.cause.clone());
-                NodeOutcome::Refused(Refusal::Other, "the lease is longer than its quarantine".to_owned())
+                self.lease_too_long = Some(error.cause.clone());
+                NodeOutcome::Refused(Refusal::Other, "the lease is longer than the quarantine".to_owned())
             }
-            Cause::NoQuorum(_) => NodeOutcome::Unreachable("it is no single server".to_owned()),
+            Cause::NoQuorum(_) => NodeOutcome::Unreachable("the node is not a single server".to_owned()),
         };
     }
 
-    /// How many did as asked.
-    pub(super) fn count(&self) -> usize {
-        self.count_of(&NodeOutcome::Done)
+    pub(super) fn count(&self, wanted: &NodeOutcome) -> usize {
+        self.outcomes.iter().filter(|outcome| *outcome == wanted).count()
     }
 
-    pub(super) fn count_of(&self, wanted: &NodeOutcome) -> usize {
-        self.outcome.iter().filter(|outcome| *outcome == wanted).count()
+    /// Whether the step succeeded on a majority.
+    pub(super) fn has_majority(&self) -> bool {
+        self.count(&NodeOutcome::Done) >= self.quorum.majority
     }
 
-    pub(super) fn needed(&self) -> usize {
-        self.members.needed
+    /// Whether a majority has no record of the owner.
+    pub(super) fn is_gone(&self) -> bool {
+        self.count(&NodeOutcome::NotThere) >= self.quorum.majority
     }
 
-    /// The error, when too few agreed. Where the key is something else on so many nodes that nobody could have it, that is
-    /// the error.
+    /// The error for a step without a majority. If keys of another kind rule out any majority, that is the cause.
     pub(super) fn no_quorum(self) -> StepError {
-        if let Some(cause) = self.too_long {
-            return StepError {
-                cause,
-                effect: self.effect,
-            };
-        }
-        let wrong = self
-            .outcome
-            .iter()
-            .filter(|outcome| matches!(outcome, NodeOutcome::WrongKind(_)));
-        let cause = match self.wrong {
-            Some(cause) if self.outcome.len() - wrong.count() < self.members.needed => cause,
-            _ => Cause::NoQuorum(NoQuorum {
-                needed: self.members.needed,
-                nodes: self
-                    .members
-                    .nodes
-                    .iter()
-                    .zip(self.outcome)
-                    .map(|(member, outcome)| NodeReport {
-                        node: member.name().to_owned(),
-                        outcome,
-                    })
-                    .collect(),
-            }),
-        };
-        StepError {
-            cause,
-            effect: self.effect,
-        }
+        let (needed, effect) = (self.quorum.majority, self.effect);
+        let is_usable = |outcome: &&_| !matches!(outcome, NodeOutcome::WrongKind(_));
+        let usable = self.outcomes.iter().filter(is_usable).count();
+        let names = self.quorum.nodes.iter().map(|node| node.name.clone());
+        let report = |(node, outcome)| NodeReport { node, outcome };
+        let nodes = names.zip(self.outcomes).map(report).collect();
+        let specific = self.lease_too_long.or(self.wrong_kind.filter(|_| usable < needed));
+        let cause = specific.unwrap_or(Cause::NoQuorum(NoQuorum { needed, nodes }));
+        StepError { cause, effect }
+    }
+
+    /// Like [`no_quorum`](Self::no_quorum), for a step that may have had an effect whatever the nodes replied.
+    pub(super) fn no_quorum_with_effect(self) -> StepError {
+        StepError::possible(self.no_quorum().cause)
     }
 }

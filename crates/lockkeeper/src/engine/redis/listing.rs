@@ -1,4 +1,4 @@
-//! One step through the keys of one server.
+//! One `SCAN` step on one server.
 
 use std::sync::Arc;
 
@@ -14,98 +14,79 @@ use crate::error::Refusal;
 
 pub(super) async fn list(
     reconnecting: &Arc<ReconnectingConnection>,
-    cursor: Cursor,
+    mut cursor: Cursor,
     pattern: &str,
     until: Instant,
 ) -> Result<Page, StepError> {
     let connection = reconnecting.checkout(until).await?;
-    let moves = connection.server.failovers().map(|failovers| *failovers.borrow());
-    if cursor.moves.is_some() && cursor.moves != moves {
-        return Err(moved("the master has moved"));
+    let failovers = connection.server.failovers().map(|failovers| *failovers.borrow());
+    if cursor.failovers.is_some() && cursor.failovers != failovers {
+        return Err(master_replaced());
     }
-    let mut command = cmd("SCAN");
-    command
-        .arg(cursor.position)
-        .arg("MATCH")
-        .arg(pattern)
-        .arg("COUNT")
-        .arg(KEYS_PER_STEP);
-    let reply = connection.request(&command, until).await?;
-    let (position, keys) = read(&reply).ok_or_else(not_understood)?;
-    let keys = without_others(&connection, keys, until).await?;
+    let mut scan = cmd("SCAN");
+    scan.arg((cursor.position, "MATCH", pattern, "COUNT", KEYS_PER_STEP));
+    let reply = connection.request(&scan, until).await?;
+    let (position, keys) = parse_page(&reply).ok_or_else(not_understood)?;
+    let keys = possible_objects(&connection, keys, until).await?;
     connection.check_in();
-    let next = Cursor {
-        position,
-        moves,
-        ..cursor
-    };
-    Ok((keys, (position != 0).then_some(next)))
+    (cursor.position, cursor.failovers) = (position, failovers);
+    Ok((keys, (position != 0).then_some(cursor)))
 }
 
-/// Without what can be no lock and tell of none, which is most of what a server has: to inspect a name costs it some twenty times as much as
-/// these questions. A key of which it does not answer them stays.
-async fn without_others(connection: &Connection, keys: Vec<String>, until: Instant) -> Result<Vec<String>, StepError> {
-    let ask = async |questions: Pipeline| match questions.is_empty() {
-        true => Ok(Vec::new()),
-        false => connection.request_all(&questions, until).await,
-    };
-    let mut kinds = pipe();
+/// Keeps the keys whose type and value could belong to an object.
+///
+/// Most keys on a server do not, and these checks cost about a twentieth of an inspection. A key is kept if the server
+/// refuses its check.
+async fn possible_objects(connection: &Connection, keys: Vec<&str>, until: Instant) -> Result<Vec<String>, StepError> {
+    let (mut types, mut values) = (pipe(), pipe());
     for key in &keys {
-        kinds.cmd("TYPE").arg(key);
+        types.cmd("TYPE").arg(key);
     }
-    let kinds = ask(kinds).await?;
-    let mut kept = Vec::new();
-    let mut texts = Vec::new();
-    for (key, kind) in keys.into_iter().zip(kinds) {
-        match text(&kind) {
-            Some("string") => texts.push(key),
-            // A list may be the line of a fair mutex.
-            Some("hash" | "list") | None => kept.push(key),
+    let types = run_pipeline(connection, &types, until).await?;
+    let (mut kept, mut strings) = (Vec::new(), Vec::new());
+    for (key, key_type) in keys.into_iter().zip(types) {
+        match text(&key_type) {
+            Some("string") => {
+                values.cmd("PTTL").arg(key);
+                values.cmd("GETRANGE").arg(key).arg(0).arg(LONGEST_PLAIN);
+                strings.push(key);
+            }
+            // A list may be the queue of a fair mutex.
+            Some("hash" | "list") | None => kept.push(key.to_owned()),
             Some(_) => {}
         }
     }
-    let mut contents = pipe();
-    for key in &texts {
-        contents.cmd("PTTL").arg(key);
-        contents.cmd("GETRANGE").arg(key).arg(0).arg(LONGEST_PLAIN);
-    }
-    let contents = ask(contents).await?;
-    for (key, content) in texts.into_iter().zip(contents.chunks(2)) {
-        let may_be_one = match content {
-            [left, text @ Value::BulkString(_)] => {
-                let text = any_text(text);
-                text.parse::<i64>().is_ok() || may_be_plain(&text, time_left(left).is_some())
+    let values = run_pipeline(connection, &values, until).await?;
+    for (key, replies) in strings.into_iter().zip(values.chunks(2)) {
+        if let [ttl, value @ Value::BulkString(_)] = replies {
+            let value = any_text(value);
+            if value.parse::<i64>().is_err() && !may_be_plain(&value, time_left(ttl).is_some()) {
+                continue;
             }
-            _ => true,
-        };
-        if may_be_one {
-            kept.push(key);
         }
+        kept.push(key.to_owned());
     }
     Ok(kept)
 }
 
-/// The walk is over before its end: what it would meet from here on says nothing of what it has not met.
-pub(super) fn moved(why: &str) -> StepError {
-    StepError::none(Cause::Refused(
-        Refusal::NotReady,
-        format!("{why} while its keys were listed; list them again"),
-    ))
+async fn run_pipeline(connection: &Connection, commands: &Pipeline, until: Instant) -> Result<Vec<Value>, StepError> {
+    if commands.is_empty() {
+        return Ok(Vec::new());
+    }
+    connection.request_all(commands, until).await
 }
 
-/// The next position and the keys. A key that is no text is nobody's name.
-fn read(reply: &Value) -> Option<(u64, Vec<String>)> {
+/// The error that ends a scan after a failover. Continuing on the new master could miss keys.
+pub(super) fn master_replaced() -> StepError {
+    let detail = "a master was replaced while its keys were being listed; list them again";
+    StepError::none(Cause::Refused(Refusal::NotReady, detail.to_owned()))
+}
+
+/// Parses a `SCAN` reply. Keys that are not UTF-8 cannot be names, and are skipped.
+fn parse_page(reply: &Value) -> Option<(u64, Vec<&str>)> {
     let [position, keys] = reply.as_sequence()? else {
         return None;
     };
-    let position = match position {
-        Value::BulkString(digits) => std::str::from_utf8(digits).ok()?.parse().ok()?,
-        Value::SimpleString(digits) => digits.parse().ok()?,
-        _ => return None,
-    };
-    let text = |key: &Value| match key {
-        Value::BulkString(bytes) => String::from_utf8(bytes.clone()).ok(),
-        _ => None,
-    };
-    Some((position, keys.as_sequence()?.iter().filter_map(text).collect()))
+    let keys = keys.as_sequence()?.iter().filter_map(text);
+    Some((text(position)?.parse().ok()?, keys.collect()))
 }

@@ -1,29 +1,27 @@
-//! The scripts for an administrator: what there is, and loading all of it.
+//! Lists the Lua scripts and preloads them, for deployments where clients may not load scripts.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
-use redis::Value;
+use futures_util::future::BoxFuture;
+use redis::cmd;
 use tokio::time::Instant;
 
-use super::cluster::Survey;
+use super::cluster::ClusterSurvey;
 use super::config::RedisConfig;
-use super::connecting_error;
 use super::connection::Connection;
 use super::connection::quarantine::QUARANTINE_SCRIPT;
 use super::inspect::INSPECT;
 use super::replicas::replicas;
-use super::server::Server;
-use crate::base::clock::SystemClock;
-use crate::engine::object::all_specs;
+use super::reply::text;
+use super::{admin, connecting_error};
 use crate::engine::object::calls::RENEW;
-use crate::engine::object::calls_of;
+use crate::engine::object::{all_specs, calls_of};
 use crate::engine::script::Script;
 use crate::engine::{Cause, StepError};
 use crate::error::Error;
 
-/// All scripts, each once.
+/// All scripts, without duplicates.
 pub(super) fn all() -> Vec<&'static Script> {
     let mut scripts = vec![&*INSPECT, &*QUARANTINE_SCRIPT, &*RENEW];
     for script in all_specs().flat_map(|spec| calls_of(spec).scripts()) {
@@ -34,18 +32,18 @@ pub(super) fn all() -> Vec<&'static Script> {
     scripts
 }
 
-/// How long loading all scripts may take.
-const LOADING: Duration = Duration::from_secs(10);
+/// Time limit for loading all scripts into one server.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One of the scripts that keepers run on their server.
+/// A Lua script that keepers run on the server.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LuaScript {
-    /// The object and the step; `sharded` behind it is what runs on a cluster whose messages stay within their shard.
+    /// Object and step, such as `mutex/acquire`. The suffix `sharded` marks the variant for sharded pub/sub.
     pub name: String,
-    /// The hash by which it is called: of its text by SHA-1, as the server makes it.
+    /// The SHA-1 hash of the source, as passed to `EVALSHA`.
     pub hash: String,
-    /// Its text.
+    /// The Lua source.
     pub text: String,
 }
 
@@ -58,8 +56,9 @@ impl fmt::Debug for LuaScript {
     }
 }
 
-/// All scripts of this version, which an administrator loads where keepers may not; see
-/// [`RedisConfig::preloaded_scripts`].
+/// Returns all scripts of this version of the library.
+///
+/// An administrator loads them where keepers may not: see [`RedisConfig::preloaded_scripts`].
 ///
 /// ```
 /// let scripts = lockkeeper::redis::scripts();
@@ -67,54 +66,54 @@ impl fmt::Debug for LuaScript {
 /// ```
 #[must_use]
 pub fn scripts() -> Vec<LuaScript> {
-    let of = |name: String, (text, hash): (&str, &str)| LuaScript {
+    let describe = |name: String, (text, hash): (&str, &str)| LuaScript {
         name,
         hash: hash.to_owned(),
         text: text.to_owned(),
     };
-    all()
-        .into_iter()
-        .flat_map(|script| {
-            let (plain, sharded) = script.texts();
-            let sharded = (sharded != plain).then(|| of(format!("{} sharded", script.name()), sharded));
-            [Some(of(script.name().to_owned(), plain)), sharded]
-                .into_iter()
-                .flatten()
-        })
-        .collect()
+    let mut scripts = Vec::new();
+    for script in all() {
+        let (plain, sharded) = script.texts();
+        scripts.push(describe(script.name().to_owned(), plain));
+        if sharded != plain {
+            scripts.push(describe(format!("{} sharded", script.name()), sharded));
+        }
+    }
+    scripts
 }
 
-/// Loads all [`scripts`] into one server, as a user who may. A server forgets them when it restarts, and a replica that takes over never had
-/// them: [`load_scripts_everywhere`] covers a whole deployment.
+/// Loads all [`scripts`] into one server, and returns them.
 ///
-/// Must be called on a runtime of tokio's.
+/// A server loses its scripts when it restarts, and a promoted replica never had them. [`load_scripts_everywhere`]
+/// covers a whole deployment. Must be called on a tokio runtime.
 ///
 /// # Errors
-/// Those of [`Keeper::connect`](crate::Keeper::connect); [`Error::Refused`] if this user may not load scripts.
+/// Those of [`Keeper::connect`](crate::Keeper::connect); [`Error::Refused`] if the user may not run `SCRIPT LOAD`.
 ///
 /// # Cancelling
 /// Some scripts may have been loaded.
 pub async fn load_scripts(config: RedisConfig) -> Result<Vec<LuaScript>, Error> {
-    load_into(&open(config).await?).await
+    load_server(config).await
 }
 
-/// What came of loading the scripts into one server.
+/// The result of loading the scripts into one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Loaded {
-    /// Its address, without credentials.
+    /// The server's address, without credentials.
     pub server: String,
-    /// Why they are not there, if so.
+    /// Why loading failed, or `None` if it succeeded.
     pub error: Option<Error>,
 }
 
-/// Loads all [`scripts`] into every server of one deployment, as [`RedisConfig::all_from_url`] tells it: into each master, all those of a cluster
-/// included, and into the replicas that follow it now and may take its place. One that fails does not keep them from the others.
+/// Loads all [`scripts`] into every server of a deployment.
 ///
-/// Must be called on a runtime of tokio's.
+/// `nodes` comes from [`RedisConfig::all_from_url`]. The scripts go to each master, including all masters of a cluster,
+/// and to its connected replicas. A failure on one server does not stop the others. Must be called on a tokio runtime.
 ///
 /// # Errors
-/// Those of [`Keeper::connect`](crate::Keeper::connect), if no master is found behind sentinels, or none of the nodes of a cluster answers.
+/// Those of [`Keeper::connect`](crate::Keeper::connect), if the master behind sentinels or all given nodes of a cluster
+/// are unreachable.
 ///
 /// # Cancelling
 /// Some scripts may have been loaded.
@@ -130,59 +129,49 @@ pub struct Loaded {
 /// # Ok(()) }
 /// ```
 pub async fn load_scripts_everywhere(nodes: Vec<RedisConfig>) -> Result<Vec<Loaded>, Error> {
-    let masters = if nodes.iter().any(|node| node.of_cluster) {
-        Survey::of(&nodes).await?.masters
-    } else {
-        nodes
-    };
-    let mut all = Vec::new();
-    for master in masters {
-        let is_named_by_sentinels = master.has_sentinels();
-        let server = master.server();
-        let connection = match open(master).await {
-            Ok(connection) => connection,
-            Err(error) if is_named_by_sentinels => return Err(error),
-            Err(error) => {
-                all.push(Loaded {
-                    server,
-                    error: Some(error),
-                });
-                continue;
-            }
-        };
-        all.push(Loaded {
-            server: connection.endpoint.config.server(),
-            error: load_into(&connection).await.err(),
-        });
-        for replica in replicas(&connection).await {
-            all.push(Loaded {
-                server: replica.server(),
-                error: load_scripts(replica).await.err(),
-            });
-        }
-    }
-    Ok(all)
+    load_deployment(nodes).await
 }
 
-async fn open(mut config: RedisConfig) -> Result<Connection, Error> {
-    // Loading must not begin one.
-    config.quarantine = None;
-    let node = Arc::new(Server::new(config, Arc::new(SystemClock))?);
-    Connection::open(&node).await.map_err(connecting_error)
+// The next two futures are boxed so that they are compiled here, and not again in each crate that awaits them.
+
+#[inline(never)]
+fn load_server(config: RedisConfig) -> BoxFuture<'static, Result<Vec<LuaScript>, Error>> {
+    Box::pin(async move { load_into(&admin::connect(config).await?).await })
+}
+
+#[inline(never)]
+fn load_deployment(mut nodes: Vec<RedisConfig>) -> BoxFuture<'static, Result<Vec<Loaded>, Error>> {
+    Box::pin(async move {
+        if nodes.iter().any(|node| node.of_cluster) {
+            nodes = ClusterSurvey::of(&nodes).await?.masters;
+        }
+        let mut results = Vec::new();
+        let mut report = |server, error| results.push(Loaded { server, error });
+        for node in nodes {
+            match admin::connect(node.clone()).await {
+                Ok(master) => {
+                    report(master.endpoint.config.server(), load_into(&master).await.err());
+                    for replica in replicas(&master).await {
+                        report(replica.server(), load_server(replica).await.err());
+                    }
+                }
+                Err(error) if node.has_sentinels() => return Err(error),
+                Err(error) => report(node.server(), Some(error)),
+            }
+        }
+        Ok(results)
+    })
 }
 
 async fn load_into(connection: &Connection) -> Result<Vec<LuaScript>, Error> {
-    let until = Instant::now() + LOADING;
+    let began = Instant::now();
     let scripts = scripts();
     for script in &scripts {
-        let command = redis::cmd("SCRIPT").arg("LOAD").arg(&script.text).to_owned();
-        let reply = connection
-            .request(&command, until)
-            .await
-            .map_err(|failure| connecting_error(failure))?;
-        if !matches!(&reply, Value::BulkString(hash) if hash == script.hash.as_bytes()) {
-            let told = "the server gave a script another hash: something between changes what is sent".to_owned();
-            return Err(connecting_error(StepError::none(Cause::Unreachable(told))));
+        let limit = LOAD_TIMEOUT.saturating_sub(began.elapsed());
+        let reply = admin::request(connection, cmd("SCRIPT").arg("LOAD").arg(&script.text), limit).await?;
+        if text(&reply) != Some(&script.hash) {
+            let detail = "SCRIPT LOAD returned an unexpected hash: a proxy may be modifying the scripts".to_owned();
+            return Err(connecting_error(StepError::none(Cause::Unreachable(detail))));
         }
     }
     Ok(scripts)

@@ -10,6 +10,7 @@
 //! [`server`] holds what all connections share. Its [`endpoint`] is a fixed address or comes from [`sentinel`].
 //! [`confirming`] has the connections that wait for replicas, and [`signals`] has the pub/sub connection.
 
+mod admin;
 pub(crate) mod cluster;
 mod config;
 mod confirming;
@@ -176,7 +177,7 @@ impl RedisEngine {
             let until = Instant::now() + engine.server.config.response_limit;
             // A user without permission for `CONFIG GET` gets no warning.
             if let Ok(reply) = engine.ask(&command, until).await
-                && !diagnosis::stops_alone(&::redis::from_redis_value(reply).unwrap_or_default())
+                && !diagnosis::stops_when_isolated(&::redis::from_redis_value(reply).unwrap_or_default())
             {
                 tracing::warn!(
                     server = %engine.server(),

@@ -1,71 +1,70 @@
-//! What a user must be allowed on the server, object by object.
+//! The ACL permissions that each object and each kind of deployment needs.
 //!
-//! The guide's chapter on security has the same tables, and a test compares them. Another test runs all steps of each object as a
-//! user with exactly this.
+//! One test compares these tables with the guide's security chapter. Another runs all steps of each object as a user
+//! with exactly these permissions.
 
 use std::sync::LazyLock;
 
 use super::inspect::INSPECT;
 use crate::base::kind::ObjectKind;
-use crate::engine::object::all_specs;
-use crate::engine::object::calls_of;
+use crate::engine::object::{all_specs, calls_of};
 use crate::engine::script::Script;
 
-/// Commands that are needed whatever the object is.
-pub(crate) struct Base {
-    /// What they are for.
+/// Commands with a common purpose, needed regardless of the object.
+pub(crate) struct CommandGroup {
     pub(crate) purpose: &'static str,
     pub(crate) commands: &'static [&'static str],
 }
 
-pub(crate) const BASE: [Base; 4] = [
-    Base {
+/// Needed on every deployment.
+pub(crate) const BASE: [CommandGroup; 4] = [
+    CommandGroup {
         purpose: "connecting and every step",
         commands: &["evalsha", "time"],
     },
-    Base {
+    CommandGroup {
         purpose: "loading scripts, unless they are preloaded",
         commands: &["script|load"],
     },
-    Base {
+    CommandGroup {
         purpose: "being woken by signals",
         commands: &["ping", "subscribe", "unsubscribe"],
     },
-    Base {
-        purpose: "having a name in the server's list of clients",
+    CommandGroup {
+        purpose: "naming connections in CLIENT LIST",
         commands: &["client|setname"],
     },
 ];
 
-/// Commands that are needed by how the servers are deployed, whatever the object is.
-pub(crate) const CLUSTER: [Base; 3] = [
-    Base {
+/// Needed on a cluster.
+pub(crate) const CLUSTER: [CommandGroup; 3] = [
+    CommandGroup {
         purpose: "finding the masters of a cluster",
         commands: &["cluster|slots"],
     },
-    Base {
-        purpose: "signals that stay within their shard",
+    CommandGroup {
+        purpose: "detecting sharded pub/sub",
         commands: &["pubsub|shardnumsub"],
     },
-    Base {
-        purpose: "slots that are on their way to another master",
+    CommandGroup {
+        purpose: "migrating slots",
         commands: &["asking"],
     },
 ];
 
-/// The same for replicas that confirm.
-pub(crate) const CONFIRMING: Base = Base {
-    purpose: "waiting for replicas that confirm",
+/// Needed if replicas must confirm grants.
+pub(crate) const CONFIRMING: CommandGroup = CommandGroup {
+    purpose: "confirmation by replicas",
     commands: &["wait"],
 };
 
-/// The same for a quarantine.
-pub(crate) const QUARANTINE: Base = Base {
-    purpose: "noticing a loss of data",
+/// Needed with a quarantine.
+pub(crate) const QUARANTINE: CommandGroup = CommandGroup {
+    purpose: "detecting data loss",
     commands: &["info", "getex"],
 };
 
-/// What a command is on a cluster whose messages stay within their shard.
+/// The equivalent of a command on a cluster with sharded pub/sub.
 pub(crate) fn sharded(command: &'static str) -> &'static str {
     match command {
         "publish" => "spublish",
@@ -75,31 +74,31 @@ pub(crate) fn sharded(command: &'static str) -> &'static str {
     }
 }
 
-/// The row of what only an operator needs: `scan` tells the names of all keys, whatever the user's patterns are.
+/// The table row that only operators need. `SCAN` reveals all key names, regardless of the user's key patterns.
 pub(crate) const LISTING: &str = "listing names";
 
-/// What one object needs beside the base.
-pub(crate) struct Needs {
+/// The commands that one object needs in addition to [`BASE`].
+pub(crate) struct ObjectCommands {
     pub(crate) object: String,
     pub(crate) commands: Vec<&'static str>,
 }
 
-/// What each object needs, as its scripts tell.
-pub(crate) static OBJECT_NEEDS: LazyLock<Vec<Needs>> = LazyLock::new(|| {
-    let mut all: Vec<Needs> = Vec::new();
-    // A job lock needs what a mutex of its layout needs.
+/// The commands of each object, derived from its scripts.
+pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(|| {
+    let mut all: Vec<ObjectCommands> = Vec::new();
+    // A job lock needs the same commands as a mutex of its layout.
     for spec in all_specs().filter(|spec| spec.kind != ObjectKind::JobLock) {
         let commands = calls_of(spec).scripts().into_iter().flat_map(Script::commands);
         match all.iter_mut().find(|needs| needs.object == spec.to_string()) {
             Some(needs) => needs.commands.extend(commands),
-            None => all.push(Needs {
+            None => all.push(ObjectCommands {
                 object: spec.to_string(),
                 commands: commands.collect(),
             }),
         }
     }
-    for (object, more) in [("looking at a name", None), (LISTING, Some("scan"))] {
-        all.push(Needs {
+    for (object, more) in [("inspecting a name", None), (LISTING, Some("scan"))] {
+        all.push(ObjectCommands {
             object: object.to_owned(),
             commands: INSPECT.commands().into_iter().chain(more).collect(),
         });

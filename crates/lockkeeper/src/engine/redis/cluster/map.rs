@@ -1,120 +1,99 @@
-//! Which master has which slots, as one node told it.
+//! The slot map of a cluster, and the redirects that correct it.
 
 use redis::Value;
 
-use super::super::reply::{number, text};
-use super::SLOTS;
+use super::slot::SLOTS;
+use crate::engine::redis::RedisConfig;
+use crate::engine::redis::reply::{number, text};
 use crate::engine::{Cause, StepError};
 
 /// Host and port of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(in crate::engine::redis) struct Address {
-    pub(in crate::engine::redis) host: String,
-    pub(in crate::engine::redis) port: u16,
-}
+pub(super) type NodeAddress = (String, u16);
 
-/// Ranges of slots with their masters, in order.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::engine::redis) struct SlotMap(Vec<(u16, u16, Address)>);
+/// First slot, last slot and their master.
+type SlotRange = (u16, u16, NodeAddress);
+
+/// The slot ranges as one node reported them, in ascending order.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct SlotMap(Vec<SlotRange>);
 
 impl SlotMap {
-    /// Reads the reply to `CLUSTER SLOTS`; a node that does not know its own host is the one that was asked.
-    pub(in crate::engine::redis) fn read(reply: &Value, asked: &str) -> Option<Self> {
-        let mut ranges = Vec::new();
-        for range in reply.as_sequence()? {
-            let [first, last, master, ..] = range.as_sequence()? else {
-                return None;
-            };
-            let [host, port, ..] = master.as_sequence()? else {
-                return None;
-            };
-            let host = text(host)
-                .filter(|host| !host.is_empty() && *host != "?")
-                .unwrap_or(asked);
-            ranges.push((
-                u16::try_from(number(first)?).ok()?,
-                u16::try_from(number(last)?).ok()?,
-                Address {
-                    host: host.to_owned(),
-                    port: u16::try_from(number(port)?).ok()?,
-                },
-            ));
-        }
+    /// Parses the reply of the node `source` to `CLUSTER SLOTS`.
+    pub(super) fn parse(reply: &Value, source: &RedisConfig) -> Result<Self, StepError> {
+        let parse = |ranges: &[Value]| ranges.iter().map(|range| parse_range(range, source)).collect();
+        let invalid = || StepError::none(Cause::Unreachable("unexpected reply to CLUSTER SLOTS".to_owned()));
+        let mut ranges: Vec<_> = reply.as_sequence().and_then(parse).ok_or_else(invalid)?;
         ranges.sort_unstable();
-        Some(Self(ranges))
+        Ok(Self(ranges))
     }
 
-    pub(super) fn master_of(&self, slot: u16) -> Option<&Address> {
-        let after = self.0.partition_point(|(first, ..)| *first <= slot);
-        let (_, last, address) = self.0.get(after.checked_sub(1)?)?;
-        (slot <= *last).then_some(address)
+    /// The index of the range that contains a slot.
+    fn range_of(&self, slot: u16) -> Option<usize> {
+        let index = self.0.partition_point(|(first, ..)| *first <= slot).checked_sub(1)?;
+        (slot <= self.0[index].1).then_some(index)
     }
 
-    pub(super) fn masters(&self) -> impl Iterator<Item = &Address> {
-        self.0.iter().map(|(_, _, address)| address)
+    pub(super) fn master_of(&self, slot: u16) -> Option<&NodeAddress> {
+        Some(&self.0[self.range_of(slot)?].2)
     }
 
-    /// The error for a reply that cannot be read.
-    pub(in crate::engine::redis) fn not_understood() -> StepError {
-        let told = "the map of the cluster was not understood".to_owned();
-        StepError::none(Cause::Unreachable(told))
-    }
-
-    /// Every master once, in order.
-    pub(in crate::engine::redis) fn each_master(&self) -> Vec<Address> {
-        let mut masters: Vec<_> = self.masters().cloned().collect();
+    /// The masters, sorted and without duplicates.
+    pub(super) fn masters(&self) -> Vec<NodeAddress> {
+        let mut masters: Vec<_> = self.0.iter().map(|(.., master)| master.clone()).collect();
         masters.sort_unstable();
         masters.dedup();
         masters
     }
 
-    /// How many slots nobody has.
-    pub(in crate::engine::redis) fn without_master(&self) -> usize {
-        let taken = self.0.iter().map(|(first, last, _)| usize::from(last - first) + 1);
-        usize::from(SLOTS).saturating_sub(taken.sum())
+    pub(super) fn unassigned_slots(&self) -> usize {
+        let assigned = self.0.iter().map(|(first, last, _)| usize::from(last - first) + 1);
+        usize::from(SLOTS).saturating_sub(assigned.sum())
     }
 
-    /// The one slot is somewhere else than was known.
-    pub(super) fn moved(&mut self, slot: u16, to: Address) {
-        let mut ranges = Vec::with_capacity(self.0.len() + 2);
-        for (first, last, address) in self.0.drain(..) {
-            if (first..=last).contains(&slot) {
-                if first < slot {
-                    ranges.push((first, slot - 1, address.clone()));
-                }
-                if slot < last {
-                    ranges.push((slot + 1, last, address));
-                }
-            } else {
-                ranges.push((first, last, address));
-            }
+    /// Assigns one slot to another master, splitting its range.
+    pub(super) fn move_slot(&mut self, slot: u16, to: NodeAddress) {
+        if let Some(index) = self.range_of(slot) {
+            let (first, last, master) = self.0.remove(index);
+            self.0.extend((first < slot).then(|| (first, slot - 1, master.clone())));
+            self.0.extend((slot < last).then(|| (slot + 1, last, master)));
         }
-        ranges.push((slot, slot, to));
-        ranges.sort_unstable();
-        self.0 = ranges;
+        self.0.push((slot, slot, to));
+        self.0.sort_unstable();
     }
 }
 
-/// Where a node sends a client on.
-#[derive(Clone, Debug, PartialEq, Eq)]
+fn parse_range(range: &Value, source: &RedisConfig) -> Option<SlotRange> {
+    let [first, last, master] = range.as_sequence()?.first_chunk()?;
+    let [host, port] = master.as_sequence()?.first_chunk()?;
+    let as_u16 = |value| u16::try_from(number(value)?).ok();
+    let host = text(host).filter(|host| !matches!(*host, "" | "?"));
+    let address = (host.unwrap_or(host_of(source)).to_owned(), as_u16(port)?);
+    Some((as_u16(first)?, as_u16(last)?, address))
+}
+
+/// The host of a node. It replaces unknown hosts in that node's replies.
+pub(super) fn host_of(node: &RedisConfig) -> &str {
+    node.host_and_port().map_or("", |(host, _)| host)
+}
+
+/// A node's instruction to send a request to another node.
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Redirect {
-    /// For good.
-    Moved { slot: u16, to: Address },
-    /// For this request only: the slot is on its way.
-    Ask(Address),
+    /// The slot has a new master.
+    Moved { slot: u16, to: NodeAddress },
+    /// The slot is migrating, and only this request is redirected.
+    Ask(NodeAddress),
 }
 
 impl Redirect {
-    /// Reads the text of a refusal: `MOVED 3999 127.0.0.1:6381`. Without a host it is the node that was asked.
-    pub(super) fn read(refusal: &str, asked: &str) -> Option<Self> {
-        let mut words = refusal.split(' ');
+    /// Parses an error such as `MOVED 3999 127.0.0.1:6381`. An empty host means `source_host`.
+    pub(super) fn parse(error: &str, source_host: &str) -> Option<Self> {
+        let mut words = error.split(' ');
         let kind = words.next()?;
         let slot = words.next()?.parse().ok()?;
         let (host, port) = words.next()?.rsplit_once(':')?;
-        let to = Address {
-            host: if host.is_empty() { asked } else { host }.to_owned(),
-            port: port.parse().ok()?,
-        };
+        let host = if host.is_empty() { source_host } else { host };
+        let to = (host.to_owned(), port.parse().ok()?);
         match kind {
             "MOVED" => Some(Self::Moved { slot, to }),
             "ASK" => Some(Self::Ask(to)),
@@ -127,42 +106,39 @@ impl Redirect {
 mod tests {
     use super::*;
 
-    fn at(port: u16) -> Address {
-        Address {
-            host: "h".to_owned(),
-            port,
-        }
+    fn at(port: u16) -> NodeAddress {
+        ("h".to_owned(), port)
     }
 
     #[test]
     fn a_slot_that_moved_is_taken_out_of_its_range() {
         let mut map = SlotMap(vec![(0, 99, at(1)), (100, 199, at(2))]);
-        map.moved(50, at(2));
-        map.moved(100, at(1));
-        let master = |slot| map.master_of(slot).unwrap().port;
+        map.move_slot(50, at(2));
+        map.move_slot(100, at(1));
+        let master = |slot| map.master_of(slot).unwrap().1;
         assert_eq!([0, 49, 50, 51, 99, 100, 101, 199].map(master), [1, 1, 2, 1, 1, 1, 2, 2]);
         assert_eq!(map.master_of(200), None);
-        assert_eq!(map.each_master(), [at(1), at(2)]);
-        assert_eq!(map.without_master(), 16_384 - 200);
+        assert_eq!(map.masters(), [at(1), at(2)]);
+        assert_eq!(map.unassigned_slots(), 16_384 - 200);
     }
 
     #[test]
-    fn redirects_are_read() {
+    fn redirects_are_parsed() {
         assert_eq!(
-            Redirect::read("MOVED 3999 h:6381", "asked"),
+            Redirect::parse("MOVED 3999 h:6381", "source"),
             Some(Redirect::Moved {
                 slot: 3999,
                 to: at(6381)
             })
         );
         assert_eq!(
-            Redirect::read("ASK 3999 h:6381", "asked"),
+            Redirect::parse("ASK 3999 h:6381", "source"),
             Some(Redirect::Ask(at(6381)))
         );
         assert!(matches!(
-            Redirect::read("MOVED 3999 :6381", "asked"),
-            Some(Redirect::Moved { to, .. }) if to.host == "asked"
+            Redirect::parse("MOVED 3999 :6381", "source"),
+            Some(Redirect::Moved { to, .. }) if to.0 == "source"
         ));
-        assert_eq!(Redirect::read("CROSSSLOT Keys in request", "asked"), None);
+        assert_eq!(Redirect::parse("CROSSSLOT Keys in request", "source"), None);
     }
 }

@@ -1,10 +1,11 @@
-//! The engine on a cluster: each name lives on the master that has its slot.
+//! The cluster engine: each name lives on the master that owns its [`slot`].
 //!
-//! [`map`] says which master that is, [`shards`] keeps an engine for each, and [`signals`] listens where a channel's slot is. A
-//! step is sent on where the cluster says, a bounded number of times within its own limit.
+//! [`map`] assigns slots to masters, and [`shards`] keeps a Redis engine for each master. [`signals`] subscribes on the
+//! master of a channel's slot. [`multi_slot`] splits steps whose names are in different slots. A step follows a
+//! bounded number of redirects within its time limit.
 
 mod map;
-mod several;
+mod multi_slot;
 mod shards;
 mod signals;
 mod slot;
@@ -17,20 +18,20 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-pub(super) use self::map::SlotMap;
 use self::shards::Shards;
 use self::slot::{SLOTS, slot_of, slot_of_step, slot_of_target};
-pub(super) use self::survey::Survey;
-use super::{RedisConfig, RedisEngine};
+pub(super) use self::survey::ClusterSurvey;
+use super::listing::master_replaced;
+use super::{RedisConfig, keeper_ended};
 use crate::base::clock::Clock;
 use crate::engine::{
-    Answer, Cause, Cursor, Engine, Lane, Listing, Page, Reply, SignalTable, Step, StepError, StepFuture, Subscription,
-    Target, Topic, TypedStep,
+    Answer, Cause, Cursor, Engine, Lane, Listing, Reply, SignalTable, Step, StepError, StepFuture, Subscription,
+    Target, Topic, task,
 };
-use crate::error::{Error, Refusal};
+use crate::error::{Error, Refusal, UrlError};
 
-/// How often one step is sent on.
-const REDIRECTS: u32 = 8;
+/// How many redirects one step follows.
+const MAX_REDIRECTS: u32 = 8;
 
 /// Keeps the state on a cluster.
 pub(crate) struct ClusterEngine {
@@ -39,7 +40,7 @@ pub(crate) struct ClusterEngine {
 }
 
 impl ClusterEngine {
-    /// Asks the nodes for the map of the cluster, until one answers.
+    /// Tries the seed nodes in turn until one returns the slot map.
     ///
     /// # Errors
     /// [`Error::Unreachable`], [`Error::Refused`] or [`Error::Url`].
@@ -48,137 +49,130 @@ impl ClusterEngine {
         clock: Arc<dyn Clock>,
         keeper: Handle,
     ) -> Result<Arc<Self>, Error> {
-        let shards = Shards::connect(seeds, clock, keeper.clone()).await?;
-        Ok(Arc::new(Self {
-            signals: signals::start(&shards, &keeper),
-            shards,
-        }))
-    }
-}
-
-/// One step on the master of its slot, and on where that one says.
-async fn perform_in_slot(
-    shards: &Arc<Shards>,
-    slot: u16,
-    lane: Lane,
-    step: Step,
-    until: Instant,
-) -> Result<Answer, StepError> {
-    let mut engine = shards.master_of(slot, until).await?;
-    for _ in 0..REDIRECTS {
-        let limit = until.saturating_duration_since(Instant::now());
-        let outcome = engine.perform(lane, step.clone(), limit).await;
-        let elsewhere = match outcome.as_ref().map(refused_entry) {
-            Ok(None) => None,
-            Ok(Some(error)) | Err(error) => shards.redirect(&engine, error)?,
-        };
-        match elsewhere {
-            Some(elsewhere) => engine = elsewhere,
-            None => return outcome,
+        let mut last_error = no_seeds();
+        for seed in &seeds {
+            match Shards::connect(seed, &seeds, &clock, &keeper).await {
+                Ok(shards) => {
+                    let signals = signals::start(&shards);
+                    return Ok(Arc::new(Self { shards, signals }));
+                }
+                Err(error) => last_error = error,
+            }
         }
+        Err(last_error)
     }
-    Err(sent_on_too_often())
 }
 
-/// The same for a step whose reply has a type.
-async fn ask_in_slot<S: TypedStep>(
-    shards: &Arc<Shards>,
-    slot: u16,
+/// The context of one step.
+#[derive(Clone, Copy)]
+struct ClusterCall<'a> {
+    shards: &'a Shards,
     lane: Lane,
-    step: S,
+    /// When the step times out.
     until: Instant,
-) -> Result<Answer<S::Reply>, StepError> {
-    perform_in_slot(shards, slot, lane, step.into(), until).await?.of::<S>()
 }
 
-/// What a master refuses of a renewal, it tells by the entries. A slot that moved did so for all of them, and they are asked
-/// for anew.
-fn refused_entry(answer: &Answer) -> Option<&StepError> {
+impl ClusterCall<'_> {
+    /// Performs a step on the master of its slot, following redirects.
+    async fn in_slot(self, slot: u16, step: Step) -> Result<Answer, StepError> {
+        let mut engine = self.shards.master_of(slot, self.until).await?;
+        for _ in 0..MAX_REDIRECTS {
+            let limit = self.until.saturating_duration_since(Instant::now());
+            let result = engine.perform(self.lane, step.clone(), limit).await;
+            let error = result.as_ref().map_or_else(Some, renewal_error);
+            match error.and_then(|error| self.shards.redirect(&engine, &error.cause)) {
+                Some(redirected) => engine = redirected?,
+                None => return result,
+            }
+        }
+        Err(not_ready(format!("gave up after {MAX_REDIRECTS} cluster redirects")))
+    }
+}
+
+/// An error among the entries of a renewal, preferably a redirect. The entries share a slot, so it applies to all.
+fn renewal_error(answer: &Answer) -> Option<&StepError> {
     let Reply::Renewed(results) = &answer.reply else {
         return None;
     };
-    let moved = |error: &&StepError| matches!(error.cause, Cause::Refused(Refusal::Slot, _));
-    results
-        .iter()
-        .filter_map(|result| result.as_ref().err())
-        .max_by_key(moved)
+    let errors = results.iter().filter_map(|result| result.as_ref().err());
+    errors.max_by_key(|error| matches!(error.cause, Cause::Refused(Refusal::Slot, _)))
 }
 
-fn sent_on_too_often() -> StepError {
-    StepError::none(Cause::Refused(
-        Refusal::NotReady,
-        format!("sent on {REDIRECTS} times from node to node"),
-    ))
+fn not_ready(detail: String) -> StepError {
+    StepError::none(Cause::Refused(Refusal::NotReady, detail))
+}
+
+fn no_seeds() -> Error {
+    UrlError::Unreadable("a cluster needs at least one host".to_owned()).into()
+}
+
+async fn perform(shards: Arc<Shards>, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
+    let (shards, until) = (&*shards, Instant::now() + limit);
+    let call = ClusterCall { shards, lane, until };
+    match (slot_of_step(&step), step) {
+        (Some(slot), step) => call.in_slot(slot, step).await,
+        (None, Step::Renew(entries)) => Ok(multi_slot::renew(call, &entries).await),
+        (None, Step::Acquire(step)) => multi_slot::acquire(call, &step, limit).await,
+        (None, Step::Release(step)) => multi_slot::release(call, &multi_slot::split(&step.target), &step.owner).await,
+        (None, _) => Err(StepError::none(Cause::Refused(
+            Refusal::Slot,
+            "this operation needs all of its names in one cluster slot".to_owned(),
+        ))),
+    }
 }
 
 impl Engine for ClusterEngine {
     fn clock(&self) -> &Arc<dyn Clock> {
-        self.shards.clock()
+        &self.shards.clock
     }
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
-        let shards = Arc::clone(&self.shards);
         Box::pin(async move {
-            let work = perform(Arc::clone(&shards), lane, step, limit);
+            let work = perform(Arc::clone(&self.shards), lane, step, limit);
             if Handle::try_current().is_ok() {
                 return work.await;
             }
-            // No runtime drives this future, so the keeper's does the work.
-            let work = shards.keeper().spawn(work);
-            work.await.unwrap_or_else(|_| Err(super::keeper_ended()))
+            // The caller is outside any tokio runtime, so the keeper's runtime does the work.
+            let work = task::run_on(&self.shards.keeper, work);
+            work.await.unwrap_or_else(|_| Err(keeper_ended()))
         })
     }
 
-    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
-        let shards = Arc::clone(&self.shards);
-        Box::pin(list(shards, cursor, pattern, limit))
+    /// Scans the masters in turn.
+    fn list<'a>(&'a self, mut cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
+        Box::pin(async move {
+            let masters = self.shards.masters();
+            if cursor.masters.is_empty() {
+                cursor.masters.clone_from(&masters);
+            }
+            let engine = match cursor.masters.get(cursor.server) {
+                Some(address) if masters.contains(address) => self.shards.master_at(address.clone())?,
+                Some(_) => return Err(master_replaced()),
+                None => return Err(not_ready("no master of the cluster is known".to_owned())),
+            };
+            let servers = cursor.masters.len();
+            let (keys, next) = engine.list(cursor.clone(), pattern, limit).await?;
+            Ok((keys, next.or_else(|| cursor.next_server(servers))))
+        })
     }
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
         self.signals.subscribe(&target.channel_of(topic))
     }
 
-    /// A script has the keys of one slot, so nothing is lost by a step for each. What needs several slots stays apart from
-    /// what needs one, which is not to wait for another.
+    /// One batch per slot, since a script cannot span slots anyway. Multi-slot holds get separate batches, so that a
+    /// single-slot hold never waits for another shard.
     fn renewal_group(&self, target: &Target) -> u16 {
         slot_of_target(target).unwrap_or_else(|| SLOTS + slot_of(target.name_of(0).as_str()))
     }
 
     fn hands_off(&self) -> bool {
-        self.shards.hands_off()
+        self.shards.template.hands_off()
     }
 
     fn round_trips(&self) -> u64 {
         self.shards.round_trips()
     }
-}
-
-async fn perform(shards: Arc<Shards>, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
-    let until = Instant::now() + limit;
-    match (slot_of_step(&step), step) {
-        (Some(slot), step) => perform_in_slot(&shards, slot, lane, step, until).await,
-        (None, Step::Renew(entries)) => several::renew(&shards, lane, &entries, until).await,
-        (None, Step::Acquire(acquire)) => several::acquire(&shards, lane, &acquire, limit).await,
-        (None, Step::Release(release)) => several::release(&shards, lane, &release, until).await,
-        (None, _) => Err(StepError::none(Cause::Refused(
-            Refusal::Slot,
-            "a step is about names of one slot".to_owned(),
-        ))),
-    }
-}
-
-/// One step through the keys of one master after the other.
-async fn list(shards: Arc<Shards>, cursor: Cursor, pattern: &str, limit: Duration) -> Result<Page, StepError> {
-    let masters = cursor.servers.clone().unwrap_or_else(|| shards.masters());
-    let Some((host, port)) = masters.first() else {
-        return Err(StepError::none(Cause::Refused(
-            Refusal::NotReady,
-            "no master of the cluster is known".to_owned(),
-        )));
-    };
-    let engine = shards.master_at(host, *port)?;
-    let (keys, next) = engine.list(cursor, pattern, limit).await?;
-    Ok((keys, Cursor::onward(next, masters, 0)))
 }
 
 impl fmt::Debug for ClusterEngine {

@@ -1,95 +1,58 @@
-//! Listening on a cluster: each channel where its slot is, and somewhere else when that moves.
+//! Subscribes to each channel on the master of its slot, and follows the slot when it moves.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::runtime::Handle;
-use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use futures_util::FutureExt;
+use tokio::time::timeout;
 
 use super::shards::Shards;
-use super::slot_of;
-use crate::engine::{Channel, SignalChange, SignalTable};
+use super::slot::slot_of;
+use crate::engine::relay::relayed_signals;
+use crate::engine::{Channel, SignalTable};
 
-/// How long to wait for a master where none is known, if nothing is heard of a new map.
-const LOOK: Duration = Duration::from_millis(500);
+/// How often a slot without a usable master is checked, unless the slot map changes first.
+const NO_MASTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Starts the task that listens for whoever subscribes to the returned table.
-pub(super) fn start(shards: &Arc<Shards>, keeper: &Handle) -> Arc<SignalTable> {
-    let (tell, changes) = mpsc::unbounded_channel();
-    let table = Arc::new(SignalTable::new(move |change| {
-        // Nobody listens any more once the keeper's thread has ended.
-        let _ = tell.send(change);
-    }));
-    keeper.spawn(route(Arc::downgrade(shards), changes));
-    table
+pub(super) fn start(shards: &Arc<Shards>) -> Arc<SignalTable> {
+    let weak = Arc::downgrade(shards);
+    relayed_signals(&shards.keeper, move |channel| relay(weak.clone(), channel).boxed())
 }
 
-/// One task for each channel in use.
-async fn route(shards: Weak<Shards>, mut changes: mpsc::UnboundedReceiver<SignalChange>) {
-    let mut tasks: HashMap<Arc<str>, JoinHandle<()>> = HashMap::new();
-    while let Some(change) = changes.recv().await {
-        match change {
-            SignalChange::First(channel) => {
-                let name = Arc::clone(channel.name());
-                let task = tokio::spawn(forward(shards.clone(), channel));
-                if let Some(previous) = tasks.insert(name, task) {
-                    previous.abort();
-                }
-            }
-            SignalChange::Last(channel) => {
-                if let Some(task) = tasks.remove(channel.name()) {
-                    task.abort();
-                }
-            }
-        }
-    }
-    tasks.into_values().for_each(|task| task.abort());
-}
-
-/// Passes on what is heard on the master that has the channel's slot.
-async fn forward(shards: Weak<Shards>, channel: Arc<Channel>) {
+/// Relays the signals of the slot's current master to `channel`.
+async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
     let slot = slot_of(channel.name());
-    loop {
-        let Some(present) = shards.upgrade() else { return };
-        let mut changes = present.changes();
-        let master = present.known_master(slot).ok().flatten();
-        drop(present);
-        let Some(master) = master else {
-            let _ = tokio::time::timeout(LOOK, changes.changed()).await;
+    let current_master = || shards.upgrade()?.known_master(slot)?.ok();
+    while let Some(mut map_changes) = shards.upgrade().map(|shards| shards.changes()) {
+        let Some(master) = current_master() else {
+            let _ = timeout(NO_MASTER_RETRY_INTERVAL, map_changes.changed()).await;
             continue;
         };
         let subscription = master.listen(channel.name());
         let source = subscription.channel();
-        let (mut seen, mut messages, mut zeros) = (source.count(), source.messages(), source.zeros());
-        channel.set_live(source.is_live());
+        let (mut seen, mut messages_seen, mut zeros_seen) = (source.count(), source.messages(), source.zeros());
         loop {
-            let elsewhere = tokio::select! {
+            channel.set_live(source.is_live());
+            let has_moved = tokio::select! {
                 () = source.changed(seen) => false,
-                changed = changes.changed() => {
-                    let Some(present) = shards.upgrade() else { return };
-                    let present = present.known_master(slot).ok().flatten();
-                    changed.is_err() || present.is_none_or(|present| !Arc::ptr_eq(&present, &master))
-                }
+                _ = map_changes.changed() => current_master().is_none_or(|current| !Arc::ptr_eq(&current, &master)),
             };
-            if elsewhere {
+            if has_moved {
                 break;
             }
             seen = source.count();
-            // Of several that came together: that a 0 was among them, and the last one.
-            let (said, heard, last) = (source.zeros(), source.messages(), source.last_message());
-            if said != zeros {
+            // Of several messages that arrived together, waiters need only the last one and whether any was 0.
+            let (zeros, messages, last) = (source.zeros(), source.messages(), source.last_message());
+            if zeros != zeros_seen {
                 channel.message(Some(0));
             }
-            if heard != messages && last != Some(0) {
+            if messages != messages_seen && last != Some(0) {
                 channel.message(last);
             }
             while let Some(message) = source.next_handoff() {
                 channel.hand_off(message);
             }
-            (messages, zeros) = (heard, said);
-            channel.set_live(source.is_live());
+            (messages_seen, zeros_seen) = (messages, zeros);
         }
         channel.set_live(false);
     }

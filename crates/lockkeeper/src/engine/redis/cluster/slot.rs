@@ -1,4 +1,4 @@
-//! Which of the 16384 slots a key is in.
+//! Maps keys and steps to the 16384 slots of a cluster.
 
 use crc::{CRC_16_XMODEM, Crc};
 
@@ -8,7 +8,7 @@ const CHECKSUM: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 pub(super) const SLOTS: u16 = 16_384;
 
-/// Redis' own rule: what lies between the first `{` and the first `}` behind it, if not empty, else the whole key.
+/// The slot of a key. Redis hashes the tag between the first `{` and the next `}`, or the whole key without a tag.
 pub(super) fn slot_of(key: &str) -> u16 {
     let tag = key
         .split_once('{')
@@ -18,24 +18,24 @@ pub(super) fn slot_of(key: &str) -> u16 {
     CHECKSUM.checksum(tag.unwrap_or(key).as_bytes()) % SLOTS
 }
 
-/// The slot of all names of a step, if it is the same.
+/// The slot of a step, or `None` if its names are in different slots.
 pub(super) fn slot_of_step(step: &Step) -> Option<u16> {
     match step {
         Step::Acquire(step) => slot_of_target(&step.target),
         Step::Release(step) => slot_of_target(&step.target),
         Step::ForceRelease(ForceRelease(target)) => slot_of_target(target),
         Step::Operate(step) => slot_of_target(&step.target),
-        Step::Renew(entries) => the_same(entries.iter().map(|entry| slot_of_target(&entry.target))),
+        Step::Renew(entries) => common_slot(entries.iter().map(|entry| slot_of_target(&entry.target))),
         Step::Inspect(Inspect(name)) => Some(slot_of(name.as_str())),
     }
 }
 
-/// The slot of all that a target has, if it is the same.
+/// The slot of a target, or `None` if its names are in different slots.
 pub(super) fn slot_of_target(target: &Target) -> Option<u16> {
-    the_same(target.parts().iter().map(|part| Some(slot_of(part.name.as_str()))))
+    common_slot(target.parts().iter().map(|part| Some(slot_of(part.name.as_str()))))
 }
 
-fn the_same(mut slots: impl Iterator<Item = Option<u16>>) -> Option<u16> {
+fn common_slot(mut slots: impl Iterator<Item = Option<u16>>) -> Option<u16> {
     let first = slots.next()??;
     slots.all(|slot| slot == Some(first)).then_some(first)
 }
@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn slots_are_those_of_the_server() {
-        // CLUSTER KEYSLOT told these.
+        // The expected slots come from CLUSTER KEYSLOT.
         for (key, slot) in [
             ("foo", 12_182),
             ("{user1000}.following", 3_443),

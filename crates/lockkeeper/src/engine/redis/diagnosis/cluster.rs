@@ -1,111 +1,67 @@
-//! A cluster as a whole, and each of its masters.
+//! Checks of a cluster as a whole.
 
-use futures_util::future::join_all;
-
-use super::super::cluster::{SlotMap, Survey};
-use super::facts::Facts;
-use super::rules::{add, counted, setting};
-use super::{Diagnosis, Finding, Severity, guarantee, look};
+use super::facts::ServerFacts;
+use super::finding::Severity::{Serious, Warning};
+use super::finding::{Findings, counted};
+use super::{Diagnosis, diagnose_masters, guarantee};
 use crate::base::name::Name;
+use crate::engine::redis::cluster::ClusterSurvey;
 use crate::engine::redis::config::RedisConfig;
 use crate::error::Error;
 
-/// The cluster as a whole, then its masters. Any of the nodes that are named may be down, as long as one answers.
-pub(super) async fn diagnose(seeds: Vec<RedisConfig>, name: &Name) -> Result<Vec<Diagnosis>, Error> {
-    let Survey { map, masters, silent } = Survey::of(&seeds).await?;
-    let looks = join_all(masters.iter().map(|master| look(master.clone(), name))).await;
-    let (mut diagnoses, mut seen) = (Vec::new(), Vec::new());
-    for (master, looked) in masters.iter().zip(looks) {
-        match looked {
-            Ok((diagnosis, facts)) => {
-                diagnoses.push(diagnosis);
-                seen.push(facts);
-            }
-            Err(error) => diagnoses.push(Diagnosis::unseen(master.server(), unreachable(&error))),
-        }
-    }
-    let servers: Vec<_> = masters.iter().map(RedisConfig::server).collect();
-    let mut findings = judge(&map, &silent, &seen);
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+/// Returns the diagnosis of the whole cluster, followed by those of its masters. One reachable seed is enough.
+pub(super) async fn diagnose(seeds: &[RedisConfig], name: &Name) -> Result<Vec<Diagnosis>, Error> {
+    let survey = ClusterSurvey::of(seeds).await?;
+    let (mut diagnoses, reached) = diagnose_masters(&survey.masters, name, report_unreachable).await;
+    let servers: Vec<_> = survey.masters.iter().map(RedisConfig::server).collect();
     let whole = Diagnosis {
         server: format!("cluster of {}", servers.join(", ")),
         version: counted(servers.len() as u64, "master"),
-        guarantee: Some(guarantee::of_cluster(&seen, servers.len())),
-        findings,
+        guarantee: Some(guarantee::of_cluster(&reached, servers.len())),
+        findings: check_cluster(&survey, &reached).0,
     };
     diagnoses.insert(0, whole);
     Ok(diagnoses)
 }
 
-fn unreachable(error: &Error) -> Finding {
-    Finding {
-        id: "master-unreachable",
-        severity: Severity::Serious,
-        found: error.to_string(),
-        why: "The locks of its shard are not to be had, until it is back or a replica takes over.",
-        remedy: "Bring it back, and give each master a replica.",
-    }
+fn report_unreachable(error: &str, out: &mut Findings) {
+    out.add(Serious, "master-unreachable", error)
+        .why("The locks of this shard are unavailable until the master returns or a replica is promoted.")
+        .remedy("Restart or reconnect the master, and give each master a replica.");
 }
 
-/// What follows from the map, and from the facts of the masters that were reached.
-fn judge(map: &SlotMap, silent: &[String], seen: &[Facts]) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let without_master = map.without_master();
-    if without_master > 0 {
-        add(
-            &mut findings,
-            Severity::Serious,
-            "slots-without-master",
-            format!("{without_master} of 16384 slots have no master"),
-            "Locks whose names are in these slots are not to be had.",
-            "Give the slots to masters (redis-cli --cluster fix).",
-        );
+fn check_cluster(survey: &ClusterSurvey, reached: &[ServerFacts]) -> Findings {
+    let mut out = Findings::default();
+    let count = |applies: fn(&&ServerFacts) -> bool| reached.iter().filter(applies).count() as u64;
+    if survey.unassigned_slots > 0 {
+        let found = format!("{} of 16384 slots have no master", survey.unassigned_slots);
+        out.add(Serious, "slots-without-master", &found)
+            .why("Locks whose names hash to these slots are unavailable.")
+            .remedy("Assign the slots to masters (redis-cli --cluster fix).");
     }
-    let down = seen
-        .iter()
-        .filter(|facts| facts.cluster.is_some_and(|state| !state.is_up));
-    let down = down.count();
-    if down > 0 {
-        add(
-            &mut findings,
-            Severity::Serious,
-            "cluster-down",
-            format!("the cluster is down for {down} of its masters"),
-            "They refuse every lock.",
-            "Look at the links between the nodes, and for slots without a master.",
-        );
+    if let down @ 1.. = count(|facts| !matches!(facts.cluster_info.text("cluster_state"), None | Some("ok"))) {
+        let found = format!("{} reported the cluster as down", counted(down, "master"));
+        out.add(Serious, "cluster-down", &found)
+            .why("A master in this state refuses every lock.")
+            .remedy("Check the network between the nodes, and check for slots without a master.");
     }
-    let is_whole = |facts: &&Facts| setting(facts, "cluster-require-full-coverage") == Some("yes");
-    if seen.len() > 1 && seen.iter().any(|facts| is_whole(&facts)) {
-        add(
-            &mut findings,
-            Severity::Warning,
-            "all-or-none",
-            "all masters stop when one shard is down (cluster-require-full-coverage yes)",
-            "Locks on shards that are well are not to be had either, and holds there end for want of renewal.",
-            "Set cluster-require-full-coverage no on every node.",
-        );
+    if reached.len() > 1 && count(|facts| facts.settings.is("cluster-require-full-coverage", "yes")) > 0 {
+        let found = "all masters stop when one shard is down (cluster-require-full-coverage yes)";
+        out.add(Warning, "all-or-none", found)
+            .why("Locks on the healthy shards can then be neither acquired nor renewed.")
+            .remedy("Set cluster-require-full-coverage no on every node.");
     }
-    let alone = seen.iter().filter(|facts| facts.replicas == Some(0)).count();
-    if alone > 0 {
-        add(
-            &mut findings,
-            Severity::Warning,
-            "masters-without-replica",
-            format!("{} without a replica", counted(alone as u64, "master")),
-            "When such a master dies, the locks of its shard are not to be had until it is back.",
-            "Give each master a replica.",
-        );
+    if let masters @ 1.. = count(|facts| facts.connected_replicas() == Some(0)) {
+        let found = format!("the cluster has {} without a replica", counted(masters, "master"));
+        out.add(Warning, "masters-without-replica", &found)
+            .why("If such a master fails, the locks of its shard are unavailable until it returns.")
+            .remedy("Give each master a replica.");
     }
-    if !silent.is_empty() {
-        add(
-            &mut findings,
-            Severity::Warning,
-            "nodes-silent",
-            format!("no answer from {}, which the address names", silent.join(", ")),
-            "A client that starts while the others are away too does not find the cluster.",
-            "Name nodes that are there.",
-        );
+    if !survey.silent.is_empty() {
+        let found = format!("these nodes in the URL do not reply: {}", survey.silent.join(", "));
+        out.add(Warning, "nodes-silent", &found)
+            .why("If the other listed nodes fail too, a new client cannot find the cluster.")
+            .remedy("List reachable nodes in the URL.");
     }
-    findings
+    out
 }

@@ -1,35 +1,31 @@
-//! What the server tells of itself, and what can be measured from here.
+//! Collects what a server reports about itself, and what the client can measure.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use redis::{Cmd, Value, cmd, pipe};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::super::config::RedisConfig;
-use super::super::connection::Connection;
-use super::super::connection::quarantine::Quarantine;
-use super::super::replicas::replicas;
-use super::super::reply::time_reply;
-use super::super::sentinel::SentinelSurvey;
-use super::super::server::Server;
-use super::probe::{self, Allowed};
+use super::probe::ProbedPermissions;
 use crate::base::name::Name;
-use crate::engine::StepError;
+use crate::engine::redis::admin;
+use crate::engine::redis::config::RedisConfig;
+use crate::engine::redis::connection::Connection;
+use crate::engine::redis::connection::quarantine::Quarantine;
+use crate::engine::redis::replicas::replicas;
+use crate::engine::redis::reply::{any_text, time_reply};
+use crate::engine::redis::sentinel::SentinelSurvey;
+use crate::error::Error;
 
-/// How many connections are compared with each other.
-const CONNECTIONS: usize = 4;
-/// How often the server's clock is read, and how far apart.
-const READINGS: usize = 10;
-const APART: Duration = Duration::from_millis(80);
-/// How long one answer may take.
-const ANSWER: Duration = Duration::from_secs(2);
+/// How many further connections are opened to detect a proxy or load balancer.
+const EXTRA_CONNECTIONS: usize = 3;
+const CLOCK_SAMPLES: usize = 10;
+const CLOCK_SAMPLE_INTERVAL: Duration = Duration::from_millis(80);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The settings that are asked for.
-const SETTINGS: [&str; 8] = [
+/// The settings that the checks need.
+const SETTINGS: [&str; 7] = [
     "maxmemory-policy",
-    "appendonly",
     "appendfsync",
     "no-appendfsync-on-rewrite",
     "cluster-require-full-coverage",
@@ -38,284 +34,221 @@ const SETTINGS: [&str; 8] = [
     "min-replicas-max-lag",
 ];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    Master,
-    Replica,
+/// The named values of one reply. It is empty if the command was refused.
+#[derive(Default)]
+pub(super) struct ReplyFields(pub(super) BTreeMap<String, String>);
+
+impl ReplyFields {
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    pub(super) fn number(&self, name: &str) -> Option<u64> {
+        self.text(name)?.parse().ok()
+    }
+
+    pub(super) fn is(&self, name: &str, value: &str) -> bool {
+        self.text(name) == Some(value)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Runs a command that replies with a map, or with `name:value` lines as `INFO` does.
+    async fn query(connection: &Connection, command: &Cmd) -> Result<Self, Error> {
+        let reply = admin::request(connection, command, REPLY_TIMEOUT).await?;
+        let mut fields = BTreeMap::new();
+        for (name, value) in reply.as_map_iter().into_iter().flatten() {
+            fields.insert(any_text(name), any_text(value));
+        }
+        let lines: String = redis::from_redis_value(reply).unwrap_or_default();
+        for (name, value) in lines.lines().filter_map(|line| line.split_once(':')) {
+            fields.insert(name.to_owned(), value.to_owned());
+        }
+        Ok(Self(fields))
+    }
 }
 
-/// One reading of the server's clock, between two of ours. In microseconds.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Reading {
-    pub(super) sent: u64,
-    pub(super) received: u64,
-    pub(super) server: u64,
-    /// This machine's wall clock in the middle.
-    pub(super) wall: u64,
+/// One reading of the server's clock, between two readings of the local clock. All times are in microseconds.
+#[derive(Clone, Copy)]
+pub(super) struct ClockSample {
+    pub(super) sent: i64,
+    pub(super) received: i64,
+    pub(super) server: i64,
+    /// The local wall clock, halfway between `sent` and `received`.
+    pub(super) wall: i64,
 }
 
-/// `None` wherever the server did not tell.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Facts {
-    pub(super) version: String,
-    pub(super) number: String,
-    pub(super) is_valkey: bool,
-    /// Whether `INFO` is allowed.
-    pub(super) has_info: bool,
-    /// What `CONFIG GET` tells, if it is allowed.
-    pub(super) settings: Option<BTreeMap<String, String>>,
-    /// How many users there are, if each of them may publish on every channel.
-    pub(super) unrestricted_publishers: Option<usize>,
-    pub(super) role: Option<Role>,
+/// The input of all checks of one server.
+pub(super) struct ServerFacts {
+    pub(super) config: RedisConfig,
+    pub(super) hello: ReplyFields,
+    pub(super) info: ReplyFields,
+    /// The replies to `CONFIG GET`.
+    pub(super) settings: ReplyFields,
     pub(super) is_cluster: bool,
-    /// What it says of its cluster.
-    pub(super) cluster: Option<ClusterState>,
-    /// Whether it was named as a node of one.
-    pub(super) is_shard: bool,
-    pub(super) replicas: Option<u64>,
-    pub(super) is_append_only: Option<bool>,
-    pub(super) policy: Option<String>,
-    pub(super) max_memory: Option<u64>,
-    pub(super) used_memory: Option<u64>,
-    pub(super) uptime: Option<u64>,
-    pub(super) cannot_write: bool,
-    /// The different run ids that were met.
+    pub(super) cluster_info: ReplyFields,
+    /// The number of enabled users, if all of them may publish on every channel.
+    pub(super) unrestricted_publishers: Option<usize>,
+    /// The distinct run ids that connections to this address reported.
     pub(super) run_ids: Vec<String>,
-    /// Whether a connection's number changed under it.
-    pub(super) is_relayed: bool,
-    pub(super) readings: Vec<Reading>,
-    /// By how many microseconds the clocks of replicas are ahead of this one's, as far as they can be reached.
+    /// Whether `CLIENT ID` changed within one connection.
+    pub(super) is_multiplexed: bool,
+    pub(super) clock_samples: Vec<ClockSample>,
+    /// Each reachable replica, and how many microseconds its clock is ahead of this server's.
     pub(super) replica_clocks: Vec<(String, i64)>,
-    pub(super) allowed: Allowed,
-    pub(super) is_encrypted: bool,
-    pub(super) is_local: bool,
-    pub(super) is_preloaded: bool,
-    /// How many replicas must confirm a grant.
-    pub(super) confirming: u64,
-    /// How long nothing is granted after a loss of data or a failover.
-    pub(super) quarantine: Option<Duration>,
-    /// And for how long nothing is granted now for that reason.
-    pub(super) held_off: Option<Duration>,
-    /// The answers of its sentinels, if it was found by them.
+    pub(super) permissions: ProbedPermissions,
+    /// The remaining time of an active quarantine.
+    pub(super) quarantine_left: Option<Duration>,
+    /// The replies of the sentinels, if the server was found through them.
     pub(super) sentinels: Option<SentinelSurvey>,
-    pub(super) member: Option<Member>,
 }
 
-/// A cluster, as one of its nodes sees it.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ClusterState {
-    pub(super) is_up: bool,
-    /// How many nodes have slots.
-    pub(super) masters: u64,
-}
-
-/// It is one of several independent masters.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Member {
-    /// How long it does not count after a restart, in seconds.
-    pub(super) quarantine: u64,
-    /// It is said to keep every write.
-    pub(super) is_durable: bool,
-}
-
-impl Facts {
-    /// The quarantine is not part of the node's configuration: connections that know of one may begin it.
-    pub(super) async fn gather(
-        server: &Arc<Server>,
-        name: &Name,
-        quarantine: Option<Duration>,
-    ) -> Result<Self, StepError> {
-        let connection = Connection::open(server).await?;
-        let mut facts = Self {
-            is_encrypted: server.config.is_encrypted(),
-            is_local: server.config.is_local(),
-            is_preloaded: server.config.preloaded_scripts,
-            confirming: server.config.replicas.into(),
-            quarantine,
-            is_shard: server.config.of_cluster,
-            member: server.config.member.map(|quarantine| Member {
-                quarantine: quarantine.as_secs(),
-                is_durable: server.config.durable,
-            }),
-            ..Self::default()
-        };
-        facts.read_hello(&connection).await?;
-        let info = info(&connection).await;
-        facts.has_info = info.is_some();
-        facts.read_info(&info.unwrap_or_default());
-        facts.settings = settings(&connection).await;
-        facts.unrestricted_publishers = unrestricted_publishers(&connection).await;
-        if facts.is_cluster {
-            facts.cluster = cluster_state(&connection).await;
+impl ServerFacts {
+    pub(super) async fn gather(config: &RedisConfig, name: &Name) -> Result<Self, Error> {
+        let connection = &admin::connect(config.clone()).await?;
+        let hello = ReplyFields::query(connection, &cmd("HELLO")).await?;
+        let info = ReplyFields::query(connection, &cmd("INFO")).await.unwrap_or_default();
+        let is_cluster = hello.is("mode", "cluster") || info.is("cluster_enabled", "1");
+        let (mut cluster_info, mut quarantine_left, mut sentinels) = (None, None, None);
+        if is_cluster {
+            cluster_info = ReplyFields::query(connection, cmd("CLUSTER").arg("INFO")).await.ok();
         }
-        if let (Some(longest), Some(run)) = (quarantine, facts.run_ids.first()) {
-            facts.held_off = Quarantine::left(&connection, run, longest, until()).await;
+        if let (Some(quarantine), Some(run_id)) = (config.quarantine, info.text("run_id")) {
+            quarantine_left = Quarantine::left(connection, run_id, quarantine, Instant::now() + REPLY_TIMEOUT).await;
         }
-        facts.compare_connections(server).await;
-        facts.allowed = probe::try_commands(server, name, &facts).await;
-        facts.readings = readings(server, &connection).await?;
-        for replica in replicas(&connection).await {
-            let address = replica.server();
-            if let Some(ahead) = clock_of(server, &connection, replica).await {
-                facts.replica_clocks.push((address, ahead));
-            }
+        if let Some(configured) = config.sentinels() {
+            sentinels = SentinelSurvey::of(config, configured).await.ok();
         }
-        if let Some(sentinels) = server.config.sentinels() {
-            facts.sentinels = SentinelSurvey::of(&server.config, sentinels).await.ok();
-        }
-        Ok(facts)
+        let (run_ids, is_multiplexed) = compare_connections(connection, &info).await;
+        Ok(Self {
+            settings: read_settings(connection).await.unwrap_or_default(),
+            unrestricted_publishers: unrestricted_publishers(connection).await,
+            permissions: ProbedPermissions::probe(config, name, is_cluster, is_multiplexed).await,
+            clock_samples: sample_clock(connection).await?,
+            replica_clocks: replica_clocks(connection).await,
+            config: config.clone(),
+            cluster_info: cluster_info.unwrap_or_default(),
+            hello,
+            info,
+            is_cluster,
+            run_ids,
+            is_multiplexed,
+            quarantine_left,
+            sentinels,
+        })
     }
 
-    /// Those that are connected, or the sentinels know: one that is away may come back and take over.
+    pub(super) fn program_and_version(&self) -> (&str, &str) {
+        let hello = |name| self.hello.text(name).unwrap_or_default();
+        // Valkey may present itself as the Redis version with which it is compatible.
+        let valkey = self.info.text("valkey_version");
+        valkey.map_or((hello("server"), hello("version")), |version| ("valkey", version))
+    }
+
+    pub(super) fn is_replica(&self) -> bool {
+        matches!(self.hello.text("role"), Some("replica" | "slave"))
+    }
+
+    pub(super) fn uptime_secs(&self) -> Option<u64> {
+        self.info.number("uptime_in_seconds")
+    }
+
+    pub(super) fn is_append_only(&self) -> Option<bool> {
+        Some(self.info.number("aof_enabled")? == 1)
+    }
+
+    /// Whether every write is synced to disk, even while the append-only file is rewritten. `None` if unknown.
+    pub(super) fn syncs_every_write(&self) -> Option<bool> {
+        let persistence = (self.is_append_only()?, self.settings.text("appendfsync")?);
+        Some(persistence == (true, "always") && !self.settings.is("no-appendfsync-on-rewrite", "yes"))
+    }
+
+    pub(super) fn connected_replicas(&self) -> Option<u64> {
+        self.info.number("connected_slaves")
+    }
+
+    /// The replicas that are connected or known to a sentinel. A disconnected one may return and be promoted.
     pub(super) fn known_replicas(&self) -> u64 {
-        let known = self.sentinels.iter().flat_map(|sentinels| &sentinels.told);
-        let known = known.map(|told| told.replicas).max().unwrap_or(0);
-        self.replicas.unwrap_or(0).max(known)
+        let views = self.sentinels.iter().flat_map(|survey| &survey.views);
+        let known = views.map(|view| view.replicas).max();
+        known.max(self.connected_replicas()).unwrap_or(0)
     }
+}
 
-    async fn read_hello(&mut self, connection: &Connection) -> Result<(), StepError> {
-        let hello = connection.request(&cmd("HELLO"), until()).await;
-        let hello = hello?;
-        let hello: BTreeMap<String, Value> = redis::from_redis_value(hello).unwrap_or_default();
-        let text = |name: &str| {
-            let value = hello.get(name).cloned()?;
-            redis::from_redis_value::<String>(value).ok()
-        };
-        let server = text("server").unwrap_or_default();
-        self.is_valkey = server == "valkey";
-        self.number = text("version").unwrap_or_default();
-        self.version = format!("{server} {}", self.number);
-        self.is_cluster = text("mode").as_deref() == Some("cluster");
-        self.role = match text("role").as_deref() {
-            Some("master") => Some(Role::Master),
-            Some("replica" | "slave") => Some(Role::Replica),
-            _ => None,
-        };
-        Ok(())
-    }
-
-    fn read_info(&mut self, info: &BTreeMap<String, String>) {
-        let number = |name: &str| info.get(name)?.parse::<u64>().ok();
-        let is = |name: &str, word: &str| info.get(name).is_some_and(|text| text == word);
-        // Valkey also tells which Redis it is like, in a field of the same name.
-        self.is_valkey |= info.contains_key("valkey_version");
-        if let Some(version) = info.get("valkey_version") {
-            self.number.clone_from(version);
-            self.version = format!("valkey {version}");
-        }
-        self.is_cluster |= is("cluster_enabled", "1");
-        self.replicas = number("connected_slaves");
-        self.is_append_only = number("aof_enabled").map(|enabled| enabled == 1);
-        self.policy = info.get("maxmemory_policy").cloned();
-        self.max_memory = number("maxmemory");
-        self.used_memory = number("used_memory");
-        self.uptime = number("uptime_in_seconds");
-        self.cannot_write = is("rdb_last_bgsave_status", "err") || is("aof_last_write_status", "err");
-        self.run_ids.extend(info.get("run_id").cloned());
-    }
-
-    /// Something between here and the server may send each connection, or each command, somewhere else.
-    async fn compare_connections(&mut self, server: &Arc<Server>) {
-        for _ in 1..CONNECTIONS {
-            let Ok(connection) = Connection::open(server).await else {
-                continue;
-            };
-            let mut both = pipe();
-            both.cmd("CLIENT").arg("ID").cmd("CLIENT").arg("ID");
-            if let Ok(ids) = connection.request_all(&both, until()).await
-                && let [Value::Int(first), Value::Int(second)] = *ids
-            {
-                self.is_relayed |= first != second;
-            }
-            if let Some(run_id) = info(&connection).await.and_then(|mut info| info.remove("run_id"))
-                && !self.run_ids.contains(&run_id)
-            {
-                self.run_ids.push(run_id);
-            }
+/// Detects a proxy that routes each connection or each command separately.
+///
+/// Returns the distinct run ids, and whether `CLIENT ID` changed within one connection.
+async fn compare_connections(first: &Connection, info: &ReplyFields) -> (Vec<String>, bool) {
+    let mut run_ids = Vec::from_iter(info.text("run_id").map(str::to_owned));
+    let mut is_multiplexed = false;
+    let mut two_ids = pipe();
+    two_ids.cmd("CLIENT").arg("ID").cmd("CLIENT").arg("ID");
+    for _ in 0..EXTRA_CONNECTIONS {
+        if let Ok(connection) = Connection::open(&first.server).await {
+            let ids = connection.request_all(&two_ids, Instant::now() + REPLY_TIMEOUT).await;
+            is_multiplexed |= matches!(ids.as_deref(), Ok([Value::Int(one), Value::Int(other)]) if one != other);
+            let info = ReplyFields::query(&connection, &cmd("INFO")).await.unwrap_or_default();
+            let run_id = info.text("run_id").map(str::to_owned);
+            run_ids.extend(run_id.filter(|run_id| !run_ids.contains(run_id)));
         }
     }
+    (run_ids, is_multiplexed)
 }
 
-fn until() -> Instant {
-    Instant::now() + ANSWER
-}
-
-async fn info(connection: &Connection) -> Option<BTreeMap<String, String>> {
-    fields(connection, &cmd("INFO")).await
-}
-
-/// The lines of a reply of the form `name:value`.
-async fn fields(connection: &Connection, command: &Cmd) -> Option<BTreeMap<String, String>> {
-    let reply = connection.request(command, until()).await.ok()?;
-    let text: String = redis::from_redis_value(reply).ok()?;
-    let fields = text.lines().filter_map(|line| line.split_once(':'));
-    Some(
-        fields
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect(),
-    )
-}
-
-async fn cluster_state(connection: &Connection) -> Option<ClusterState> {
-    let told = fields(connection, cmd("CLUSTER").arg("INFO")).await?;
-    Some(ClusterState {
-        is_up: told.get("cluster_state")? == "ok",
-        masters: told.get("cluster_size")?.parse().ok()?,
-    })
-}
-
-async fn settings(connection: &Connection) -> Option<BTreeMap<String, String>> {
-    let mut settings = BTreeMap::new();
+async fn read_settings(connection: &Connection) -> Result<ReplyFields, Error> {
+    let mut settings = ReplyFields::default();
     for name in SETTINGS {
-        let reply = connection
-            .request(cmd("CONFIG").arg("GET").arg(name), until())
-            .await
-            .ok()?;
-        settings.extend(redis::from_redis_value::<BTreeMap<String, String>>(reply).ok()?);
+        let setting = ReplyFields::query(connection, cmd("CONFIG").arg("GET").arg(name)).await?;
+        settings.0.extend(setting.0);
     }
-    Some(settings)
+    Ok(settings)
 }
 
-/// The number of users, if all of them have all channels; `None` if one has not, or if this user may not ask.
+/// The number of enabled users. `None` if one of them has restricted channels, or if `ACL LIST` is refused.
 async fn unrestricted_publishers(connection: &Connection) -> Option<usize> {
-    let reply = connection.request(cmd("ACL").arg("LIST"), until()).await.ok()?;
-    let rules: Vec<String> = redis::from_redis_value(reply).ok()?;
-    let is_on = |rules: &&String| rules.split(' ').any(|rule| rule == "on");
-    let users: Vec<_> = rules.iter().filter(is_on).collect();
-    let has_all = |rules: &&String| rules.split(' ').any(|rule| rule == "&*");
-    users.iter().all(has_all).then_some(users.len())
+    let reply = admin::request(connection, cmd("ACL").arg("LIST"), REPLY_TIMEOUT).await;
+    let mut users: Vec<_> = reply.ok()?.as_sequence()?.iter().map(any_text).collect();
+    let has_rule = |user: &str, wanted: &str| user.split(' ').any(|rule| rule == wanted);
+    users.retain(|user| has_rule(user, "on"));
+    users.iter().all(|user| has_rule(user, "&*")).then_some(users.len())
 }
 
-/// By how many microseconds the clock of another server is ahead of this one's; what the line leaves unsure is not counted.
-async fn clock_of(server: &Server, connection: &Connection, other: RedisConfig) -> Option<i64> {
-    let other = Arc::new(Server::new(other, Arc::clone(&server.clock)).ok()?);
-    let other = Connection::open(&other).await.ok()?;
-    let time = async |of: &Connection| -> Option<i64> {
-        let reply = of.request(&cmd("TIME"), until()).await.ok()?;
-        i64::try_from(time_reply(&reply)?).ok()
-    };
-    let (before, there, after) = (time(connection).await?, time(&other).await?, time(connection).await?);
-    Some((there - after).max(0) + (there - before).min(0))
+/// The server's time in microseconds, or `None` for an invalid reply.
+async fn server_time(connection: &Connection) -> Result<Option<i64>, Error> {
+    let reply = admin::request(connection, &cmd("TIME"), REPLY_TIMEOUT).await?;
+    Ok(time_reply(&reply).and_then(|micros| micros.try_into().ok()))
 }
 
-async fn readings(server: &Server, connection: &Connection) -> Result<Vec<Reading>, StepError> {
-    let micros = |span: Duration| u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
-    let mut readings = Vec::new();
-    for _ in 0..READINGS {
-        let sent = server.now().as_nanos() / 1000;
-        let reply = connection.request(&cmd("TIME"), until()).await;
-        let received = server.now().as_nanos() / 1000;
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, micros);
-        let reply = reply?;
-        if let Some(server) = time_reply(&reply) {
-            readings.push(Reading {
-                sent,
-                received,
-                server,
-                wall: wall.saturating_sub((received - sent) / 2),
-            });
+/// How many microseconds each reachable replica's clock is ahead, beyond what network latency can explain.
+async fn replica_clocks(master: &Connection) -> Vec<(String, i64)> {
+    let mut offsets = Vec::new();
+    for config in replicas(master).await {
+        if let Ok(replica) = admin::connect(config.clone()).await
+            && let Ok(Some(before)) = server_time(master).await
+            && let Ok(Some(time)) = server_time(&replica).await
+            && let Ok(Some(after)) = server_time(master).await
+        {
+            offsets.push((config.server(), (time - after).max(0) + (time - before).min(0)));
         }
-        tokio::time::sleep(APART).await;
     }
-    Ok(readings)
+    offsets
+}
+
+async fn sample_clock(connection: &Connection) -> Result<Vec<ClockSample>, Error> {
+    let micros = |span: Duration| i64::try_from(span.as_micros()).unwrap_or(i64::MAX);
+    let now = || micros(Duration::from_nanos(connection.server.now().as_nanos()));
+    let mut samples = Vec::new();
+    for _ in 0..CLOCK_SAMPLES {
+        let (sent, server, received) = (now(), server_time(connection).await?, now());
+        samples.extend(server.map(|server| ClockSample {
+            sent,
+            received,
+            server,
+            wall: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, micros) - (received - sent) / 2,
+        }));
+        sleep(CLOCK_SAMPLE_INTERVAL).await;
+    }
+    Ok(samples)
 }

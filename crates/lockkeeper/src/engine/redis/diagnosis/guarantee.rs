@@ -1,191 +1,180 @@
-//! The promise table: what a deployment can promise at best.
+//! Classifies a deployment by the best guarantee that it can give.
 
-use super::facts::{Facts, Role};
-use super::rules::{forgets_while_rewriting, setting};
-use super::topology::stops_alone;
+use super::facts::ServerFacts;
+use super::replication::stops_when_isolated;
 
-/// One row of the promise table. What it promises holds as long as clocks run alike and are not set, and the holder stops by its
-/// deadline.
+/// What a kind of deployment guarantees: one row of the [guide's table](crate::guide::failover).
+///
+/// Every guarantee assumes that clocks run at the same rate and do not jump, and that the holder stops by its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Guarantee {
-    /// Its sign in the guide's table.
+    /// The identifier of the row in the guide, such as `P1`.
     pub id: &'static str,
-    /// What the deployment is.
+    /// The kind of deployment.
     pub deployment: &'static str,
-    /// What it promises.
+    /// What the deployment guarantees.
     pub promise: &'static str,
-    /// What breaks it.
+    /// The events that break the guarantee.
     pub breaks: &'static str,
 }
 
-/// The signs of all rows.
 #[cfg(test)]
 pub(super) const IDS: [&str; 10] = [
-    MEMORY.id,
-    EACH_SECOND.id,
-    ALWAYS.id,
+    MEMORY_ONLY.id,
+    SYNCED_PERIODICALLY.id,
+    SYNCED_ALWAYS.id,
     REPLICAS.id,
     GUARDED_REPLICAS.id,
     CONFIRMED_REPLICAS.id,
     QUARANTINED.id,
     CLUSTER.id,
-    THREE.id,
-    FIVE.id,
+    QUORUM_OF_THREE.id,
+    QUORUM_OF_FIVE.id,
 ];
 
-const MEMORY: Guarantee = Guarantee {
+const MEMORY_ONLY: Guarantee = Guarantee {
     id: "P1",
     deployment: "one server, nothing on disk",
-    promise: "nobody else holds a lock until the guard's deadline, as long as the server does not restart",
-    breaks: "a restart of the server within a lease, a flush, an eviction",
+    promise: "a lock is exclusive until the guard's deadline, as long as the server does not restart",
+    breaks: "a restart of the server within a lease, a flush or an eviction",
 };
 
-const NO_FILE: Guarantee = Guarantee {
+const NO_APPEND_ONLY_FILE: Guarantee = Guarantee {
     deployment: "one server without an append-only file",
-    ..MEMORY
+    ..MEMORY_ONLY
 };
 
 const SNAPSHOTS: Guarantee = Guarantee {
-    id: "P1",
     deployment: "one server, snapshots on disk",
-    promise: "nobody else holds a lock until the guard's deadline, as long as the server does not restart",
-    breaks: "a restart of the server, which forgets what was taken since the last snapshot and brings back what was freed",
+    breaks: "a restart, which loses the locks acquired since the last snapshot and restores those released since",
+    ..MEMORY_ONLY
 };
 
-const EACH_SECOND: Guarantee = Guarantee {
+const SYNCED_PERIODICALLY: Guarantee = Guarantee {
     id: "P2",
-    deployment: "one server, an append-only file that is synced now and then",
-    promise: "nobody else holds a lock until the guard's deadline, also over a crash of the server's process",
-    breaks: "a loss of power, for what was taken in the last second or two",
+    deployment: "one server, an append-only file that is synced periodically",
+    promise: "a lock is exclusive until the guard's deadline, even if the server process crashes",
+    breaks: "a power cut, which loses the grants of the last one or two seconds",
 };
 
-const ALWAYS: Guarantee = Guarantee {
+const SYNCED_ALWAYS: Guarantee = Guarantee {
     id: "P2s",
     deployment: "one server, an append-only file that is synced with each write",
-    promise: "nobody else holds a lock until the guard's deadline, over any crash of the server",
-    breaks: "a disk that does not keep what it says it has written",
+    promise: "a lock is exclusive until the guard's deadline, across any crash of the server",
+    breaks: "a disk that loses synced writes",
 };
 
 const REPLICAS: Guarantee = Guarantee {
     id: "P3",
-    deployment: "a master with replicas, which need not confirm",
-    promise: "nobody else holds a lock until the guard's deadline, as long as no replica takes over",
-    breaks: "a failover: what the new master had not heard of is granted again, and the old one may go on granting",
+    deployment: "a master whose replicas do not confirm grants",
+    promise: "a lock is exclusive until the guard's deadline, as long as there is no failover",
+    breaks: "a failover: an unreplicated lock can be granted again, and the old master may keep granting",
 };
 
 const GUARDED_REPLICAS: Guarantee = Guarantee {
     id: "P4",
-    deployment: "a master that stops without its replicas",
-    promise: "as without replicas while none takes over; an old master stops granting soon after it lost its replicas",
-    breaks: "a failover to a replica that had not heard of a grant",
+    deployment: "a master that refuses writes without its replicas",
+    promise: "as on one server while there is no failover; an old master stops granting soon after losing its replicas",
+    breaks: "a failover to a replica that missed a grant",
 };
 
 const CONFIRMED_REPLICAS: Guarantee = Guarantee {
     id: "P5",
-    deployment: "a master all of whose replicas confirm each grant",
-    promise: "nobody else holds a lock until the guard's deadline, over failovers to any of these replicas too",
-    breaks: "a replica that is added and not counted, or restarts empty; clocks of the nodes that differ",
+    deployment: "a master whose replicas all confirm each grant",
+    promise: "a lock is exclusive until the guard's deadline, even across a failover to any of these replicas",
+    breaks: "a replica added without raising replicas=, a replica that restarts empty, or node clocks that differ",
 };
 
 const QUARANTINED: Guarantee = Guarantee {
     id: "PQ",
     deployment: "one server or a master with replicas, with a quarantine",
-    promise: "nobody else holds a lock until the guard's deadline, after a loss of data and a failover too",
-    breaks: "a client without the quarantine or with a longer lease, and an old master that still has clients",
+    promise: "a lock is exclusive until the guard's deadline, even after data loss or a failover",
+    breaks: "a client without the quarantine or with a longer lease, or an old master that still has clients",
 };
 
-const MEMBER: Guarantee = Guarantee {
+const QUORUM_NODE: Guarantee = Guarantee {
     id: "P7",
     deployment: "one of several independent masters",
-    promise: "its vote, and nothing by itself",
-    breaks: "a replica that takes its place, or the loss of its data within a lease while it counts",
+    promise: "none by itself: the node only counts towards a majority",
+    breaks: "a promoted replica, or data loss within a lease while the node still counts",
 };
 
-const THREE: Guarantee = Guarantee {
+const QUORUM_OF_THREE: Guarantee = Guarantee {
     id: "P7",
     deployment: "three independent masters, of which two decide",
-    promise: "nobody else holds a lock until the guard's deadline, with one of them down or late, and tokens rise",
-    breaks: "a node that forgets what it granted within a lease and counts all the same, or whose clock is set",
+    promise: "a lock is exclusive until the guard's deadline, and tokens increase, even with one node down or slow",
+    breaks: "a node that loses its data within a lease and still counts, or whose clock jumps",
 };
 
-const FIVE: Guarantee = Guarantee {
+const QUORUM_OF_FIVE: Guarantee = Guarantee {
     id: "P8",
-    deployment: "five or more independent masters, of which more than half decide",
-    promise: "nobody else holds a lock until the guard's deadline, with less than half of them down or late, and tokens rise",
-    breaks: "as many nodes as the holder has beyond half that forget what they granted within a lease, or whose clocks are set",
+    deployment: "five or more independent masters, of which a majority decides",
+    promise: "a lock is exclusive until the guard's deadline, and tokens increase, even with a minority down or slow",
+    breaks: "data loss or clock jumps within a lease, on enough nodes that the holder loses its majority",
 };
-
-/// So many independent masters together.
-pub(super) const fn of_quorum(nodes: usize) -> Guarantee {
-    if nodes < 5 { THREE } else { FIVE }
-}
 
 const CLUSTER: Guarantee = Guarantee {
     id: "P6",
     deployment: "a cluster",
-    promise: "for each lock what a master with replicas promises, on its shard",
-    breaks: "a failover of the lock's shard: what the new master had not heard of is granted again",
+    promise: "each shard gives the guarantee of a master with replicas",
+    breaks: "a failover of the lock's shard: an unreplicated lock can be granted again",
 };
 
 const CONFIRMED_CLUSTER: Guarantee = Guarantee {
-    deployment: "a cluster, all of whose replicas confirm each grant",
-    promise: "nobody else holds a lock until the guard's deadline, over failovers of its shard too",
+    deployment: "a cluster whose replicas all confirm each grant",
+    promise: "a lock is exclusive until the guard's deadline, even across a failover of its shard",
     breaks: CONFIRMED_REPLICAS.breaks,
     ..CLUSTER
 };
 
 const SHARD: Guarantee = Guarantee {
-    deployment: "a node of a cluster",
+    deployment: "a cluster node",
     ..CLUSTER
 };
 
 const CONFIRMED_SHARD: Guarantee = Guarantee {
-    deployment: "a node of a cluster, all of whose replicas confirm each grant",
+    deployment: "a cluster node whose replicas all confirm each grant",
     ..CONFIRMED_CLUSTER
 };
 
-/// All masters of a cluster together, of which some were seen.
-pub(super) fn of_cluster(seen: &[Facts], masters: usize) -> Guarantee {
-    if seen.len() == masters && seen.iter().all(is_confirmed) {
-        CONFIRMED_CLUSTER
-    } else {
-        CLUSTER
-    }
+pub(super) const fn of_quorum(nodes: usize) -> Guarantee {
+    if nodes < 5 { QUORUM_OF_THREE } else { QUORUM_OF_FIVE }
 }
 
-/// Whether all replicas that are known confirm each grant.
-fn is_confirmed(facts: &Facts) -> bool {
-    facts.confirming > 0 && facts.confirming >= facts.known_replicas()
+/// The guarantee of a whole cluster. The stronger one requires that all masters were reached.
+pub(super) fn of_cluster(reached: &[ServerFacts], masters: usize) -> Guarantee {
+    let is_confirmed = reached.len() == masters && reached.iter().all(all_replicas_confirm);
+    if is_confirmed { CONFIRMED_CLUSTER } else { CLUSTER }
 }
 
-/// `None` if the server does not tell enough.
-pub(super) fn of(facts: &Facts) -> Option<Guarantee> {
-    if facts.is_cluster {
-        return Some(if is_confirmed(facts) { CONFIRMED_SHARD } else { SHARD });
-    }
-    if facts.role? == Role::Replica {
+fn all_replicas_confirm(facts: &ServerFacts) -> bool {
+    u64::from(facts.config.replicas) >= facts.known_replicas().max(1)
+}
+
+/// The guarantee of one server, or `None` for a replica or a server that reveals too little.
+pub(super) fn of_server(facts: &ServerFacts) -> Option<Guarantee> {
+    let is_confirmed = all_replicas_confirm(facts);
+    Some(if facts.is_cluster {
+        if is_confirmed { CONFIRMED_SHARD } else { SHARD }
+    } else if !facts.hello.is("role", "master") {
         return None;
-    }
-    if facts.member.is_some() {
-        return Some(MEMBER);
-    }
-    if is_confirmed(facts) {
-        return Some(CONFIRMED_REPLICAS);
-    }
-    if facts.quarantine.is_some() {
-        return Some(QUARANTINED);
-    }
-    if facts.known_replicas() > 0 {
-        let is_guarded = facts.settings.as_ref().is_some_and(stops_alone);
-        return Some(if is_guarded { GUARDED_REPLICAS } else { REPLICAS });
-    }
-    let setting = |name| setting(facts, name);
-    match (facts.is_append_only?, setting("appendfsync"), setting("save")) {
-        (true, Some("always"), _) if !forgets_while_rewriting(facts) => Some(ALWAYS),
-        (true, ..) => Some(EACH_SECOND),
-        (false, _, Some("")) => Some(MEMORY),
-        (false, _, Some(_)) => Some(SNAPSHOTS),
-        (false, _, None) => Some(NO_FILE),
-    }
+    } else if facts.config.member.is_some() {
+        QUORUM_NODE
+    } else if is_confirmed {
+        CONFIRMED_REPLICAS
+    } else if facts.config.quarantine.is_some() {
+        QUARANTINED
+    } else if facts.known_replicas() > 0 {
+        let is_guarded = stops_when_isolated(&facts.settings.0);
+        if is_guarded { GUARDED_REPLICAS } else { REPLICAS }
+    } else {
+        match (facts.is_append_only()?, facts.settings.text("save")) {
+            (true, _) if facts.syncs_every_write() == Some(true) => SYNCED_ALWAYS,
+            (true, _) => SYNCED_PERIODICALLY,
+            (false, Some("")) => MEMORY_ONLY,
+            (false, Some(_)) => SNAPSHOTS,
+            (false, None) => NO_APPEND_ONLY_FILE,
+        }
+    })
 }

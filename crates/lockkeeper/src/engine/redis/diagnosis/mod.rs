@@ -1,119 +1,93 @@
-//! What a server promises, and what weakens that.
+//! Diagnoses a deployment: which guarantee it gives, and what weakens that guarantee.
 //!
-//! [`facts`] asks the server, [`probe`] tries what this user may do, and [`rules`], [`topology`] and [`clocks`] judge: they ask nobody, so
-//! that every rule can be tried with facts of any kind. [`quorum`] judges several independent masters together, and [`cluster`] the masters
-//! of a cluster. [`guarantee`] says which row of the promise table the server is in, [`versions`] which versions have
-//! known faults.
+//! [`facts`] queries a server, and [`probe`] tests the user's permissions. The checks in [`server`], [`replication`],
+//! [`sentinels`], [`clocks`], [`versions`] and [`permissions`] turn these facts into findings, without any I/O.
+//! [`quorum`] and [`cluster`] check several masters together. [`guarantee`] classifies the deployment.
 
 mod clocks;
 mod cluster;
 mod facts;
+mod finding;
 mod guarantee;
 mod permissions;
 mod probe;
 mod quorum;
-mod rules;
-mod topology;
+mod replication;
+mod sentinels;
+mod server;
 mod versions;
 
-use std::fmt;
-use std::sync::Arc;
+#[cfg(test)]
+mod tests;
 
-use facts::Facts;
+use futures_util::future::{BoxFuture, join_all};
 
+use self::facts::ServerFacts;
+use self::finding::Findings;
+pub use self::finding::{Finding, Severity};
+pub use self::guarantee::Guarantee;
+pub(super) use self::replication::stops_when_isolated;
 use super::config::RedisConfig;
-use super::server::Server;
-use crate::base::clock::SystemClock;
 use crate::base::name::Name;
 use crate::error::{Error, Refusal};
-pub use guarantee::Guarantee;
-pub(super) use topology::stops_alone;
 
-/// How bad a finding is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum Severity {
-    /// Good to know.
-    Note,
-    /// It weakens what is promised.
-    Warning,
-    /// Locks are lost, granted twice or not to be had at all.
-    Serious,
-}
+/// The checks of one server. Findings of equal severity are reported in this order.
+const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
+    server::check_address,
+    server::check_persistence,
+    server::check_memory,
+    replication::check_availability,
+    replication::check_failover,
+    sentinels::check,
+    quorum::check_node,
+    clocks::check,
+    versions::check,
+    permissions::check,
+    server::check_security,
+    server::check_visibility,
+];
 
-impl Severity {
-    /// The word for it.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Note => "note",
-            Self::Warning => "warning",
-            Self::Serious => "serious",
-        }
-    }
-}
-
-impl fmt::Display for Severity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-/// One thing that was found.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Finding {
-    /// What it is, in a word or two that stay the same.
-    pub id: &'static str,
-    /// How bad it is.
-    pub severity: Severity,
-    /// What is so.
-    pub found: String,
-    /// Why it matters.
-    pub why: &'static str,
-    /// What to do.
-    pub remedy: &'static str,
-}
-
-/// What is known of one server.
+/// The diagnosis of one server, or of a quorum or cluster as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Diagnosis {
-    /// Its address, without credentials.
+    /// The server's address, without credentials.
     pub server: String,
-    /// Program and version, as it says itself.
+    /// The program and version that the server reports.
     pub version: String,
-    /// What it promises at best; `None` where it could not be found out.
+    /// The best guarantee that the deployment gives, or `None` if it could not be determined.
     pub guarantee: Option<Guarantee>,
-    /// What weakens that, the worst first.
+    /// What weakens the guarantee, most severe first.
     pub findings: Vec<Finding>,
 }
 
 impl Diagnosis {
-    /// A server that could not be looked at, and why.
-    fn unseen(server: String, finding: Finding) -> Self {
+    /// The diagnosis of a server that could not be queried. `explain` adds the finding for `error`.
+    fn failed(config: &RedisConfig, error: &str, explain: fn(&str, &mut Findings)) -> Self {
+        let mut out = Findings::default();
+        explain(error, &mut out);
         Self {
-            server,
+            server: config.server(),
             version: "unknown".to_owned(),
             guarantee: None,
-            findings: vec![finding],
+            findings: out.0,
         }
     }
 
-    /// The worst of the findings.
+    /// Returns the highest severity among the findings.
     #[must_use]
     pub fn worst(&self) -> Option<Severity> {
         self.findings.iter().map(|finding| finding.severity).max()
     }
 }
 
-/// Looks a server over: which row of the promise table it is in, and what weakens it. Nothing is written. What this user may do is
-/// tried on keys that are named after `name`, which should be one that the user may use.
+/// Checks which guarantee a server gives, and what weakens it.
 ///
-/// It takes about a second, in which the server's clock is watched. Must be called on a runtime of tokio's.
+/// The diagnosis writes no keys. It tests permissions on a key derived from `name`, so pass a lock name that the user
+/// may use. It takes about a second, during which it samples the server's clock. Must be called on a tokio runtime.
 ///
 /// # Errors
-/// Those of [`Keeper::connect`](crate::Keeper::connect); a server that is too old is a finding, and no error.
+/// Those of [`Keeper::connect`](crate::Keeper::connect). A server that is too old is a finding, not an error.
 ///
 /// # Cancelling
 /// Nothing is left behind.
@@ -129,13 +103,14 @@ impl Diagnosis {
 /// # Ok(()) }
 /// ```
 pub async fn diagnose(config: RedisConfig, name: &str) -> Result<Diagnosis, Error> {
-    let name = Name::new(name)?;
-    look(config, &name).await.map(|(diagnosis, _)| diagnosis)
+    Ok(diagnose_server(config, &Name::new(name)?).await?.0)
 }
 
-/// Looks over all servers of one deployment, as [`RedisConfig::all_from_url`] tells them. Of several independent masters the first diagnosis
-/// is that of the quorum as a whole, and nodes that are not reached are findings. So it is of a cluster, whose other diagnoses are those of its
-/// masters, whichever nodes were named.
+/// Diagnoses all servers of a deployment.
+///
+/// `nodes` comes from [`RedisConfig::all_from_url`]. For a quorum or a cluster, the first diagnosis covers the whole
+/// deployment. One diagnosis per master follows, including cluster masters that the URL does not name. An unreachable
+/// master is then a finding, not an error.
 ///
 /// # Errors
 /// Those of [`diagnose`].
@@ -154,50 +129,66 @@ pub async fn diagnose(config: RedisConfig, name: &str) -> Result<Diagnosis, Erro
 /// # Ok(()) }
 /// ```
 pub async fn diagnose_all(nodes: Vec<RedisConfig>, name: &str) -> Result<Vec<Diagnosis>, Error> {
-    let name = Name::new(name)?;
-    if nodes.len() > 1 && nodes.iter().all(|node| node.member.is_some()) {
-        return Ok(quorum::diagnose(nodes, &name).await);
-    }
-    if nodes.iter().any(|node| node.of_cluster) {
-        return cluster::diagnose(nodes, &name).await;
-    }
-    let mut diagnoses = Vec::new();
-    for node in nodes {
-        diagnoses.push(look(node, &name).await?.0);
-    }
-    Ok(diagnoses)
+    diagnose_deployment(nodes, &Name::new(name)?).await
 }
 
-/// What is found, and the facts if the server told any.
-async fn look(mut config: RedisConfig, name: &Name) -> Result<(Diagnosis, Facts), Error> {
-    let server = config.server();
-    // A connection that knows of a quarantine may begin one, and looking must change nothing.
-    let quarantine = config.quarantine.take();
-    let node = Arc::new(Server::new(config, Arc::new(SystemClock))?);
-    let facts = match Facts::gather(&node, name, quarantine).await {
-        Ok(facts) => facts,
-        Err(error) => {
-            return match super::connecting_error(error) {
-                Error::Refused {
-                    refusal: Refusal::TooOld,
-                    detail,
-                    ..
-                } => Ok((Diagnosis::unseen(server, versions::too_old(detail)), Facts::default())),
-                error => Err(error),
-            };
+// The next two futures are boxed so that they are compiled here, and not again in each crate that awaits them.
+
+#[inline(never)]
+fn diagnose_deployment(nodes: Vec<RedisConfig>, name: &Name) -> BoxFuture<'_, Result<Vec<Diagnosis>, Error>> {
+    Box::pin(async move {
+        if nodes.len() > 1 && nodes.iter().all(|node| node.member.is_some()) {
+            return Ok(quorum::diagnose(&nodes, name).await);
         }
-    };
-    let mut findings = rules::judge(&facts);
-    // Those of one severity stay in the order of the rules.
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    let diagnosis = Diagnosis {
-        server,
-        version: facts.version.clone(),
-        guarantee: guarantee::of(&facts),
-        findings,
-    };
-    Ok((diagnosis, facts))
+        if nodes.iter().any(|node| node.of_cluster) {
+            return cluster::diagnose(&nodes, name).await;
+        }
+        let mut diagnoses = Vec::new();
+        for node in nodes {
+            diagnoses.push(diagnose_server(node, name).await?.0);
+        }
+        Ok(diagnoses)
+    })
 }
 
-#[cfg(test)]
-mod tests;
+/// Returns the diagnosis, and the facts unless the server is too old.
+#[inline(never)]
+fn diagnose_server(config: RedisConfig, name: &Name) -> BoxFuture<'_, Result<(Diagnosis, Option<ServerFacts>), Error>> {
+    Box::pin(async move {
+        let facts = match ServerFacts::gather(&config, name).await {
+            Err(Error::Refused {
+                refusal: Refusal::TooOld,
+                detail,
+                ..
+            }) => return Ok((Diagnosis::failed(&config, &detail, versions::report_too_old), None)),
+            facts => facts?,
+        };
+        let mut out = Findings::default();
+        CHECKS.iter().for_each(|check| check(&facts, &mut out));
+        let (program, version) = facts.program_and_version();
+        let diagnosis = Diagnosis {
+            server: config.server(),
+            version: format!("{program} {version}"),
+            guarantee: guarantee::of_server(&facts),
+            findings: out.0,
+        };
+        Ok((diagnosis, Some(facts)))
+    })
+}
+
+/// Diagnoses masters concurrently. Returns one diagnosis for each, and the facts of those that could be queried.
+async fn diagnose_masters(
+    masters: &[RedisConfig],
+    name: &Name,
+    report_unreachable: fn(&str, &mut Findings),
+) -> (Vec<Diagnosis>, Vec<ServerFacts>) {
+    let results = join_all(masters.iter().map(|master| diagnose_server(master.clone(), name))).await;
+    let (mut diagnoses, mut reached) = (Vec::new(), Vec::new());
+    for (master, result) in masters.iter().zip(results) {
+        let failed = |error: Error| (Diagnosis::failed(master, &error.to_string(), report_unreachable), None);
+        let (diagnosis, facts) = result.unwrap_or_else(failed);
+        diagnoses.push(diagnosis);
+        reached.extend(facts);
+    }
+    (diagnoses, reached)
+}

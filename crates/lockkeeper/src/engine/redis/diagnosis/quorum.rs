@@ -1,93 +1,86 @@
-//! Several independent masters together.
+//! Checks of a quorum as a whole, and of each of its nodes.
 
-use futures_util::future::join_all;
-
-use super::facts::{Facts, Role};
-use super::rules::add;
-use super::{Diagnosis, Finding, Severity, guarantee, look};
+use super::facts::ServerFacts;
+use super::finding::Severity::{Serious, Warning};
+use super::finding::{Findings, counted};
+use super::{Diagnosis, diagnose_masters, guarantee};
 use crate::base::name::Name;
 use crate::engine::redis::config::RedisConfig;
 
-/// The quorum as a whole, then its nodes.
-pub(super) async fn diagnose(nodes: Vec<RedisConfig>, name: &Name) -> Vec<Diagnosis> {
-    let servers: Vec<String> = nodes.iter().map(RedisConfig::server).collect();
-    let looks = nodes.into_iter().map(|node| look(node, name));
-    let (mut diagnoses, mut seen) = (Vec::new(), Vec::new());
-    for (server, looked) in servers.iter().zip(join_all(looks).await) {
-        match looked {
-            Ok((diagnosis, facts)) => {
-                diagnoses.push(diagnosis);
-                seen.push(facts);
-            }
-            Err(error) => diagnoses.push(Diagnosis::unseen(
-                server.clone(),
-                Finding {
-                    id: "node-unreachable",
-                    severity: Severity::Warning,
-                    found: error.to_string(),
-                    why: "It has no vote while it is away, and the others must agree without it.",
-                    remedy: "Bring it back; one that came back empty counts again when the longest lease has passed.",
-                },
-            )),
-        }
-    }
-    let mut findings = judge(servers.len(), &seen);
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+/// Returns the diagnosis of the whole quorum, followed by those of its nodes.
+pub(super) async fn diagnose(nodes: &[RedisConfig], name: &Name) -> Vec<Diagnosis> {
+    let (mut diagnoses, reached) = diagnose_masters(nodes, name, report_unreachable).await;
+    let servers: Vec<_> = nodes.iter().map(RedisConfig::server).collect();
+    let majority = nodes.len() / 2 + 1;
     let whole = Diagnosis {
         server: format!("quorum of {}", servers.join(", ")),
-        version: format!("{} nodes, {} decide", servers.len(), needed(servers.len())),
-        guarantee: Some(guarantee::of_quorum(servers.len())),
-        findings,
+        version: format!("{} nodes, majority of {majority}", nodes.len()),
+        guarantee: Some(guarantee::of_quorum(nodes.len())),
+        findings: check_quorum(nodes.len(), majority, &reached).0,
     };
     diagnoses.insert(0, whole);
     diagnoses
 }
 
-const fn needed(nodes: usize) -> usize {
-    nodes / 2 + 1
+fn report_unreachable(error: &str, out: &mut Findings) {
+    out.add(Warning, "node-unreachable", error)
+        .why("The other nodes must form a majority without this one.")
+        .remedy("Restart or reconnect the node. If it lost its data, it counts again after the longest lease.");
 }
 
-/// What follows from the facts of those that were reached.
-fn judge(nodes: usize, seen: &[Facts]) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let needed = needed(nodes);
-    let counted = seen.iter().filter(|facts| counts(facts)).count();
-    if counted < needed {
-        add(
-            &mut findings,
-            Severity::Serious,
-            "no-quorum",
-            format!("{counted} of {nodes} nodes count now, and {needed} must agree"),
-            "Nothing is granted.",
-            "Look at the nodes one by one, below.",
-        );
-    } else if counted == needed && counted < nodes {
-        add(
-            &mut findings,
-            Severity::Warning,
-            "no-node-to-spare",
-            format!("{counted} of {nodes} nodes count now, and {needed} must agree"),
-            "When one more is lost nothing is granted, and holds end for want of renewal.",
-            "Look at the nodes one by one, below.",
-        );
+fn check_quorum(nodes: usize, majority: usize, reached: &[ServerFacts]) -> Findings {
+    let mut out = Findings::default();
+    let counting = reached.iter().filter(|facts| counts(facts)).count();
+    let found = format!("{counting} of {nodes} nodes count now, and a majority needs {majority}");
+    if counting < majority {
+        out.add(Serious, "no-quorum", &found)
+            .why("No lock can be acquired.")
+            .remedy("See the findings for each node below.");
+    } else if counting == majority && counting < nodes {
+        out.add(Warning, "no-node-to-spare", &found)
+            .why("If one more node fails, no lock can be acquired or renewed.")
+            .remedy("See the findings for each node below.");
     }
-    let runs: Vec<&String> = seen.iter().flat_map(|facts| &facts.run_ids).collect();
-    if (1..runs.len()).any(|place| runs[..place].contains(&runs[place])) {
-        add(
-            &mut findings,
-            Severity::Serious,
-            "same-server",
-            "two of the nodes are the same server",
-            "It has two votes, and may be a majority by itself.",
-            "Name independent servers, on machines of their own.",
-        );
+    let run_ids: Vec<_> = reached.iter().flat_map(|facts| &facts.run_ids).collect();
+    if (1..run_ids.len()).any(|index| run_ids[..index].contains(&run_ids[index])) {
+        out.add(Serious, "same-server", "two of the nodes are the same server")
+            .why("That server would count twice, and could form a majority alone.")
+            .remedy("Use independent servers, on separate machines.");
     }
-    findings
+    out
 }
 
-/// Whether its vote counts now.
-fn counts(facts: &Facts) -> bool {
-    let Some(member) = facts.member else { return false };
-    let is_trusted = member.is_durable || facts.uptime.is_some_and(|uptime| uptime >= member.quarantine);
-    facts.role != Some(Role::Replica) && is_trusted
+/// Whether the node's grants currently count towards a majority.
+fn counts(facts: &ServerFacts) -> bool {
+    let quarantine_secs = facts.config.member.unwrap_or_default().as_secs();
+    !facts.is_replica() && (facts.config.durable || facts.uptime_secs() >= Some(quarantine_secs))
+}
+
+/// Checks that a quorum node counts, and that it cannot lose locks unnoticed.
+pub(super) fn check_node(facts: &ServerFacts, out: &mut Findings) {
+    let Some(quarantine) = facts.config.member else { return };
+    let quarantine_secs = quarantine.as_secs();
+    if facts.config.durable {
+        if facts.syncs_every_write() == Some(false) {
+            let found = "the node is declared durable, but does not sync every write to disk";
+            out.add(Serious, "not-durable", found)
+                .why("After a crash the node counts at once although it may have lost locks, which allows two holders.")
+                .remedy("Set appendonly yes, appendfsync always and no-appendfsync-on-rewrite no, or remove durable.");
+        }
+    } else if facts.info.is_empty() {
+        out.add(Serious, "uptime-hidden", "restarts cannot be detected without INFO")
+            .why("The node never counts towards a majority.")
+            .remedy("Grant +info to this user, or set durable=true if the node syncs every write.");
+    } else if let Some(uptime) = facts.uptime_secs().filter(|uptime| *uptime < quarantine_secs) {
+        let found = format!("the node started {uptime} s ago, and counts only after {quarantine_secs} s");
+        out.add(Warning, "does-not-count", &found)
+            .why("The node may have lost locks, so until then the other nodes must form a majority without it.")
+            .remedy("Wait, and find out why the node restarted.");
+    }
+    if facts.known_replicas() > 0 {
+        let found = format!("the node has {}", counted(facts.known_replicas(), "replica"));
+        out.add(Warning, "member-with-replicas", &found)
+            .why("A promoted replica may lack recent locks, but counts towards a majority anyway.")
+            .remedy("Remove the replicas, or wait for one lease before you promote one.");
+    }
 }

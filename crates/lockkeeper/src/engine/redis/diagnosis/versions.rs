@@ -1,35 +1,40 @@
-//! Versions with known faults that matter to whoever runs scripts.
+//! Checks for server versions with known vulnerabilities in the Lua engine.
 
-use super::{Finding, Severity};
+use super::facts::ServerFacts;
+use super::finding::Findings;
+use super::finding::Severity::{Serious, Warning};
 
-/// The first version of each line in which the faults of the Lua engine of October 2025 are mended (CVE-2025-49844, -46817,
-/// -46818 and -46819), which let a user who may send scripts run code in the server.
-const REDIS: [(u32, u32, u32); 5] = [(6, 2, 20), (7, 2, 11), (7, 4, 6), (8, 0, 4), (8, 2, 2)];
-const VALKEY: [(u32, u32, u32); 3] = [(7, 2, 11), (8, 0, 6), (8, 1, 4)];
+/// The first release of each series that fixes CVE-2025-49844, -46817, -46818 and -46819 (October 2025).
+const FIXED_REDIS: [(u32, u32, u32); 5] = [(6, 2, 20), (7, 2, 11), (7, 4, 6), (8, 0, 4), (8, 2, 2)];
+const FIXED_VALKEY: [(u32, u32, u32); 3] = [(7, 2, 11), (8, 0, 6), (8, 1, 4)];
 
-/// Whether a version has them; `None` if it is not understood.
-pub(super) fn has_known_faults(is_valkey: bool, version: &str) -> Option<bool> {
-    let mut numbers = version.split(['.', '-']).map(|number| number.parse::<u32>().ok());
-    let mut next = || numbers.next().flatten();
-    let (major, minor, patch) = (next()?, next()?, next()?);
-    let lines: &[_] = if is_valkey { &VALKEY } else { &REDIS };
-    let line = lines.iter().find(|line| (line.0, line.1) == (major, minor));
-    Some(match line {
-        Some(line) => patch < line.2,
-        // A line that was begun later has them mended, and one that was given up before never will.
-        None => lines.last().is_some_and(|last| (major, minor) < (last.0, last.1)),
-    })
+const REMEDY: &str = "Update to Redis 6.2.20, 7.2.11, 7.4.6, 8.0.4 or 8.2.2, to Valkey 7.2.11, 8.0.6 or 8.1.4, \
+    or to a later release. Restrict services to preloaded scripts.";
+
+pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
+    let (program, version) = facts.program_and_version();
+    if is_vulnerable(program == "valkey", version) == Some(true) {
+        let found = format!("{program} {version} has known Lua vulnerabilities, unless its distributor patched them");
+        out.add(Warning, "known-faults", &found)
+            .why("A user who may send scripts can run arbitrary code on the server (CVE-2025-49844 and others).")
+            .remedy(REMEDY);
+    }
 }
 
-/// A server with which nothing works.
-pub(super) fn too_old(detail: String) -> Finding {
-    Finding {
-        id: "too-old",
-        severity: Severity::Serious,
-        found: detail,
-        why: "Commands and rules of expiry that locks rely on are not there.",
-        remedy: "Run Redis 6.2, Valkey 7.2, or later.",
-    }
+/// Whether a version lacks the fixes, or `None` if it cannot be parsed.
+fn is_vulnerable(is_valkey: bool, version: &str) -> Option<bool> {
+    let mut numbers = version.split(['.', '-']).map(|number| number.parse::<u32>().ok());
+    let (major, minor, patch) = (numbers.next()??, numbers.next()??, numbers.next()??);
+    let fixes: &[_] = if is_valkey { &FIXED_VALKEY } else { &FIXED_REDIS };
+    let of_series = fixes.iter().find(|fix| (fix.0, fix.1) == (major, minor));
+    // An unlisted series is either newer than the last fix, or too old to receive one.
+    Some((major, minor, patch) < *of_series.or(fixes.last())?)
+}
+
+pub(super) fn report_too_old(error: &str, out: &mut Findings) {
+    out.add(Serious, "too-old", error)
+        .why("The server lacks commands and expiry rules that the locks rely on.")
+        .remedy("Run Redis 6.2, Valkey 7.2, or later.");
 }
 
 #[cfg(test)]
@@ -37,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mended_versions_are_told_from_others() {
+    fn vulnerable_versions_are_recognised() {
         for (is_valkey, version, known) in [
             (false, "6.2.19", Some(true)),
             (false, "6.2.20", Some(false)),
@@ -51,7 +56,7 @@ mod tests {
             (true, "9.0.0-rc1", Some(false)),
             (false, "unstable", None),
         ] {
-            assert_eq!(has_known_faults(is_valkey, version), known, "{version}");
+            assert_eq!(is_vulnerable(is_valkey, version), known, "{version}");
         }
     }
 }

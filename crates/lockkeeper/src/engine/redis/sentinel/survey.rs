@@ -18,7 +18,7 @@ pub(crate) struct SentinelSurvey {
     pub(crate) silent: Vec<String>,
     /// How many sentinels replied with an error, usually for lack of a permission.
     pub(crate) refused: usize,
-    pub(crate) told: Vec<SentinelView>,
+    pub(crate) views: Vec<SentinelView>,
 }
 
 /// One sentinel's view of the master.
@@ -47,7 +47,7 @@ impl SentinelSurvey {
         };
         for (one, answer) in sentinels.members.iter().zip(join_all(asked).await) {
             match answer.map(parse_view) {
-                Ok(Some(view)) => survey.told.push(view),
+                Ok(Some(view)) => survey.views.push(view),
                 Err(error) if matches!(error.cause, Cause::Refused(..)) => survey.refused += 1,
                 _ => survey.silent.push(one.server()),
             }

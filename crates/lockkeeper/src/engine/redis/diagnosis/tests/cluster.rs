@@ -1,4 +1,4 @@
-//! The doctor on a cluster.
+//! Diagnoses of a cluster.
 
 use std::time::Duration;
 
@@ -17,11 +17,11 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     // One node is enough to find the others, and it may be a replica.
     let replica = cluster.replica(0).address();
     for url in [cluster.url(), format!("redis+cluster://{replica}")] {
-        let seen = all(&url).await;
-        assert_eq!(seen.len(), 4, "the whole, and each master");
-        assert_eq!(seen[0].guarantee.unwrap().deployment, "a cluster");
-        assert_eq!(ids(&seen[0]), Vec::<&str>::new(), "{seen:?}");
-        for node in &seen[1..] {
+        let report = all(&url).await;
+        assert_eq!(report.len(), 4, "the whole, and each master");
+        assert_eq!(report[0].guarantee.unwrap().deployment, "a cluster");
+        assert_eq!(ids(&report[0]), Vec::<&str>::new(), "{report:?}");
+        for node in &report[1..] {
             assert_eq!(node.guarantee.unwrap().id, "P6");
             assert_eq!(severity(node, "unconfirmed-replicas"), Some(Severity::Warning));
             for id in ["cluster-node", "missing-permissions", "replica"] {
@@ -29,14 +29,17 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
             }
         }
     }
-    let seen = all(&format!("{}?replicas=1", cluster.url())).await;
-    assert!(seen[0].guarantee.unwrap().deployment.contains("confirm"), "{seen:?}");
+    let report = all(&format!("{}?replicas=1", cluster.url())).await;
+    assert!(
+        report[0].guarantee.unwrap().deployment.contains("confirm"),
+        "{report:?}"
+    );
 
-    // By the address of a single server most names are refused.
+    // With a single-server URL, most names are refused.
     let alone = diagnosis(&cluster.master(0).url()).await;
     assert_eq!(severity(&alone, "cluster-node"), Some(Severity::Serious), "{alone:?}");
 
-    // With this, one shard takes the others along.
+    // With this setting, one failed shard stops the others.
     let _: () = cluster
         .master(1)
         .query(&set("cluster-require-full-coverage", "yes"))
@@ -46,30 +49,34 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
         Some(Severity::Warning)
     );
 
-    // A shard that is gone, though its master was named first.
+    // A whole shard fails, and its master is the first seed.
     cluster.replica(0).kill();
     wait_until("a master without a replica", Duration::from_secs(20), async || {
-        let seen = all(&cluster.url()).await;
-        match severity(&seen[0], "masters-without-replica") {
+        let report = all(&cluster.url()).await;
+        match severity(&report[0], "masters-without-replica") {
             Some(Severity::Warning) => Ok(()),
-            _ => Err(seen),
+            _ => Err(report),
         }
     })
     .await;
     cluster.master(0).kill();
-    let seen = all(&cluster.url()).await;
-    assert_eq!(severity(&seen[0], "nodes-silent"), Some(Severity::Warning), "{seen:?}");
+    let report = all(&cluster.url()).await;
+    assert_eq!(
+        severity(&report[0], "nodes-silent"),
+        Some(Severity::Warning),
+        "{report:?}"
+    );
     let dead = cluster.master(0).address().to_string();
-    let dead = seen.iter().find(|one| one.server == dead).unwrap();
+    let dead = report.iter().find(|one| one.server == dead).unwrap();
     assert_eq!(severity(dead, "master-unreachable"), Some(Severity::Serious));
     wait_until(
         "a cluster that is down for one master",
         Duration::from_secs(20),
         async || {
-            let seen = all(&cluster.url()).await;
-            match severity(&seen[0], "cluster-down") {
+            let report = all(&cluster.url()).await;
+            match severity(&report[0], "cluster-down") {
                 Some(Severity::Serious) => Ok(()),
-                _ => Err(seen),
+                _ => Err(report),
             }
         },
     )
@@ -82,17 +89,17 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
 #[tokio::test]
 async fn slots_without_a_master_are_reported() {
     let cluster = RedisCluster::start(1, false).await;
-    let seen = all(&cluster.url()).await;
-    assert_eq!(severity(&seen[0], "slots-without-master"), None, "{seen:?}");
+    let report = all(&cluster.url()).await;
+    assert_eq!(severity(&report[0], "slots-without-master"), None, "{report:?}");
     let _: () = cluster
         .master(0)
         .query(redis::cmd("CLUSTER").arg("DELSLOTS").arg(7))
         .await;
-    let seen = all(&cluster.url()).await;
+    let report = all(&cluster.url()).await;
     assert_eq!(
-        severity(&seen[0], "slots-without-master"),
+        severity(&report[0], "slots-without-master"),
         Some(Severity::Serious),
-        "{seen:?}"
+        "{report:?}"
     );
 }
 
@@ -106,7 +113,7 @@ async fn cluster_permissions_are_checked() {
         command
     };
     let url = cluster.url().replace("://", "://app:hunter2@");
-    for (lacking, severity, told) in [
+    for (lacking, severity, message) in [
         ("-publish -subscribe -unsubscribe", None, ""),
         ("-ssubscribe", Some(Severity::Warning), "+ssubscribe for being woken"),
         ("-asking", Some(Severity::Warning), "+asking"),
@@ -114,8 +121,8 @@ async fn cluster_permissions_are_checked() {
         ("-pubsub|shardnumsub", Some(Severity::Note), "+pubsub|shardnumsub"),
     ] {
         let _: () = cluster.master(0).query(&rules(lacking)).await;
-        let seen = all(&url).await;
-        let missing = seen[1].findings.iter().filter(|one| one.id == "missing-permissions");
+        let report = all(&url).await;
+        let missing = report[1].findings.iter().filter(|one| one.id == "missing-permissions");
         let missing: Vec<_> = missing.collect();
         assert_eq!(
             missing.iter().map(|one| one.severity).max(),
@@ -123,7 +130,7 @@ async fn cluster_permissions_are_checked() {
             "{lacking}: {missing:?}"
         );
         assert!(
-            missing.iter().any(|one| one.found.contains(told)) || told.is_empty(),
+            missing.iter().any(|one| one.found.contains(message)) || message.is_empty(),
             "{missing:?}"
         );
     }

@@ -1,4 +1,4 @@
-//! The doctor on real servers, each weakened in one way.
+//! Diagnoses of real servers, each with one weakness.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use lockkeeper_testkit::{RedisServer, wait_until};
 use super::*;
 use crate::error::UrlError;
 
-mod between;
 mod cluster;
+mod proxies;
 mod quorum;
 mod sentinels;
 
@@ -28,8 +28,8 @@ fn severity(diagnosis: &Diagnosis, id: &str) -> Option<Severity> {
     Some(found.severity)
 }
 
-/// What every server of the tests has: it was started a moment ago, and it is as old as it is.
-const ALWAYS: [&str; 2] = ["restarted-lately", "known-faults"];
+/// Findings that any test server may have: it has just started, and its version depends on the machine.
+const UNAVOIDABLE: [&str; 2] = ["restarted-lately", "known-faults"];
 
 #[tokio::test]
 async fn a_good_server_has_nothing_but_notes() {
@@ -37,12 +37,15 @@ async fn a_good_server_has_nothing_but_notes() {
         .append_only()
         .config("appendfsync", "always")
         .start();
-    let seen = diagnosis(&server.url()).await;
-    let rest: Vec<_> = ids(&seen).into_iter().filter(|id| !ALWAYS.contains(id)).collect();
-    assert!(rest.is_empty(), "{seen:?}");
-    assert_eq!(seen.guarantee.unwrap().id, "P2s");
-    assert_eq!(severity(&seen, "restarted-lately"), Some(Severity::Note));
-    assert_eq!(seen.server, server.address().to_string());
+    let report = diagnosis(&server.url()).await;
+    let rest: Vec<_> = ids(&report)
+        .into_iter()
+        .filter(|id| !UNAVOIDABLE.contains(id))
+        .collect();
+    assert!(rest.is_empty(), "{report:?}");
+    assert_eq!(report.guarantee.unwrap().id, "P2s");
+    assert_eq!(severity(&report, "restarted-lately"), Some(Severity::Note));
+    assert_eq!(report.server, server.address().to_string());
     assert!(server.keys().await.is_empty(), "nothing is written");
 }
 
@@ -98,19 +101,20 @@ async fn each_weakness_is_found() {
             let set = redis::cmd("CONFIG").arg("SET").arg(name).arg(value).to_owned();
             let _: () = server.query(&set).await;
         }
-        let seen = diagnosis(&server.url()).await;
-        assert_eq!(severity(&seen, id), Some(wanted), "{settings:?}: {seen:?}");
-        assert_eq!(seen.guarantee.unwrap().id, guarantee, "{settings:?}");
+        let report = diagnosis(&server.url()).await;
+        assert_eq!(severity(&report, id), Some(wanted), "{settings:?}: {report:?}");
+        assert_eq!(report.guarantee.unwrap().id, guarantee, "{settings:?}");
         assert!(
-            seen.findings
+            report
+                .findings
                 .is_sorted_by_key(|finding| std::cmp::Reverse(finding.severity))
         );
-        assert!(seen.worst() >= Some(wanted));
+        assert!(report.worst() >= Some(wanted));
     }
 }
 
 #[tokio::test]
-async fn users_with_all_channels_are_told_where_there_are_several() {
+async fn open_channels_are_reported_only_with_several_users() {
     let server = RedisServer::start();
     let add_user = async |name: &str, channels: &str| {
         let rules = ["on", ">hunter2", "~*", "+@all", channels];
@@ -137,12 +141,12 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
         if replicas == "1" { Ok(()) } else { Err(replicas) }
     })
     .await;
-    let seen = diagnosis(&master.url()).await;
-    assert_eq!(seen.guarantee.unwrap().id, "P3");
+    let report = diagnosis(&master.url()).await;
+    assert_eq!(report.guarantee.unwrap().id, "P3");
     for id in ["unconfirmed-replicas", "old-master-goes-on"] {
-        assert_eq!(severity(&seen, id), Some(Severity::Warning), "{seen:?}");
+        assert_eq!(severity(&report, id), Some(Severity::Warning), "{report:?}");
     }
-    // A master that is to stop, but not soon, or not at all, goes on beside the new one all the same.
+    // A master with a long or disabled lag limit still grants alongside the new master.
     let _: () = master.query(&set("min-replicas-to-write", "1")).await;
     for (lag, guarantee, goes_on) in [
         ("0", "P3", Some(Severity::Warning)),
@@ -150,14 +154,14 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
         ("1", "P4", None),
     ] {
         let _: () = master.query(&set("min-replicas-max-lag", lag)).await;
-        let seen = diagnosis(&master.url()).await;
-        assert_eq!(seen.guarantee.unwrap().id, guarantee, "{lag}: {seen:?}");
-        assert_eq!(severity(&seen, "old-master-goes-on"), goes_on, "{lag}");
+        let report = diagnosis(&master.url()).await;
+        assert_eq!(report.guarantee.unwrap().id, guarantee, "{lag}: {report:?}");
+        assert_eq!(severity(&report, "old-master-goes-on"), goes_on, "{lag}");
     }
 
-    let seen = diagnosis(&replica.url()).await;
-    assert_eq!(severity(&seen, "replica"), Some(Severity::Serious), "{seen:?}");
-    assert_eq!(seen.guarantee, None);
+    let report = diagnosis(&replica.url()).await;
+    assert_eq!(severity(&report, "replica"), Some(Severity::Serious), "{report:?}");
+    assert_eq!(report.guarantee, None);
 }
 
 #[tokio::test]
@@ -174,8 +178,8 @@ async fn missing_permissions_are_reported_per_object() {
         )
         .start();
     let as_user = async |user: &str| diagnosis(&format!("redis://{user}:hunter2@{}", server.address())).await;
-    let missing = |seen: &Diagnosis| {
-        let found = seen
+    let missing = |report: &Diagnosis| {
+        let found = report
             .findings
             .iter()
             .filter(|finding| finding.id == "missing-permissions");
@@ -184,38 +188,38 @@ async fn missing_permissions_are_reported_per_object() {
             .collect::<Vec<_>>()
             .join("\n")
     };
-    let seen = as_user("all").await;
-    assert_eq!(missing(&seen), "", "{seen:?}");
+    let report = as_user("all").await;
+    assert_eq!(missing(&report), "", "{report:?}");
 
-    let seen = as_user("less").await;
-    let told = missing(&seen);
-    assert_eq!(told.lines().count(), 2, "{told}");
+    let report = as_user("less").await;
+    let message = missing(&report);
+    assert_eq!(message.lines().count(), 2, "{message}");
     assert!(
-        told.contains("+lpos for: fair mutex") && told.contains("+subscribe for being woken"),
-        "{told}"
+        message.contains("+lpos for: fair mutex") && message.contains("+subscribe for being woken"),
+        "{message}"
     );
     for id in ["settings-hidden", "state-hidden", "foreign-name"] {
-        assert_eq!(severity(&seen, id), Some(Severity::Note), "{seen:?}");
+        assert_eq!(severity(&report, id), Some(Severity::Note), "{report:?}");
     }
-    assert_eq!(seen.guarantee, None, "nothing is guessed");
+    assert_eq!(report.guarantee, None, "nothing is guessed");
 
-    // Without transactions, and without anything else that is needed.
-    let seen = as_user("least").await;
-    let told = missing(&seen);
+    // This user lacks MULTI and most other commands.
+    let report = as_user("least").await;
+    let message = missing(&report);
     assert!(
-        told.contains("+hset") && !told.contains("+getrange ") && told.contains("unsubscribe"),
-        "{told}"
+        message.contains("+hset") && !message.contains("+getrange ") && message.contains("unsubscribe"),
+        "{message}"
     );
     assert_eq!(
-        severity(&seen, "permissions-not-tried"),
+        severity(&report, "permissions-not-tried"),
         Some(Severity::Note),
-        "{seen:?}"
+        "{report:?}"
     );
     assert!(server.keys().await.is_empty(), "nothing is written");
-    assert!(!format!("{seen:?}").contains("hunter2"));
+    assert!(!format!("{report:?}").contains("hunter2"));
 }
 
-/// A user of the guide's text has what mutexes need, and nothing else. Nothing is wrong with that.
+/// The guide's example user has only the permissions for mutexes, which is intended.
 #[tokio::test]
 async fn sufficient_permissions_cause_no_warning() {
     let guide = include_str!("../../../../guide/security.md");
@@ -225,10 +229,10 @@ async fn sufficient_permissions_cause_no_warning() {
     let server = RedisServer::builder()
         .user("shop", &format!("on >hunter2 {}", rules.join(" ")))
         .start();
-    let seen = diagnosis(&format!("redis://shop:hunter2@{}", server.address())).await;
-    assert_eq!(severity(&seen, "missing-permissions"), None, "{seen:?}");
-    assert_eq!(severity(&seen, "other-objects"), Some(Severity::Note));
-    let others = seen.findings.iter().find(|one| one.id == "other-objects").unwrap();
+    let report = diagnosis(&format!("redis://shop:hunter2@{}", server.address())).await;
+    assert_eq!(severity(&report, "missing-permissions"), None, "{report:?}");
+    assert_eq!(severity(&report, "other-objects"), Some(Severity::Note));
+    let others = report.findings.iter().find(|one| one.id == "other-objects").unwrap();
     assert!(
         others.found.contains("fair mutex") && !others.found.contains(": mutex"),
         "{others:?}"
@@ -248,7 +252,7 @@ fn the_guide_has_every_row() {
     }
 }
 
-/// What the deployment needs beside the objects is tried too.
+/// The probe also covers commands that the deployment needs, not only those of objects.
 #[tokio::test]
 async fn permissions_for_confirmation_and_quarantine_are_checked() {
     let server = RedisServer::builder()
@@ -256,43 +260,46 @@ async fn permissions_for_confirmation_and_quarantine_are_checked() {
         .start();
     let url = format!("redis://app:hunter2@{}", server.address());
     let missing = async |parameters: &str| {
-        let seen = diagnosis(&format!("{url}{parameters}")).await;
-        let found = seen.findings.into_iter().filter(|one| one.id == "missing-permissions");
+        let report = diagnosis(&format!("{url}{parameters}")).await;
+        let found = report
+            .findings
+            .into_iter()
+            .filter(|one| one.id == "missing-permissions");
         found.map(|one| (one.severity, one.found)).collect::<Vec<_>>()
     };
     assert_eq!(missing("").await, []);
     for (parameters, command) in [("?replicas=1", "+wait"), ("?quarantine=1m", "+getex")] {
-        let told = missing(parameters).await;
-        let [(Severity::Serious, found)] = &told[..] else {
-            panic!("{parameters}: {told:?}")
+        let message = missing(parameters).await;
+        let [(Severity::Serious, found)] = &message[..] else {
+            panic!("{parameters}: {message:?}")
         };
         assert!(found.contains(command), "{found}");
     }
 }
 
-/// A keeper with a quarantine begins one where there is none. Looking does not.
+/// A keeper starts a quarantine on a new server, but a diagnosis must not.
 #[tokio::test]
 async fn a_quarantine_is_reported_and_not_begun() {
     let server = RedisServer::start();
     let url = format!("{}?quarantine=1m", server.url());
-    let seen = diagnosis(&url).await;
-    assert_eq!(seen.guarantee.unwrap().id, "PQ");
-    assert_eq!(severity(&seen, "held-off"), Some(Severity::Serious), "{seen:?}");
+    let report = diagnosis(&url).await;
+    assert_eq!(report.guarantee.unwrap().id, "PQ");
+    assert_eq!(severity(&report, "held-off"), Some(Severity::Serious), "{report:?}");
     assert!(server.keys().await.is_empty(), "nothing is written");
 
     let short = format!("{}?quarantine=1ms", server.url());
     let keeper = crate::Keeper::connect(&short).await.unwrap();
     let lease = crate::Lease::fixed(Duration::from_millis(1));
     wait_until("the end of the quarantine", Duration::from_secs(20), async || {
-        let seen = diagnosis(&short).await;
-        severity(&seen, "held-off").map_or(Ok(()), |_| Err(ids(&seen)))
+        let report = diagnosis(&short).await;
+        severity(&report, "held-off").map_or(Ok(()), |_| Err(ids(&report)))
     })
     .await;
     drop((keeper, lease));
 }
 
 #[tokio::test]
-async fn what_keeps_it_from_looking_is_an_error() {
+async fn a_failure_to_connect_is_an_error() {
     let server = RedisServer::builder().password("right-hunter2").start();
     let url = format!("redis://:wrong-hunter2@{}", server.address());
     let error = diagnose(RedisConfig::from_url(&url).unwrap(), "a").await.unwrap_err();

@@ -1,4 +1,4 @@
-//! The doctor on several independent masters.
+//! Diagnoses of a quorum.
 
 use lockkeeper_testkit::RedisServer;
 
@@ -7,9 +7,9 @@ use super::*;
 async fn quorum(servers: &[&RedisServer], parameters: &str) -> Vec<Diagnosis> {
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
     let nodes = RedisConfig::all_from_url(&format!("quorum://{}?{parameters}", hosts.join(","))).unwrap();
-    let seen = diagnose_all(nodes, "shop:order").await.unwrap();
-    assert_eq!(seen.len(), servers.len() + 1, "the whole, and each node");
-    seen
+    let report = diagnose_all(nodes, "shop:order").await.unwrap();
+    assert_eq!(report.len(), servers.len() + 1, "the whole, and each node");
+    report
 }
 
 #[tokio::test]
@@ -22,24 +22,24 @@ async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
     };
     let servers: Vec<_> = (0..5).map(|_| durable()).collect();
     let all: Vec<_> = servers.iter().collect();
-    let seen = quorum(&all, "durable=true").await;
-    assert_eq!(seen[0].guarantee.unwrap().id, "P8");
-    let seen = quorum(&all[..3], "durable=true").await;
-    assert_eq!(seen[0].guarantee.unwrap().id, "P7");
-    assert!(ids(&seen[0]).is_empty(), "{seen:?}");
-    for node in &seen[1..] {
-        assert!(ids(node).iter().all(|id| ALWAYS.contains(id)), "{node:?}");
+    let report = quorum(&all, "durable=true").await;
+    assert_eq!(report[0].guarantee.unwrap().id, "P8");
+    let report = quorum(&all[..3], "durable=true").await;
+    assert_eq!(report[0].guarantee.unwrap().id, "P7");
+    assert!(ids(&report[0]).is_empty(), "{report:?}");
+    for node in &report[1..] {
+        assert!(ids(node).iter().all(|id| UNAVOIDABLE.contains(id)), "{node:?}");
     }
-    // They have only just started.
-    let seen = quorum(&all[..3], "quarantine=10m").await;
-    assert_eq!(severity(&seen[0], "no-quorum"), Some(Severity::Serious), "{seen:?}");
+    // The nodes have only just started.
+    let report = quorum(&all[..3], "quarantine=10m").await;
+    assert_eq!(severity(&report[0], "no-quorum"), Some(Severity::Serious), "{report:?}");
     assert_eq!(
-        severity(&seen[1], "does-not-count"),
+        severity(&report[1], "does-not-count"),
         Some(Severity::Warning),
-        "{seen:?}"
+        "{report:?}"
     );
 
-    // Two ways not to be what is claimed.
+    // One node is not durable, and another is not independent.
     let _: () = servers[0].query(&set("appendfsync", "everysec")).await;
     let follow = redis::cmd("REPLICAOF")
         .arg("127.0.0.1")
@@ -51,42 +51,50 @@ async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
         if replicas == "1" { Ok(()) } else { Err(replicas) }
     })
     .await;
-    let seen = quorum(&all[..3], "durable=true").await;
-    assert_eq!(severity(&seen[1], "not-durable"), Some(Severity::Serious), "{seen:?}");
-    assert_eq!(severity(&seen[2], "replica"), Some(Severity::Serious), "{seen:?}");
+    let report = quorum(&all[..3], "durable=true").await;
     assert_eq!(
-        severity(&seen[3], "member-with-replicas"),
+        severity(&report[1], "not-durable"),
+        Some(Severity::Serious),
+        "{report:?}"
+    );
+    assert_eq!(severity(&report[2], "replica"), Some(Severity::Serious), "{report:?}");
+    assert_eq!(
+        severity(&report[3], "member-with-replicas"),
         Some(Severity::Warning),
-        "{seen:?}"
+        "{report:?}"
     );
 
-    // One that is away leaves none to spare, and two of three leave no quorum.
+    // With one node down there is none to spare. With two down there is no quorum.
     let three = [&servers[0], &servers[3], &servers[4]];
     servers[3].kill();
-    let seen = quorum(&three, "durable=true").await;
+    let report = quorum(&three, "durable=true").await;
     assert_eq!(
-        severity(&seen[0], "no-node-to-spare"),
+        severity(&report[0], "no-node-to-spare"),
         Some(Severity::Warning),
-        "{seen:?}"
+        "{report:?}"
     );
     assert_eq!(
-        severity(&seen[2], "node-unreachable"),
+        severity(&report[2], "node-unreachable"),
         Some(Severity::Warning),
-        "{seen:?}"
+        "{report:?}"
     );
     servers[4].kill();
-    let seen = quorum(&three, "durable=true").await;
-    assert_eq!(severity(&seen[0], "no-quorum"), Some(Severity::Serious), "{seen:?}");
+    let report = quorum(&three, "durable=true").await;
+    assert_eq!(severity(&report[0], "no-quorum"), Some(Severity::Serious), "{report:?}");
 }
 
 #[tokio::test]
-async fn a_node_with_two_votes_or_without_a_known_uptime_is_found() {
+async fn a_duplicate_node_and_a_hidden_uptime_are_reported() {
     let servers = [RedisServer::start(), RedisServer::start()];
     let twice = lockkeeper_testkit::Proxy::start(servers[0].address());
     let hosts = [servers[0].address(), servers[1].address(), twice.address()].map(|host| host.to_string());
     let nodes = RedisConfig::all_from_url(&format!("quorum://{}", hosts.join(","))).unwrap();
-    let seen = diagnose_all(nodes, "shop:order").await.unwrap();
-    assert_eq!(severity(&seen[0], "same-server"), Some(Severity::Serious), "{seen:?}");
+    let report = diagnose_all(nodes, "shop:order").await.unwrap();
+    assert_eq!(
+        severity(&report[0], "same-server"),
+        Some(Severity::Serious),
+        "{report:?}"
+    );
 
     let blind = || {
         RedisServer::builder()
@@ -96,7 +104,11 @@ async fn a_node_with_two_votes_or_without_a_known_uptime_is_found() {
     let servers = [blind(), blind(), blind()];
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
     let nodes = RedisConfig::all_from_url(&format!("quorum://blind:hunter2@{}", hosts.join(","))).unwrap();
-    let seen = diagnose_all(nodes, "shop:order").await.unwrap();
-    assert_eq!(severity(&seen[1], "uptime-hidden"), Some(Severity::Serious), "{seen:?}");
-    assert!(!format!("{seen:?}").contains("hunter2"));
+    let report = diagnose_all(nodes, "shop:order").await.unwrap();
+    assert_eq!(
+        severity(&report[1], "uptime-hidden"),
+        Some(Severity::Serious),
+        "{report:?}"
+    );
+    assert!(!format!("{report:?}").contains("hunter2"));
 }

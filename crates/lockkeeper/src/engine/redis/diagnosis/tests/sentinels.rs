@@ -1,4 +1,4 @@
-//! The doctor on a master that sentinels name.
+//! Diagnoses of a master behind sentinels.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ const MASTER_NAME: &str = "the-master";
 #[tokio::test]
 async fn the_sentinels_of_a_master_are_checked() {
     let group = ReplicatedGroup::start().await;
-    let seen = diagnosis(&group.url()).await;
-    assert_eq!(seen.guarantee.unwrap().id, "P3", "{seen:?}");
+    let report = diagnosis(&group.url()).await;
+    assert_eq!(report.guarantee.unwrap().id, "P3", "{report:?}");
     let of_sentinels = [
         "too-few-sentinels",
         "sentinels-silent",
@@ -21,45 +21,49 @@ async fn the_sentinels_of_a_master_are_checked() {
         "sentinels-quorum",
     ];
     for id in of_sentinels {
-        assert_eq!(severity(&seen, id), None, "{seen:?}");
+        assert_eq!(severity(&report, id), None, "{report:?}");
     }
-    assert_eq!(severity(&seen, "unconfirmed-replicas"), Some(Severity::Warning));
-    assert_eq!(severity(&seen, "old-master-goes-on"), Some(Severity::Warning));
+    assert_eq!(severity(&report, "unconfirmed-replicas"), Some(Severity::Warning));
+    assert_eq!(severity(&report, "old-master-goes-on"), Some(Severity::Warning));
     for name in ["min-replicas-to-write", "min-replicas-max-lag"] {
         let _: () = group.nodes()[0].query(&set(name, "1")).await;
     }
     assert_eq!(diagnosis(&group.url()).await.guarantee.unwrap().id, "P4");
 
-    // What was not copied is over before anything is granted by a new master.
-    let seen = diagnosis(&format!("{}?quarantine=30s", group.url())).await;
-    assert_eq!(severity(&seen, "quarantine"), Some(Severity::Note), "{seen:?}");
-    assert_eq!(severity(&seen, "unconfirmed-replicas"), None, "{seen:?}");
+    // With a quarantine, unreplicated locks expire before a new master grants anything.
+    let report = diagnosis(&format!("{}?quarantine=30s", group.url())).await;
+    assert_eq!(severity(&report, "quarantine"), Some(Severity::Note), "{report:?}");
+    assert_eq!(severity(&report, "unconfirmed-replicas"), None, "{report:?}");
 
     // All replicas confirm, or some, or more than there are.
     let with = |replicas: u32| format!("{}?replicas={replicas}", group.url());
-    let seen = diagnosis(&with(2)).await;
-    assert_eq!(seen.guarantee.unwrap().id, "P5", "{seen:?}");
+    let report = diagnosis(&with(2)).await;
+    assert_eq!(report.guarantee.unwrap().id, "P5", "{report:?}");
     for id in ["unconfirmed-replicas", "not-all-confirm", "too-few-to-confirm"] {
-        assert_eq!(severity(&seen, id), None, "{seen:?}");
+        assert_eq!(severity(&report, id), None, "{report:?}");
     }
-    let seen = diagnosis(&with(1)).await;
-    assert_eq!(severity(&seen, "not-all-confirm"), Some(Severity::Warning), "{seen:?}");
-    assert_eq!(seen.guarantee.unwrap().id, "P4");
-    let seen = diagnosis(&with(3)).await;
+    let report = diagnosis(&with(1)).await;
     assert_eq!(
-        severity(&seen, "too-few-to-confirm"),
+        severity(&report, "not-all-confirm"),
+        Some(Severity::Warning),
+        "{report:?}"
+    );
+    assert_eq!(report.guarantee.unwrap().id, "P4");
+    let report = diagnosis(&with(3)).await;
+    assert_eq!(
+        severity(&report, "too-few-to-confirm"),
         Some(Severity::Serious),
-        "{seen:?}"
+        "{report:?}"
     );
 
-    // Two of three sentinels named, then one of the two silent.
+    // The URL lists only two of the three sentinels. Later one sentinel refuses the query, and then fails.
     let hosts: Vec<_> = group.sentinels().iter().map(|one| one.address().to_string()).collect();
     let of = |hosts: &[String]| format!("redis+sentinel://{}/{}", hosts.join(","), MASTER_NAME);
-    let seen = diagnosis(&of(&hosts[..2])).await;
+    let report = diagnosis(&of(&hosts[..2])).await;
     assert_eq!(
-        severity(&seen, "sentinels-unnamed"),
+        severity(&report, "sentinels-unnamed"),
         Some(Severity::Warning),
-        "{seen:?}"
+        "{report:?}"
     );
     let user = redis::cmd("ACL")
         .arg(&[
@@ -73,23 +77,35 @@ async fn the_sentinels_of_a_master_are_checked() {
         .to_owned();
     let _: () = group.sentinels()[2].query(&user).await;
     let url = format!("{}?sentinel_user=app&sentinel_password=hunter2", of(&hosts[2..]));
-    let seen = diagnosis(&url).await;
-    assert_eq!(severity(&seen, "sentinels-hidden"), Some(Severity::Note), "{seen:?}");
-    assert_eq!(severity(&seen, "sentinels-silent"), None, "{seen:?}");
+    let report = diagnosis(&url).await;
+    assert_eq!(
+        severity(&report, "sentinels-hidden"),
+        Some(Severity::Note),
+        "{report:?}"
+    );
+    assert_eq!(severity(&report, "sentinels-silent"), None, "{report:?}");
     group.sentinels()[2].kill();
-    let seen = diagnosis(&group.url()).await;
-    assert_eq!(severity(&seen, "sentinels-silent"), Some(Severity::Warning), "{seen:?}");
+    let report = diagnosis(&group.url()).await;
+    assert_eq!(
+        severity(&report, "sentinels-silent"),
+        Some(Severity::Warning),
+        "{report:?}"
+    );
     let demanding = redis::cmd("SENTINEL")
         .arg(&["SET", MASTER_NAME, "quorum", "3"])
         .to_owned();
     for sentinel in &group.sentinels()[..2] {
         let _: () = sentinel.query(&demanding).await;
     }
-    let seen = diagnosis(&group.url()).await;
-    assert_eq!(severity(&seen, "sentinels-quorum"), Some(Severity::Serious), "{seen:?}");
+    let report = diagnosis(&group.url()).await;
+    assert_eq!(
+        severity(&report, "sentinels-quorum"),
+        Some(Severity::Serious),
+        "{report:?}"
+    );
 }
 
-/// Its clock would end the leases, and number the grants.
+/// After a failover, the replica's clock would expire leases and determine tokens.
 #[tokio::test]
 async fn a_replica_with_another_clock_is_found() {
     let group = ReplicatedGroup::builder()
@@ -102,33 +118,37 @@ async fn a_replica_with_another_clock_is_found() {
     assert_eq!(severity(&diagnosis(&url).await, "replica-clock"), None);
     for ahead in [45_000, -3_000] {
         group.nodes()[1].set_clock(ahead);
-        let seen = diagnosis(&url).await;
-        assert_eq!(severity(&seen, "replica-clock"), Some(Severity::Warning), "{seen:?}");
+        let report = diagnosis(&url).await;
+        assert_eq!(
+            severity(&report, "replica-clock"),
+            Some(Severity::Warning),
+            "{report:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn one_sentinel_is_too_few() {
     let group = ReplicatedGroup::builder().sentinels(1).start().await;
-    let seen = diagnosis(&group.url()).await;
+    let report = diagnosis(&group.url()).await;
     assert_eq!(
-        severity(&seen, "too-few-sentinels"),
+        severity(&report, "too-few-sentinels"),
         Some(Severity::Warning),
-        "{seen:?}"
+        "{report:?}"
     );
 }
 
 #[tokio::test]
-async fn a_sentinel_in_doubt_of_the_master_and_one_with_another_are_found() {
+async fn a_suspected_master_and_disagreeing_sentinels_are_reported() {
     let group = ReplicatedGroup::start().await;
-    let seen = diagnosis(&group.url()).await;
+    let report = diagnosis(&group.url()).await;
     for id in ["master-suspected", "sentinels-disagree"] {
-        assert_eq!(severity(&seen, id), None, "{seen:?}");
+        assert_eq!(severity(&report, id), None, "{report:?}");
     }
     let odd = &group.sentinels()[2];
-    let tell = |words: &[&str]| redis::cmd("SENTINEL").arg(words).to_owned();
+    let sentinel_command = |words: &[&str]| redis::cmd("SENTINEL").arg(words).to_owned();
 
-    // It looks in as somebody to whom the master does not answer, and one vote alone makes no failover.
+    // This sentinel logs in as a user who may not PING. Its vote alone causes no failover.
     let mute = redis::cmd("ACL")
         .arg(&["SETUSER", "mute", "on", ">hunter2", "-@all", "+auth"])
         .to_owned();
@@ -138,25 +158,27 @@ async fn a_sentinel_in_doubt_of_the_master_and_one_with_another_are_found() {
         ("auth-user", "mute"),
         ("auth-pass", "hunter2"),
     ] {
-        let _: () = odd.query(&tell(&["SET", MASTER_NAME, name, value])).await;
+        let _: () = odd.query(&sentinel_command(&["SET", MASTER_NAME, name, value])).await;
     }
-    wait_until("doubt of the master", Duration::from_secs(20), async || {
-        let seen = diagnosis(&group.url()).await;
-        match severity(&seen, "master-suspected") {
+    wait_until("a suspected master", Duration::from_secs(20), async || {
+        let report = diagnosis(&group.url()).await;
+        match severity(&report, "master-suspected") {
             Some(Severity::Warning) => Ok(()),
-            _ => Err(seen),
+            _ => Err(report),
         }
     })
     .await;
 
-    let _: () = odd.query(&tell(&["REMOVE", MASTER_NAME])).await;
+    let _: () = odd.query(&sentinel_command(&["REMOVE", MASTER_NAME])).await;
     let another = group.nodes()[1].address();
     let (host, port) = (another.ip().to_string(), another.port().to_string());
-    let _: () = odd.query(&tell(&["MONITOR", MASTER_NAME, &host, &port, "2"])).await;
-    let seen = diagnosis(&group.url()).await;
+    let _: () = odd
+        .query(&sentinel_command(&["MONITOR", MASTER_NAME, &host, &port, "2"]))
+        .await;
+    let report = diagnosis(&group.url()).await;
     assert_eq!(
-        severity(&seen, "sentinels-disagree"),
+        severity(&report, "sentinels-disagree"),
         Some(Severity::Warning),
-        "{seen:?}"
+        "{report:?}"
     );
 }

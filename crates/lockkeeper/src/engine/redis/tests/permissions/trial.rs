@@ -10,7 +10,7 @@ use super::super::*;
 use super::patterns::{channels, keys, specs};
 use crate::base::owner::OwnerSource;
 use crate::engine::object::samples;
-use crate::engine::redis::permissions::{BASE, LISTING, Needs};
+use crate::engine::redis::permissions::{BASE, LISTING, ObjectCommands};
 use crate::engine::{
     Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cooldown, Cursor, FAIR_MUTEX, ForceRelease, Inspect,
     JOB_LOCK, LATCH, MULTI_MUTEX, ObjectSpec, Operation, PLAIN_JOB_LOCK, READER, Release, SEMAPHORE, WRITER, Waiting,
@@ -25,12 +25,12 @@ pub(super) type Refused = BTreeSet<(String, String)>;
 
 pub(super) struct Trial {
     pub(super) stage: Stage,
-    needs: &'static Needs,
+    needs: &'static ObjectCommands,
 }
 
 impl Trial {
     /// Starts a server whose user has exactly the object's permissions.
-    pub(super) async fn of(needs: &'static Needs) -> Self {
+    pub(super) async fn of(needs: &'static ObjectCommands) -> Self {
         let server = RedisServer::builder().user("u", &rules(needs)).start();
         let url = format!("redis://u:hunter2@{}", server.address());
         Self {
@@ -406,7 +406,7 @@ impl Trial {
 }
 
 /// The guide's ACL rules, optionally without one key pattern or channel pattern.
-pub(super) fn rules_without(needs: &Needs, key: Option<&str>, channel: Option<&str>) -> String {
+pub(super) fn rules_without(needs: &ObjectCommands, key: Option<&str>, channel: Option<&str>) -> String {
     let base = BASE.iter().flat_map(|base| base.commands);
     let commands: Vec<_> = base
         .chain(&needs.commands)
@@ -426,6 +426,6 @@ pub(super) fn rules_without(needs: &Needs, key: Option<&str>, channel: Option<&s
     )
 }
 
-pub(super) fn rules(needs: &Needs) -> String {
+pub(super) fn rules(needs: &ObjectCommands) -> String {
     rules_without(needs, None, None)
 }

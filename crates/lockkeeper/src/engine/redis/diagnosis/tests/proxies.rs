@@ -1,4 +1,4 @@
-//! What lies between the doctor and the server: lines, proxies and balancers.
+//! Diagnoses through proxies and load balancers.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use lockkeeper_testkit::{Matcher, Proxy, RedisServer};
 
 use super::*;
 
-/// Passes everything on, with the replies of each connection changed by what `changing` makes for it.
-async fn changed<C>(
+/// Starts a proxy that rewrites replies. `changing` creates the rewriting function for each connection.
+async fn rewriting_proxy<C>(
     server: &RedisServer,
     changing: impl Fn() -> C + Send + 'static,
 ) -> (String, tokio::task::JoinHandle<()>)
@@ -40,8 +40,8 @@ where
     (url, task)
 }
 
-/// Puts what `TIME` says forward: by an hour, from its `nth` reading on.
-async fn putting_forward(server: &RedisServer, nth: usize) -> (String, tokio::task::JoinHandle<()>) {
+/// Starts a proxy that adds an hour to the replies to `TIME`, from the `nth` on.
+async fn clock_shifting_proxy(server: &RedisServer, nth: usize) -> (String, tokio::task::JoinHandle<()>) {
     // An array of two, of which the first has ten digits: no other reply begins like this.
     const TIME: &[u8] = b"*2\r\n$10\r\n";
     let changing = move || {
@@ -59,16 +59,17 @@ async fn putting_forward(server: &RedisServer, nth: usize) -> (String, tokio::ta
             }
         }
     };
-    changed(server, changing).await
+    rewriting_proxy(server, changing).await
 }
 
-/// What a proxy does that sends each command over whichever of its connections is free: two in a row have other numbers.
+/// Imitates a multiplexing proxy: two consecutive `CLIENT ID` commands return different ids.
 #[tokio::test]
 async fn a_proxy_that_shares_connections_is_found() {
     let server = RedisServer::start();
     let another_number = || {
         |reply: &mut [u8]| {
-            let is_number = |line: &[u8]| line.len() > 1 && line[0] == b':' && line[1..].iter().all(u8::is_ascii_digit);
+            let is_number =
+                |proxy: &[u8]| proxy.len() > 1 && proxy[0] == b':' && proxy[1..].iter().all(u8::is_ascii_digit);
             let lines: Vec<_> = reply
                 .strip_suffix(b"\r\n")
                 .unwrap_or_default()
@@ -83,34 +84,34 @@ async fn a_proxy_that_shares_connections_is_found() {
             }
         }
     };
-    let (url, proxy) = changed(&server, another_number).await;
-    let seen = diagnosis(&url).await;
+    let (url, proxy) = rewriting_proxy(&server, another_number).await;
+    let report = diagnosis(&url).await;
     proxy.abort();
-    assert_eq!(severity(&seen, "proxy"), Some(Severity::Warning), "{seen:?}");
+    assert_eq!(severity(&report, "proxy"), Some(Severity::Warning), "{report:?}");
     assert_eq!(severity(&diagnosis(&server.url()).await, "proxy"), None);
 }
 
 #[tokio::test]
 async fn a_clock_that_steps_or_is_off_is_seen() {
     let server = RedisServer::start();
-    let seen = diagnosis(&server.url()).await;
-    assert_eq!(severity(&seen, "clock-steps"), None, "{seen:?}");
-    assert_eq!(severity(&seen, "clock-offset"), None, "{seen:?}");
+    let report = diagnosis(&server.url()).await;
+    assert_eq!(severity(&report, "clock-steps"), None, "{report:?}");
+    assert_eq!(severity(&report, "clock-offset"), None, "{report:?}");
 
     // The handshake reads the clock once on each connection.
-    let (url, line) = putting_forward(&server, 5).await;
-    let seen = diagnosis(&url).await;
-    line.abort();
-    assert_eq!(severity(&seen, "clock-steps"), Some(Severity::Serious), "{seen:?}");
+    let (url, proxy) = clock_shifting_proxy(&server, 5).await;
+    let report = diagnosis(&url).await;
+    proxy.abort();
+    assert_eq!(severity(&report, "clock-steps"), Some(Severity::Serious), "{report:?}");
 
-    let (url, line) = putting_forward(&server, 1).await;
-    let seen = diagnosis(&url).await;
-    line.abort();
-    assert_eq!(severity(&seen, "clock-steps"), None, "{seen:?}");
-    assert_eq!(severity(&seen, "clock-offset"), Some(Severity::Warning), "{seen:?}");
+    let (url, proxy) = clock_shifting_proxy(&server, 1).await;
+    let report = diagnosis(&url).await;
+    proxy.abort();
+    assert_eq!(severity(&report, "clock-steps"), None, "{report:?}");
+    assert_eq!(severity(&report, "clock-offset"), Some(Severity::Warning), "{report:?}");
 }
 
-/// What lies between sends each connection to another server.
+/// A load balancer sends each connection to another server.
 #[tokio::test]
 async fn several_servers_behind_one_address_are_found() {
     let servers = [RedisServer::start(), RedisServer::start()];
@@ -126,20 +127,24 @@ async fn several_servers_behind_one_address_are_found() {
             });
         }
     });
-    let seen = diagnosis(&url).await;
+    let report = diagnosis(&url).await;
     balancer.abort();
-    assert_eq!(severity(&seen, "several-servers"), Some(Severity::Serious), "{seen:?}");
+    assert_eq!(
+        severity(&report, "several-servers"),
+        Some(Severity::Serious),
+        "{report:?}"
+    );
 }
 
-/// It is told as what it is, and in time.
+/// The diagnosis fails with the right error, within its time limit.
 #[tokio::test]
 async fn a_server_that_falls_silent_is_unreachable() {
     let server = RedisServer::start();
-    let line = Proxy::start(server.address());
-    let silent = line.on(Matcher::command("TIME").on_connection(1)).nth(3).black_hole();
+    let proxy = Proxy::start(server.address());
+    let silent = proxy.on(Matcher::command("TIME").on_connection(1)).nth(3).black_hole();
     let began = std::time::Instant::now();
-    let looked = diagnose(RedisConfig::from_url(&line.url()).unwrap(), "a").await;
-    assert!(looked.as_ref().is_err_and(Error::is_unreachable), "{looked:?}");
+    let result = diagnose(RedisConfig::from_url(&proxy.url()).unwrap(), "a").await;
+    assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");
     assert!(began.elapsed() < Duration::from_secs(6));
     drop(silent);
 }

@@ -1,1 +1,0 @@
-//! The engine step by step, on real servers.

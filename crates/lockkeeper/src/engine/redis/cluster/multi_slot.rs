@@ -1,0 +1,175 @@
+//! Steps on names in different slots, which no single script can cover.
+//!
+//! The client acquires slot by slot in ascending order, and releases everything if one slot refuses. All clients use
+//! the same order and hold nothing while they wait, so they cannot deadlock. Among clients that block each other, the
+//! one that reached the highest slot makes progress.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::ClusterCall;
+use super::slot::slot_of;
+use crate::base::clock::Moment;
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+use crate::engine::{
+    Acquire, Acquired, Answer, Cause, Release, Released, Renew, Renewed, Reply, Step, StepError, Target,
+};
+
+/// The part of a target that is in one slot.
+pub(super) struct SlotPart {
+    slot: u16,
+    target: Arc<Target>,
+    /// The indices of its members in the whole target.
+    members: Vec<usize>,
+}
+
+/// Splits a target by slot, in ascending order.
+pub(super) fn split(whole: &Arc<Target>) -> Vec<SlotPart> {
+    let part = |(slot, members): (u16, Vec<usize>)| {
+        let target = if members.len() == whole.parts().len() {
+            Arc::clone(whole)
+        } else {
+            let names: Vec<_> = members.iter().map(|index| whole.name_of(*index).clone()).collect();
+            Arc::new(Target::of_members(whole.spec, Name::joined(&names), names))
+        };
+        SlotPart { slot, target, members }
+    };
+    let slots = whole.parts().iter().map(|member| slot_of(member.name.as_str()));
+    indices_by_slot(slots).into_iter().map(part).collect()
+}
+
+/// Groups the indices of a list of slots by slot.
+fn indices_by_slot(slots: impl Iterator<Item = u16>) -> BTreeMap<u16, Vec<usize>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for (index, slot) in slots.enumerate() {
+        groups.entry(slot).or_default().push(index);
+    }
+    groups
+}
+
+/// Acquires all names or none.
+pub(super) async fn acquire(call: ClusterCall<'_>, step: &Acquire, limit: Duration) -> Result<Answer, StepError> {
+    let mut parts = split(&step.target);
+    // A quarter of the time is reserved for the rollback, in case a shard never replies.
+    let until = call.until - limit / 4;
+    let acquiring = ClusterCall { until, ..call };
+    // An earlier, unanswered request may have acquired more slots than this one will.
+    let may_hold_more = step.requests.is_open();
+    let sent = Moment::of(&*call.shards.clock);
+    // This stays unanswered if the future is dropped or the rollback fails, so the owner id is then revoked.
+    let in_flight = step.requests.sending(sent, 0);
+    let mut tokens = vec![0; step.target.members.len()];
+    let mut server_time = u64::MAX;
+    for index in 0..parts.len() {
+        let SlotPart { slot, target, members } = &parts[index];
+        let mut request = step.clone();
+        request.target = Arc::clone(target);
+        let mut result = acquiring.in_slot(*slot, request.into()).await;
+        let index_in_whole = |member: usize| members.get(member).copied().unwrap_or(0);
+        match result.as_mut().map_err(|error| &mut error.cause) {
+            Ok(answer) => match &mut answer.reply {
+                Reply::Acquired(Acquired::GrantedAll { tokens: granted }) => {
+                    for (member, token) in members.iter().zip(granted) {
+                        tokens[*member] = *token;
+                    }
+                    server_time = server_time.min(answer.server_time);
+                    continue;
+                }
+                Reply::Acquired(Acquired::Granted { .. }) => continue,
+                Reply::Acquired(Acquired::Busy(busy)) => busy.member = index_in_whole(busy.member),
+                _ => {}
+            },
+            Err(Cause::WrongMember(member, _)) => *member = index_in_whole(*member),
+            Err(_) => {}
+        }
+        parts.remove(index);
+        let held = if may_hold_more { &parts[..] } else { &parts[..index] };
+        if release(call, held, &step.owner).await.is_ok() {
+            in_flight.answered();
+        }
+        return result;
+    }
+    in_flight.answered();
+    Ok(Answer {
+        reply: Reply::Acquired(Acquired::GrantedAll { tokens: tokens.into() }),
+        sent,
+        server_time,
+    })
+}
+
+/// Renews entries in all of their slots concurrently.
+pub(super) async fn renew(call: ClusterCall<'_>, entries: &[Renew]) -> Answer {
+    // Each part of a hold becomes an entry in the batch of its slot.
+    let mut parts = Vec::new();
+    for (index, entry) in entries.iter().enumerate() {
+        parts.extend(split(&entry.target).into_iter().map(|part| (index, part)));
+    }
+    let batches = indices_by_slot(parts.iter().map(|(_, part)| part.slot));
+    let mut requests = Vec::new();
+    for (slot, batch) in &batches {
+        let batch = batch.iter().map(|index| &parts[*index]).map(|(entry, part)| Renew {
+            target: Arc::clone(&part.target),
+            ..entries[*entry].clone()
+        });
+        requests.push(call.in_slot(*slot, Step::Renew(batch.collect())));
+    }
+
+    let mut results = vec![Ok(Renewed::Held); entries.len()];
+    // Deadlines count from the earliest request.
+    let (mut sent, mut server_time) = (Moment::of(&*call.shards.clock), None);
+    for (answer, batch) in join_all(requests).await.into_iter().zip(batches.values()) {
+        let renewed = match answer.and_then(Answer::of::<Vec<Renew>>) {
+            Ok(answer) => {
+                sent = sent.min(answer.sent);
+                server_time = Some(server_time.unwrap_or(u64::MAX).min(answer.server_time));
+                answer.reply
+            }
+            Err(error) => vec![Err(error); batch.len()],
+        };
+        for (index, result) in batch.iter().zip(renewed) {
+            // One lost part makes the whole hold lost. Otherwise one error makes the whole renewal fail.
+            let whole = &mut results[parts[*index].0];
+            if *whole != Ok(Renewed::Gone) && result != Ok(Renewed::Held) {
+                *whole = result;
+            }
+        }
+    }
+    Answer {
+        reply: Reply::Renewed(results),
+        sent,
+        server_time: server_time.unwrap_or(0),
+    }
+}
+
+/// Releases the parts concurrently. The answer has the earliest server time, so it is final only if all releases are.
+pub(super) async fn release(call: ClusterCall<'_>, parts: &[SlotPart], owner: &Owner) -> Result<Answer, StepError> {
+    let sent = Moment::of(&*call.shards.clock);
+    let request = |part: &SlotPart| call.in_slot(part.slot, Release::new(&part.target, owner).into());
+    let requests: Vec<_> = parts.iter().map(request).collect();
+    let answers = join_all(requests).await;
+    let is_freed = |answer: &Answer| matches!(answer.reply, Reply::Released(Released::Freed { .. }));
+    let any_freed = answers.iter().flatten().any(is_freed);
+    let (mut released, mut server_time) = (Released::Freed { receivers: 0 }, u64::MAX);
+    for answer in answers {
+        let answer = match answer {
+            Err(error) if any_freed => return Err(StepError::possible(error.cause)),
+            answer => answer?.of::<Release>()?,
+        };
+        server_time = server_time.min(answer.server_time);
+        match (&mut released, answer.reply) {
+            (Released::Freed { receivers: total }, Released::Freed { receivers }) => *total += receivers,
+            (_, Released::Freed { .. }) | (Released::NotThere, _) => {}
+            (_, Released::Unclear) => released = Released::Unclear,
+            _ => released = Released::NotThere,
+        }
+    }
+    Ok(Answer {
+        reply: Reply::Released(released),
+        sent,
+        server_time,
+    })
+}

@@ -1,0 +1,54 @@
+//! Checks that the sentinels can perform a failover, and that the client would follow it.
+
+use super::facts::ServerFacts;
+use super::finding::Severity::{Note, Serious, Warning};
+use super::finding::{Findings, counted};
+
+pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
+    let Some(survey) = &facts.sentinels else { return };
+    let views = &survey.views;
+    let total = views.iter().map(|view| view.others + 1).fold(survey.named, usize::max);
+    if !survey.silent.is_empty() {
+        let found = format!("these sentinels do not reply: {}", survey.silent.join(", "));
+        out.add(Warning, "sentinels-silent", &found)
+            .why("With half of the sentinels down, clients find no master and no failover happens.")
+            .remedy("Restart these sentinels, or update the list in the URL.");
+    }
+    if survey.refused > 0 {
+        let found = format!("{} of the sentinels refused SENTINEL MASTER", survey.refused);
+        out.add(Note, "sentinels-hidden", &found)
+            .why("The number of sentinels and their agreement could not be checked.")
+            .remedy("Run the diagnosis as a user with +sentinel|master, or ask the sentinels' administrator.");
+    }
+    if survey.named < total {
+        let found = format!("the URL lists only {} of {total} sentinels", survey.named);
+        out.add(Warning, "sentinels-unnamed", &found)
+            .why("A majority of the listed sentinels may be a minority of all, and still report an old master.")
+            .remedy("List all sentinels in the URL.");
+    }
+    if total < 3 {
+        let found = format!("the deployment has only {}", counted(total as u64, "sentinel"));
+        out.add(Warning, "too-few-sentinels", &found)
+            .why("If one sentinel fails, no majority is left to promote a replica.")
+            .remedy("Run at least three sentinels, on separate machines.");
+    }
+    let quorum = views.iter().map(|view| view.quorum).max().unwrap_or(0);
+    let reachable = views.len() + survey.refused;
+    if reachable < quorum {
+        let found = format!("only {reachable} of the sentinels replied, but their quorum is {quorum}");
+        out.add(Serious, "sentinels-quorum", &found)
+            .why("No failover can happen. If the master fails, no lock is granted until it returns.")
+            .remedy("Restart the missing sentinels, or set the quorum to a majority of the sentinels.");
+    }
+    if views.iter().any(|view| view.master != views[0].master) {
+        out.add(Warning, "sentinels-disagree", "the sentinels report different masters")
+            .why("A failover is in progress, or some sentinels are cut off from the others.")
+            .remedy("Run the diagnosis again in a minute. If the finding persists, check the sentinels' logs.");
+    }
+    if let down @ 1.. = views.iter().filter(|view| view.is_down).count() {
+        let found = format!("{down} of the sentinels reported the master as down");
+        out.add(Warning, "master-suspected", &found)
+            .why("A failover may start at any moment.")
+            .remedy("Check the network between the sentinels and the master.");
+    }
+}
