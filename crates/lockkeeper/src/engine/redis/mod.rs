@@ -181,7 +181,7 @@ impl RedisEngine {
             {
                 tracing::warn!(
                     server = %engine.server(),
-                    "a master that was cut off goes on granting until its clients hear of the new one: set min-replicas-to-write 1 and min-replicas-max-lag 1"
+                    "a partitioned master would keep granting locks after a failover: set min-replicas-to-write 1 and min-replicas-max-lag 1"
                 );
             }
         });

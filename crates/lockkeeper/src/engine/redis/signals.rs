@@ -86,7 +86,7 @@ impl Subscriber {
                     return;
                 }
                 self.wanted.values().for_each(|channel| channel.set_live(false));
-                tracing::debug!(server = %self.server.config.server(), "the signal connection is over");
+                tracing::debug!(server = %self.server.config.server(), "the signal connection was lost");
             } else {
                 tracing::debug!(server = %self.server.config.server(), "no signal connection");
             }
@@ -205,7 +205,7 @@ impl Subscriber {
                         let error = format!("{} {}", error.code(), error.details().unwrap_or_default());
                         tracing::warn!(
                             server = %config.server(), %error,
-                            "the server refuses a subscription; waiting goes on by looking again and again"
+                            "the server refused a subscription; waiters poll instead"
                         );
                     }
                 }

@@ -50,7 +50,7 @@ pub struct RedisConfig {
     pub(super) connect_limit: Duration,
     pub(super) heartbeat: Duration,
     /// Set for a node of a quorum: how long its votes are ignored after a restart.
-    pub(super) member: Option<Duration>,
+    pub(super) quorum_quarantine: Option<Duration>,
     pub(super) durable: bool,
     /// Whether the user configured the server as a node of a cluster.
     pub(super) of_cluster: bool,
@@ -116,7 +116,7 @@ impl RedisConfig {
             response_limit: MAX_RESPONSE_LIMIT,
             connect_limit: Duration::from_secs(2),
             heartbeat: Duration::from_secs(1),
-            member: None,
+            quorum_quarantine: None,
             durable: false,
             of_cluster: false,
             replicas: 0,
@@ -214,8 +214,8 @@ impl RedisConfig {
     }
 
     /// Marks the server as a node of a quorum.
-    pub(in crate::engine) const fn into_member(mut self, quarantine: Duration) -> Self {
-        self.member = Some(quarantine);
+    pub(in crate::engine) const fn into_quorum_node(mut self, quarantine: Duration) -> Self {
+        self.quorum_quarantine = Some(quarantine);
         // The quorum engine enforces the quarantine itself, by the uptime of each node.
         self.quarantine = None;
         self
@@ -223,7 +223,7 @@ impl RedisConfig {
 
     /// Whether remote hand-off is possible, which requires that the server alone decides on a grant.
     pub(in crate::engine) const fn hands_off(&self) -> bool {
-        self.replicas == 0 && self.quarantine.is_none() && self.member.is_none()
+        self.replicas == 0 && self.quarantine.is_none() && self.quorum_quarantine.is_none()
     }
 
     /// Sets how many replicas must confirm each grant and renewal.
@@ -298,7 +298,7 @@ impl RedisConfig {
 
     /// Whether the client must detect restarts of this server.
     pub(super) const fn learns_uptime(&self) -> bool {
-        self.member.is_some() && !self.durable
+        self.quorum_quarantine.is_some() && !self.durable
     }
 
     pub(in crate::engine) const fn has_sentinels(&self) -> bool {

@@ -35,7 +35,10 @@ impl QuorumConfig {
         let quarantine = nodes.iter().filter_map(|node| node.quarantine).max();
         let quarantine = quarantine.unwrap_or(DEFAULT_QUARANTINE);
         Ok(Self {
-            nodes: nodes.into_iter().map(|node| node.into_member(quarantine)).collect(),
+            nodes: nodes
+                .into_iter()
+                .map(|node| node.into_quorum_node(quarantine))
+                .collect(),
             quarantine,
         })
     }

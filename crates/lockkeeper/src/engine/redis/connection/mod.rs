@@ -28,7 +28,7 @@ use crate::error::Refusal;
 /// How often one call loads a missing script before it falls back to `EVAL`.
 const MAX_SCRIPT_LOADS: u32 = 3;
 
-const MASTER_CHANGED: &str = "the master has moved";
+const MASTER_CHANGED: &str = "the master has changed";
 
 /// Builds the commands that are pipelined after a script. It is called for each try, as they may contain a timeout.
 pub(super) type FollowUps<'a> = dyn Fn() -> Vec<Cmd> + Send + Sync + 'a;

@@ -159,7 +159,7 @@ pub(super) fn of_server(facts: &ServerFacts) -> Option<Guarantee> {
         if is_confirmed { CONFIRMED_SHARD } else { SHARD }
     } else if !facts.hello.is("role", "master") {
         return None;
-    } else if facts.config.member.is_some() {
+    } else if facts.config.quorum_quarantine.is_some() {
         QUORUM_NODE
     } else if is_confirmed {
         CONFIRMED_REPLICAS

@@ -137,7 +137,7 @@ pub async fn diagnose_all(nodes: Vec<RedisConfig>, name: &str) -> Result<Vec<Dia
 #[inline(never)]
 fn diagnose_deployment(nodes: Vec<RedisConfig>, name: &Name) -> BoxFuture<'_, Result<Vec<Diagnosis>, Error>> {
     Box::pin(async move {
-        if nodes.len() > 1 && nodes.iter().all(|node| node.member.is_some()) {
+        if nodes.len() > 1 && nodes.iter().all(|node| node.quorum_quarantine.is_some()) {
             return Ok(quorum::diagnose(&nodes, name).await);
         }
         if nodes.iter().any(|node| node.of_cluster) {

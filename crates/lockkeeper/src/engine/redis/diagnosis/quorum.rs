@@ -52,13 +52,15 @@ fn check_quorum(nodes: usize, majority: usize, reached: &[ServerFacts]) -> Findi
 
 /// Whether the node's grants currently count towards a majority.
 fn counts(facts: &ServerFacts) -> bool {
-    let quarantine_secs = facts.config.member.unwrap_or_default().as_secs();
+    let quarantine_secs = facts.config.quorum_quarantine.unwrap_or_default().as_secs();
     !facts.is_replica() && (facts.config.durable || facts.uptime_secs() >= Some(quarantine_secs))
 }
 
 /// Checks that a quorum node counts, and that it cannot lose locks unnoticed.
 pub(super) fn check_node(facts: &ServerFacts, out: &mut Findings) {
-    let Some(quarantine) = facts.config.member else { return };
+    let Some(quarantine) = facts.config.quorum_quarantine else {
+        return;
+    };
     let quarantine_secs = quarantine.as_secs();
     if facts.config.durable {
         if facts.syncs_every_write() == Some(false) {

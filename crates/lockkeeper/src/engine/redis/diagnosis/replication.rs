@@ -44,7 +44,7 @@ pub(super) fn check_availability(facts: &ServerFacts, out: &mut Findings) {
 /// Checks whether a failover can lead to two holders.
 pub(super) fn check_failover(facts: &ServerFacts, out: &mut Findings) {
     let (known, confirming) = (facts.known_replicas(), u64::from(facts.config.replicas));
-    if known == 0 || facts.config.member.is_some() {
+    if known == 0 || facts.config.quorum_quarantine.is_some() {
         return;
     }
     let replicas = counted(known, "replica");

@@ -7,7 +7,10 @@ use super::finding::{Findings, counted};
 pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     let Some(survey) = &facts.sentinels else { return };
     let views = &survey.views;
-    let total = views.iter().map(|view| view.others + 1).fold(survey.named, usize::max);
+    let total = views
+        .iter()
+        .map(|view| view.others + 1)
+        .fold(survey.configured, usize::max);
     if !survey.silent.is_empty() {
         let found = format!("these sentinels do not reply: {}", survey.silent.join(", "));
         out.add(Warning, "sentinels-silent", &found)
@@ -20,8 +23,8 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
             .why("The number of sentinels and their agreement could not be checked.")
             .remedy("Run the diagnosis as a user with +sentinel|master, or ask the sentinels' administrator.");
     }
-    if survey.named < total {
-        let found = format!("the URL lists only {} of {total} sentinels", survey.named);
+    if survey.configured < total {
+        let found = format!("the URL lists only {} of {total} sentinels", survey.configured);
         out.add(Warning, "sentinels-unnamed", &found)
             .why("A majority of the listed sentinels may be a minority of all, and still report an old master.")
             .remedy("List all sentinels in the URL.");

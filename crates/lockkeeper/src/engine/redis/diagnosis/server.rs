@@ -42,7 +42,7 @@ pub(super) fn check_persistence(facts: &ServerFacts, out: &mut Findings) {
             .remedy("Check the server's log and its disk.");
     }
     // A quorum node needs no persistence, because it is quarantined after a restart.
-    if facts.config.member.is_some() {
+    if facts.config.quorum_quarantine.is_some() {
         return;
     }
     let is_append_only = facts.is_append_only();

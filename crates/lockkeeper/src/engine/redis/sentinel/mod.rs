@@ -181,7 +181,7 @@ impl Sentinels {
         drop(state);
         if let Some((_, previous)) = previous {
             previous.retire();
-            tracing::info!(master = %self.group.master, address = %endpoint.config.server(), "the master has moved");
+            tracing::info!(master = %self.group.master, address = %endpoint.config.server(), "the master has changed");
             self.failovers.send_modify(|count| *count += 1);
         }
         Ok(endpoint)

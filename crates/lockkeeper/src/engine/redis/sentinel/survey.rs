@@ -13,7 +13,7 @@ use crate::error::UrlError;
 /// The replies of all configured sentinels to `SENTINEL MASTER`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SentinelSurvey {
-    pub(crate) named: usize,
+    pub(crate) configured: usize,
     /// The addresses of the sentinels that did not reply.
     pub(crate) silent: Vec<String>,
     /// How many sentinels replied with an error, usually for lack of a permission.
@@ -42,7 +42,7 @@ impl SentinelSurvey {
         let sentinels = Sentinels::new(config, sentinels)?;
         let asked = sentinels.members.iter().map(|one| sentinels.query(one, "MASTER"));
         let mut survey = Self {
-            named: sentinels.members.len(),
+            configured: sentinels.members.len(),
             ..Self::default()
         };
         for (one, answer) in sentinels.members.iter().zip(join_all(asked).await) {

@@ -58,7 +58,7 @@ impl Sentinels {
         loop {
             match self.subscribe(&sentinel).await {
                 Some(()) => backoff.reset(),
-                None => tracing::debug!(sentinel = %sentinel.server(), "a sentinel cannot be heard"),
+                None => tracing::debug!(sentinel = %sentinel.server(), "cannot subscribe to a sentinel"),
             }
             sleep(backoff.next()).await;
         }
