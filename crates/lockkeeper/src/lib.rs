@@ -113,6 +113,5 @@ pub use error::{
 };
 pub use keeper::{CloseReport, Keeper, KeeperBuilder, Scan};
 pub use object::*;
-pub use service::hold::HoldState;
-pub use service::release::Unlocked;
+pub use service::hold::{HoldState, Unlocked};
 pub use service::waiting::Polling;

@@ -109,7 +109,7 @@ fn owner_ids_and_control_characters_never_reach_a_log() {
     let text = lines.text();
     for word in [
         "lock acquired",
-        "lock given up",
+        "lock released",
         "lock not acquired",
         "lock lost",
         "token=",

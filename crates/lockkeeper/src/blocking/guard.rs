@@ -9,11 +9,9 @@ use std::time::Duration;
 use crate::base::token::Token;
 use crate::error::Error;
 use crate::object::HoldHandle;
-use crate::service::guard::GuardInner;
-use crate::service::hold::HoldState;
+use crate::service::hold::{HoldState, Unlocked};
 use crate::service::parking::{block_on, block_on_with};
-use crate::service::release::Unlocked;
-use crate::service::wait_queue::WaitQueue;
+use crate::service::wait_queue::{GuardInner, WaitQueue};
 
 thread_local! {
     /// The holds of this thread, for re-entry.

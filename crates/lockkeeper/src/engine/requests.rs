@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::Answer;
 use crate::base::clock::Moment;
 use crate::error::Effect;
 
@@ -79,10 +80,10 @@ impl InFlightRequests {
         self.in_flight.load(Ordering::Acquire) == 0 && !self.touched.load(Ordering::Acquire)
     }
 
-    /// How long after the server time `answered_at` a request may still run. `None` if none can.
-    pub(crate) fn open_after(&self, answered_at: u64) -> Option<Duration> {
-        let open_until = self.open_until();
-        (open_until >= answered_at).then(|| Duration::from_micros(open_until - answered_at))
+    /// How long after `answer` an earlier request may still run. `None` if the answer is final.
+    pub(crate) fn open_after<R>(&self, answer: &Answer<R>) -> Option<Duration> {
+        let micros = self.open_until().checked_sub(answer.server_time)?;
+        Some(Duration::from_micros(micros))
     }
 
     /// The latest use-by time, in microseconds of server time. 0 if every request was answered.

@@ -13,8 +13,8 @@ use crate::engine::quorum::QuorumEngine;
 use crate::engine::redis::cluster::ClusterEngine;
 use crate::engine::redis::{Deployment, QuorumConfig, RedisConfig, RedisEngine};
 use crate::error::Error;
-use crate::service::core::{Core, HandoffBudget, Settings};
 use crate::service::executor::Executor;
+use crate::service::{Core, HandoffBudget, Settings};
 
 /// Configures and creates a [`Keeper`].
 ///
@@ -83,7 +83,7 @@ impl KeeperBuilder {
     /// 4000. A larger budget is faster on a contended name, but less fair. `time` is capped at one second, because more
     /// would only starve other processes.
     pub fn handoff_budget(mut self, time: Duration, handoffs: u32) -> Self {
-        self.settings.turn = HandoffBudget {
+        self.settings.handoff = HandoffBudget {
             count: handoffs,
             time: time.min(Duration::from_secs(1)),
         };
@@ -94,7 +94,7 @@ impl KeeperBuilder {
     ///
     /// Without it, every unlock releases the lock on the server.
     pub fn local_handoff(mut self, on: bool) -> Self {
-        self.settings.turn = if on {
+        self.settings.handoff = if on {
             HandoffBudget::default()
         } else {
             HandoffBudget {

@@ -7,9 +7,8 @@ use futures_util::future::BoxFuture;
 
 use super::Keeper;
 use crate::error::LossReason;
-use crate::service::core::Core;
+use crate::service::Core;
 use crate::service::wait_queue::WaitQueue;
-use crate::service::waiting::sleep_until;
 
 /// The result of [`Keeper::close`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -82,7 +81,7 @@ impl Keeper {
             let timed_out = tokio::select! {
                 biased;
                 () = settled(core, &mut closing) => false,
-                () = sleep_until(core, deadline) => true,
+                () = core.sleep_until(deadline) => true,
             };
             let mut report = CloseReport {
                 timed_out,
@@ -126,11 +125,11 @@ async fn settled(core: &Core, closing: &mut [ClosingQueue]) {
             if !is_attempting && !is_releasing {
                 break;
             }
-            sleep_until(core, core.clock_now().plus(POLL_INTERVAL)).await;
+            core.sleep_until(core.clock_now().plus(POLL_INTERVAL)).await;
         }
     }
     core.barrier_waits.settled().await;
-    core.pending.settled().await;
+    core.revocations.settled().await;
 }
 
 /// Blocks the thread that drops the last handle until pending releases are sent.
@@ -152,7 +151,7 @@ impl FlushOnDrop {
 impl Drop for FlushOnDrop {
     fn drop(&mut self) {
         if let Some(core) = self.core.upgrade() {
-            core.pending.wait_blocking(self.limit);
+            core.revocations.wait_blocking(self.limit);
         }
     }
 }

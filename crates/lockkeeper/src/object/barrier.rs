@@ -11,8 +11,8 @@ use crate::base::name::Name;
 use crate::engine::{Action, BARRIER, BarrierAction, BarrierSeat, BarrierState, Outcome, Target};
 use crate::error::{Error, PartiesError};
 use crate::keeper::Keeper;
-use crate::service::barrier::{BarrierEvent, Participant};
-use crate::service::core::Core;
+use crate::service::Core;
+use crate::service::barrier::{BarrierEvent, BarrierParticipant};
 use crate::service::operation::operate;
 
 /// The maximum number of participants.
@@ -145,8 +145,8 @@ impl Barrier {
 
     fn wait_without_action(&self) -> BoxFuture<'_, Result<BarrierRound, Error>> {
         Box::pin(async move {
-            let seat = match self.arrive(false)?.turn(self.limit).await? {
-                BarrierEvent::Over(seat) | BarrierEvent::Acting(seat) => seat,
+            let seat = match self.arrive(false)?.wait(self.limit).await? {
+                BarrierEvent::Opened(seat) | BarrierEvent::Acting(seat) => seat,
             };
             Ok(self.round(seat))
         })
@@ -190,8 +190,8 @@ impl Barrier {
         action: impl AsyncFnOnce() -> Result<(), E>,
     ) -> Result<Result<BarrierRound, E>, Error> {
         let mut participant = self.arrive(true)?;
-        let seat = match participant.turn(self.limit).await? {
-            BarrierEvent::Over(seat) => seat,
+        let seat = match participant.wait(self.limit).await? {
+            BarrierEvent::Opened(seat) => seat,
             BarrierEvent::Acting(_) => {
                 let acted = tokio::select! {
                     acted = action() => acted,
@@ -264,13 +264,13 @@ impl Barrier {
         self.parties
     }
 
-    fn arrive(&self, acts: bool) -> Result<Participant, Error> {
+    fn arrive(&self, acts: bool) -> Result<BarrierParticipant, Error> {
         let target = self.target()?;
         let lease = Lease::renewed(self.lease).terms(None)?;
         self.core.check(target)?;
         self.core.now();
         let has_limit = self.limit.is_some();
-        Ok(Participant::arrive(
+        Ok(BarrierParticipant::arrive(
             &self.core,
             target,
             self.parties,

@@ -8,37 +8,29 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use crate::base::lease::Lease;
-use crate::engine::{Lane, Renew, Renewed};
+use crate::engine::{Lane, Renewed};
 use crate::error::{Error, LossReason};
 use crate::object::hold_handle::HoldHandle;
-use crate::service::guard::GuardInner;
-use crate::service::hold::HoldState;
-use crate::service::release::Unlocked;
+use crate::service::hold::{HoldState, Unlocked};
 use crate::service::retry::ask_until;
+use crate::service::wait_queue::GuardInner;
 
 /// Extends the lease to at least `duration` from now.
 pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'_, Result<(), Error>> {
     Box::pin(async move {
         let hold = &inner.hold;
         let core = inner.core();
-        let terms = Lease::fixed(duration).terms(hold.spec.terms.margin)?;
+        let terms = Lease::fixed(duration).terms(hold.spec().terms.margin)?;
         if let HoldState::Lost(reason) = inner.state() {
             return Err(Error::Lost(reason));
         }
-        let renewal = || Renew {
-            target: Arc::clone(&hold.target),
-            owner: hold.owner.clone(),
-            lease: terms.milliseconds,
-            longest: hold.longest_lease(terms.milliseconds),
-            refresh_token: true,
-            requests: Arc::clone(&hold.requests),
-        };
+        let renewal = || hold.renew_step(terms.milliseconds, true);
         let until = hold.deadline();
         let answer = tokio::select! {
-            answer = ask_until(core, Lane::Foreground, &hold.target.name, until, |_| false, renewal) => answer,
+            answer = ask_until(core, Lane::Foreground, &hold.target().name, until, renewal) => answer,
             reason = HoldHandle::new(inner).lost() => return Err(Error::Lost(reason)),
         };
-        let answer = answer.map_err(|error| error.into_error("extending the hold", &hold.target))?;
+        let answer = answer.map_err(|error| error.into_error("extending the hold", hold.target()))?;
         match answer.reply {
             Renewed::Held => hold.confirm(answer.sent, terms.trusted(), core.now()),
             Renewed::Gone => {
@@ -101,7 +93,7 @@ pub(crate) async fn run_under<F: Future>(
 /// The `Debug` output of a guard. It omits the owner id, which is a secret.
 pub(super) fn debug(inner: &GuardInner, type_name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     f.debug_struct(type_name)
-        .field("name", &inner.hold.target.name)
+        .field("name", &inner.hold.target().name)
         .field("token", &inner.token)
         .field("state", &inner.state())
         .finish_non_exhaustive()
@@ -116,7 +108,7 @@ macro_rules! hold_methods {
             /// The name of the object.
             #[must_use]
             pub fn name(&self) -> &str {
-                self.0.hold.target.name.as_str()
+                self.0.hold.target().name.as_str()
             }
         }
 
@@ -127,7 +119,7 @@ macro_rules! hold_methods {
             /// The owner id. It is enough to release the hold, so keep it out of logs.
             #[must_use]
             pub fn owner(&self) -> &str {
-                self.0.hold.owner.as_str()
+                self.0.hold.owner().as_str()
             }
 
             /// The time until the current deadline by the local clock, or zero if the hold is lost.

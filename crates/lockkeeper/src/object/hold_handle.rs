@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use crate::base::token::Token;
 use crate::error::LossReason;
-use crate::service::core::Core;
-use crate::service::guard::GuardInner;
+use crate::service::Core;
 use crate::service::hold::{Hold, HoldState};
-use crate::service::waiting::sleep_until;
+use crate::service::wait_queue::GuardInner;
 
 /// A read-only view of a hold, for work that runs under a lock.
 ///
@@ -91,7 +90,7 @@ impl HoldHandle {
     pub fn margin(&self) -> Duration {
         match self.state() {
             HoldState::Lost(LossReason::GoneOnServer) => Duration::ZERO,
-            _ => self.hold.spec.terms.effective_margin(),
+            _ => self.hold.spec().terms.effective_margin(),
         }
     }
 
@@ -124,7 +123,7 @@ impl HoldHandle {
             tokio::select! {
                 () = changed => {}
                 // The timer only wakes this loop. The clock check above decides.
-                () = sleep_until(&self.core, self.hold.deadline()) => {}
+                () = self.core.sleep_until(self.hold.deadline()) => {}
             }
         }
     }
@@ -133,7 +132,7 @@ impl HoldHandle {
 impl fmt::Debug for HoldHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HoldHandle")
-            .field("name", &self.hold.target.name)
+            .field("name", &self.hold.target().name)
             .field("token", &self.token)
             .finish_non_exhaustive()
     }

@@ -10,9 +10,9 @@ use crate::base::name::Name;
 use crate::engine::{Action, Busy, LATCH, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Outcome, Target};
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::service::core::Core;
+use crate::service::Core;
 use crate::service::operation::operate;
-use crate::service::watch::{Heard, Watch};
+use crate::service::watch::{SignalCounts, Watch};
 
 /// A distributed latch that blocks waiters until its count reaches zero.
 ///
@@ -183,10 +183,10 @@ impl CountDownLatch {
             // The server time at which the latch was last seen closed, and the signal counts at that point if
             // subscribed.
             let mut since = 0;
-            let mut closed: Option<Heard> = None;
+            let mut closed: Option<SignalCounts> = None;
             loop {
-                let heard = watch.heard();
-                let answer = watch.look(Action::AwaitLatch { since }).await?;
+                let heard = watch.signal_counts();
+                let answer = watch.query(Action::AwaitLatch { since }).await?;
                 let seen = answer.reply;
                 let time_left = match seen {
                     Outcome::Latch { time_left, .. } => time_left,
@@ -210,9 +210,9 @@ impl CountDownLatch {
     ///
     /// The last message may still be in flight. Only 0 (opened) is unambiguous. 1 means either a removal, or the
     /// original setting of the count delivered late.
-    async fn end_from_messages(&self, watch: &Watch, closed: Heard) -> Result<LatchEnd, Error> {
+    async fn end_from_messages(&self, watch: &Watch, closed: SignalCounts) -> Result<LatchEnd, Error> {
         let limit = self.core.settings.recheck_unsubscribed;
-        if watch.hears_zero(closed, limit).await? {
+        if watch.receives_zero(closed, limit).await? {
             return Ok(LatchEnd::Open);
         }
         Ok(match watch.message_since(closed) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::base::lease::Lease;
 use crate::error::Error;
-use crate::service::request::{Budget, HoldSpec, Request};
+use crate::service::attempt::{Budget, HoldSpec, Request};
 use crate::service::waiting::Polling;
 
 /// The options of a handle. The wait limit and the lease are independent of each other.
@@ -39,7 +39,7 @@ impl Options {
         Ok(Request {
             spec: HoldSpec {
                 terms: self.lease.terms(self.margin)?,
-                longest: self.max_hold,
+                max_hold: self.max_hold,
                 candidate: self.candidate.clone(),
                 permits: 1,
             },

@@ -9,9 +9,8 @@ use super::mutex::Mutex;
 use super::options::Options;
 use super::rwlock::RwLock;
 use crate::error::Error;
-use crate::service::guard::GuardInner;
 use crate::service::hold::HoldState;
-use crate::service::wait_queue::WaitQueue;
+use crate::service::wait_queue::{GuardInner, WaitQueue};
 
 type ExistingHold = Option<Arc<GuardInner>>;
 
@@ -41,7 +40,7 @@ fn checked(existing: ExistingHold, options: &Options) -> Result<ExistingHold, Er
     if let HoldState::Lost(reason) = guard.state() {
         return Err(Error::Lost(reason));
     }
-    let (outer, inner) = (guard.hold.spec.terms.lease, options.lease);
+    let (outer, inner) = (guard.hold.spec().terms.lease, options.lease);
     let satisfied = outer.is_renewed() || (!inner.is_renewed() && inner.duration() <= outer.duration());
     if !satisfied {
         return Err(Error::InnerLease {

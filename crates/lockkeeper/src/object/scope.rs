@@ -10,9 +10,8 @@ use super::reentry;
 use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::service::guard::GuardInner;
-use crate::service::release::Unlocked;
-use crate::service::wait_queue::WaitQueue;
+use crate::service::hold::Unlocked;
+use crate::service::wait_queue::{GuardInner, WaitQueue};
 
 /// A context in which async code can re-enter locks, created by [`Keeper::scope`].
 ///

@@ -1,347 +1,255 @@
+//! The client side of a barrier: a participant, and the heartbeat task that keeps it registered.
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 
-use super::core::Core;
-use super::operation::repeat;
-use super::waiting::{recheck_after, sleep_until, subscribe};
+use super::Core;
+use super::operation::operate_until;
+use super::watch::Watch;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
-use crate::base::owner::Owner;
 use crate::engine::{
-    Action, BarrierAction, BarrierSeat, Busy, Cause, InFlightRequests, Lane, Operation, Outcome, ParticipantState,
-    StepError, Subscription, Target, Topic,
+    Action, BarrierAction, BarrierSeat, Busy, Cause, Lane, Operation, ParticipantState, StepError, Target,
 };
 use crate::error::{Error, PartiesError};
 
-/// How long a caller whose time is over waits for the word whether its round opened just then.
-const LAST_WORD: Duration = Duration::from_millis(250);
+/// How long a timed-out caller waits to learn whether its round opened at the last moment.
+const LEAVE_REPLY_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// One party of a barrier. A task on the keeper's executor attends for it, so that a caller whom nobody polls stays alive for
-/// the others; dropping the party lets it leave.
-#[derive(Debug)]
-pub(crate) struct Participant {
-    core: Arc<Core>,
-    target: Arc<Target>,
-    told: watch::Receiver<Told>,
-    orders: watch::Sender<Order>,
+/// A caller's handle on its participation in one round. Dropping it leaves the barrier.
+pub(crate) struct BarrierParticipant {
+    heartbeat: Arc<BarrierHeartbeat>,
+    progress: watch::Receiver<RoundProgress>,
     started: Moment,
 }
 
-/// What a party's caller is told.
-#[derive(Clone, Debug)]
-enum Told {
-    Nothing,
+/// The state of the round, as the heartbeat task reports it to the caller.
+#[derive(Clone)]
+enum RoundProgress {
+    Arriving,
     Waiting,
-    /// All have come, this party last: its action is awaited.
+    /// This participant arrived last, and the others wait for its action.
     Acting(BarrierSeat),
-    Over(Result<BarrierSeat, Error>),
-    /// It left, and broke the round by that.
+    Ended(Result<BarrierSeat, Error>),
+    /// This participant left, which broke the round.
     Left,
 }
 
-/// What a party's caller wants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Order {
-    Stay,
-    Open,
-    Leave,
-}
-
-/// How a party goes on.
+/// The event that ends a participant's wait.
 pub(crate) enum BarrierEvent {
-    /// It came last, and is to act.
+    /// The participant arrived last and must run its action.
     Acting(BarrierSeat),
-    Over(BarrierSeat),
+    Opened(BarrierSeat),
 }
 
-impl Participant {
-    /// Arrives, in the background. `patient` is one that puts up with a server out of reach for as long as its caller waits.
+impl BarrierParticipant {
+    /// Arrives at the barrier in the background. `acts` says whether the participant has an action to run.
+    ///
+    /// If the caller `has_limit`, an unreachable server is retried for as long as the caller waits.
     pub(crate) fn arrive(
         core: &Arc<Core>,
         target: &Arc<Target>,
         parties: u32,
         lease: Terms,
         acts: bool,
-        patient: bool,
+        has_limit: bool,
     ) -> Self {
-        let (tell, told) = watch::channel(Told::Nothing);
-        let (orders, ordered) = watch::channel(Order::Stay);
-        let attendance = Attendance {
+        let arrive = BarrierAction::Arrive {
+            parties: parties.into(),
+            lease: lease.milliseconds,
+            acts,
+        };
+        let heartbeat = Arc::new(BarrierHeartbeat {
             core: Arc::clone(core),
-            target: Arc::clone(target),
-            mark: core.owners.next(),
-            requests: Arc::new(InFlightRequests::new()),
+            arrival: Operation::new(target, Action::Barrier(arrive), &core.owners.next()),
             parties,
             lease,
-            acts,
-            patient,
-            tell,
-            ordered,
-            subscription: None,
-        };
-        let meeting = core.barrier_waits.begin();
+            has_limit,
+            should_open: SetOnce::new(),
+            should_leave: SetOnce::new(),
+        });
+        let (report, progress) = watch::channel(RoundProgress::Arriving);
+        let (task, running) = (Arc::clone(&heartbeat), core.barrier_waits.begin());
         core.executor.spawn(async move {
-            attendance.run().await;
-            drop(meeting);
+            task.run(&report).await;
+            drop(running);
         });
         Self {
-            core: Arc::clone(core),
-            target: Arc::clone(target),
-            told,
-            orders,
+            heartbeat,
+            progress,
             started: core.clock_now(),
         }
     }
 
-    /// Waits until the party is to act or its round has ended, for no longer than `limit`, which begins with its arrival; none at
-    /// all is that for the answer to its arrival.
-    pub(crate) async fn turn(&mut self, limit: Option<Duration>) -> Result<BarrierEvent, Error> {
-        let mut told = self.told.clone();
-        let core = Arc::clone(&self.core);
+    /// Waits until the participant must act or its round ends.
+    ///
+    /// `limit` counts from the arrival. A limit of zero waits only for the reply to the arrival.
+    pub(crate) async fn wait(&mut self, limit: Option<Duration>) -> Result<BarrierEvent, Error> {
+        use RoundProgress::{Acting, Arriving, Ended, Left};
+        let heartbeat = Arc::clone(&self.heartbeat);
+        let (core, target) = (&heartbeat.core, &heartbeat.arrival.target);
         if limit == Some(Duration::ZERO) {
-            let over = self.started.plus(core.settings.response_limit);
-            tokio::select! {
-                _ = told.wait_for(|told| !matches!(told, Told::Nothing)) => {}
-                () = sleep_until(&core, over) => {}
-            }
+            let end = self.started.plus(core.settings.response_limit);
+            core.timeout_at(end, self.reaches(|now| !matches!(now, Arriving))).await;
         }
-        let over = limit.map_or(Moment::FAR, |limit| self.started.plus(limit));
-        let word = tokio::select! {
-            biased;
-            word = told.wait_for(|told| matches!(told, Told::Acting(_) | Told::Over(_))) => word.ok().map(|word| word.clone()),
-            () = sleep_until(&core, over) => None,
-        };
-        match word {
-            Some(Told::Acting(place)) => Ok(BarrierEvent::Acting(place)),
-            Some(Told::Over(end)) => end.map(BarrierEvent::Over),
-            _ => self.last_word().await.map(BarrierEvent::Over),
+        let end = limit.map_or(Moment::FAR, |limit| self.started.plus(limit));
+        let decided = self.reaches(|now| matches!(now, Acting(_) | Ended(_)));
+        match core.timeout_at(end, decided).await {
+            Some(Acting(seat)) => return Ok(BarrierEvent::Acting(seat)),
+            Some(Ended(result)) => return result.map(BarrierEvent::Opened),
+            _ => self.leave(),
         }
-    }
-
-    /// The time is over: leaves, and hears how the round ended if that can be known at once.
-    async fn last_word(&self) -> Result<BarrierSeat, Error> {
-        self.order(Order::Leave);
-        let mut told = self.told.clone();
-        let patience = self.core.clock_now().plus(LAST_WORD);
-        tokio::select! {
-            word = told.wait_for(|told| matches!(told, Told::Left | Told::Over(_))) => match word.as_deref() {
-                Ok(Told::Over(end)) => end.clone(),
-                _ => Err(Error::TimedOut {
-                    name: self.target.name.to_string(),
-                    waited: self.core.clock_now().since(self.started),
-                }),
-            },
-            () = sleep_until(&self.core, patience) => {
-                let waited = self.core.clock_now().since(self.started);
-                let silent = StepError::possible(Cause::NoReply("answer", waited));
-                Err(silent.into_error("waiting", &self.target))
-            }
+        let left = self.reaches(|now| matches!(now, Left | Ended(_)));
+        let progress = core.timeout_at(core.clock_now().plus(LEAVE_REPLY_TIMEOUT), left).await;
+        let (name, waited) = (target.name.to_string(), core.clock_now().since(self.started));
+        match progress {
+            Some(Ended(result)) => result.map(BarrierEvent::Opened),
+            Some(_) => Err(Error::TimedOut { name, waited }),
+            None => Err(StepError::possible(Cause::NoReply("answer", waited)).into_error("waiting", target)),
         }
     }
 
-    /// Ends when the round ends, with what became of it.
+    /// Waits until the round ends, and returns its result.
     pub(crate) async fn end(&mut self) -> Result<BarrierSeat, Error> {
-        let word = self.told.wait_for(|told| matches!(told, Told::Over(_))).await;
-        match word.as_deref() {
-            Ok(Told::Over(end)) => end.clone(),
+        match self.reaches(|now| matches!(now, RoundProgress::Ended(_))).await {
+            RoundProgress::Ended(result) => result,
             _ => Err(Error::Closed),
         }
     }
 
-    /// The party's action is done.
+    /// Waits for a state that meets `condition`. Returns `Left` if the heartbeat task ends first.
+    async fn reaches(&mut self, condition: fn(&RoundProgress) -> bool) -> RoundProgress {
+        let progress = self.progress.wait_for(condition).await;
+        progress.map_or(RoundProgress::Left, |progress| progress.clone())
+    }
+
+    /// Opens the barrier after the participant's action has finished.
     pub(crate) fn open(&self) {
-        self.order(Order::Open);
+        let _ = self.heartbeat.should_open.set(());
     }
 
-    fn order(&self, order: Order) {
-        self.orders.send_replace(order);
+    fn leave(&self) {
+        let _ = self.heartbeat.should_leave.set(());
     }
 }
 
-impl Drop for Participant {
+impl Drop for BarrierParticipant {
     fn drop(&mut self) {
-        self.order(Order::Leave);
+        self.leave();
     }
 }
 
-/// What attends for one party.
-struct Attendance {
+/// The task that sends a participant's requests.
+///
+/// It runs on the keeper's executor, so the participant's lease is renewed even if the caller's future is not polled.
+struct BarrierHeartbeat {
     core: Arc<Core>,
-    target: Arc<Target>,
-    mark: Owner,
-    requests: Arc<InFlightRequests>,
+    /// The first request. Its idempotency key identifies the participant in all later ones.
+    arrival: Operation,
     parties: u32,
     lease: Terms,
-    acts: bool,
-    patient: bool,
-    tell: watch::Sender<Told>,
-    ordered: watch::Receiver<Order>,
-    subscription: Option<Subscription>,
+    has_limit: bool,
+    should_open: SetOnce<()>,
+    should_leave: SetOnce<()>,
 }
 
-impl Attendance {
-    async fn run(mut self) {
-        let core = Arc::clone(&self.core);
-        let mut orders = self.ordered.clone();
-        // In this order: whoever goes away is no party of a round that fills up just now.
-        let end = tokio::select! {
+impl BarrierHeartbeat {
+    async fn run(&self, report: &watch::Sender<RoundProgress>) {
+        // Leaving comes first, so that a caller that has gone does not complete a round.
+        let result = tokio::select! {
             biased;
-            _ = orders.wait_for(|order| *order == Order::Leave) => None,
-            () = core.closes() => Some(Err(Error::Closed)),
-            end = self.stay() => Some(end),
+            () = self.should_leave.wait() => {
+                if let Some(progress) = self.leave().await {
+                    report.send_replace(progress);
+                }
+                return;
+            }
+            () = self.core.closes() => Err(Error::Closed),
+            result = self.participate(report) => result,
         };
-        self.subscription = None;
-        // Whoever knows how its round ended, or that there is none, has nothing to leave; other errors say nothing of it.
-        let is_over = matches!(
-            &end,
-            Some(Ok(_) | Err(Error::BarrierBroken { .. } | Error::Parties(_) | Error::WrongKind { .. }))
+        // After any other error, the participant may still be registered on the server.
+        let is_unregistered = matches!(
+            result,
+            Ok(_) | Err(Error::BarrierBroken { .. } | Error::Parties(_) | Error::WrongKind { .. })
         );
-        if let Some(end) = end {
-            self.tell.send_replace(Told::Over(end));
-        }
-        if !is_over {
+        report.send_replace(RoundProgress::Ended(result));
+        if !is_unregistered {
             self.leave().await;
         }
     }
 
-    /// Ends with the round.
-    async fn stay(&mut self) -> Result<BarrierSeat, Error> {
-        let core = Arc::clone(&self.core);
-        let lease = self.lease.milliseconds;
-        let mut action = BarrierAction::Arrive {
-            parties: self.parties.into(),
-            lease,
-            acts: self.acts,
-        };
+    /// Arrives, then sends heartbeats until the round ends.
+    async fn participate(&self, report: &watch::Sender<RoundProgress>) -> Result<BarrierSeat, Error> {
+        let (core, target, lease) = (&self.core, &self.arrival.target, self.lease.milliseconds);
+        let mut watch = Watch::new(core, target, None);
+        let mut operation = self.arrival.clone();
         loop {
-            let seen = self.subscription.as_ref().map(|one| one.channel().count());
-            let asked = core.clock_now();
-            let patience = asked.plus(core.settings.unreachable_after);
-            let operation = self.operation(action);
-            let standing = match repeat(&core, Lane::Background, &operation, patience).await {
+            let (seen, sent) = (watch.signal_counts(), core.clock_now());
+            let until = sent.plus(core.settings.unreachable_after);
+            let state = match operate_until(core, Lane::Background, operation.clone(), until).await {
                 Ok(answer) => answer.reply.standing(),
-                Err(error) if error.is_transient() && self.patient => continue,
-                Err(error) => return Err(error.into_error("waiting", &self.target)),
+                Err(error) if error.is_transient() && self.has_limit => continue,
+                Err(error) => return Err(error.into_error("waiting", target)),
             };
-            if !matches!(standing, ParticipantState::Full { .. }) {
-                action = BarrierAction::Attend { lease };
-            }
-            let mut pause = self.lease.renewal_period();
-            match standing {
-                ParticipantState::Opened(place) => return Ok(place),
+            let (progress, time_left) = match state {
+                ParticipantState::Opened(seat) => return Ok(seat),
                 ParticipantState::Broken | ParticipantState::Left => return Err(self.broken()),
                 ParticipantState::OtherParties(stored) => {
-                    return Err(Error::Parties(PartiesError::Differ {
-                        wanted: self.parties,
-                        stored: u32::try_from(stored).unwrap_or(u32::MAX),
-                    }));
+                    let (wanted, stored) = (self.parties, u32::try_from(stored).unwrap_or(u32::MAX));
+                    return Err(Error::Parties(PartiesError::Differ { wanted, stored }));
                 }
                 ParticipantState::Waiting { time_left, .. } | ParticipantState::Full { time_left } => {
-                    self.say(Told::Waiting);
-                    let live = self.subscription.as_ref().is_some_and(|one| one.channel().is_live());
-                    pause = pause.min(recheck_after(
-                        &core.settings,
-                        self.target.spec,
-                        Busy::until(time_left),
-                        live,
-                    ));
+                    (RoundProgress::Waiting, time_left)
                 }
-                ParticipantState::Acting(place) => {
-                    self.say(Told::Acting(place));
-                    if *self.ordered.borrow() == Order::Open {
-                        action = BarrierAction::Open;
-                        continue;
-                    }
+                ParticipantState::Acting(seat) => (RoundProgress::Acting(seat), None),
+            };
+            report.send_replace(progress);
+            // A full round did not admit the participant, which must then arrive again.
+            if !matches!(state, ParticipantState::Full { .. }) {
+                operation.action = Action::Barrier(BarrierAction::Attend { lease });
+            }
+            // The next request is due when this lease needs renewal, or when that of another participant expires.
+            let expiry = time_left.map_or(Duration::MAX, |ms| Duration::from_millis(ms.saturating_add(1)));
+            tokio::select! {
+                biased;
+                () = self.should_open.wait(), if matches!(state, ParticipantState::Acting(_)) => {
+                    operation.action = Action::Barrier(BarrierAction::Open);
                 }
-            }
-            self.pause(seen, asked.plus(pause)).await;
-            if matches!(standing, ParticipantState::Acting(_)) && *self.ordered.borrow() == Order::Open {
-                action = BarrierAction::Open;
+                paused = watch.pause(seen, Busy::until(time_left)) => paused?,
+                () = core.sleep_until(sent.plus(self.lease.renewal_period().min(expiry))) => {}
             }
         }
     }
 
-    /// Waits until it is worth looking again: a message, an order, the end of somebody's lease, or the renewal of the own. The
-    /// first time that is as soon as the subscription is confirmed. That no order can come any more is none.
-    async fn pause(&mut self, seen: Option<u64>, end: Moment) {
-        let core = Arc::clone(&self.core);
-        let mut ordered = self.ordered.clone();
-        let order = ordered.wait_for(|order| *order == Order::Open);
-        match (&self.subscription, seen) {
-            (Some(subscription), Some(seen)) => tokio::select! {
-                () = subscription.channel().changed(seen) => {}
-                Ok(_) = order => {}
-                () = sleep_until(&core, end) => {}
-            },
-            _ => {
-                let interrupted = async {
-                    tokio::select! {
-                        Ok(_) = order => {}
-                        () = sleep_until(&core, end) => {}
-                    }
-                };
-                self.subscription = Some(subscribe(&core, &self.target, &Topic::CHANGE, interrupted).await);
+    /// Leaves the barrier, and returns how the round ended if the server replies.
+    ///
+    /// The first reply is final, because the server refuses a late arrival of a participant that has left.
+    async fn leave(&self) -> Option<RoundProgress> {
+        let (core, target) = (&self.core, &self.arrival.target);
+        let _running = core.revocations.begin();
+        let leave = Operation::new(target, Action::Barrier(BarrierAction::Leave), &self.arrival.mark);
+        let until = core.latest_expiry(self.lease.milliseconds);
+        match operate_until(core, Lane::Background, leave.clone(), until).await {
+            Ok(answer) => Some(match answer.reply.standing() {
+                ParticipantState::Opened(seat) => RoundProgress::Ended(Ok(seat)),
+                // After an unanswered request, this participant may have broken the round itself.
+                ParticipantState::Broken if !leave.requests.is_open() => RoundProgress::Ended(Err(self.broken())),
+                _ => RoundProgress::Left,
+            }),
+            // The lease has expired by now.
+            Err(error) if error.is_transient() => None,
+            Err(error) => {
+                tracing::warn!(name = %target.name, ?error, "cannot leave the barrier before the lease expires");
+                None
             }
         }
-    }
-
-    /// Goes away for good, and says how the round ended if it did. The first answer is final: an arrival that comes later finds
-    /// that it is over.
-    async fn leave(&self) {
-        let core = &self.core;
-        let pending = core.pending.begin();
-        let over = core
-            .clock_now()
-            .plus(core.settings.response_limit)
-            .plus(Duration::from_millis(self.lease.milliseconds));
-        let leaving = Operation {
-            requests: Arc::new(InFlightRequests::new()),
-            ..self.operation(BarrierAction::Leave)
-        };
-        match repeat(core, Lane::Background, &leaving, over)
-            .await
-            .map(|answer| answer.reply)
-        {
-            Ok(Outcome::ParticipantState(ParticipantState::Opened(place))) => self.say(Told::Over(Ok(place))),
-            // It may be this party's own doing, by a request that was not answered.
-            Ok(Outcome::ParticipantState(ParticipantState::Broken)) if !leaving.requests.is_open() => {
-                self.say(Told::Over(Err(self.broken())));
-            }
-            Ok(_) => self.say(Told::Left),
-            Err(error) if !error.is_transient() => {
-                tracing::warn!(name = %self.target.name, ?error, "the server refuses to let a party leave; its lease will end");
-            }
-            // Its lease has ended meanwhile.
-            Err(_) => {}
-        }
-        drop(pending);
-    }
-
-    /// Tells the caller, unless it was told the end already.
-    fn say(&self, word: Told) {
-        self.tell.send_if_modified(|told| {
-            let is_over = matches!(told, Told::Over(_));
-            if !is_over {
-                *told = word;
-            }
-            !is_over
-        });
     }
 
     fn broken(&self) -> Error {
         Error::BarrierBroken {
-            name: self.target.name.to_string(),
-        }
-    }
-
-    fn operation(&self, action: BarrierAction) -> Operation {
-        Operation {
-            target: Arc::clone(&self.target),
-            action: Action::Barrier(action),
-            mark: self.mark.clone(),
-            requests: Arc::clone(&self.requests),
+            name: self.arrival.target.name.to_string(),
         }
     }
 }

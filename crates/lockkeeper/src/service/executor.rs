@@ -1,14 +1,17 @@
-use std::pin::Pin;
+//! The runtime for a keeper's background tasks.
+
 use std::sync::Arc;
 use std::{io, thread};
 
+use futures_util::FutureExt;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Notify;
 
-/// Where a keeper's background work runs.
+/// Runs renewals, revocations and dispatchers.
 ///
-/// For Redis that is a thread of its own, so that neither blocking user code nor a finished runtime can starve renewal
-/// and clean-up. The embedded engine has nothing to starve: it uses the runtime it was made in, whose clock may be paused.
+/// For Redis it has its own thread, so that neither blocking user code nor the end of the user's runtime can stop these
+/// tasks. The embedded engine does not need that. It uses the runtime in which it was created, whose clock may be
+/// paused.
 #[derive(Debug)]
 pub(crate) struct Executor {
     handle: Handle,
@@ -16,7 +19,7 @@ pub(crate) struct Executor {
 }
 
 impl Executor {
-    /// A thread with a runtime of its own; it ends when the executor is dropped.
+    /// Starts a thread with its own runtime. The thread ends when the executor is dropped.
     pub(crate) fn thread() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
@@ -31,18 +34,15 @@ impl Executor {
         })
     }
 
-    /// As [`thread`](Self::thread), for callers that have no error to give.
+    /// Like [`thread`](Self::thread), for callers that cannot return an error.
     ///
     /// # Panics
     /// If the system cannot start a thread, as `std::thread::spawn` does.
     pub(crate) fn thread_or_panic() -> Self {
-        match Self::thread() {
-            Ok(executor) => executor,
-            Err(error) => panic!("cannot start the keeper's thread: {error}"),
-        }
+        Self::thread().unwrap_or_else(|error| panic!("cannot start the keeper's thread: {error}"))
     }
 
-    /// The runtime of the caller.
+    /// Uses an existing runtime.
     pub(crate) fn shared(handle: Handle) -> Self {
         Self { handle, stop: None }
     }
@@ -52,9 +52,8 @@ impl Executor {
     }
 
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        // In a box, so that the runtime's part of a task is compiled once and not for each kind of work.
-        let work: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(work);
-        drop(self.handle.spawn(work));
+        // Boxed, so that tokio's task code is compiled once instead of once per future type.
+        self.handle.spawn(work.boxed());
     }
 }
 

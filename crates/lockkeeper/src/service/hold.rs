@@ -1,148 +1,133 @@
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+//! A hold: a grant with its deadline, from acquisition to release or loss.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::attempt::{Grant, HoldSpec};
+use super::lock;
+use super::meters::Meters;
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::base::owner::Owner;
 use crate::base::token::Token;
-use crate::engine::{Cooldown, InFlightRequests, QueueEntry, Target};
+use crate::engine::{Cooldown, Release, Renew, Target};
 use crate::error::LossReason;
-use crate::service::meters::Meters;
-use crate::service::request::HoldSpec;
 
-/// What a holder may believe about its hold, by its own clock and without asking anybody.
+/// The state of a hold, judged by the local clock without a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum HoldState {
-    /// Nobody else can hold it.
+    /// The lease is valid, so no other client can take over the hold.
     Held,
-    /// A renewal is overdue, and time is still left: work can pause until it is held again or lost.
+    /// A renewal is overdue, but the deadline has not passed. Work can pause until the state is `Held` or `Lost`.
     Doubtful,
-    /// It must not be believed any more. Once lost, always lost.
+    /// The holder must no longer rely on the hold. This state is final.
     Lost(LossReason),
 }
 
-/// A grant as the engine gave it.
-#[derive(Debug)]
-pub(crate) struct Grant {
-    pub(crate) target: Arc<Target>,
-    pub(crate) owner: Owner,
-    pub(crate) requests: Arc<InFlightRequests>,
-    pub(crate) spec: HoldSpec,
-    /// The life in milliseconds that was asked for: the lease, and with a block of tokens the time of the local turns.
-    pub(crate) asked: u64,
-    /// How long after the request the hold may be believed.
-    pub(crate) trusted: Duration,
-    pub(crate) first_token: u64,
-    pub(crate) block: u32,
-    /// The tokens of the members, where several are held together.
-    pub(crate) member_tokens: Box<[u64]>,
-    /// When the oldest copy of the request left.
-    pub(crate) granted: Moment,
-    /// The server's time in microseconds at the grant; at times a little later, never earlier.
-    pub(crate) server_time: u64,
-    /// The entry in the queue that a late copy of the request may still make, if there is such a copy.
-    pub(crate) late_queue_entry: Option<QueueEntry>,
+/// What happened to the lock when its guard was unlocked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Unlocked {
+    /// This call released the lock on the server.
+    Freed,
+    /// The lock was handed off to the next caller in this process, without a release.
+    HandedOff,
+    /// The job has ended, but its name stays reserved until the [minimum time](crate::JobLock::at_least) has passed.
+    Cooldown,
+    /// Another guard of the same hold (re-entry) still holds the lock.
+    StillHeld,
+    /// The hold has ended on the server. A reply was lost, so it is unknown whether this call ended it.
+    Ended,
 }
 
-/// One grant by the engine to one owner. Local guards take turns under it and share its state and deadline.
+/// A grant that this process holds. Guards that follow each other by local hand-off share its state and deadline.
 #[derive(Debug)]
 pub(crate) struct Hold {
-    pub(crate) target: Arc<Target>,
-    pub(crate) owner: Owner,
-    pub(crate) requests: Arc<InFlightRequests>,
-    /// What the local turns agree on.
-    pub(crate) spec: HoldSpec,
-    pub(crate) first_token: u64,
-    /// How many tokens the engine set aside; more than one means that turns may pass on locally.
-    pub(crate) block: u32,
-    /// The tokens of the members, where several are held together.
-    pub(crate) member_tokens: Box<[u64]>,
-    /// The entry in the queue that a late copy of the request may still make.
-    pub(crate) late_queue_entry: Option<QueueEntry>,
-    /// When the request that was granted left.
-    pub(crate) granted: Moment,
-    /// The server's time in microseconds when it was granted.
-    pub(crate) server_time: u64,
-    /// Until when the name stays taken after the hold, however that ends; set when a run begins.
-    cooldown: OnceLock<Cooldown>,
-    rest_forgone: AtomicBool,
-    /// When the time of the local turns began. A slow line must not use it up before the first turn; a fixed lease counts
-    /// from the request, so that each of its turns has all of it.
-    pub(crate) turns_from: Moment,
-    /// The moment at which a hold with a longest total time ends.
-    pub(crate) longest_until: Moment,
-    /// It was passed on, for a short life at first: its first renewal is due at once.
-    pub(crate) is_provisional: bool,
-    /// Only here may the hold be used: a forked child shares the memory, not the lock.
+    pub(super) grant: Grant,
+    /// When the hand-off budget starts to count.
+    ///
+    /// For a renewed lease this is the arrival of the grant, so that a slow network does not use the budget up. For a
+    /// fixed lease it is the request, so that each local holder gets the full lease.
+    pub(super) handoffs_since: Moment,
+    /// When `max_hold` is reached; [`Moment::FAR`] without that limit.
+    pub(super) max_deadline: Moment,
+    /// Whether the hold began with the short lease of a remote hand-off, and needs an early first renewal.
+    pub(super) is_provisional: bool,
+    /// False while a guard waits to be picked up by its caller. The hold is not renewed during that time.
+    pub(super) is_picked_up: AtomicBool,
+    /// True during an upgrade. The server may then report the hold as gone although it is not lost.
+    pub(super) is_converting: AtomicBool,
+    /// The time under which the hold was last put on the renewal schedule.
+    pub(super) renewal_due: AtomicMoment,
+    /// When the expiry of the token record was last refreshed.
+    pub(super) token_refreshed: AtomicMoment,
+    pub(super) meters: Arc<Meters>,
+    /// The id of the acquiring process. A forked child inherits the memory, but not the lock.
     process: u32,
-    deadline: AtomicU64,
-    overdue: AtomicU64,
-    /// The longest lease that was ever asked for, in milliseconds.
-    longest_lease: AtomicU64,
-    end: AtomicU8,
-    claimed: AtomicBool,
-    /// It is being exchanged for another hold, so that the server may know it no more although it is not lost.
-    converting: AtomicBool,
+    deadline: AtomicMoment,
+    doubtful_from: AtomicMoment,
+    longest_lease_ms: AtomicU64,
+    cooldown: Mutex<Option<Cooldown>>,
+    /// Set when the hold ends: to the reason of its loss, or to `None` if it was released.
+    end: OnceLock<Option<LossReason>>,
     changed: Notify,
-    meters: Arc<Meters>,
-    /// Where the renewal service keeps this hold: the moment of its next renewal; 0 while it is not there.
-    pub(crate) renewal_due: AtomicU64,
-    pub(crate) renewal_serial: AtomicU64,
-    token_refreshed: AtomicU64,
 }
 
-const LIVE: u8 = 0;
-const RELEASED: u8 = 1;
-
 impl Hold {
-    pub(crate) fn new(grant: Grant, now: Moment, meters: Arc<Meters>) -> Self {
-        let (terms, granted) = (grant.spec.terms, grant.granted);
-        let is_provisional = terms.lease.is_renewed() && grant.trusted < terms.trusted();
-        let longest_until = grant.spec.longest.map_or(Moment::FAR, |span| granted.plus(span));
-        let hold = Self {
-            target: grant.target,
-            owner: grant.owner,
-            requests: grant.requests,
-            spec: grant.spec,
-            first_token: grant.first_token,
-            block: grant.block,
-            member_tokens: grant.member_tokens,
-            late_queue_entry: grant.late_queue_entry,
-            granted,
-            server_time: grant.server_time,
-            cooldown: OnceLock::new(),
-            rest_forgone: AtomicBool::new(false),
-            turns_from: if terms.lease.is_renewed() { now } else { granted },
-            longest_until,
-            is_provisional,
-            process: std::process::id(),
-            deadline: AtomicU64::new(granted.plus(grant.trusted).min(longest_until).as_nanos()),
-            overdue: AtomicU64::new(u64::MAX),
-            longest_lease: AtomicU64::new(grant.asked),
-            end: AtomicU8::new(LIVE),
-            claimed: AtomicBool::new(true),
-            converting: AtomicBool::new(false),
-            changed: Notify::new(),
-            meters,
-            renewal_due: AtomicU64::new(0),
-            renewal_serial: AtomicU64::new(0),
-            // The record of its token has a short life too.
-            token_refreshed: AtomicU64::new(if is_provisional { 0 } else { granted.as_nanos() }),
-        };
-        if is_provisional {
-            let overdue = granted.plus(grant.trusted / 2);
-            hold.overdue.store(overdue.as_nanos(), Ordering::Release);
+    pub(super) fn new(grant: Grant, now: Moment, meters: Arc<Meters>) -> Self {
+        let (spec, since) = (&grant.attempt.spec, grant.since);
+        let is_renewed = spec.terms.lease.is_renewed();
+        let is_provisional = is_renewed && grant.trusted < spec.terms.trusted();
+        let max_deadline = spec.max_hold.map_or(Moment::FAR, |span| since.plus(span));
+        let (doubtful_from, token_refreshed) = if is_provisional {
+            // After a remote hand-off the token record is short-lived too.
+            (since.plus(grant.trusted / 2), Moment::from_nanos(0))
         } else {
-            hold.expect_renewal_after(granted);
+            (renewal_overdue(spec, since), since)
+        };
+        Self {
+            handoffs_since: if is_renewed { now } else { since },
+            max_deadline,
+            is_provisional,
+            is_picked_up: AtomicBool::new(true),
+            is_converting: AtomicBool::new(false),
+            renewal_due: AtomicMoment::default(),
+            token_refreshed: AtomicMoment::new(token_refreshed),
+            meters,
+            process: std::process::id(),
+            deadline: AtomicMoment::new(since.plus(grant.trusted).min(max_deadline)),
+            doubtful_from: AtomicMoment::new(doubtful_from),
+            longest_lease_ms: AtomicU64::new(grant.attempt.step.lease),
+            cooldown: Mutex::default(),
+            end: OnceLock::new(),
+            changed: Notify::new(),
+            grant,
         }
-        hold
     }
 
-    /// The state at `now` for whoever asks from outside: in a forked child nothing is held.
+    pub(crate) fn target(&self) -> &Arc<Target> {
+        &self.grant.attempt.step.target
+    }
+
+    pub(crate) fn owner(&self) -> &Owner {
+        &self.grant.attempt.step.owner
+    }
+
+    pub(crate) fn spec(&self) -> &HoldSpec {
+        &self.grant.attempt.spec
+    }
+
+    /// The names of a multi mutex, each with its token.
+    pub(crate) fn members(&self) -> impl Iterator<Item = (&str, Token)> {
+        let names = self.target().members.iter().map(|member| member.name.as_str());
+        names.zip(self.grant.member_tokens.iter().map(|token| Token::new(*token)))
+    }
+
+    /// Like [`state`](Self::state), but lost in a forked child. This is the state that users see.
     pub(crate) fn state_here(&self, now: Moment) -> HoldState {
         if self.is_of_this_process() {
             self.state(now)
@@ -151,176 +136,146 @@ impl Hold {
         }
     }
 
-    /// The state at `now`. A deadline that has passed ends the hold here and for good.
+    /// The state at `now`. If the deadline has passed, this call marks the hold as lost.
     pub(crate) fn state(&self, now: Moment) -> HoldState {
-        match self.end.load(Ordering::Acquire) {
-            LIVE => {}
-            // A released hold is nobody's: whoever still asks has lost it.
-            RELEASED => return HoldState::Lost(LossReason::DeadlinePassed),
-            code => return HoldState::Lost(reason_of(code)),
+        if now >= self.max_deadline {
+            self.lose(LossReason::MaxHoldReached);
+        } else if now >= self.deadline() {
+            self.lose(LossReason::DeadlinePassed);
         }
-        if now >= self.deadline() {
-            self.lose(if now >= self.longest_until {
-                LossReason::MaxHoldReached
-            } else {
-                LossReason::DeadlinePassed
-            });
-            return match self.end.load(Ordering::Acquire) {
-                RELEASED => HoldState::Lost(LossReason::DeadlinePassed),
-                code => HoldState::Lost(reason_of(code)),
-            };
+        match self.end.get() {
+            // A released hold reads as lost too.
+            Some(loss) => HoldState::Lost(loss.unwrap_or(LossReason::DeadlinePassed)),
+            None if now >= self.doubtful_from.get() => HoldState::Doubtful,
+            None => HoldState::Held,
         }
-        if now.as_nanos() >= self.overdue.load(Ordering::Acquire) {
-            return HoldState::Doubtful;
-        }
-        HoldState::Held
+    }
+
+    pub(crate) fn is_lost(&self, now: Moment) -> bool {
+        matches!(self.state(now), HoldState::Lost(_))
     }
 
     pub(crate) fn deadline(&self) -> Moment {
-        Moment::from_nanos(self.deadline.load(Ordering::Acquire))
+        self.deadline.get()
     }
 
-    /// Whether this process is the one that was granted the hold.
-    pub(crate) fn is_of_this_process(&self) -> bool {
+    pub(super) fn is_of_this_process(&self) -> bool {
         self.process == std::process::id()
     }
 
-    pub(crate) fn is_live(&self) -> bool {
-        self.end.load(Ordering::Acquire) == LIVE
+    pub(super) fn is_renewed(&self) -> bool {
+        self.spec().terms.lease.is_renewed()
+    }
+
+    /// Whether the hold has been marked neither as lost nor as released.
+    pub(super) fn is_live(&self) -> bool {
+        self.end.get().is_none()
     }
 
     pub(crate) fn is_released(&self) -> bool {
-        self.end.load(Ordering::Acquire) == RELEASED
+        self.end.get() == Some(&None)
     }
 
-    /// Ends the hold as lost; true if it was this call that did.
-    pub(crate) fn lose(&self, reason: LossReason) -> bool {
-        self.finish(code_of(reason))
-    }
-
-    /// Ends the hold because it is given up; true if it was live until now.
-    pub(crate) fn give_up(&self) -> bool {
-        self.finish(RELEASED)
-    }
-
-    fn finish(&self, code: u8) -> bool {
-        let ended = self
-            .end
-            .compare_exchange(LIVE, code, Ordering::AcqRel, Ordering::Acquire)
-            .is_ok();
-        if ended {
+    /// Marks the hold as lost, unless it has already ended.
+    pub(crate) fn lose(&self, reason: LossReason) {
+        if self.end.set(Some(reason)).is_ok() {
             self.changed.notify_waiters();
-            if code != RELEASED {
-                self.meters.lost(self, reason_of(code));
-            }
+            self.meters.count_loss(reason);
+            tracing::warn!(name = %self.target().name, owner = %self.owner(), reason = reason.as_str(), "lock lost");
         }
-        ended
     }
 
-    /// A renewal that was asked for at `sent` is confirmed, and may be trusted for so long from then. Deadlines only rise,
-    /// and never after a loss.
+    /// Marks the hold as released, unless it has already ended.
+    pub(super) fn mark_released(&self) {
+        if self.end.set(None).is_ok() {
+            self.changed.notify_waiters();
+        }
+    }
+
+    /// Records a confirmed renewal that was sent at `sent`. The deadline only rises, and never after a loss.
     pub(crate) fn confirm(&self, sent: Moment, trusted: Duration, now: Moment) {
-        if !matches!(self.state(now), HoldState::Lost(_)) {
-            let deadline = sent.plus(trusted).min(self.longest_until);
-            self.deadline.fetch_max(deadline.as_nanos(), Ordering::AcqRel);
-            self.expect_renewal_after(sent);
+        if !self.is_lost(now) {
+            let deadline = sent.plus(trusted).min(self.max_deadline);
+            self.deadline.0.fetch_max(deadline.as_nanos(), Ordering::AcqRel);
+            self.doubtful_from.set(renewal_overdue(self.spec(), sent));
             self.changed.notify_waiters();
         }
     }
 
-    /// Notes a lease that is about to be asked for, and tells the longest so far.
-    pub(crate) fn longest_lease(&self, asked: u64) -> u64 {
-        self.longest_lease.fetch_max(asked, Ordering::AcqRel).max(asked)
+    /// Makes the hold doubtful after a failover, until the new server confirms it.
+    pub(super) fn doubt(&self) {
+        self.doubtful_from.set(Moment::from_nanos(0));
     }
 
-    /// Whether the life of the token record is to be refreshed with the next renewal, `every` so often.
-    pub(crate) fn token_refresh_is_due(&self, now: Moment, every: Duration) -> bool {
-        let last = Moment::from_nanos(self.token_refreshed.load(Ordering::Acquire));
-        let due = now.since(last) >= every;
-        if due {
-            self.token_refreshed.store(now.as_nanos(), Ordering::Release);
-        }
-        due
-    }
-
-    fn expect_renewal_after(&self, sent: Moment) {
-        let overdue = if self.spec.terms.lease.is_renewed() {
-            sent.plus(self.spec.terms.lease.duration() / 2)
-        } else {
-            Moment::FAR
-        };
-        self.overdue.store(overdue.as_nanos(), Ordering::Release);
-    }
-
-    /// The server that granted the hold is not the one that counts any more: until that one confirms it, it is doubtful.
-    pub(crate) fn doubt(&self) {
-        self.overdue.store(0, Ordering::Release);
-    }
-
-    /// A turn that its waiter has not taken yet is not renewed.
-    pub(crate) fn set_claimed(&self, claimed: bool) {
-        self.claimed.store(claimed, Ordering::Release);
-    }
-
-    pub(crate) fn is_claimed(&self) -> bool {
-        self.claimed.load(Ordering::Acquire)
-    }
-
-    /// The members held together, each with its token.
-    pub(crate) fn members(&self) -> impl Iterator<Item = (&str, Token)> {
-        let names = self.target.members.iter().map(|member| member.name.as_str());
-        names.zip(self.member_tokens.iter().map(|token| Token::new(*token)))
-    }
-
-    /// While it is being exchanged for another hold a renewal that does not find it says nothing.
-    pub(crate) fn set_converting(&self, converting: bool) {
-        self.converting.store(converting, Ordering::Release);
-    }
-
-    pub(crate) fn is_converting(&self) -> bool {
-        self.converting.load(Ordering::Acquire)
-    }
-
-    /// From now on, when the hold ends its name stays taken until so long after the grant.
-    pub(crate) fn set_cooldown(&self, span: Duration) {
-        let longest = whole_milliseconds(span);
-        let until = self.server_time.div_ceil(1_000).saturating_add(longest);
-        // Only the first word counts, and there is only one.
-        let _ = self.cooldown.set(Cooldown { until, longest });
-    }
-
-    /// The name is to be free at the end of the hold after all.
-    pub(crate) fn skip_cooldown(&self) {
-        self.rest_forgone.store(true, Ordering::Release);
-    }
-
-    pub(crate) fn cooldown(&self) -> Option<Cooldown> {
-        let forgone = self.rest_forgone.load(Ordering::Acquire);
-        self.cooldown.get().copied().filter(|_| !forgone)
-    }
-
-    /// Told when the hold ends or its deadline moves.
+    /// Notified when the hold ends or its deadline moves.
     pub(crate) fn changes(&self) -> &Notify {
         &self.changed
     }
+
+    /// Keeps the name reserved until `span` after the grant, however the hold ends.
+    pub(crate) fn set_cooldown(&self, span: Duration) {
+        let longest = whole_milliseconds(span);
+        let until = self.grant.server_time.div_ceil(1_000).saturating_add(longest);
+        *lock(&self.cooldown) = Some(Cooldown { until, longest });
+    }
+
+    /// Cancels the cooldown, so that the release frees the name.
+    pub(crate) fn skip_cooldown(&self) {
+        *lock(&self.cooldown) = None;
+    }
+
+    /// The longest lease that was ever requested for this hold.
+    pub(super) fn longest_lease_ms(&self) -> u64 {
+        self.longest_lease_ms.load(Ordering::Acquire)
+    }
+
+    /// Builds the step that renews this hold for `lease_ms`, and records that lease as requested.
+    pub(crate) fn renew_step(&self, lease_ms: u64, refresh_token: bool) -> Renew {
+        self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel);
+        Renew {
+            target: Arc::clone(self.target()),
+            owner: self.owner().clone(),
+            lease: lease_ms,
+            longest: self.longest_lease_ms(),
+            refresh_token,
+            requests: Arc::clone(&self.grant.attempt.step.requests),
+        }
+    }
+
+    /// Builds the step that releases this hold.
+    pub(super) fn release_step(&self) -> Release {
+        let queue_entry = self.grant.attempt.step.queue_entry();
+        Release {
+            queue_entry: queue_entry.filter(|_| self.grant.may_enqueue_late),
+            cooldown: *lock(&self.cooldown),
+            ..Release::new(self.target(), self.owner())
+        }
+    }
 }
 
-const REASONS: [LossReason; 5] = [
-    LossReason::DeadlinePassed,
-    LossReason::GoneOnServer,
-    LossReason::MaxHoldReached,
-    LossReason::Forked,
-    LossReason::KeeperClosed,
-];
-
-fn code_of(reason: LossReason) -> u8 {
-    let index = REASONS.iter().position(|known| *known == reason).unwrap_or(0);
-    u8::try_from(index).unwrap_or(0) + 2
+/// When a hold becomes doubtful if its last confirmed request was sent at `sent`.
+fn renewal_overdue(spec: &HoldSpec, sent: Moment) -> Moment {
+    if spec.terms.lease.is_renewed() {
+        sent.plus(spec.terms.lease.duration() / 2)
+    } else {
+        Moment::FAR
+    }
 }
 
-fn reason_of(code: u8) -> LossReason {
-    REASONS
-        .get(usize::from(code.saturating_sub(2)))
-        .copied()
-        .unwrap_or(LossReason::DeadlinePassed)
+/// A [`Moment`] that threads share without a lock.
+#[derive(Debug, Default)]
+pub(super) struct AtomicMoment(AtomicU64);
+
+impl AtomicMoment {
+    fn new(moment: Moment) -> Self {
+        Self(AtomicU64::new(moment.as_nanos()))
+    }
+
+    pub(super) fn get(&self) -> Moment {
+        Moment::from_nanos(self.0.load(Ordering::Acquire))
+    }
+
+    pub(super) fn set(&self, moment: Moment) {
+        self.0.store(moment.as_nanos(), Ordering::Release);
+    }
 }

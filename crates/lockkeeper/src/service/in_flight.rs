@@ -1,100 +1,112 @@
-//! Releases on their way, by name.
-//!
-//! A release and the next attempt may travel on two connections, and the server puts nothing in order between these. So an
-//! attempt that a caller makes itself waits until the releases that began before it were sent and answered, whatever kind of
-//! object made them: a writer comes after the reader that was dropped, a mutex after the multi mutex.
+//! Tracks unfinished work, so that later calls and a closing keeper can wait for it.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 
+use super::{OnDrop, lock};
 use crate::base::name::Name;
 use crate::engine::Target;
 
+/// The releases that await their reply, by name.
+///
+/// A release and the next attempt may use different connections, so the server may run them in either order. A direct
+/// attempt therefore waits for all earlier releases of its name, whichever kind of object sent them. For example, a
+/// writer waits for a reader that was just dropped, and a mutex for a multi mutex.
 #[derive(Debug, Default)]
-pub(crate) struct InFlightReleases {
-    /// How many there are, so that nobody looks for them where there are none.
+pub(super) struct InFlightReleases {
+    /// Lets attempts skip the map while it is empty.
     count: AtomicUsize,
-    names: Mutex<HashMap<Name, Vec<Arc<Release>>>>,
-}
-
-#[derive(Debug, Default)]
-struct Release {
-    done: AtomicBool,
-    ended: Notify,
-}
-
-impl Release {
-    async fn ended(&self) {
-        let mut ended = std::pin::pin!(self.ended.notified());
-        ended.as_mut().enable();
-        if !self.done.load(Ordering::Acquire) {
-            ended.await;
-        }
-    }
+    /// One cell per release, set when the release ends.
+    names: Mutex<HashMap<Name, Vec<Arc<SetOnce<()>>>>>,
 }
 
 impl InFlightReleases {
-    /// Notes a release that is about to be sent; it is in flight until what this returns is dropped.
-    pub(crate) fn begin(self: &Arc<Self>, target: &Arc<Target>) -> InFlightRelease {
-        let release = Arc::new(Release::default());
-        let mut names = self.lock();
+    /// Registers a release until the returned value is dropped.
+    pub(super) fn begin(self: &Arc<Self>, target: &Arc<Target>) -> OnDrop<impl FnOnce() + use<>> {
+        let release = Arc::default();
+        let mut names = lock(&self.names);
         for part in target.parts() {
             names.entry(part.name.clone()).or_default().push(Arc::clone(&release));
         }
         self.count.fetch_add(1, Ordering::AcqRel);
-        InFlightRelease {
-            all: Arc::clone(self),
-            target: Arc::clone(target),
-            release,
-        }
+        let (releases, target) = (Arc::clone(self), Arc::clone(target));
+        OnDrop::new(move || releases.end(&target, &release))
     }
 
-    /// Ends when no release of these names is in flight that is so now.
-    pub(crate) async fn settled(&self, target: &Target) {
-        if self.count.load(Ordering::Acquire) == 0 {
-            return;
-        }
-        let earlier: Vec<_> = {
-            let names = self.lock();
-            let parts = target.parts().iter().filter_map(|part| names.get(&part.name));
-            parts.flatten().cloned().collect()
-        };
-        for release in earlier {
-            release.ended().await;
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Name, Vec<Arc<Release>>>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// One release on its way.
-#[derive(Debug)]
-#[must_use = "a release is in flight for as long as this lives"]
-pub(crate) struct InFlightRelease {
-    all: Arc<InFlightReleases>,
-    target: Arc<Target>,
-    release: Arc<Release>,
-}
-
-impl Drop for InFlightRelease {
-    fn drop(&mut self) {
-        let mut names = self.all.lock();
-        for part in self.target.parts() {
+    fn end(&self, target: &Target, release: &Arc<SetOnce<()>>) {
+        let mut names = lock(&self.names);
+        for part in target.parts() {
             if let Some(releases) = names.get_mut(&part.name) {
-                releases.retain(|other| !Arc::ptr_eq(other, &self.release));
+                releases.retain(|other| !Arc::ptr_eq(other, release));
                 if releases.is_empty() {
                     names.remove(&part.name);
                 }
             }
         }
         drop(names);
-        self.all.count.fetch_sub(1, Ordering::AcqRel);
-        self.release.done.store(true, Ordering::Release);
-        self.release.ended.notify_waiters();
+        self.count.fetch_sub(1, Ordering::AcqRel);
+        let _ = release.set(());
+    }
+
+    /// Waits for the releases of the target's names that are in flight now.
+    pub(super) async fn settled(&self, target: &Target) {
+        if self.count.load(Ordering::Acquire) == 0 {
+            return;
+        }
+        let earlier: Vec<_> = {
+            let names = lock(&self.names);
+            let parts = target.parts().iter().filter_map(|part| names.get(&part.name));
+            parts.flatten().cloned().collect()
+        };
+        for release in earlier {
+            release.wait().await;
+        }
+    }
+}
+
+/// Counts running background tasks.
+#[derive(Debug, Default)]
+pub(crate) struct TaskCount {
+    count: Mutex<usize>,
+    idle: Notify,
+    /// Like `idle`, for threads that wait without a runtime.
+    idle_blocking: Condvar,
+}
+
+impl TaskCount {
+    /// Counts a task until the returned value is dropped.
+    pub(super) fn begin(self: &Arc<Self>) -> OnDrop<impl FnOnce() + use<>> {
+        *lock(&self.count) += 1;
+        let tasks = Arc::clone(self);
+        OnDrop::new(move || {
+            let mut count = lock(&tasks.count);
+            *count -= 1;
+            if *count == 0 {
+                drop(count);
+                tasks.idle.notify_waiters();
+                tasks.idle_blocking.notify_all();
+            }
+        })
+    }
+
+    /// Blocks the thread until no task is running, at most for `limit`.
+    pub(crate) fn wait_blocking(&self, limit: Duration) {
+        let count = lock(&self.count);
+        drop(self.idle_blocking.wait_timeout_while(count, limit, |count| *count > 0));
+    }
+
+    /// Waits until no task is running.
+    pub(crate) async fn settled(&self) {
+        loop {
+            let idle = self.idle.notified();
+            if *lock(&self.count) == 0 {
+                return;
+            }
+            idle.await;
+        }
     }
 }

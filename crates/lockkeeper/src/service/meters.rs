@@ -1,29 +1,31 @@
+//! The metrics of a keeper.
+
 use std::time::Duration;
 
 use metrics::{Counter, Histogram, counter, histogram};
 
-use super::hold::Hold;
-use crate::error::LossReason;
+use crate::error::{Error, LossReason};
 
-/// The metrics of one keeper. Handles are made once, since looking a metric up costs more than a local turn takes.
+/// The metric handles. They are created once, because a lookup costs more than a local hand-off.
 ///
-/// The table of names in the guide's chapter on observing is checked against this file by a test.
-pub(crate) struct Meters {
-    pub(crate) acquired: Counter,
-    pub(crate) busy: Counter,
-    pub(crate) timed_out: Counter,
-    pub(crate) failed: Counter,
-    pub(crate) local_handoffs: Counter,
-    pub(crate) clean_ups: Counter,
-    pub(crate) wait: Histogram,
-    pub(crate) hold: Histogram,
-    pub(crate) renewal_slack: Histogram,
+/// A test checks the table in `guide/observing.md` against this file.
+#[derive(Debug)]
+pub(super) struct Meters {
+    acquired: Counter,
+    busy: Counter,
+    timed_out: Counter,
+    failed: Counter,
+    pub(super) local_handoffs: Counter,
+    pub(super) revocations: Counter,
+    wait: Histogram,
+    pub(super) hold: Histogram,
+    pub(super) renewal_slack: Histogram,
     lost: [(LossReason, Counter); 5],
 }
 
 impl Meters {
-    /// Uses the recorder that is installed now.
-    pub(crate) fn new() -> Self {
+    /// Registers the metrics with the recorder that is currently installed.
+    pub(super) fn new() -> Self {
         let lost = |reason: LossReason| (reason, counter!("lockkeeper_lost_total", "reason" => reason.as_str()));
         Self {
             acquired: counter!("lockkeeper_acquired_total"),
@@ -31,7 +33,7 @@ impl Meters {
             timed_out: counter!("lockkeeper_timed_out_total"),
             failed: counter!("lockkeeper_failed_total"),
             local_handoffs: counter!("lockkeeper_local_handoffs_total"),
-            clean_ups: counter!("lockkeeper_revocations_total"),
+            revocations: counter!("lockkeeper_revocations_total"),
             wait: histogram!("lockkeeper_wait_seconds"),
             hold: histogram!("lockkeeper_hold_seconds"),
             renewal_slack: histogram!("lockkeeper_renewal_slack_seconds"),
@@ -45,20 +47,20 @@ impl Meters {
         }
     }
 
-    pub(crate) fn lost(&self, hold: &Hold, reason: LossReason) {
+    /// Counts an acquiring call that succeeded or ended with `error`.
+    pub(super) fn count_call(&self, error: Option<&Error>, waited: Duration) {
+        match error {
+            None => self.acquired.increment(1),
+            Some(Error::TimedOut { .. } | Error::AttemptsExhausted { .. }) => self.timed_out.increment(1),
+            Some(Error::Busy { .. }) => return self.busy.increment(1),
+            Some(_) => return self.failed.increment(1),
+        }
+        self.wait.record(waited);
+    }
+
+    pub(super) fn count_loss(&self, reason: LossReason) {
         if let Some((_, counter)) = self.lost.iter().find(|(known, _)| *known == reason) {
             counter.increment(1);
         }
-        tracing::warn!(name = %hold.target.name, owner = %hold.owner, reason = reason.as_str(), "lock lost");
-    }
-
-    pub(crate) fn waited(&self, span: Duration) {
-        self.wait.record(span.as_secs_f64());
-    }
-}
-
-impl std::fmt::Debug for Meters {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Meters").finish_non_exhaustive()
     }
 }

@@ -1,22 +1,239 @@
-//! What every object needs and none should write again: the wait queue, waiting, renewal and clean-up.
+//! The services that all objects share: the wait queue, retries, renewal and revocation.
+//!
+//! [`Core`] ties them together for one keeper. To follow a lock call, start at [`WaitQueue::acquire`].
+//!
+//! [`WaitQueue::acquire`]: wait_queue::WaitQueue::acquire
 
 pub(crate) mod attempt;
 pub(crate) mod barrier;
-pub(crate) mod cleanup;
-pub(crate) mod core;
 pub(crate) mod executor;
 pub(crate) mod force;
-pub(crate) mod guard;
 pub(crate) mod hold;
-pub(crate) mod in_flight;
-pub(crate) mod meters;
+mod in_flight;
+mod meters;
 pub(crate) mod operation;
 pub(crate) mod parking;
-pub(crate) mod registry;
-pub(crate) mod release;
-pub(crate) mod renewal;
-pub(crate) mod request;
+mod renewal;
 pub(crate) mod retry;
 pub(crate) mod wait_queue;
 pub(crate) mod waiting;
 pub(crate) mod watch;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::SetOnce;
+use tokio::time::Sleep;
+
+use self::executor::Executor;
+use self::in_flight::{InFlightReleases, TaskCount};
+use self::meters::Meters;
+use self::renewal::Renewal;
+use self::wait_queue::QueueRegistry;
+use crate::base::clock::Moment;
+use crate::base::owner::OwnerSource;
+use crate::engine::{Engine, Target};
+use crate::error::Error;
+
+/// The longest sleep between two readings of the deadline clock.
+///
+/// Timers stop while the machine is suspended, but that clock does not. After a resume, the client notices a passed
+/// deadline within this time.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state that all handles of one keeper share.
+#[derive(Debug)]
+pub(crate) struct Core {
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) settings: Settings,
+    pub(crate) executor: Executor,
+    pub(crate) queues: QueueRegistry,
+    pub(crate) renewal: Arc<Renewal>,
+    /// The background tasks that are revoking an owner id or leaving a barrier.
+    pub(crate) revocations: Arc<TaskCount>,
+    /// The heartbeat tasks of barrier participants. They leave their barriers when the keeper closes.
+    pub(crate) barrier_waits: Arc<TaskCount>,
+    releases: Arc<InFlightReleases>,
+    owners: OwnerSource,
+    meters: Arc<Meters>,
+    closed: SetOnce<()>,
+}
+
+/// The time limits of a keeper.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    /// How long one request may take before its outcome counts as unknown.
+    pub(crate) response_limit: Duration,
+    /// How long a call without its own time limit retries an unreachable server.
+    pub(crate) unreachable_after: Duration,
+    pub(crate) handoff: HandoffBudget,
+    /// How long a guard is reserved for a caller whose future is not polled.
+    pub(crate) pickup_timeout: Duration,
+    /// How long a fair mutex keeps the queue entry of a silent waiter.
+    pub(crate) fair_grace: Duration,
+    /// How long this process leaves a contended lock to others after using up its hand-off budget.
+    pub(crate) yield_time: Duration,
+    /// The longest sleep of a waiter with a confirmed subscription.
+    pub(crate) recheck: Duration,
+    /// The longest sleep of a waiter without one.
+    pub(crate) recheck_unsubscribed: Duration,
+    /// The longest sleep in the plain layout, where other clients release without a signal.
+    pub(crate) recheck_plain: Duration,
+}
+
+/// How often and how long a process may hand a lock off locally.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HandoffBudget {
+    pub(crate) count: u32,
+    pub(crate) time: Duration,
+}
+
+impl HandoffBudget {
+    /// The number of fencing tokens to reserve for local hand-offs.
+    ///
+    /// Tokens follow the server's time in microseconds. More than one token per microsecond would outrun it.
+    fn block(&self) -> u32 {
+        let microseconds = u32::try_from(self.time.as_micros()).unwrap_or(u32::MAX);
+        self.count.min(microseconds).max(1)
+    }
+}
+
+impl Default for HandoffBudget {
+    /// Well below [`Settings::yield_time`], so that a few contending processes get the lock in rotation.
+    fn default() -> Self {
+        Self {
+            count: 4_000,
+            time: Duration::from_micros(1_500),
+        }
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            response_limit: Duration::from_secs(2),
+            unreachable_after: Duration::from_secs(10),
+            handoff: HandoffBudget::default(),
+            pickup_timeout: Duration::from_secs(1),
+            fair_grace: Duration::from_secs(5),
+            yield_time: Duration::from_millis(5),
+            recheck: Duration::from_secs(30),
+            recheck_unsubscribed: Duration::from_secs(1),
+            recheck_plain: Duration::from_millis(100),
+        }
+    }
+}
+
+impl Core {
+    pub(crate) fn new(engine: Arc<dyn Engine>, executor: Executor, settings: Settings) -> Arc<Self> {
+        Arc::new(Self {
+            renewal: Renewal::new(Arc::clone(&engine), settings.response_limit),
+            engine,
+            settings,
+            executor,
+            queues: QueueRegistry::default(),
+            revocations: Arc::default(),
+            barrier_waits: Arc::default(),
+            releases: Arc::default(),
+            owners: OwnerSource::new(),
+            meters: Arc::new(Meters::new()),
+            closed: SetOnce::new(),
+        })
+    }
+
+    /// Reads the deadline clock. The embedded engine first runs the renewals that are due.
+    pub(crate) fn now(&self) -> Moment {
+        self.engine.settle()
+    }
+
+    /// Reads the deadline clock without side effects.
+    pub(crate) fn clock_now(&self) -> Moment {
+        Moment::of(&**self.engine.clock())
+    }
+
+    /// Sleeps until the deadline clock reaches `moment`, never less. Works on any thread.
+    pub(crate) async fn sleep_until(&self, moment: Moment) {
+        while self.clock_now() < moment {
+            self.timer(moment).await;
+        }
+    }
+
+    /// Runs `work` until the deadline clock reaches `moment`. A result that is ready wins over the timeout.
+    pub(crate) async fn timeout_at<T>(&self, moment: Moment, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            output = work => Some(output),
+            () = self.sleep_until(moment) => None,
+        }
+    }
+
+    /// A timer for `moment` that may fire early. Outside a runtime, the keeper's executor drives it.
+    fn timer(&self, moment: Moment) -> Sleep {
+        let mut span = moment.since(self.clock_now());
+        // The embedded engine uses the runtime's clock, so timers never fall behind it.
+        if !self.engine.is_immediate() {
+            span = span.min(CLOCK_CHECK_INTERVAL);
+        }
+        let _context = Handle::try_current().is_err().then(|| self.executor.handle().enter());
+        tokio::time::sleep(span)
+    }
+
+    /// When a lease of `lease_ms` has certainly expired, if no further request is sent for it.
+    fn latest_expiry(&self, lease_ms: u64) -> Moment {
+        // An unanswered request can run until its use-by time, one response limit after it was sent.
+        let last_request = self.clock_now().plus(self.settings.response_limit);
+        last_request.plus(Duration::from_millis(lease_ms))
+    }
+
+    pub(crate) fn check_open(&self) -> Result<(), Error> {
+        self.closed.get().map_or(Ok(()), |()| Err(Error::Closed))
+    }
+
+    /// Checks that the keeper is open and that its engine supports the object.
+    pub(crate) fn check(&self, target: &Target) -> Result<(), Error> {
+        self.check_open()?;
+        let kind = target.spec.kind;
+        self.engine
+            .supports(target.spec)
+            .map_err(|because| Error::Unsupported { kind, because })
+    }
+
+    pub(crate) fn mark_closed(&self) {
+        // Closing twice is allowed.
+        let _ = self.closed.set(());
+    }
+
+    /// Waits until the keeper closes.
+    pub(crate) async fn closes(&self) {
+        self.closed.wait().await;
+    }
+}
+
+/// Locks a mutex, ignoring poison: guards must still be released while a panic unwinds.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs a closure when dropped. Futures use it to clean up when they are cancelled.
+#[must_use = "the closure runs as soon as this is dropped"]
+struct OnDrop<F: FnOnce()>(Option<F>);
+
+impl<F: FnOnce()> OnDrop<F> {
+    const fn new(action: F) -> Self {
+        Self(Some(action))
+    }
+
+    /// Discards the closure without running it.
+    fn disarm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl<F: FnOnce()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        if let Some(action) = self.0.take() {
+            action();
+        }
+    }
+}

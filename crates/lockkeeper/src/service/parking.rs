@@ -1,4 +1,6 @@
-use std::pin::pin;
+//! Runs futures for blocking callers by parking their thread.
+
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
@@ -7,102 +9,87 @@ use std::thread::{self, Thread};
 use tokio::runtime::Handle;
 use tokio::task::coop;
 
-use super::core::Core;
+use super::Core;
 use super::executor::Executor;
 use crate::error::Error;
 
-/// Runs a future on this thread, parked while there is nothing to do; timers and connections are the keeper's own.
+/// Runs a future on this thread. The keeper's executor drives its timers and connections.
 pub(crate) fn block_on<F: Future>(core: &Core, future: F) -> Result<F::Output, Error> {
-    block_on_with(core, future, |future| future).map_err(|(_, error)| error)
+    check_may_block()?;
+    Ok(run(&core.executor, pin!(future)))
 }
 
-/// The same with a value that goes into the future, or comes back if this thread must not block.
+/// Like [`block_on`] for a future that consumes `value`. Returns the value if this thread must not block.
 pub(crate) fn block_on_with<T, F: Future>(
     core: &Core,
     value: T,
     work: impl FnOnce(T) -> F,
 ) -> Result<F::Output, (T, Error)> {
-    if drives_async_tasks() {
-        return Err((value, Error::BlockingInAsync));
+    match check_may_block() {
+        Ok(()) => Ok(run(&core.executor, pin!(work(value)))),
+        Err(error) => Err((value, error)),
     }
-    let _context = core.executor.handle().enter();
-    Ok(park_on(work(value)))
 }
 
-/// As [`block_on`], before there is a keeper: on a small runtime that ends with the call.
+/// Like [`block_on`] before a keeper exists, on a temporary executor.
 pub(crate) fn block_on_alone<F: Future>(future: F) -> Result<F::Output, Error> {
-    if drives_async_tasks() {
-        return Err(Error::BlockingInAsync);
-    }
-    let thread = Executor::thread_or_panic();
-    let _context = thread.handle().enter();
-    Ok(park_on(future))
+    check_may_block()?;
+    Ok(run(&Executor::thread_or_panic(), pin!(future)))
 }
 
-fn park_on<F: Future>(future: F) -> F::Output {
-    let parked = Arc::new(Parked {
+fn run<T>(executor: &Executor, mut future: Pin<&mut dyn Future<Output = T>>) -> T {
+    let mut output = None;
+    park_on(executor, &mut |context| {
+        future.as_mut().poll(context).map(|value| output = Some(value))
+    });
+    output.unwrap_or_else(|| unreachable!("`park_on` returns only when the future is ready"))
+}
+
+/// Calls `poll` until it is ready, and parks the thread in between. Not generic, so it is compiled once.
+fn park_on(executor: &Executor, poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>) {
+    let _runtime = executor.handle().enter();
+    let parked = Arc::new(ParkedThread {
         thread: thread::current(),
         woken: AtomicBool::new(false),
     });
     let waker = Waker::from(Arc::clone(&parked));
-    let mut context = Context::from_waker(&waker);
-    let mut future = pin!(future);
-    loop {
-        if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
-            return output;
-        }
-        parked.sleep();
-    }
-}
-
-struct Parked {
-    thread: Thread,
-    woken: AtomicBool,
-}
-
-impl Parked {
-    fn sleep(&self) {
-        while !self.woken.swap(false, Ordering::AcqRel) {
+    while poll(&mut Context::from_waker(&waker)).is_pending() {
+        while !parked.woken.swap(false, Ordering::AcqRel) {
             thread::park();
         }
     }
 }
 
-impl Wake for Parked {
+struct ParkedThread {
+    thread: Thread,
+    woken: AtomicBool,
+}
+
+impl Wake for ParkedThread {
     fn wake(self: Arc<Self>) {
         self.woken.store(true, Ordering::Release);
         self.thread.unpark();
     }
 }
 
-/// Whether this code runs inside a poll of a tokio runtime, where blocking would stop the other tasks of the thread.
+/// Fails inside a tokio task, where blocking would stall the other tasks of the thread.
 ///
-/// Such a poll has a budget of steps, `spawn_blocking` and `block_in_place` have none: that is how the two are told apart.
-fn drives_async_tasks() -> bool {
+/// A task has a limited cooperative budget, while `spawn_blocking` and `block_in_place` have no limit. So this function
+/// tries to exhaust the budget, and then restores it.
+fn check_may_block() -> Result<(), Error> {
     /// More than tokio's budget for one poll.
-    const STEPS: usize = 256;
+    const MAX_PROBES: usize = 256;
     if Handle::try_current().is_err() {
-        return false;
+        return Ok(());
     }
-    let mut context = Context::from_waker(Waker::noop());
-    // Each step that is not marked as progress is given back when it is dropped.
-    let mut steps = Vec::with_capacity(STEPS);
-    for _ in 0..STEPS {
-        match coop::poll_proceed(&mut context) {
-            Poll::Ready(step) => steps.push(step),
-            Poll::Pending => {
-                give_back(steps);
-                return true;
-            }
-        }
+    let mut probes = Vec::with_capacity(MAX_PROBES);
+    while probes.len() < MAX_PROBES
+        && let Poll::Ready(probe) = coop::poll_proceed(&mut Context::from_waker(Waker::noop()))
+    {
+        probes.push(probe);
     }
-    give_back(steps);
-    false
-}
-
-/// Undoes steps in the opposite order, so that the budget ends as it was.
-fn give_back(mut steps: Vec<coop::RestoreOnPending>) {
-    while let Some(step) = steps.pop() {
-        drop(step);
-    }
+    let is_task = probes.len() < MAX_PROBES;
+    // Dropping a probe restores the budget from before it, so the first must be dropped last.
+    probes.into_iter().rev().for_each(drop);
+    if is_task { Err(Error::BlockingInAsync) } else { Ok(()) }
 }

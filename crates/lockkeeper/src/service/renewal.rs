@@ -1,340 +1,242 @@
+//! Renews the leases of a keeper's holds, and confirms them after a failover.
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
+use futures_util::FutureExt;
+use tokio::sync::Notify;
 
-use super::hold::{Hold, HoldState};
-use super::meters::Meters;
-use super::waiting::GLANCE;
+use super::hold::{AtomicMoment, Hold};
+use super::{CLOCK_CHECK_INTERVAL, lock};
 use crate::base::clock::Moment;
 use crate::engine::embedded::{EmbeddedEngine, Participant};
 use crate::engine::{Answer, Engine, Lane, Renew, Renewed, StepError};
 use crate::error::LossReason;
 
-/// The most holds in one request. The engine makes as many scripts of it as it likes.
-const BATCH: usize = 1_000;
+/// The most holds in one renewal step. The engine may split the step into several scripts.
+const MAX_BATCH_SIZE: usize = 1_000;
 
-/// Holds that are due so soon after others are renewed with them.
-const SLACK: Duration = Duration::from_millis(20);
+/// How early a hold may be renewed in order to join a batch.
+const BATCH_WINDOW: Duration = Duration::from_millis(20);
 
-/// The token record lives ten minutes: refreshing it this often keeps it alive.
-const TOKEN_REFRESH: Duration = Duration::from_secs(200);
+/// How often a renewal also refreshes the token record, which expires after ten minutes.
+const TOKEN_REFRESH_INTERVAL: Duration = Duration::from_secs(200);
 
-/// The renewal of all holds of one keeper: a state machine that is told the time and says what is due.
+/// The engine's reply to a batch, with one result per hold.
+type BatchAnswer = Result<Answer<Vec<Result<Renewed, StepError>>>, StepError>;
+
+/// The renewal schedule of one keeper.
 ///
-/// Two drivers run it: [`drive`](Self::drive) on the keeper's own thread, and the embedded engine's clock, which asks
-/// before each step.
+/// It has two drivers. For Redis, [`drive`](Self::drive) runs on the keeper's thread. The embedded engine instead runs
+/// the due renewals before each step.
 #[derive(Debug)]
 pub(crate) struct Renewal {
     engine: Arc<dyn Engine>,
-    meters: Arc<Meters>,
     response_limit: Duration,
-    /// Those that are renewed; where the state can move to another server, also those that are not, so that they can be
-    /// confirmed there.
-    holds: Mutex<BTreeMap<(u64, u64), Arc<Hold>>>,
-    can_move: bool,
-    /// How often everything was to be looked at, and when the last time.
-    moves: AtomicU64,
-    moved_at: AtomicU64,
-    serial: AtomicU64,
-    /// When the driver will look next; an earlier due moment must wake it.
-    looks_at: AtomicU64,
-    sooner: Notify,
-    /// The engine whose clock drives this service instead, if it is the embedded one.
+    /// The holds in order of their due time; see [`key_of`].
+    holds: Mutex<BTreeMap<(Moment, usize), Arc<Hold>>>,
+    can_fail_over: bool,
+    failovers: AtomicU64,
+    last_failover: AtomicMoment,
+    /// The due time that the driver sleeps for. Scheduling an earlier one must notify `wake`.
+    wakes_at: AtomicMoment,
+    wake: Notify,
+    /// Set if the embedded engine is the driver.
     embedded: OnceLock<Weak<EmbeddedEngine>>,
 }
 
 impl Renewal {
-    pub(crate) fn new(engine: Arc<dyn Engine>, meters: Arc<Meters>, response_limit: Duration) -> Arc<Self> {
+    pub(super) fn new(engine: Arc<dyn Engine>, response_limit: Duration) -> Arc<Self> {
         Arc::new(Self {
-            can_move: engine.failovers().is_some(),
-            moves: AtomicU64::new(0),
-            moved_at: AtomicU64::new(0),
+            can_fail_over: engine.failovers().is_some(),
             engine,
-            meters,
             response_limit,
             holds: Mutex::default(),
-            serial: AtomicU64::new(1),
-            looks_at: AtomicU64::new(0),
-            sooner: Notify::new(),
+            failovers: AtomicU64::new(0),
+            last_failover: AtomicMoment::default(),
+            wakes_at: AtomicMoment::default(),
+            wake: Notify::new(),
             embedded: OnceLock::new(),
         })
     }
 
-    /// Takes care of a hold from now on. A fixed lease needs none, unless its server can be replaced.
-    pub(crate) fn add(&self, hold: &Arc<Hold>) {
-        if self.cares_for(hold) {
-            let serial = self.serial.fetch_add(1, Ordering::Relaxed);
-            hold.renewal_serial.store(serial, Ordering::Release);
-            let due = if hold.is_provisional {
-                // What is over before needs none.
-                hold.granted.plus(SLACK)
-            } else {
-                next_due(hold, hold.granted)
-            };
-            self.schedule(hold, due);
-            // It may have been granted by a server that was replaced before we knew of the grant.
-            if self.can_move && hold.granted.as_nanos() <= self.moved_at.load(Ordering::Acquire) {
-                self.look_at(hold);
-            }
+    /// Whether the hold belongs on the schedule. A fixed lease is there only to be confirmed after a failover.
+    fn tracks(&self, hold: &Hold) -> bool {
+        self.can_fail_over || hold.is_renewed()
+    }
+
+    /// Starts renewing a hold.
+    pub(super) fn add(&self, hold: &Arc<Hold>) {
+        if !self.tracks(hold) {
+            return;
         }
-    }
-
-    fn cares_for(&self, hold: &Hold) -> bool {
-        self.can_move || hold.spec.terms.lease.is_renewed()
-    }
-
-    /// Stops taking care of a hold. A renewal that is on its way may still arrive; the server checks its owner.
-    pub(crate) fn remove(&self, hold: &Hold) {
-        if self.cares_for(hold) {
-            let mut holds = self.lock();
-            let due = hold.renewal_due.swap(0, Ordering::AcqRel);
-            holds.remove(&(due, hold.renewal_serial.load(Ordering::Acquire)));
-        }
-    }
-
-    /// The state has moved to another server: every hold is doubtful until it is confirmed there, which is asked at once.
-    fn look_at_everything(&self) {
-        let now = self.clock_now();
-        self.moved_at.fetch_max(now.as_nanos(), Ordering::AcqRel);
-        self.moves.fetch_add(1, Ordering::AcqRel);
-        let mut holds = self.lock();
-        for ((_, serial), hold) in std::mem::take(&mut *holds) {
-            hold.doubt();
-            hold.renewal_due.store(now.as_nanos().max(1), Ordering::Release);
-            holds.insert((now.as_nanos().max(1), serial), hold);
-        }
-    }
-
-    /// Lets one hold be confirmed at once.
-    fn look_at(&self, hold: &Arc<Hold>) {
-        hold.doubt();
-        self.remove(hold);
-        self.schedule(hold, self.clock_now());
-    }
-
-    fn schedule(&self, hold: &Arc<Hold>, due: Moment) {
-        let due = if hold.spec.terms.lease.is_renewed() {
-            due.min(hold.longest_until)
+        let since = hold.grant.since;
+        if hold.is_provisional {
+            // The short delay saves the request if the holder is quick.
+            self.schedule(hold, since.plus(BATCH_WINDOW));
         } else {
-            due
-        };
-        let due = due.as_nanos().max(1);
-        {
-            let mut holds = self.lock();
-            // Under the lock, so that a hold that was given up is never put back: giving up comes before removing.
-            if !hold.is_live() {
-                return;
-            }
-            hold.renewal_due.store(due, Ordering::Release);
-            holds.insert((due, hold.renewal_serial.load(Ordering::Acquire)), Arc::clone(hold));
+            self.schedule(hold, next_due(hold, since));
         }
+        // The granting server may have been replaced while its reply was in flight.
+        if self.can_fail_over && since <= self.last_failover.get() {
+            self.remove(hold);
+            self.reconfirm(hold, self.clock_now());
+        }
+    }
+
+    /// Stops renewing a hold. A renewal in flight is harmless, because the server checks the owner id.
+    pub(super) fn remove(&self, hold: &Arc<Hold>) {
+        if self.tracks(hold) {
+            let mut holds = lock(&self.holds);
+            holds.remove(&key_of(hold));
+        }
+    }
+
+    /// Schedules every hold for confirmation on the new server.
+    fn failed_over(&self) {
+        let now = self.clock_now();
+        self.last_failover.set(now);
+        self.failovers.fetch_add(1, Ordering::AcqRel);
+        let mut holds = lock(&self.holds);
+        for hold in std::mem::take(&mut *holds).into_values() {
+            hold.doubt();
+            hold.renewal_due.set(now);
+            holds.insert(key_of(&hold), hold);
+        }
+    }
+
+    fn reconfirm(&self, hold: &Arc<Hold>, now: Moment) {
+        hold.doubt();
+        self.schedule(hold, now);
+    }
+
+    fn schedule(&self, hold: &Arc<Hold>, mut due: Moment) {
+        if hold.is_renewed() {
+            due = due.min(hold.max_deadline);
+        }
+        let mut holds = lock(&self.holds);
+        // A hold ends before it is removed. Checking under the lock ensures that it is never put back.
+        if !hold.is_live() {
+            return;
+        }
+        hold.renewal_due.set(due);
+        holds.insert(key_of(hold), Arc::clone(hold));
+        drop(holds);
         if let Some(engine) = self.embedded.get().and_then(Weak::upgrade) {
-            engine.expect(Moment::from_nanos(due));
-        } else if due < self.looks_at.load(Ordering::Acquire) {
-            self.sooner.notify_one();
+            engine.expect(due);
+        } else if due < self.wakes_at.get() {
+            self.wake.notify_one();
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<(u64, u64), Arc<Hold>>> {
-        self.holds.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn first_due(&self) -> Option<Moment> {
-        self.lock().keys().next().map(|(due, _)| Moment::from_nanos(*due))
-    }
-
-    /// Takes out what is due by `now`, and what will be within `slack`.
-    fn take_due(&self, now: Moment, slack: Duration) -> Vec<Arc<Hold>> {
-        let limit = now.plus(slack).as_nanos();
-        let mut holds = self.lock();
+    /// Takes the holds that are due by `until` off the schedule, and returns those to renew.
+    fn take_due(&self, until: Moment, now: Moment) -> Vec<Arc<Hold>> {
         let mut due = Vec::new();
-        while due.len() < BATCH {
-            let Some(entry) = holds.first_entry() else { break };
-            if entry.key().0 > limit {
-                break;
-            }
-            let hold = entry.remove();
-            hold.renewal_due.store(0, Ordering::Release);
-            due.push(hold);
+        let mut holds = lock(&self.holds);
+        while due.len() < MAX_BATCH_SIZE
+            && let Some(entry) = holds.first_entry().filter(|entry| entry.key().0 <= until)
+        {
+            due.push(entry.remove());
+        }
+        drop(holds);
+        due.retain(|hold| !hold.is_lost(now));
+        // A guard that is never picked up is handed off or released, so its renewal can wait.
+        for hold in due.extract_if(.., |hold| !hold.is_picked_up.load(Ordering::Acquire)) {
+            self.schedule(&hold, now.plus(retry_pause(&hold, now)));
         }
         due
     }
 
-    /// What is to be asked for the holds that are due; those that must not be renewed are sorted out.
-    fn prepare(&self, due: Vec<Arc<Hold>>, now: Moment) -> (Vec<Arc<Hold>>, Vec<Renew>) {
-        let mut asking = Vec::with_capacity(due.len());
-        let mut entries = Vec::with_capacity(due.len());
-        for hold in due {
-            if matches!(hold.state(now), HoldState::Lost(_)) {
-                continue;
-            }
-            if !hold.is_claimed() {
-                // Nobody has taken this turn yet. If nobody does, it is passed on or given back.
-                self.schedule(&hold, now.plus(pause_before_repeat(&hold, now)));
-                continue;
-            }
-            // What is not renewed is only looked at: no life is shorter.
-            let lease = if hold.spec.terms.lease.is_renewed() {
-                hold.spec.terms.milliseconds
-            } else {
-                1
-            };
-            entries.push(Renew {
-                target: Arc::clone(&hold.target),
-                owner: hold.owner.clone(),
-                lease,
-                longest: hold.longest_lease(lease),
-                refresh_token: hold.token_refresh_is_due(now, TOKEN_REFRESH),
-                requests: Arc::clone(&hold.requests),
-            });
-            asking.push(hold);
-        }
-        (asking, entries)
-    }
-
-    fn confirmed(&self, hold: &Arc<Hold>, renewed: Renewed, sent: Moment, now: Moment) {
-        match renewed {
-            Renewed::Held => {
-                self.meters
-                    .renewal_slack
-                    .record(hold.deadline().since(now).as_secs_f64());
-                let trusted = if hold.spec.terms.lease.is_renewed() {
-                    hold.spec.terms.trusted()
-                } else {
-                    Duration::ZERO
-                };
-                hold.confirm(sent, trusted, now);
-                self.schedule(hold, next_due(hold, sent));
-            }
-            // Taken up again if it is not exchanged after all.
-            Renewed::Gone if hold.is_converting() => {}
-            Renewed::Gone => {
-                hold.lose(LossReason::GoneOnServer);
+    /// Applies the reply to a batch, and schedules the next renewal of each hold.
+    fn apply(&self, batch: &[Arc<Hold>], answer: BatchAnswer, now: Moment) {
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(error) => return batch.iter().for_each(|hold| self.retry(hold, &error, now)),
+        };
+        for (hold, reply) in batch.iter().zip(answer.reply) {
+            match reply {
+                Ok(Renewed::Held) => {
+                    hold.meters.renewal_slack.record(hold.deadline().since(now));
+                    let trusted = hold.is_renewed().then(|| hold.spec().terms.trusted());
+                    hold.confirm(answer.sent, trusted.unwrap_or_default(), now);
+                    self.schedule(hold, next_due(hold, answer.sent));
+                }
+                // A refused upgrade adds the hold again.
+                Ok(Renewed::Gone) if hold.is_converting.load(Ordering::Acquire) => {}
+                Ok(Renewed::Gone) => hold.lose(LossReason::GoneOnServer),
+                Err(error) => self.retry(hold, &error, now),
             }
         }
     }
 
-    /// A renewal without an answer is tried again within the lease; the deadline decides when it is too late.
-    fn unanswered(&self, hold: &Arc<Hold>, error: &StepError, now: Moment) {
-        tracing::debug!(name = %hold.target.name, owner = %hold.owner, ?error, "repeating a renewal");
-        let pause = pause_before_repeat(hold, now).min(Duration::from_millis(500));
+    /// Schedules the retry of a failed renewal.
+    fn retry(&self, hold: &Arc<Hold>, error: &StepError, now: Moment) {
+        tracing::debug!(name = %hold.target().name, owner = %hold.owner(), ?error, "retrying a renewal");
+        let pause = retry_pause(hold, now).min(Duration::from_millis(500));
         let again = now.plus(pause.mul_f64(0.5 + fastrand::f64() / 2.0));
-        // At the deadline the hold is looked at once more, so that its loss is told even if nobody asks.
+        // A last visit at the deadline reports the loss even if the holder never checks.
         self.schedule(hold, again.min(hold.deadline()));
     }
 
-    /// Takes in what came of a request that was made after so many moves.
-    fn apply(
-        &self,
-        asking: &[Arc<Hold>],
-        answer: Result<Answer<Vec<Result<Renewed, StepError>>>, StepError>,
-        moves: u64,
-        now: Moment,
-    ) {
-        if self.moves.load(Ordering::Acquire) != moves {
-            // Whoever answered may be the one that was replaced.
-            for hold in asking {
-                hold.doubt();
-                self.schedule(hold, now);
-            }
-            return;
-        }
-        match answer {
-            Ok(answer) => {
-                for (hold, reply) in asking.iter().zip(answer.reply) {
-                    match reply {
-                        Ok(renewed) => self.confirmed(hold, renewed, answer.sent, now),
-                        Err(error) => self.unanswered(hold, &error, now),
-                    }
-                }
-            }
-            Err(error) => {
-                for hold in asking {
-                    self.unanswered(hold, &error, now);
-                }
-            }
-        }
-    }
-
-    /// The driver for engines with a thread of their own. Ends with its task.
+    /// Sends renewals as they become due. Runs until the executor shuts down.
     pub(crate) async fn drive(self: Arc<Self>) {
         let mut failovers = self.engine.failovers();
         loop {
-            if failovers
-                .as_mut()
-                .is_some_and(|failovers| failovers.has_changed().unwrap_or(false))
+            if let Some(failovers) = &mut failovers
+                && failovers.has_changed().unwrap_or(false)
             {
-                failovers.as_mut().map(watch::Receiver::mark_unchanged);
-                self.look_at_everything();
+                failovers.mark_unchanged();
+                self.failed_over();
             }
-            let next = self.first_due();
-            let now = self.clock_now();
-            let looks_at = next.unwrap_or(Moment::FAR);
-            self.looks_at.store(looks_at.as_nanos(), Ordering::Release);
-            // What was added between looking and saying so did not know that it had to wake us.
-            if self.first_due() != next {
-                continue;
-            }
-            if looks_at > now {
-                let longest = if next.is_some() {
-                    GLANCE
-                } else {
-                    Duration::from_secs(3600)
-                };
-                let sleep = tokio::time::sleep(looks_at.since(now).min(longest));
+            let (next, now) = (self.next_due(), self.clock_now());
+            let wakes_at = next.unwrap_or(Moment::FAR);
+            self.wakes_at.set(wakes_at);
+            if wakes_at <= now {
+                self.renew_due(now);
+            } else if self.next_due() == next {
+                // The second reading catches a hold that was scheduled before `wakes_at` was set.
                 tokio::select! {
-                    () = sleep => {}
-                    () = self.sooner.notified() => {}
-                    () = changed(failovers.as_mut()) => self.look_at_everything(),
+                    () = tokio::time::sleep(wakes_at.since(now).min(CLOCK_CHECK_INTERVAL)), if next.is_some() => {}
+                    () = self.wake.notified() => {}
+                    Some(()) = async { failovers.as_mut()?.changed().await.ok() } => self.failed_over(),
                 }
-                continue;
             }
-            self.renew_due(now);
         }
     }
 
+    /// Starts one task per renewal group, so that a slow request or shard delays no other.
     fn renew_due(self: &Arc<Self>, now: Moment) {
-        // Holds that were taken together are renewed together, except where one server would wait for another.
-        let due = self.take_due(now, SLACK);
         let mut groups: BTreeMap<u16, Vec<Arc<Hold>>> = BTreeMap::new();
-        for hold in due {
-            let group = self.engine.renewal_group(&hold.target);
+        for hold in self.take_due(now.plus(BATCH_WINDOW), now) {
+            let group = self.engine.renewal_group(hold.target());
             groups.entry(group).or_default().push(hold);
         }
-        for due in groups.into_values() {
-            self.renew_together(due, now);
+        for batch in groups.into_values() {
+            tokio::spawn(Arc::clone(self).renew(batch, now).boxed());
         }
     }
 
-    /// Asks for holds of one group, beside whatever else is under way.
-    fn renew_together(self: &Arc<Self>, due: Vec<Arc<Hold>>, now: Moment) {
-        let (asking, entries) = self.prepare(due, now);
-        if entries.is_empty() {
-            return;
+    async fn renew(self: Arc<Self>, batch: Vec<Arc<Hold>>, now: Moment) {
+        let failovers = self.failovers.load(Ordering::Acquire);
+        let left = batch.iter().map(|hold| hold.deadline().since(now)).min();
+        let left = left.unwrap_or_default().max(Duration::from_millis(5));
+        let limit = left.min(self.response_limit);
+        let answer = self.engine.ask(Lane::Background, steps(&batch, now), limit).await;
+        let now = self.clock_now();
+        if self.failovers.load(Ordering::Acquire) == failovers {
+            self.apply(&batch, answer, now);
+        } else {
+            // The reply may come from the replaced server.
+            batch.iter().for_each(|hold| self.reconfirm(hold, now));
         }
-        let renewal = Arc::clone(self);
-        let moves = self.moves.load(Ordering::Acquire);
-        // A slow request must not delay the next one, which may be more urgent, and its answer is nobody else's.
-        drop(tokio::spawn(async move {
-            let limit = asking
-                .iter()
-                .map(|hold| hold.deadline().since(now))
-                .min()
-                .unwrap_or(renewal.response_limit)
-                .clamp(Duration::from_millis(5), renewal.response_limit);
-            let answer = renewal.engine.ask(Lane::Background, entries, limit).await;
-            renewal.apply(&asking, answer, moves, renewal.clock_now());
-        }));
     }
 
-    /// Lets the embedded engine's clock drive this service.
+    /// Makes the embedded engine the driver.
     pub(crate) fn join(self: &Arc<Self>, engine: &Arc<EmbeddedEngine>) {
         if self.embedded.set(Arc::downgrade(engine)).is_ok() {
-            let participant: Weak<Self> = Arc::downgrade(self);
-            engine.enroll(participant);
+            engine.enroll(Arc::<Self>::downgrade(self));
         }
     }
 
@@ -343,40 +245,50 @@ impl Renewal {
     }
 }
 
-/// How long to wait before a hold is asked for again that should have been renewed by now.
-fn pause_before_repeat(hold: &Hold, now: Moment) -> Duration {
-    let left = hold.deadline().since(now);
-    (hold.spec.terms.renewal_period() / 8).min((left / 8).max(Duration::from_millis(1)))
-}
-
-/// When to ask for a hold again that was confirmed by a request of `sent`.
-fn next_due(hold: &Hold, sent: Moment) -> Moment {
-    if hold.spec.terms.lease.is_renewed() {
-        sent.plus(hold.spec.terms.renewal_period())
-    } else {
-        // Looked at again only if its server is replaced. When it is over, it is forgotten.
-        hold.deadline().plus(2 * SLACK)
-    }
-}
-
-/// Ends when the state has moved.
-async fn changed(failovers: Option<&mut watch::Receiver<u64>>) {
-    let moved = async { failovers?.changed().await.ok() };
-    if moved.await.is_none() {
-        std::future::pending::<()>().await;
-    }
-}
-
 impl Participant for Renewal {
     fn next_due(&self) -> Option<Moment> {
-        self.first_due()
+        lock(&self.holds).keys().next().map(|(due, _)| *due)
     }
 
     fn run_due(&self, at: Moment, engine: &EmbeddedEngine) {
-        let due = self.take_due(at, Duration::ZERO);
-        let (asking, entries) = self.prepare(due, at);
-        if !entries.is_empty() {
-            self.apply(&asking, engine.perform_at(at, entries), 0, at);
+        let batch = self.take_due(at, at);
+        if !batch.is_empty() {
+            self.apply(&batch, engine.perform_at(at, steps(&batch, at)), at);
         }
+    }
+}
+
+/// The key of a hold in the schedule: its due time, and its address to break ties.
+fn key_of(hold: &Arc<Hold>) -> (Moment, usize) {
+    (hold.renewal_due.get(), Arc::as_ptr(hold).addr())
+}
+
+/// Builds the renewal of each hold in a batch.
+fn steps(batch: &[Arc<Hold>], now: Moment) -> Vec<Renew> {
+    let step = |hold: &Arc<Hold>| {
+        let refresh_token = now.since(hold.token_refreshed.get()) >= TOKEN_REFRESH_INTERVAL;
+        if refresh_token {
+            hold.token_refreshed.set(now);
+        }
+        // A renewal never shortens a lease, so 1 ms confirms a fixed lease without changing it.
+        let lease_ms = hold.spec().terms.milliseconds;
+        hold.renew_step(if hold.is_renewed() { lease_ms } else { 1 }, refresh_token)
+    };
+    batch.iter().map(step).collect()
+}
+
+/// The pause before an overdue renewal is tried again.
+fn retry_pause(hold: &Hold, now: Moment) -> Duration {
+    let left = hold.deadline().since(now);
+    (hold.spec().terms.renewal_period() / 8).min((left / 8).max(Duration::from_millis(1)))
+}
+
+/// When a hold is due again if its last confirmed request was sent at `sent`.
+fn next_due(hold: &Hold, sent: Moment) -> Moment {
+    if hold.is_renewed() {
+        sent.plus(hold.spec().terms.renewal_period())
+    } else {
+        // A fixed lease is due only after it has expired, which takes it off the schedule.
+        hold.deadline().plus(2 * BATCH_WINDOW)
     }
 }

@@ -1,134 +1,133 @@
+//! The retry loop for steps, and the rules for reporting a server as unreachable.
+
 use std::time::Duration;
 
-use super::core::{Core, Settings};
-use super::waiting::sleep_until;
+use super::{Core, Settings};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::name::Name;
-use crate::engine::{Answer, Cause, Lane, NO_REPLY_AFTER, StepError, TypedStep};
-use crate::error::Effect;
+use crate::engine::{Answer, Cause, Lane, NO_REPLY_AFTER, Step, StepError, TypedStep};
+use crate::error::{Effect, Refusal};
 
-/// How often a request that the server refused as too late is repeated at once: the first repeat knows the server's time.
-const LATE_REPEATS: u32 = 3;
-
-/// Performs a step until it is answered, fails for good, or `until` has come. At least one request is sent.
+/// How often a request that missed its use-by time is retried without a pause.
 ///
-/// `step` makes each request. `is_final` says which failures end it although they may pass by themselves.
+/// The refusal updates the client's estimate of the server's time, so the first retry usually succeeds.
+const MAX_LATE_RETRIES: u32 = 3;
+
+/// Performs a step, and retries transient failures up to `until`.
+///
+/// `step` builds each request. At least one request is sent.
 pub(crate) async fn ask_until<S: TypedStep>(
     core: &Core,
     lane: Lane,
     name: &Name,
     until: Moment,
-    is_final: fn(&StepError) -> bool,
-    step: impl Fn() -> S,
+    step: impl Fn() -> S + Sync,
 ) -> Result<Answer<S::Reply>, StepError> {
+    retry(core, lane, name, until, &|| step().into()).await?.of::<S>()
+}
+
+/// The loop of [`ask_until`], compiled once for all types of step.
+async fn retry(
+    core: &Core,
+    lane: Lane,
+    name: &Name,
+    until: Moment,
+    step: &(dyn Fn() -> Step + Sync),
+) -> Result<Answer, StepError> {
     let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
-    let mut late = 0;
-    let mut trouble = None;
+    let mut late_retries = 0;
+    let mut failures = None;
     loop {
-        let asked = core.clock_now();
-        let left = until.since(asked).max(Duration::from_millis(1));
+        let sent = core.clock_now();
+        let left = until.since(sent).max(Duration::from_millis(1));
         let limit = left.min(core.settings.response_limit);
-        let error = match core.engine.ask(lane, step(), limit).await {
+        let step = step();
+        let is_acquire = matches!(step, Step::Acquire(_));
+        let error = match core.engine.perform(lane, step, limit).await {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };
-        if matches!(error.cause, Cause::Late) {
-            late += 1;
-            if late <= LATE_REPEATS {
+        let now = core.clock_now();
+        let again = match error.cause {
+            Cause::Late if late_retries < MAX_LATE_RETRIES => {
+                late_retries += 1;
                 continue;
             }
-        }
-        // What takes longer than the caller waits is reported at once.
-        let pause = match error.cause {
-            Cause::Quarantined { left } => left,
-            _ => backoff.next(),
+            // A returning replica needs a second or two. Waiters make a new attempt later; other callers fail now.
+            Cause::Refused(Refusal::Durability, _) if is_acquire => until,
+            Cause::Quarantined { left } => now.plus(left),
+            _ => now.plus(backoff.next()),
         };
-        let again = core.clock_now().plus(pause);
-        let is_last = !error.is_transient() || is_final(&error) || again >= until;
-        let known = Trouble::after(&core.settings, trouble.take(), error, asked, core.clock_now());
+        // If the retry would come too late, fail now instead of sleeping first.
+        let is_last = !error.is_transient() || again >= until;
+        let streak = FailureStreak::after(&core.settings, failures.take(), error, sent, now);
         if is_last {
-            return Err(known.error);
+            return Err(streak.error);
         }
-        tracing::debug!(name = %name, error = ?known.error, "repeating a request");
-        trouble = Some(known);
-        sleep_until(core, again).await;
+        tracing::debug!(name = %name, error = ?streak.error, "retrying a request");
+        failures = Some(streak);
+        core.sleep_until(again).await;
     }
 }
 
-/// Whether a failure shows that the server is unreachable. A missing reply does only after a while, since the client or the server may be
-/// busy; `silent_for` is how long this caller has had none.
-pub(crate) fn is_outage(settings: &Settings, error: &StepError, silent_for: Duration) -> bool {
-    !error.is_inconclusive() || is_silence(settings, silent_for)
-}
-
-/// What keeps attempts from an answer: there was none since `since`.
+/// Consecutive failed requests.
 #[derive(Clone, Debug)]
-pub(crate) struct Trouble {
-    pub(crate) since: Moment,
-    /// The last failure that says why.
-    pub(crate) error: StepError,
+pub(super) struct FailureStreak {
+    /// When the first of them was sent.
+    pub(super) since: Moment,
+    /// The latest error that explains the failure.
+    pub(super) error: StepError,
 }
 
-impl Trouble {
-    /// What is known after one more attempt, begun at `began` and failed by now. A reply that is not there yet says less than the
-    /// server's own word before it, and what an earlier attempt may have done, a later failure does not undo.
-    pub(crate) fn after(
+impl FailureStreak {
+    /// Adds a request that was sent at `sent` and has failed by `now`.
+    ///
+    /// A briefly missing reply does not replace an error from the server. If an earlier request may have taken effect,
+    /// the combined error says so too.
+    pub(super) fn after(
         settings: &Settings,
-        known: Option<Self>,
+        streak: Option<Self>,
         error: StepError,
-        began: Moment,
+        sent: Moment,
         now: Moment,
     ) -> Self {
-        let Some(known) = known else {
-            return Self { since: began, error };
+        let Some(mut streak) = streak else {
+            return Self { since: sent, error };
         };
-        let says_why = is_outage(settings, &error, now.since(began)) || known.error.is_inconclusive();
-        let effect = match known.error.effect {
-            Effect::Possible => Effect::Possible,
-            Effect::None => error.effect,
-        };
-        let cause = if says_why { error.cause } else { known.error.cause };
-        Self {
-            since: known.since,
-            error: StepError { cause, effect },
+        if error.effect == Effect::Possible {
+            streak.error.effect = Effect::Possible;
         }
+        if is_outage(settings, &error, now.since(sent)) || streak.error.is_inconclusive() {
+            streak.error.cause = error.cause;
+        }
+        streak
     }
 }
 
-/// Why a wait that ended at `end` was in vain, if the server was not there: its last trouble, or a request without a reply since `asked`.
-pub(crate) fn outage(
-    settings: &Settings,
-    trouble: Option<&Trouble>,
-    asked: Option<Moment>,
-    end: Moment,
-) -> Option<StepError> {
-    if let Some(Trouble { since, error }) = trouble
-        && is_outage(settings, error, end.since(*since))
-    {
-        return Some(error.clone());
-    }
-    let silent_for = end.since(asked?);
-    is_silence(settings, silent_for).then(|| StepError::possible(Cause::NoReply("answer", silent_for)))
+/// Whether an error shows that the server is unavailable.
+///
+/// A missing reply counts only after a long silence, because the client or the server may just be busy.
+pub(super) fn is_outage(settings: &Settings, error: &StepError, silent_for: Duration) -> bool {
+    !error.is_inconclusive() || is_long_silence(settings, silent_for)
 }
 
-/// Whether this is longer than a reply usually takes.
-fn is_silence(settings: &Settings, silent_for: Duration) -> bool {
+/// Whether `silent_for` is longer than a reply normally takes.
+pub(super) fn is_long_silence(settings: &Settings, silent_for: Duration) -> bool {
     silent_for >= NO_REPLY_AFTER.min(settings.response_limit)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::Refusal;
 
     #[test]
-    fn a_reply_that_is_not_there_yet_hides_no_refusal() {
+    fn a_briefly_missing_reply_does_not_hide_a_refusal() {
         let (settings, now) = (Settings::default(), Moment::from_nanos(1));
         let silent_for = |millis| StepError::possible(Cause::NoReply("answer", Duration::from_millis(millis)));
         let refused = StepError::none(Cause::Refused(Refusal::NotReady, "LOADING".to_owned()));
-        let after = |known: Option<&Trouble>, error: &StepError| {
-            Trouble::after(&settings, known.cloned(), error.clone(), now, now)
+        let after = |known: Option<&FailureStreak>, error: &StepError| {
+            FailureStreak::after(&settings, known.cloned(), error.clone(), now, now)
         };
 
         let slow = after(None, &silent_for(3));

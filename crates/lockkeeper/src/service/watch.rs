@@ -1,161 +1,139 @@
-use std::pin::pin;
+//! Waiting for an object to change, without acquiring it.
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::core::Core;
+use super::Core;
 use super::operation::operate_within;
 use super::retry::is_outage;
-use super::waiting::{recheck_after, sleep_until, subscribe};
+use super::waiting::{confirmation, recheck_after};
 use crate::base::clock::Moment;
 use crate::engine::{Action, Answer, Busy, Outcome, Subscription, Target, Topic};
 use crate::error::Error;
 
-/// Waits for something that a look at the server tells, without taking anything: look, subscribe, look again, and then
-/// sleep until a message or a re-check.
+/// The wait of one caller for a latch, a barrier or a new leader.
 ///
-/// Each waiter looks for itself; all of a process share one subscription.
+/// The caller queries the server, subscribes, queries again, and then sleeps until a signal or a timer. Each caller
+/// sends its own queries, but the callers of one process share the subscription.
 #[derive(Debug)]
 pub(crate) struct Watch {
     core: Arc<Core>,
     target: Arc<Target>,
     started: Moment,
-    deadline: Option<Moment>,
+    deadline: Moment,
     subscription: Option<Subscription>,
 }
 
-/// What had been heard when a look began.
+/// A snapshot of a channel's counters.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Heard {
+pub(crate) struct SignalCounts {
     signals: u64,
     messages: u64,
     zeros: u64,
 }
 
 impl Watch {
-    /// A watch that ends after `limit`, if there is one. Without any time it looks once.
+    /// Starts a wait that times out after `limit`. A limit of zero allows one query.
     pub(crate) fn new(core: &Arc<Core>, target: &Arc<Target>, limit: Option<Duration>) -> Self {
         let started = core.now();
         Self {
             core: Arc::clone(core),
             target: Arc::clone(target),
             started,
-            deadline: limit.map(|limit| started.plus(limit)),
+            deadline: limit.map_or(Moment::FAR, |limit| started.plus(limit)),
             subscription: None,
         }
     }
 
-    /// What has been heard so far, once it listens; to be read before a look is sent, so that no message that overtakes its
-    /// answer is missed.
-    pub(crate) fn heard(&self) -> Option<Heard> {
-        self.subscription.as_ref().map(|subscription| Heard {
+    /// The signals received so far; `None` before subscribing.
+    ///
+    /// Read this before each query, so that a signal which overtakes the reply is not missed.
+    pub(crate) fn signal_counts(&self) -> Option<SignalCounts> {
+        self.subscription.as_ref().map(|subscription| SignalCounts {
             signals: subscription.channel().count(),
             messages: subscription.channel().messages(),
             zeros: subscription.channel().zeros(),
         })
     }
 
-    /// The number that the last message since then brought.
-    pub(crate) fn message_since(&self, heard: Heard) -> Option<i64> {
+    /// The number in the latest message, if one arrived after `seen`.
+    pub(crate) fn message_since(&self, seen: SignalCounts) -> Option<i64> {
         let channel = self.subscription.as_ref()?.channel();
-        (channel.messages() != heard.messages)
-            .then(|| channel.last_message())
-            .flatten()
+        (channel.messages() != seen.messages).then(|| channel.last_message())?
     }
 
-    /// Whether a message since then said 0, for which it waits no longer than `longest`.
-    pub(crate) async fn hears_zero(&self, since: Heard, longest: Duration) -> Result<bool, Error> {
-        let end = self.core.clock_now().plus(longest);
-        let end = self.deadline.map_or(end, |deadline| deadline.min(end));
-        while let Some(heard) = self.heard() {
-            if heard.zeros != since.zeros {
-                return Ok(true);
+    /// Whether the message `0` arrived after `seen`. Waits for it for up to `limit`.
+    pub(crate) async fn receives_zero(&self, seen: SignalCounts, limit: Duration) -> Result<bool, Error> {
+        let end = self.core.clock_now().plus(limit).min(self.deadline);
+        while let (Some(subscription), Some(counts)) = (&self.subscription, self.signal_counts()) {
+            if counts.zeros != seen.zeros || self.core.clock_now() >= end {
+                return Ok(counts.zeros != seen.zeros);
             }
-            let left = end.since(self.core.clock_now());
-            if left.is_zero() {
-                break;
-            }
-            self.signalled(heard, left).await?;
+            self.wait(end, subscription.channel().changed(counts.signals)).await?;
         }
         Ok(false)
     }
 
-    /// One look, whose answer comes within what is left of the time.
+    /// Queries the server within the remaining time.
     ///
     /// # Errors
-    /// [`Error::TimedOut`] where too little time was left for an answer; else those of an operation.
-    pub(crate) async fn look(&mut self, action: Action) -> Result<Answer<Outcome>, Error> {
-        let settings = &self.core.settings;
-        let limit = match self.deadline {
-            None => settings.unreachable_after,
-            Some(deadline) => match deadline.since(self.core.clock_now()) {
-                // The wait of a single look is that for its answer.
-                Duration::ZERO => settings.response_limit,
-                left => left.min(settings.unreachable_after),
-            },
+    /// [`Error::TimedOut`] if too little time was left for a reply; otherwise the errors of an operation.
+    pub(crate) async fn query(&self, action: Action) -> Result<Answer<Outcome>, Error> {
+        let (core, sent) = (&self.core, self.core.clock_now());
+        core.check(&self.target)?;
+        let limit = match self.deadline.since(sent) {
+            // A caller with a limit of zero still waits for one reply.
+            Duration::ZERO => core.settings.response_limit,
+            left => left.min(core.settings.unreachable_after),
         };
-        let asked = self.core.clock_now();
-        match operate_within(&self.core, &self.target, action, limit).await? {
-            Ok(seen) => Ok(seen),
-            Err(error)
-                if is_outage(
-                    &self.core.settings,
-                    &error,
-                    self.core.clock_now().since(asked).min(limit),
-                ) =>
-            {
+        match operate_within(core, &self.target, action, limit).await {
+            Ok(answer) => Ok(answer),
+            Err(error) if is_outage(&core.settings, &error, core.clock_now().since(sent).min(limit)) => {
                 Err(error.into_error("waiting", &self.target))
             }
-            Err(_) => Err(self.out_of_time()),
+            Err(_) => Err(self.timed_out()),
         }
     }
 
-    /// Waits until it is worth looking again, no longer than what was seen can last. The first time that is as soon as the subscription
-    /// is confirmed.
+    /// Waits until the next query is due: at a signal after `seen`, or when the state in `busy` may have expired.
+    ///
+    /// The first call subscribes instead, and returns once the subscription is confirmed.
     ///
     /// # Errors
-    /// [`Error::TimedOut`] once the time is over, [`Error::Closed`].
-    pub(crate) async fn pause(&mut self, heard: Option<Heard>, seen: Busy) -> Result<(), Error> {
-        let Some(heard) = heard else {
+    /// [`Error::TimedOut`] at the time limit, and [`Error::Closed`].
+    pub(crate) async fn pause(&mut self, seen: Option<SignalCounts>, busy: Busy) -> Result<(), Error> {
+        let (core, target) = (&self.core, &self.target);
+        let (Some(subscription), Some(seen)) = (&self.subscription, seen) else {
             self.check_time()?;
-            let interrupted = self.until(Duration::MAX, std::future::pending());
-            self.subscription = Some(subscribe(&self.core, &self.target, &Topic::CHANGE, interrupted).await);
-            return self.core.check_open();
+            let subscription = self.subscription.insert(core.engine.subscribe(target, &Topic::CHANGE));
+            let channel = Arc::clone(subscription.channel());
+            return self.wait(self.deadline, confirmation(core, target, &channel)).await;
         };
-        let live = self.subscription.as_ref().is_some_and(|one| one.channel().is_live());
-        let pause = recheck_after(&self.core.settings, self.target.spec, seen, live);
-        self.signalled(heard, pause).await?;
+        let channel = subscription.channel();
+        let pause = recheck_after(&core.settings, target.spec, busy, channel.is_live());
+        let end = core.clock_now().plus(pause).min(self.deadline);
+        self.wait(end, channel.changed(seen.signals)).await?;
         self.check_time()
     }
 
-    /// Waits for a signal that is not among those heard, at most for `longest`.
-    pub(crate) async fn signalled(&self, heard: Heard, longest: Duration) -> Result<(), Error> {
-        match &self.subscription {
-            Some(subscription) => self.until(longest, subscription.channel().changed(heard.signals)).await,
-            None => self.until(longest, std::future::pending()).await,
+    /// Waits for `event`, at most until `end`. Fails if the keeper closes.
+    async fn wait(&self, end: Moment, event: impl Future<Output = ()>) -> Result<(), Error> {
+        tokio::select! {
+            () = event => {}
+            () = self.core.closes() => {}
+            () = self.core.sleep_until(end) => {}
         }
         self.core.check_open()
     }
 
-    async fn until(&self, longest: Duration, event: impl Future<Output = ()>) {
-        let event = pin!(event);
-        let closes = pin!(self.core.closes());
-        let end = self.core.clock_now().plus(longest);
-        let end = self.deadline.map_or(end, |deadline| deadline.min(end));
-        tokio::select! {
-            () = event => {}
-            () = closes => {}
-            () = sleep_until(&self.core, end) => {}
-        }
-    }
-
     fn check_time(&self) -> Result<(), Error> {
-        match self.deadline {
-            Some(deadline) if self.core.clock_now() >= deadline => Err(self.out_of_time()),
-            _ => Ok(()),
+        if self.core.clock_now() >= self.deadline {
+            return Err(self.timed_out());
         }
+        Ok(())
     }
 
-    fn out_of_time(&self) -> Error {
+    fn timed_out(&self) -> Error {
         Error::TimedOut {
             name: self.target.name.to_string(),
             waited: self.core.clock_now().since(self.started),

@@ -1,3 +1,5 @@
+//! The simulated network: an engine that forwards steps to the server and injects faults.
+
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::pin::pin;
@@ -16,57 +18,57 @@ use crate::engine::{
     SignalTable, Step, StepError, StepFuture, Subscription, Target, Topic,
 };
 
-/// What happens to one request.
+/// A fault that affects one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
-    /// It never arrives. A subscription with this fate hears nothing.
+pub(super) enum Fault {
+    /// The request never arrives. A subscription with any fault receives no messages.
     Lost,
-    /// It is done, and the answer never arrives.
-    AnswerLost,
-    /// The answer takes nearly as long as the client waits for it.
-    AnswerSlow,
-    /// It arrives long after the client has given up on it.
+    /// The request runs, but its reply never arrives.
+    ReplyLost,
+    /// The reply arrives just before the client's time limit.
+    ReplySlow,
+    /// The request arrives long after the client's time limit.
     Late,
-    /// It arrives twice.
+    /// The request arrives twice.
     Twice,
-    /// From then on the client reaches nobody, for longer than a lease. Its process goes on.
-    Cut,
+    /// The client keeps running, but cannot reach the server for longer than a lease.
+    Partition,
     /// The client's process dies.
     Crash,
 }
 
-impl Fate {
+impl Fault {
     pub(super) const ALL: [Self; 7] = [
         Self::Lost,
-        Self::AnswerLost,
-        Self::AnswerSlow,
+        Self::ReplyLost,
+        Self::ReplySlow,
         Self::Late,
         Self::Twice,
-        Self::Cut,
+        Self::Partition,
         Self::Crash,
     ];
 }
 
-/// Which requests of a run meet with what, by the order in which they are sent.
+/// The faults of one run, keyed by the sequence number of the request.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Plan(BTreeMap<usize, Fate>);
+pub(super) struct Plan(BTreeMap<usize, Fault>);
 
-impl<const N: usize> From<[(usize, Fate); N]> for Plan {
-    fn from(faults: [(usize, Fate); N]) -> Self {
+impl<const N: usize> From<[(usize, Fault); N]> for Plan {
+    fn from(faults: [(usize, Fault); N]) -> Self {
         Self(faults.into())
     }
 }
 
 impl Plan {
-    /// One to six faults close to each other, not all clients dead.
+    /// Plans one to six faults close together, with at most one crash.
     pub(super) fn random(random: &mut fastrand::Rng) -> Self {
         let mut crashes = 0;
         let first = random.usize(..120);
         let faults = (0..random.usize(1..7)).map(|_| {
-            let fate = Fate::ALL[random.usize(..Fate::ALL.len())];
-            crashes += usize::from(fate == Fate::Crash);
-            let fate = if crashes > 1 { Fate::Lost } else { fate };
-            (first + random.usize(..10), fate)
+            let fault = Fault::ALL[random.usize(..Fault::ALL.len())];
+            crashes += usize::from(fault == Fault::Crash);
+            let fault = if crashes > 1 { Fault::Lost } else { fault };
+            (first + random.usize(..10), fault)
         });
         Self(faults.collect())
     }
@@ -76,24 +78,24 @@ impl Plan {
     }
 
     pub(super) fn has_crash(&self) -> bool {
-        self.0.values().any(|fate| *fate == Fate::Crash)
+        self.0.values().any(|fault| *fault == Fault::Crash)
     }
 }
 
-/// The network of one run, and what is wrong with it beside the planned faults.
+/// Planted defects, which the simulation is expected to find.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Network {
-    /// The server does not refuse what it gets after its use-by.
+    /// The server runs requests after their use-by time.
     pub(super) runs_late_requests: bool,
-    /// Answers count as sent when they come.
+    /// Deadlines count from the reply instead of the request.
     pub(super) counts_from_the_answer: bool,
-    /// Nobody is told how long a lock is still held.
-    pub(super) tells_no_time_left: bool,
+    /// Refusals omit the holder's remaining time.
+    pub(super) omits_time_left: bool,
     /// The server forgets its tokens.
     pub(super) repeats_tokens: bool,
 }
 
-/// What all links of a run share.
+/// The state that all connections of a run share.
 #[derive(Debug)]
 pub(super) struct Traffic {
     plan: Plan,
@@ -101,7 +103,7 @@ pub(super) struct Traffic {
     in_flight: AtomicUsize,
     arrived: Notify,
     network: Network,
-    /// One moment by the clients' clock and by the server's.
+    /// The start of the run, on the clients' clock and on the server's.
     began: (Moment, u64),
 }
 
@@ -128,36 +130,36 @@ impl Traffic {
         server_time + u64::try_from(now.since(began).as_micros()).unwrap()
     }
 
-    /// Ends when no request is on its way any more.
+    /// Waits until no request is in flight.
     pub(super) async fn ends(&self) {
         while self.in_flight.load(Ordering::SeqCst) > 0 {
             self.arrived.notified().await;
         }
     }
 
-    fn fate(&self) -> Option<Fate> {
+    fn fault(&self) -> Option<Fault> {
         self.plan.0.get(&self.sent.fetch_add(1, Ordering::SeqCst)).copied()
     }
 }
 
-/// One client's way to the server.
-pub(super) struct Link {
+/// One client's connection to the server.
+pub(super) struct FaultyConnection {
     server: Arc<EmbeddedEngine>,
     traffic: Arc<Traffic>,
     process: Arc<Process>,
-    /// The channels as this client hears them.
+    /// The client's side of faulty subscriptions. These channels stay silent.
     signals: Arc<SignalTable>,
-    /// The server's side of the subscriptions that this client does not hear.
-    unheard: Arc<Mutex<HashMap<Arc<str>, Subscription>>>,
+    /// The server's side of faulty subscriptions. The server still counts them as subscribers.
+    muted: Arc<Mutex<HashMap<Arc<str>, Subscription>>>,
 }
 
-/// What has become of one client.
+/// Whether a client has crashed or is partitioned.
 #[derive(Debug, Default)]
 pub(super) struct Process {
     is_dead: AtomicBool,
     died: Notify,
-    /// Until when it reaches nobody, in nanoseconds.
-    cut_until: AtomicU64,
+    /// The end of the partition, in nanoseconds.
+    partitioned_until: AtomicU64,
 }
 
 impl Process {
@@ -165,7 +167,7 @@ impl Process {
         self.is_dead.load(Ordering::SeqCst)
     }
 
-    /// Ends when the process dies.
+    /// Waits until the process crashes.
     pub(super) async fn dies(&self) {
         let mut died = pin!(self.died.notified());
         died.as_mut().enable();
@@ -174,35 +176,37 @@ impl Process {
         }
     }
 
-    fn meets(&self, fate: Option<Fate>, now: Moment) {
-        match fate {
-            Some(Fate::Crash) => {
+    fn suffer(&self, fault: Option<Fault>, now: Moment) {
+        match fault {
+            Some(Fault::Crash) => {
                 self.is_dead.store(true, Ordering::SeqCst);
                 self.died.notify_waiters();
             }
-            Some(Fate::Cut) => self.cut_until.store(now.plus(CUT).as_nanos(), Ordering::SeqCst),
+            Some(Fault::Partition) => self
+                .partitioned_until
+                .store(now.plus(PARTITION_TIME).as_nanos(), Ordering::SeqCst),
             _ => {}
         }
     }
 
-    fn is_reached(&self, now: Moment) -> bool {
-        !self.is_dead() && now.as_nanos() >= self.cut_until.load(Ordering::SeqCst)
+    fn is_connected(&self, now: Moment) -> bool {
+        !self.is_dead() && now.as_nanos() >= self.partitioned_until.load(Ordering::SeqCst)
     }
 }
 
-/// How long a cut lasts.
-const CUT: Duration = Duration::from_secs(5);
+/// How long a partition lasts.
+const PARTITION_TIME: Duration = Duration::from_secs(5);
 
-/// How long a late request takes: longer than anybody holds the lock.
-const LATE: Duration = Duration::from_secs(8);
+/// The delay of a late request, which is longer than any hold.
+const LATE_DELAY: Duration = Duration::from_secs(8);
 
 /// How long a message takes, in each direction.
-const WAY: Duration = Duration::from_millis(1);
+const ONE_WAY_LATENCY: Duration = Duration::from_millis(1);
 
-impl Link {
+impl FaultyConnection {
     pub(super) fn new(server: &Arc<EmbeddedEngine>, traffic: &Arc<Traffic>) -> Self {
-        let unheard: Arc<Mutex<HashMap<Arc<str>, Subscription>>> = Arc::default();
-        let ended = Arc::clone(&unheard);
+        let muted: Arc<Mutex<HashMap<Arc<str>, Subscription>>> = Arc::default();
+        let ended = Arc::clone(&muted);
         Self {
             server: Arc::clone(server),
             traffic: Arc::clone(traffic),
@@ -211,7 +215,7 @@ impl Link {
                 SignalChange::First(channel) => channel.set_live(true),
                 SignalChange::Last(channel) => drop(ended.lock().unwrap().remove(channel.name())),
             })),
-            unheard,
+            muted,
         }
     }
 
@@ -220,35 +224,35 @@ impl Link {
     }
 }
 
-impl fmt::Debug for Link {
+impl fmt::Debug for FaultyConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Link").finish_non_exhaustive()
+        f.debug_struct("FaultyConnection").finish_non_exhaustive()
     }
 }
 
-impl Engine for Link {
+impl Engine for FaultyConnection {
     fn clock(&self) -> &Arc<dyn Clock> {
         self.server.clock()
     }
 
     fn perform(&self, _lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
-        let fate = self.traffic.fate();
+        let fault = self.traffic.fault();
         let sent = Moment::of(&**self.clock());
-        self.process.meets(fate, sent);
-        let request = Request {
+        self.process.suffer(fault, sent);
+        let request = TravellingRequest {
             server: Arc::clone(&self.server),
             traffic: Arc::clone(&self.traffic),
             process: Arc::clone(&self.process),
             use_by: self.traffic.server_time(sent) + u64::try_from(limit.as_micros()).unwrap(),
             limit,
-            fate,
+            fault,
         };
-        let requests = copies_of(&step);
+        let requests = in_flight_records(&step);
         Box::pin(async move {
-            let tickets: Vec<_> = requests.iter().map(|one| one.sending(sent, request.use_by)).collect();
+            let in_flight: Vec<_> = requests.iter().map(|one| one.sending(sent, request.use_by)).collect();
             let (answer, answered) = oneshot::channel();
             let counts_from_the_answer = request.traffic.network.counts_from_the_answer;
-            // It goes its way, whatever its sender does meanwhile.
+            // The request travels on even if its sender is cancelled.
             let traffic = Arc::clone(&request.traffic);
             traffic.in_flight.fetch_add(1, Ordering::SeqCst);
             tokio::spawn(async move {
@@ -262,10 +266,10 @@ impl Engine for Link {
                 sleep(limit.saturating_sub(Moment::of(&**self.clock()).since(sent))).await;
                 return Err(StepError::possible(Cause::NoReply("answer", limit)));
             };
-            for ticket in tickets {
+            for record in in_flight {
                 match &reply {
-                    Ok(_) => ticket.answered(),
-                    Err(error) => ticket.refused(error.effect),
+                    Ok(_) => record.answered(),
+                    Err(error) => record.refused(error.effect),
                 }
             }
             let now = Moment::of(&**self.clock());
@@ -283,13 +287,13 @@ impl Engine for Link {
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
         let channel = &target.channel_of(topic);
         let now = Moment::of(&**self.clock());
-        let fate = self.traffic.fate();
-        self.process.meets(fate, now);
-        if fate.is_none() && self.process.is_reached(now) {
+        let fault = self.traffic.fault();
+        self.process.suffer(fault, now);
+        if fault.is_none() && self.process.is_connected(now) {
             return self.server.listen(channel);
         }
         let known = self.server.listen(channel);
-        self.unheard.lock().unwrap().insert(Arc::clone(channel), known);
+        self.muted.lock().unwrap().insert(Arc::clone(channel), known);
         self.signals.subscribe(channel)
     }
 
@@ -302,35 +306,35 @@ impl Engine for Link {
     }
 }
 
-/// A request on its way.
-struct Request {
+/// A request in flight.
+struct TravellingRequest {
     server: Arc<EmbeddedEngine>,
     traffic: Arc<Traffic>,
     process: Arc<Process>,
     use_by: u64,
     limit: Duration,
-    fate: Option<Fate>,
+    fault: Option<Fault>,
 }
 
-impl Request {
+impl TravellingRequest {
     async fn travel(self, step: Step) -> Option<Result<Answer, StepError>> {
-        if !self.process.is_reached(self.now()) {
+        if !self.process.is_connected(self.now()) {
             return None;
         }
-        sleep(match self.fate {
-            Some(Fate::Lost) => return None,
-            Some(Fate::Late) => LATE,
-            _ => WAY,
+        sleep(match self.fault {
+            Some(Fault::Lost) => return None,
+            Some(Fault::Late) => LATE_DELAY,
+            _ => ONE_WAY_LATENCY,
         })
         .await;
         let mut reply = self.run(step.clone());
-        match self.fate {
-            Some(Fate::AnswerLost | Fate::Late) => return None,
-            Some(Fate::AnswerSlow) => sleep(self.limit.mul_f64(0.95).saturating_sub(WAY)).await,
-            Some(Fate::Twice) => drop(self.run(step)),
-            _ => sleep(WAY).await,
+        match self.fault {
+            Some(Fault::ReplyLost | Fault::Late) => return None,
+            Some(Fault::ReplySlow) => sleep(self.limit.mul_f64(0.95).saturating_sub(ONE_WAY_LATENCY)).await,
+            Some(Fault::Twice) => drop(self.run(step)),
+            _ => sleep(ONE_WAY_LATENCY).await,
         }
-        if !self.process.is_reached(self.now()) {
+        if !self.process.is_connected(self.now()) {
             return None;
         }
         if let Ok(Answer {
@@ -346,7 +350,7 @@ impl Request {
     fn distort(&self, acquired: &mut Acquired) {
         let network = self.traffic.network;
         match acquired {
-            Acquired::Busy(busy) if network.tells_no_time_left => (busy.time_left, busy.retry_after) = (None, None),
+            Acquired::Busy(busy) if network.omits_time_left => (busy.time_left, busy.retry_after) = (None, None),
             Acquired::Granted { first_token, .. } if network.repeats_tokens => *first_token = 1,
             _ => {}
         }
@@ -357,17 +361,17 @@ impl Request {
     }
 
     fn run(&self, step: Step) -> Result<Answer, StepError> {
-        let has_use_by = !copies_of(&step).is_empty();
+        let has_use_by = !in_flight_records(&step).is_empty();
         if has_use_by && !self.traffic.network.runs_late_requests && self.traffic.server_time(self.now()) > self.use_by
         {
             return Err(StepError::none(Cause::Late));
         }
-        self.server.perform_now(with_own_copies(step))
+        self.server.perform_now(detached(step))
     }
 }
 
-/// Where the client notes what it has in flight.
-fn copies_of(step: &Step) -> Vec<Arc<InFlightRequests>> {
+/// The client's records of in-flight requests that this step belongs to.
+fn in_flight_records(step: &Step) -> Vec<Arc<InFlightRequests>> {
     match step {
         Step::Acquire(acquire) => vec![Arc::clone(&acquire.requests)],
         Step::Renew(entries) => entries.iter().map(|entry| Arc::clone(&entry.requests)).collect(),
@@ -376,8 +380,8 @@ fn copies_of(step: &Step) -> Vec<Arc<InFlightRequests>> {
     }
 }
 
-/// The server must not write to the client's notes.
-fn with_own_copies(mut step: Step) -> Step {
+/// Detaches a step from the client's records, which the server must not update.
+fn detached(mut step: Step) -> Step {
     match &mut step {
         Step::Acquire(acquire) => acquire.requests = Arc::new(InFlightRequests::new()),
         Step::Renew(entries) => entries

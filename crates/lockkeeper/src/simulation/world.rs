@@ -1,3 +1,5 @@
+//! The simulated clients, and the checks on their behaviour.
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -5,32 +7,32 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::network::{Link, Network, Plan, Traffic};
+use super::network::{FaultyConnection, Network, Plan, Traffic};
 use crate::base::clock::Moment;
 use crate::base::lease::Lease;
 use crate::base::name::Name;
 use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::{Action, Engine, Inspect, ObjectSpec, Operation, SEMAPHORE};
 use crate::object::options::Options;
-use crate::service::core::{Core, Settings};
 use crate::service::executor::Executor;
-use crate::service::guard::GuardInner;
-use crate::service::hold::{Hold, HoldState};
+use crate::service::hold::Hold;
+use crate::service::wait_queue::GuardInner;
+use crate::service::{Core, Settings};
 
-/// What must never be.
+/// A broken guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Flaw {
+pub(super) enum Violation {
     TwoHolders,
     TokenFell,
-    /// A caller never had its turn.
+    /// A caller never acquired the lock.
     StillWaiting,
-    /// Everybody has given it up, and it is not free.
-    HeldByNobody,
+    /// The lock is still taken after all clients have released it.
+    Leaked,
 }
 
-/// Three clients that want one object, again and again.
+/// Three clients that repeatedly acquire one object.
 #[derive(Debug)]
-pub(super) struct Scene {
+pub(super) struct Scenario {
     kind: &'static ObjectSpec,
     pub(super) network: Network,
     pub(super) settings: Settings,
@@ -38,10 +40,10 @@ pub(super) struct Scene {
 
 const LEASE: Duration = Duration::from_secs(3);
 
-/// The longest time that one fault may cost: a lease, and what it takes to find out.
-const PRICE: Duration = Duration::from_secs(20);
+/// The longest delay that one fault may cause: a lease, plus the time to detect the fault.
+const MAX_DELAY_PER_FAULT: Duration = Duration::from_secs(20);
 
-impl Scene {
+impl Scenario {
     pub(super) fn new(kind: &'static ObjectSpec) -> Self {
         Self {
             kind,
@@ -54,8 +56,8 @@ impl Scene {
         }
     }
 
-    /// Plays the scene with these faults, and tells how many requests there were.
-    pub(super) fn run(&self, plan: &Plan) -> Result<usize, Flaw> {
+    /// Runs the scenario with the planned faults, and returns the number of requests.
+    pub(super) fn run(&self, plan: &Plan) -> Result<usize, Violation> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -64,45 +66,45 @@ impl Scene {
         runtime.block_on(self.play(plan))
     }
 
-    async fn play(&self, plan: &Plan) -> Result<usize, Flaw> {
+    async fn play(&self, plan: &Plan) -> Result<usize, Violation> {
         let server = Arc::new(EmbeddedEngine::new());
         let traffic = Traffic::new(&server, plan, self.network);
         let name = Name::new("seat").unwrap();
-        let judge = Arc::new(Judge::default());
+        let checker = Arc::new(Checker::default());
         if self.kind == &SEMAPHORE {
             give_one_permit(&server, &name);
         }
         let mut clients = JoinSet::new();
         for number in 0..3 {
-            let link = Arc::new(Link::new(&server, &traffic));
-            let engine: Arc<dyn Engine> = Arc::<Link>::clone(&link);
+            let connection = Arc::new(FaultyConnection::new(&server, &traffic));
+            let engine: Arc<dyn Engine> = Arc::<FaultyConnection>::clone(&connection);
             let core = Core::new(engine, Executor::shared(Handle::current()), self.settings.clone());
             core.executor.spawn(Arc::clone(&core.renewal).drive());
             let client = Client {
                 number,
                 core,
-                link,
+                connection,
                 kind: self.kind,
                 name: name.clone(),
-                judge: Arc::clone(&judge),
+                checker: Arc::clone(&checker),
             };
             clients.spawn(client.live());
         }
-        let patience = PRICE * u32::try_from(plan.len() + 1).unwrap();
-        let all = timeout(patience, async { while clients.join_next().await.is_some() {} }).await;
-        let flaw = *judge.flaw.lock().unwrap();
-        if let Some(flaw) = flaw {
-            return Err(flaw);
+        let limit = MAX_DELAY_PER_FAULT * u32::try_from(plan.len() + 1).unwrap();
+        let all = timeout(limit, async { while clients.join_next().await.is_some() {} }).await;
+        let violation = *checker.violation.lock().unwrap();
+        if let Some(violation) = violation {
+            return Err(violation);
         }
         if all.is_err() {
-            return Err(Flaw::StillWaiting);
+            return Err(Violation::StillWaiting);
         }
         traffic.ends().await;
         if plan.has_crash() {
             sleep(LEASE * 2).await;
         }
         if is_held(&server, &name) {
-            return Err(Flaw::HeldByNobody);
+            return Err(Violation::Leaked);
         }
         Ok(traffic.sent())
     }
@@ -120,39 +122,36 @@ fn is_held(server: &EmbeddedEngine, name: &Name) -> bool {
     !seen.holders.is_empty()
 }
 
-/// Who believes to hold the object, and the last token.
+/// Checks each grant against the current holders and the last token.
 #[derive(Debug, Default)]
-struct Judge {
+struct Checker {
     holds: Mutex<Vec<Arc<Hold>>>,
     last_token: Mutex<u64>,
-    flaw: Mutex<Option<Flaw>>,
+    violation: Mutex<Option<Violation>>,
 }
 
-impl Judge {
-    fn granted(&self, turn: &GuardInner, now: Moment) {
+impl Checker {
+    fn granted(&self, guard: &GuardInner, now: Moment) {
         let mut holds = self.holds.lock().unwrap();
-        if holds
-            .iter()
-            .any(|other| !matches!(other.state(now), HoldState::Lost(_)))
-        {
-            self.blame(Flaw::TwoHolders);
+        if holds.iter().any(|other| !other.is_lost(now)) {
+            self.report(Violation::TwoHolders);
         }
-        holds.push(Arc::clone(&turn.hold));
+        holds.push(Arc::clone(&guard.hold));
         let mut last = self.last_token.lock().unwrap();
-        let token = turn.token.get();
+        let token = guard.token.get();
         if token <= *last && token > 0 {
-            self.blame(Flaw::TokenFell);
+            self.report(Violation::TokenFell);
         }
         *last = token;
     }
 
-    fn gives_up(&self, turn: &GuardInner) {
+    fn released(&self, guard: &GuardInner) {
         let mut holds = self.holds.lock().unwrap();
-        holds.retain(|hold| !Arc::ptr_eq(hold, &turn.hold));
+        holds.retain(|hold| !Arc::ptr_eq(hold, &guard.hold));
     }
 
-    fn blame(&self, flaw: Flaw) {
-        self.flaw.lock().unwrap().get_or_insert(flaw);
+    fn report(&self, violation: Violation) {
+        self.violation.lock().unwrap().get_or_insert(violation);
     }
 }
 
@@ -160,37 +159,37 @@ impl Judge {
 struct Client {
     number: u64,
     core: Arc<Core>,
-    link: Arc<Link>,
+    connection: Arc<FaultyConnection>,
     kind: &'static ObjectSpec,
     name: Name,
-    judge: Arc<Judge>,
+    checker: Arc<Checker>,
 }
 
 impl Client {
-    /// Takes a few turns, each given up in another way, and in between a wait that is cancelled. Two of its tasks do so at once.
+    /// Runs two tasks that each acquire three times. They mix unlocks, drops and a cancelled wait.
     async fn live(self) {
         let client = Arc::new(self);
         let tasks = [0, 1].map(|task| {
             let client = Arc::clone(&client);
             tokio::spawn(async move {
                 for round in 0..3 {
-                    client.take_a_turn(round + task).await;
+                    client.acquire_and_release(round + task).await;
                 }
             })
         });
         for mut task in tasks {
             tokio::select! {
                 _ = &mut task => {}
-                () = client.link.process().dies() => task.abort(),
+                () = client.connection.process().dies() => task.abort(),
             }
         }
         tokio::select! {
-            () = client.core.pending.settled() => {}
-            () = client.link.process().dies() => {}
+            () = client.core.revocations.settled() => {}
+            () = client.connection.process().dies() => {}
         }
     }
 
-    async fn take_a_turn(&self, round: u64) {
+    async fn acquire_and_release(&self, round: u64) {
         let queue = self.core.queue(self.kind, self.name.clone());
         let options = Options {
             lease: Lease::renewed(LEASE),
@@ -198,25 +197,25 @@ impl Client {
         };
         let request = options.waiting().unwrap();
         if round == 1 {
-            let patience = Duration::from_millis(7 * (self.number + 1));
-            if let Ok(Ok(turn)) = timeout(patience, queue.acquire(&request)).await {
-                drop(turn);
+            let limit = Duration::from_millis(7 * (self.number + 1));
+            if let Ok(Ok(guard)) = timeout(limit, queue.acquire(&request)).await {
+                drop(guard);
             }
         }
-        let Ok(turn) = queue.acquire(&request).await else {
-            return self.judge.blame(Flaw::StillWaiting);
+        let Ok(guard) = queue.acquire(&request).await else {
+            return self.checker.report(Violation::StillWaiting);
         };
-        self.judge.granted(&turn, self.core.now());
-        // The last turn takes more than one lease.
+        self.checker.granted(&guard, self.core.now());
+        // The last hold outlasts its lease, so it needs renewals.
         sleep(if round == 3 {
             LEASE * 2
         } else {
             Duration::from_millis(5 * self.number)
         })
         .await;
-        self.judge.gives_up(&turn);
+        self.checker.released(&guard);
         if round.is_multiple_of(2) {
-            drop(turn.unlock().await);
+            drop(guard.unlock().await);
         }
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::base::token::Token;
 use crate::error::Error;
 use crate::object::guard::hold_methods;
-use crate::service::guard::GuardInner;
-use crate::service::release::Unlocked;
+use crate::service::hold::Unlocked;
+use crate::service::wait_queue::GuardInner;
 
 /// The leader's guard for one term of an [`Election`](crate::Election).
 ///

@@ -13,7 +13,7 @@ use super::queue_ref::QueueRef;
 use crate::engine::ELECTION;
 use crate::error::{CandidateError, Error};
 use crate::keeper::Keeper;
-use crate::service::request::Request;
+use crate::service::attempt::Request;
 
 /// The maximum length of a candidate string.
 const MAX_CANDIDATE_BYTES: usize = 1024;

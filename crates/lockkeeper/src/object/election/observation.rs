@@ -44,7 +44,7 @@ pub(super) fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<Obs
         let until = core.clock_now().plus(core.settings.unreachable_after);
         let inspect = || Inspect(target.name.clone());
         let answer = tokio::select! {
-            answer = ask_until(core, Lane::Foreground, &target.name, until, |_| false, inspect) => answer,
+            answer = ask_until(core, Lane::Foreground, &target.name, until, inspect) => answer,
             () = core.closes() => return Err(Error::Closed),
         };
         let answer = answer.map_err(|error| error.into_error("reading the leader", target))?;
@@ -125,7 +125,7 @@ impl Observation {
             let (watch, queue) = self.watch.as_mut().map_err(|error| error.clone())?;
             loop {
                 // Read the signal count before the request, so that a message that overtakes the reply is not missed.
-                let heard = watch.heard();
+                let heard = watch.signal_counts();
                 let seen = current_term(queue).await?;
                 let owner = seen.as_ref().map(|seen| seen.owner.clone());
                 if self.last_owner.as_ref() != Some(&owner) {

@@ -6,8 +6,8 @@ use crate::base::token::Token;
 use crate::error::Error;
 use crate::object::guard::hold_methods;
 use crate::object::hold_handle::token_of;
-use crate::service::guard::GuardInner;
-use crate::service::release::Unlocked;
+use crate::service::hold::Unlocked;
+use crate::service::wait_queue::GuardInner;
 
 /// A held [`MultiMutex`](crate::MultiMutex). Dropping the guard releases all names and wakes their waiters.
 ///

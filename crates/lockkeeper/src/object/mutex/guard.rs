@@ -5,9 +5,8 @@ use std::sync::Arc;
 use crate::base::token::Token;
 use crate::error::Error;
 use crate::object::guard::hold_methods;
-use crate::service::guard::GuardInner;
-use crate::service::hold::HoldState;
-use crate::service::release::Unlocked;
+use crate::service::hold::{HoldState, Unlocked};
+use crate::service::wait_queue::GuardInner;
 
 /// A held [`Mutex`](crate::Mutex). Dropping the guard releases the lock.
 ///

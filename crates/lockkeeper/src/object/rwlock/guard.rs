@@ -9,8 +9,8 @@ use crate::engine::{READER, WRITER};
 use crate::error::Error;
 use crate::object::guard::hold_methods;
 use crate::object::queue_ref::sibling;
-use crate::service::guard::GuardInner;
-use crate::service::release::Unlocked;
+use crate::service::hold::Unlocked;
+use crate::service::wait_queue::GuardInner;
 
 /// A held read lock of a [`RwLock`](crate::RwLock). Dropping the guard releases it.
 ///
@@ -73,14 +73,13 @@ impl RwLockReadGuard {
 
     fn into_writer(self) -> BoxFuture<'static, Result<RwLockWriteGuard, (Self, Error)>> {
         Box::pin(async move {
-            let queue = Arc::clone(&self.0.queue);
-            if queue.target.spec == &WRITER {
+            if self.0.queue.target.spec == &WRITER {
                 return Ok(RwLockWriteGuard(self.0));
             }
-            let writing = sibling(&queue, &WRITER);
-            match queue.upgrade(self.0, &writing).await {
+            let writing = sibling(&self.0.queue, &WRITER);
+            match self.0.upgrade(&writing).await {
                 Ok(inner) => Ok(RwLockWriteGuard(inner)),
-                Err((inner, error)) => Err((Self(inner), error)),
+                Err(error) => Err((self, error)),
             }
         })
     }
@@ -138,9 +137,8 @@ impl RwLockWriteGuard {
 
     fn into_reader(self) -> BoxFuture<'static, Result<RwLockReadGuard, Error>> {
         Box::pin(async move {
-            let queue = Arc::clone(&self.0.queue);
-            let reading = sibling(&queue, &READER);
-            queue.downgrade(self.0, &reading).await.map(RwLockReadGuard)
+            let reading = sibling(&self.0.queue, &READER);
+            self.0.downgrade(&reading).await.map(RwLockReadGuard)
         })
     }
 }

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::object::options::Options;
 use crate::object::queue_ref::QueueRef;
-use crate::service::request::Request;
+use crate::service::attempt::Request;
 use crate::service::waiting::Polling;
 
 /// A distributed counter of permits that does not track their holders.
@@ -124,9 +124,9 @@ impl CountingSemaphore {
         if permits == 0 {
             return Ok(());
         }
-        let inner = queue.acquire(&request.of(permits)).await?;
+        let inner = queue.acquire(&request.with_permits(permits)).await?;
         // From here on, the caller is responsible for releasing the permits.
-        queue.forget(&inner)
+        inner.forget().map_err(|_| Error::Closed)
     }
 
     /// Releases `permits` permits, and wakes the waiters.

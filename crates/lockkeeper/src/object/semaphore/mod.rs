@@ -15,7 +15,7 @@ use super::queue_ref::QueueRef;
 use crate::engine::{Action, SEMAPHORE};
 use crate::error::{Error, PermitsError};
 use crate::keeper::Keeper;
-use crate::service::request::Request;
+use crate::service::attempt::Request;
 
 /// The maximum number of permits in one hold. Each has its own id, and one script acquires or renews them all.
 const MAX_HELD: u32 = 1_000;
@@ -141,7 +141,7 @@ impl Semaphore {
             1..=MAX_HELD => {}
             wanted => return Err(PermitsError::TooMany { wanted, max: MAX_HELD }.into()),
         }
-        let inner = self.queue.get()?.acquire(&request.of(permits)).await?;
+        let inner = self.queue.get()?.acquire(&request.with_permits(permits)).await?;
         Ok(SemaphorePermit(inner))
     }
 

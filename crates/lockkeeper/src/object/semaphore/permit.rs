@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::error::Error;
 use crate::object::guard::hold_methods;
-use crate::service::guard::GuardInner;
-use crate::service::release::Unlocked;
+use crate::service::hold::Unlocked;
+use crate::service::wait_queue::GuardInner;
 
 /// One or more held permits of a [`Semaphore`](crate::Semaphore).
 ///
@@ -45,6 +45,6 @@ impl SemaphorePermit {
     ///
     /// An id is enough to release its permit, so keep it out of logs.
     pub fn ids(&self) -> impl Iterator<Item = &str> {
-        self.0.hold.owner.permits()
+        self.0.hold.owner().permits()
     }
 }

@@ -1,183 +1,145 @@
-//! A hold on one side of a read-write lock becomes one on the other, in one step on the server.
+//! Upgrades and downgrades a hold on a read-write lock, in one atomic step.
 //!
-//! The new hold has an owner text of its own. Where it stays unclear whether the step was done, both texts are given to
-//! clean-up, so that neither is left on the server with nobody to renew it.
+//! The new hold has its own owner id. If the outcome is unknown, both ids are revoked, so that neither stays on the
+//! server without a holder.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use super::WaitQueue;
+use super::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
-use crate::engine::{Cause, Lane, StepError};
+use crate::engine::{Acquire, Cause, Lane, OwnerIds, StepError};
 use crate::error::{Effect, Error, LossReason};
-use crate::service::attempt::{Attempt, Outcome};
-use crate::service::cleanup::{Revocation, close};
-use crate::service::guard::GuardInner;
-use crate::service::hold::{Grant, Hold, HoldState};
+use crate::service::attempt::{Attempt, AttemptOutcome, Grant};
+use crate::service::hold::HoldState;
+use crate::service::lock;
 
-impl WaitQueue {
-    /// Makes the writer's turn a reader's, in the queue `to`. Whatever goes wrong, the write hold is given up.
-    pub(crate) async fn downgrade(
-        self: &Arc<Self>,
-        turn: Arc<GuardInner>,
-        to: &Arc<Self>,
-    ) -> Result<Arc<GuardInner>, Error> {
-        let Ok(turn) = Arc::try_unwrap(turn) else {
-            return Err(self.shared());
-        };
-        if !turn.hold.is_of_this_process() {
+impl GuardInner {
+    /// Turns a write guard into a read guard of the queue `to`. The write hold ends even if the request fails.
+    pub(crate) async fn downgrade(self: Arc<Self>, to: &Arc<WaitQueue>) -> Result<Arc<Self>, Error> {
+        let guard = Arc::try_unwrap(self).map_err(|guard| guard.shared_error())?;
+        if !guard.hold.is_of_this_process() {
             return Err(Error::Lost(LossReason::Forked));
         }
-        let converting = Converting::new(self, to, &turn.hold);
-        turn.end();
-        // Nothing is renewed any more, and no late renewal can tell that the write hold is gone.
-        self.end_for_conversion(&turn).map_err(Error::Lost)?;
-        let error = match converting.run(&turn.hold).await {
-            Outcome::Granted(grant) => match to.turn_of(grant) {
-                Some(new) => {
-                    converting.done();
-                    return Ok(new);
-                }
-                None => return Err(Error::Lost(LossReason::DeadlinePassed)),
-            },
-            Outcome::Busy(_) => StepError::none(Cause::NotHeld),
-            Outcome::Failed(error) => error,
+        let mut conversion = Conversion::new(&guard, to);
+        // End the write hold first, so that a late renewal cannot report it as lost.
+        guard.forget().map_err(Error::Lost)?;
+        let error = match conversion.run().await {
+            AttemptOutcome::Granted(grant) => return conversion.granted(grant).map_err(Error::Lost),
+            AttemptOutcome::Busy(_) => StepError::none(Cause::NotHeld),
+            AttemptOutcome::Failed(error) => error,
         };
         Err(error.into_error("downgrading", &to.target))
     }
 
-    /// Makes the only reader's turn the writer's, in the queue `to`. If that is refused the turn is as it was; if it stays
-    /// unclear, the turn is lost.
-    pub(crate) async fn upgrade(
-        self: &Arc<Self>,
-        turn: Arc<GuardInner>,
-        to: &Arc<Self>,
-    ) -> Result<Arc<GuardInner>, (Arc<GuardInner>, Error)> {
-        if let HoldState::Lost(reason) = turn.state() {
-            return Err((turn, Error::Lost(reason)));
+    /// Turns the guard of the only reader into a write guard of the queue `to`.
+    ///
+    /// After a refusal the read guard is unchanged. If the outcome is unknown, it is lost.
+    pub(crate) async fn upgrade(self: &Arc<Self>, to: &Arc<WaitQueue>) -> Result<Arc<Self>, Error> {
+        if let HoldState::Lost(reason) = self.state() {
+            return Err(Error::Lost(reason));
         }
-        if Arc::strong_count(&turn) > 1 {
-            return Err((turn, self.shared()));
+        if Arc::strong_count(self) > 1 {
+            return Err(self.shared_error());
         }
-        let hold = Arc::clone(&turn.hold);
-        hold.set_converting(true);
-        let converting = Converting::new(self, to, &hold);
-        let outcome = converting.run(&hold).await;
-        let unclear = converting.attempt.is_open();
-        let (error, lost) = match outcome {
-            Outcome::Granted(grant) => match to.turn_of(grant) {
-                Some(new) => {
-                    converting.done();
-                    turn.end();
-                    // What became of the old hold does not matter any more.
-                    let _ = self.end_for_conversion(&turn);
-                    return Ok(new);
-                }
-                None => {
-                    let reason = LossReason::DeadlinePassed;
-                    (Error::Lost(reason), Some(reason))
-                }
-            },
-            Outcome::Busy(_) => {
-                let name = self.target.name.to_string();
-                (
-                    Error::OtherReaders { name },
-                    unclear.then_some(LossReason::GoneOnServer),
-                )
-            }
-            Outcome::Failed(error) => {
-                let reason = LossReason::GoneOnServer;
-                if matches!(error.cause, Cause::NotHeld) {
-                    (Error::Lost(reason), Some(reason))
-                } else {
-                    let unclear = unclear || error.effect == Effect::Possible;
-                    (error.into_error("upgrading", &to.target), unclear.then_some(reason))
-                }
-            }
+        let hold = &self.hold;
+        let lose = |reason| {
+            hold.lose(reason);
+            Error::Lost(reason)
         };
-        match lost {
-            Some(reason) => {
-                hold.lose(reason);
+        hold.is_converting.store(true, Ordering::Release);
+        let mut conversion = Conversion::new(self, to);
+        let (effect, error) = match conversion.run().await {
+            AttemptOutcome::Granted(grant) => {
+                let writer = conversion.granted(grant).map_err(lose)?;
+                // It no longer matters whether the read hold was lost meanwhile.
+                let _ = self.forget();
+                return Ok(writer);
             }
-            None => {
-                converting.refused();
-                // A renewal may have been passed over meanwhile.
-                hold.set_converting(false);
-                self.core.renewal.remove(&hold);
-                self.core.renewal.add(&hold);
+            AttemptOutcome::Busy(_) => {
+                let name = to.target.name.to_string();
+                (Effect::None, Error::OtherReaders { name })
             }
+            AttemptOutcome::Failed(error) => match error.cause {
+                Cause::NotHeld => return Err(lose(LossReason::GoneOnServer)),
+                _ => (error.effect, error.into_error("upgrading", &to.target)),
+            },
+        };
+        if effect == Effect::Possible || conversion.attempt.is_unresolved() {
+            hold.lose(LossReason::GoneOnServer);
+        } else {
+            conversion.is_resolved = true;
+            hold.is_converting.store(false, Ordering::Release);
+            // A renewal during the conversion may have taken the hold off the schedule.
+            to.core.renewal.remove(hold);
+            to.core.renewal.add(hold);
         }
-        Err((turn, error))
+        Err(error)
     }
 
-    /// The turn of a grant, unless that came so late that it is worth nothing.
-    fn turn_of(self: &Arc<Self>, grant: Grant) -> Option<Arc<GuardInner>> {
-        let now = self.core.now();
-        let hold = self.install(grant, now)?;
-        Some(self.first_turn(&hold, now))
-    }
-
-    fn end_for_conversion(self: &Arc<Self>, turn: &GuardInner) -> Result<(), LossReason> {
-        let now = self.core.now();
-        turn.record(now);
-        self.give_up(&turn.hold, false, now)
-    }
-
-    fn shared(&self) -> Error {
+    fn shared_error(&self) -> Error {
         Error::SharedHold {
-            name: self.target.name.to_string(),
+            name: self.queue.target.name.to_string(),
         }
     }
 }
 
-/// A conversion on its way. Dropped before its end, it gives both owner texts to clean-up.
-struct Converting<'a> {
-    queue: &'a Arc<WaitQueue>,
+/// A conversion in flight. Dropping it revokes both owner ids, unless it is resolved.
+struct Conversion<'a> {
+    from: &'a GuardInner,
     to: &'a Arc<WaitQueue>,
-    old: Revocation,
-    attempt: Attempt,
-    open: bool,
+    attempt: Arc<Attempt>,
+    is_resolved: bool,
 }
 
-impl<'a> Converting<'a> {
-    fn new(queue: &'a Arc<WaitQueue>, to: &'a Arc<WaitQueue>, hold: &Hold) -> Self {
-        to.lock().begin_direct();
+impl<'a> Conversion<'a> {
+    /// Prepares an attempt with the lease of the old hold and the rest of its `max_hold`.
+    fn new(from: &'a GuardInner, to: &'a Arc<WaitQueue>) -> Self {
+        let hold = &from.hold;
+        let owner = match to.target.spec.owner_ids {
+            OwnerIds::Writer => hold.owner().writing(),
+            _ => hold.owner().reading(),
+        };
+        let mut spec = hold.spec().clone();
+        spec.max_hold = (hold.max_deadline < Moment::FAR).then(|| hold.max_deadline.since(to.core.clock_now()));
+        let mut step = Acquire::new(&to.target, &owner, spec.terms.milliseconds);
+        step.from = Some(hold.owner().clone());
+        lock(&to.state).begin_direct(false);
         Self {
-            queue,
+            from,
             to,
-            old: Revocation::of(&queue.core, hold),
-            attempt: Attempt::converting(&to.target, hold, queue.core.clock_now()),
-            open: true,
+            attempt: Arc::new(Attempt::of_step(step, spec, Duration::ZERO)),
+            is_resolved: false,
         }
     }
 
-    /// Repeats the step until it is answered, no longer than the hold may be believed.
-    async fn run(&self, hold: &Hold) -> Outcome {
-        let core = &self.queue.core;
-        let patience = core.clock_now().plus(core.settings.unreachable_after);
-        let until: Moment = hold.deadline().min(patience);
+    /// Sends the step, retrying at most until the deadline of the old hold.
+    async fn run(&self) -> AttemptOutcome {
+        let (core, deadline) = (&self.to.core, self.from.hold.deadline());
+        let until = core.clock_now().plus(core.settings.unreachable_after).min(deadline);
         self.attempt.run(core, Lane::Foreground, until).await
     }
 
-    /// It was done. An unanswered copy of the old hold's requests could yet take the lock again, for nobody.
-    fn done(mut self) {
-        self.open = false;
-        if self.old.requests.open_until() > 0 {
-            close(&self.queue.core, self.old.clone(), |_| {});
+    /// Returns the new guard, unless the grant has already expired.
+    fn granted(&mut self, grant: Grant) -> Result<Arc<GuardInner>, LossReason> {
+        let guard = self.to.guard_of(grant).ok_or(LossReason::DeadlinePassed)?;
+        self.is_resolved = true;
+        // An unanswered request could still acquire the lock again under the old owner id.
+        if self.from.hold.grant.attempt.is_unresolved() {
+            self.from.queue.revoke_hold(&self.from.hold);
         }
-    }
-
-    /// It was not done, and will not be.
-    fn refused(mut self) {
-        self.open = false;
+        Ok(guard)
     }
 }
 
-impl Drop for Converting<'_> {
+impl Drop for Conversion<'_> {
     fn drop(&mut self) {
-        self.to.lock().end_direct(false);
-        if self.open {
+        self.to.update(|state| state.end_direct(false));
+        if !self.is_resolved {
             self.to.revoke(&self.attempt);
-            self.queue.release_converted(self.old.clone());
+            self.from.queue.begin_release();
+            self.from.queue.release_in_background(&self.from.hold);
         }
     }
 }

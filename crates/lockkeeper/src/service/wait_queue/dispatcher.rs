@@ -1,68 +1,71 @@
+//! The dispatcher: the background task that acquires for the head of the queue.
+//!
+//! It runs on the keeper's executor, so a caller that is not polled, or whose runtime has ended, cannot block the other
+//! waiters. It stops when the queue is empty.
+
 use std::future::pending;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::WaitQueue;
-use super::state::{Next, Pause, QueueState};
-use super::waiter::Waiter;
+use super::release::Revocation;
+use super::state::{DispatcherPause, DispatcherStep, QueueState};
+use super::waiter::LocalWaiter;
 use crate::base::clock::Moment;
 use crate::engine::{HandoffMessage, Lane, Subscription, Topic};
-use crate::service::attempt::{Attempt, Outcome};
-use crate::service::hold::{Grant, Hold};
-use crate::service::request::Request;
-use crate::service::waiting::{self, longest_jittered, sleep_until};
+use crate::service::attempt::{Attempt, AttemptOutcome, Grant, Request};
+use crate::service::hold::Hold;
+use crate::service::lock;
+use crate::service::waiting::{confirmation, longest_jittered};
 
-/// The task that asks the server for the first caller in the queue. It runs on the keeper's own thread, so that a caller that is not polled,
-/// or whose runtime has ended, never stops the others. It ends when nobody waits.
-pub(super) async fn run(queue: Arc<WaitQueue>) {
-    let mut dispatcher = Dispatcher {
-        queue,
+pub(super) fn start(queue: &Arc<WaitQueue>) {
+    let dispatcher = Dispatcher {
+        queue: Arc::clone(queue),
         subscription: None,
-        process_channels: Vec::new(),
-        messages: 0,
+        handoff_subscriptions: None,
+        handoffs_seen: 0,
     };
-    loop {
-        let queue = Arc::clone(&dispatcher.queue);
-        let now = queue.core.now();
-        if let Some((entry, grant)) = dispatcher.handed_off(now) {
-            dispatcher.granted(&entry, grant, now);
-            continue;
-        }
-        match queue.update_at(now, |state| state.next(&queue.core.settings, now)) {
-            Next::Stop(entry) => {
-                if let Some(entry) = entry {
-                    queue.revoke_begun(&entry);
-                }
-                return;
-            }
-            Next::TakeBack(waiter) => {
-                if let Some(turn) = waiter.evict() {
-                    tracing::debug!(name = %queue.target.name, "a turn that nobody took is passed on");
-                    drop(turn);
-                }
-            }
-            Next::Pause(pause, hold) => dispatcher.wait(pause, hold.as_ref()).await,
-            Next::Subscribe(topic) => dispatcher.subscribe(topic).await,
-            Next::Attempt { waiter, block } => dispatcher.attempt(&waiter, block).await,
-        }
-    }
+    queue.core.executor.spawn(dispatcher.run());
 }
 
 struct Dispatcher {
     queue: Arc<WaitQueue>,
+    /// The subscription to releases of the object.
     subscription: Option<Subscription>,
-    /// The channel on which this process is told that the lock was handed off to it, and that of all processes in the server's queue.
-    process_channels: Vec<Subscription>,
-    /// The count of messages on the first of them when it was last read.
-    messages: u64,
+    /// The process channel, which delivers hand-off messages, and the channel that all queued processes subscribe to.
+    handoff_subscriptions: Option<[Subscription; 2]>,
+    /// The signal count of the process channel when it was last read.
+    handoffs_seen: u64,
 }
 
 impl Dispatcher {
-    /// Waits for a signal or the timer, whichever is first: the timer is the guarantee, the signal is the speed.
-    async fn wait(&self, pause: Pause, hold: Option<&Arc<Hold>>) {
-        let core = &self.queue.core;
-        if pause.until <= core.clock_now() {
+    async fn run(mut self) {
+        let queue = Arc::clone(&self.queue);
+        loop {
+            let now = queue.core.now();
+            if let Some(grant) = self.read_handoffs(now) {
+                self.granted(grant, now);
+                continue;
+            }
+            match queue.update_at(now, |state| state.next(&queue.core.settings, now)) {
+                DispatcherStep::Stop(None) => return,
+                DispatcherStep::Stop(Some(entry)) => return Revocation::of_attempt(&queue, &entry).in_order().start(),
+                DispatcherStep::TakeBack(waiter) => {
+                    if let Some(guard) = waiter.take_back() {
+                        tracing::debug!(name = %queue.target.name, "taking back a guard that was not picked up");
+                        drop(guard);
+                    }
+                }
+                DispatcherStep::Pause(pause, hold) => self.pause(pause, hold.as_deref()).await,
+                DispatcherStep::Subscribe(topic) => self.subscribe(topic).await,
+                DispatcherStep::Attempt { waiter, block } => self.attempt(&waiter, block).await,
+            }
+        }
+    }
+
+    /// Sleeps until an event or the timer. The timer guarantees progress; signals only make it faster.
+    async fn pause(&self, pause: DispatcherPause, hold: Option<&Hold>) {
+        if pause.until <= self.queue.core.clock_now() {
             return;
         }
         let signalled = async {
@@ -72,15 +75,14 @@ impl Dispatcher {
             }
         };
         let handed_off = async {
-            match self.process_channels.first() {
-                Some(subscription) => subscription.channel().changed(self.messages).await,
+            match &self.handoff_subscriptions {
+                Some([process, _]) => process.channel().changed(self.handoffs_seen).await,
                 None => pending().await,
             }
         };
         let hold_changed = async {
             let Some(hold) = hold else { return pending().await };
-            let mut changed = pin!(hold.changes().notified());
-            changed.as_mut().enable();
+            let changed = hold.changes().notified();
             if hold.is_live() {
                 changed.await;
             }
@@ -90,84 +92,81 @@ impl Dispatcher {
             () = signalled => {}
             () = hold_changed => {}
             () = self.queue.changed.notified() => {}
-            () = sleep_until(core, pause.until) => {}
+            () = self.queue.core.sleep_until(pause.until) => {}
         }
     }
 
-    async fn attempt(&self, waiter: &Arc<Waiter>, block: u32) {
-        let (queue, request) = (&self.queue, &waiter.request);
-        let core = &queue.core;
-        let attempt = self.attempt_for(request, waiter.since, block);
-        // Read before the attempt is sent: a signal that overtakes its answer must count.
+    async fn attempt(&self, waiter: &Arc<LocalWaiter>, block: u32) {
+        let (queue, core) = (&self.queue, &self.queue.core);
+        let attempt = self.attempt_for(waiter, block);
+        // Read before sending, so that a signal which overtakes the reply is not missed.
         let subscription = self.subscription.as_ref();
         let seen = subscription.map(|subscription| subscription.channel().seen(attempt.has_entry()));
-        let began = core.clock_now();
-        let until = queue.lock().attempt_until(request, &core.settings, began);
+        let sent = core.clock_now();
+        let until = lock(&queue.state).attempt_until(&waiter.request, &core.settings, sent);
         let outcome = tokio::select! {
             outcome = attempt.run(core, Lane::Background, until) => outcome,
-            () = queue.deserted() => return queue.revoke_in_order(&attempt),
+            () = self.queue_empties() => return queue.revoke_in_order(&attempt),
         };
         let now = core.now();
         match outcome {
-            Outcome::Granted(grant) => self.granted(&attempt, grant, now),
-            Outcome::Busy(mut busy) => {
-                // Before anything is waited for: what some nodes of a quorum granted stands in the way of others.
-                queue.keep(&attempt);
-                if self.queue.target.spec.hands_off_remotely() && attempt.has_entry() {
-                    // An attempt that was not kept gets a new entry at once.
-                    let again = if attempt.is_open() { 1 } else { attempt.retry_after() };
+            AttemptOutcome::Granted(grant) => self.granted(grant, now),
+            AttemptOutcome::Busy(mut busy) => queue.update(|state| {
+                let is_kept = state.keep_entry(&attempt);
+                if queue.target.spec.hands_off_remotely() && attempt.has_entry() {
+                    // A revoked queue entry is replaced at once.
+                    let again = if is_kept { attempt.retry_after_ms() } else { 1 };
                     busy.retry_after = Some(busy.retry_after.map_or(again, |sooner| sooner.min(again)));
                 }
-                queue.update(|state| {
-                    state.count_attempt(waiter);
-                    state.refused(waiter, busy, seen, &core.settings, now);
-                });
-            }
-            Outcome::Failed(error) => {
-                queue.keep(&attempt);
-                queue.update(|state| state.failed(request, error, began, &core.settings, now));
-            }
+                state.count_attempt(waiter);
+                state.refused(waiter, busy, seen, &core.settings, now);
+            }),
+            AttemptOutcome::Failed(error) => queue.update(|state| {
+                state.keep_entry(&attempt);
+                state.failed(&waiter.request, error, sent, &core.settings, now);
+            }),
         }
     }
 
-    fn granted(&self, attempt: &Attempt, grant: Grant, now: Moment) {
-        let queue = &self.queue;
+    /// Gives a grant to the head of the queue, or releases it if no waiter can use it.
+    fn granted(&self, grant: Grant, now: Moment) {
+        let (queue, attempt) = (&self.queue, Arc::clone(&grant.attempt));
         let Some(hold) = queue.install(grant, now) else {
-            return queue.revoke_in_order(attempt);
+            return queue.revoke_in_order(&attempt);
         };
         if !queue.hand_off(&hold, now) {
-            // Nobody wants it any more.
-            match queue.give_up(&hold, true, now) {
-                Ok(()) => queue.release(&hold),
-                Err(_) => queue.revoke(attempt),
+            match queue.end_hold(&hold, true, now) {
+                Ok(()) => queue.release_in_background(&hold),
+                Err(_) => queue.revoke(&attempt),
             }
         }
     }
 
-    /// The attempt that has an entry in the server's queue, if it is what `request` wants; else a new one.
-    fn attempt_for(&self, request: &Request, since: Moment, block: u32) -> Arc<Attempt> {
-        let queue = &self.queue;
-        let pause = self.pause_in_queue(request);
-        let entry = queue.update(QueueState::take_entry);
-        if let Some(entry) = entry {
-            if pause.is_some_and(|pause| entry.suits(request, block, pause)) {
-                entry.begin_round();
+    /// Reuses the attempt that has the queue entry if it suits the waiter. Otherwise prepares a new one.
+    fn attempt_for(&self, waiter: &LocalWaiter, block: u32) -> Arc<Attempt> {
+        let (queue, request) = (&self.queue, &waiter.request);
+        let poll_pause = self.poll_pause(request);
+        if let Some(entry) = queue.update(QueueState::take_entry) {
+            if poll_pause.is_some_and(|pause| entry.suits(request, block, pause)) {
+                // The earlier requests were refused, so the lease need not count from them.
+                entry.step.requests.forget_answered();
                 return entry;
             }
             queue.revoke(&entry);
         }
-        let attempt = Attempt::new(&queue.core, &queue.target, request, block);
-        Arc::new(match pause {
-            Some(pause) => attempt.waiting_since(since).polling(pause),
-            None => attempt,
-        })
+        let mut attempt = Attempt::new(&queue.core, &queue.target, request, block);
+        if let Some(pause) = poll_pause {
+            attempt.request_entry(&queue.core.settings, waiter.since, pause);
+        }
+        Arc::new(attempt)
     }
 
-    /// How long a caller pauses at most between two attempts while it has an entry in the server's queue; zero if it is woken by a message. `None` if there
-    /// can be no entry.
-    fn pause_in_queue(&self, request: &Request) -> Option<Duration> {
-        let (target, core) = (&self.queue.target, &self.queue.core);
-        if !target.spec.hands_off_remotely() {
+    /// The longest pause between attempts, to be stored in the queue entry.
+    ///
+    /// It is zero if a message wakes the waiter, and `None` if the waiter cannot have an entry.
+    fn poll_pause(&self, request: &Request) -> Option<Duration> {
+        let core = &self.queue.core;
+        if !self.queue.target.spec.hands_off_remotely() {
             return Some(Duration::ZERO);
         }
         if !core.engine.hands_off() {
@@ -176,60 +175,45 @@ impl Dispatcher {
         if let Some(polling) = request.polling {
             return Some(polling.longest_pause());
         }
-        let is_live = |one: &Subscription| one.channel().is_live();
-        let is_woken = is_live(self.subscription.as_ref()?) && self.process_channels.iter().all(is_live);
-        Some(if is_woken {
-            Duration::ZERO
-        } else {
-            longest_jittered(core.settings.recheck_unsubscribed)
-        })
-    }
-
-    /// Reads what this process was told, and returns a lock that was handed off to it.
-    fn handed_off(&mut self, now: Moment) -> Option<(Arc<Attempt>, Grant)> {
-        let channel = self.process_channels.first()?.channel();
-        // Read before the messages: one that comes later must wake.
-        self.messages = channel.count();
-        while let Some(message) = channel.next_handoff() {
-            match message {
-                HandoffMessage::Granted(owner, grant) => {
-                    let grant = self.queue.update(|state| state.handed_off(&owner, grant, now));
-                    if grant.is_some() {
-                        return grant;
-                    }
-                }
-                HandoffMessage::RetryAfter(after) => {
-                    let moment = now.plus(after + Duration::from_millis(1));
-                    self.queue.update(|state| state.look_by(moment));
-                }
-            }
+        let is_live = |subscription: &Subscription| subscription.channel().is_live();
+        if is_live(self.subscription.as_ref()?) && self.handoff_subscriptions.iter().flatten().all(is_live) {
+            return Some(Duration::ZERO);
         }
-        None
+        Some(longest_jittered(core.settings.recheck_unsubscribed))
     }
 
-    /// Subscribes and waits until that is confirmed, or a second; then the next attempt closes the race with a release.
+    /// Reads the process channel, and returns the grant of a remote hand-off if one has arrived.
+    fn read_handoffs(&mut self, now: Moment) -> Option<Grant> {
+        let channel = self.handoff_subscriptions.as_ref()?[0].channel();
+        // Read the count first, so that a later message ends the next pause.
+        self.handoffs_seen = channel.count();
+        let apply = |message: HandoffMessage| self.queue.update(|state| state.handoff_message(message, now));
+        std::iter::from_fn(|| channel.next_handoff()).find_map(apply)
+    }
+
+    /// Subscribes, and waits briefly for the confirmation.
     async fn subscribe(&mut self, topic: Topic) {
-        let queue = &self.queue;
-        let core = &queue.core;
-        if queue.target.spec.hands_off_remotely() && core.engine.hands_off() && self.process_channels.is_empty() {
+        let (core, target) = (&self.queue.core, &self.queue.target);
+        if target.spec.hands_off_remotely() && core.engine.hands_off() && self.handoff_subscriptions.is_none() {
             let process = core.owners.process();
             let topics = [Topic::Handoff { process }, Topic::Queue];
-            let subscriptions = topics.map(|topic| core.engine.subscribe(&queue.target, &topic));
-            // Earlier messages were for waiters that have gone.
+            let subscriptions = topics.map(|topic| core.engine.subscribe(target, &topic));
+            // Earlier messages were for waiters that have left.
             while subscriptions[0].channel().next_handoff().is_some() {}
-            self.process_channels = subscriptions.into();
+            self.handoff_subscriptions = Some(subscriptions);
         }
-        let subscription = waiting::subscribe(core, &queue.target, &topic, queue.deserted()).await;
-        queue.update(|state| state.subscribed(topic, subscription.channel()));
+        let subscription = core.engine.subscribe(target, &topic);
+        tokio::select! {
+            () = confirmation(core, target, subscription.channel()) => {}
+            () = self.queue_empties() => {}
+        }
+        lock(&self.queue.state).subscribed(topic, subscription.channel());
         self.subscription = Some(subscription);
     }
-}
 
-impl WaitQueue {
-    /// Ends when nobody waits any more.
-    async fn deserted(&self) {
-        while !self.lock().is_deserted() {
-            self.changed.notified().await;
+    async fn queue_empties(&self) {
+        while lock(&self.queue.state).has_waiters() {
+            self.queue.changed.notified().await;
         }
     }
 }

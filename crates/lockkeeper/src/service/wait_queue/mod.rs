@@ -1,46 +1,50 @@
-//! The wait queue: where the callers of one process wait for an object.
+//! The wait queue, in which the callers of one process wait for an object.
 //!
-//! A caller that finds nobody before it asks the server itself, in its own task: that is a direct attempt. The others wait, and one background task,
-//! the dispatcher, asks the server for the first of them.
+//! A caller that finds the queue empty sends its request from its own future. This is a *direct attempt*. Other callers
+//! wait while one background task, the [`dispatcher`], sends requests for the head of the queue.
 //!
-//! Of a mutex a process has one hold at most, and nobody asks the server for it meanwhile. The hold passes from one caller to the next without a
-//! request, as long as the hand-off budget allows. Of every other object each caller gets a hold of its own.
+//! A process has at most one hold on a mutex, and its waiters send no requests while it does. The hold moves from
+//! caller to caller by *local hand-off*, within the hand-off budget. For other objects, each caller gets its own
+//! hold.
 //!
-//! [`state`] has the rules, [`dispatcher`] and [`direct`] send the requests.
+//! [`state`] makes the decisions, without I/O. The other modules carry them out.
 
 mod conversion;
-mod direct;
 mod dispatcher;
+mod guard;
+mod registry;
 mod release;
 mod state;
 #[cfg(test)]
 mod tests;
 mod waiter;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::future::poll_fn;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use direct::Direct;
-use state::{Arrival, Call, QueueState};
 use tokio::sync::Notify;
+use tokio::task::coop::cooperative;
 use tracing::Instrument;
-use waiter::{Wait, Waited, Waiter};
 
-use super::core::Core;
-use super::guard::GuardInner;
-use super::hold::{Grant, Hold, HoldState};
-use super::request::{Budget, Request, account};
-use super::retry::outage;
-use super::waiting::sleep_until;
+pub(crate) use self::guard::GuardInner;
+pub(crate) use self::registry::QueueRegistry;
+use self::state::{Admission, QueueState};
+use self::waiter::LocalWaiter;
+use super::attempt::{Attempt, AttemptOutcome, Budget, Grant, Request};
+use super::hold::{Hold, HoldState};
+use super::{Core, OnDrop, lock};
 use crate::base::clock::Moment;
-use crate::engine::{Busy, Target};
+use crate::engine::{Lane, Released, Target};
 use crate::error::{Error, LossReason};
 
+/// The waiters and holds of one keeper for one object.
 #[derive(Debug)]
 pub(crate) struct WaitQueue {
     pub(crate) core: Arc<Core>,
     pub(crate) target: Arc<Target>,
-    /// Tells queues of one object apart; 0 if there is only one.
+    /// 0 for the shared queue of the object; unique for the private queue of one caller.
     serial: u64,
     state: Mutex<QueueState>,
     /// Wakes the dispatcher.
@@ -48,187 +52,176 @@ pub(crate) struct WaitQueue {
 }
 
 impl WaitQueue {
-    pub(super) fn new(core: Arc<Core>, target: Arc<Target>, serial: u64) -> Arc<Self> {
-        Arc::new(Self {
-            core,
-            serial,
-            state: Mutex::new(QueueState::new(Arc::clone(&target))),
-            changed: Notify::new(),
-            target,
-        })
-    }
-
-    /// Whether both are for the same object of the same keeper.
-    pub(crate) fn is_for_same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.core, &other.core)
-            && self.target.spec == other.target.spec
-            && self.target.name == other.target.name
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Applies an event, then wakes the callers whose wait it ended. Waking may run anything, even the end of a guard of this queue, and so
-    /// never happens while the state is locked.
-    fn update<R>(&self, event: impl FnOnce(&mut QueueState) -> R) -> R {
-        Self::apply(self.lock(), event)
-    }
-
-    /// As [`update`](Self::update), for an event that asks what is held at `now`.
-    fn update_at<R>(&self, now: Moment, event: impl FnOnce(&mut QueueState) -> R) -> R {
-        let mut state = self.lock();
-        while let Some(expired) = state.expired(now) {
-            drop(state);
-            // This wakes whoever watches the hold.
-            expired.state(now);
-            state = self.lock();
-        }
-        Self::apply(state, event)
-    }
-
-    fn apply<R>(mut state: MutexGuard<'_, QueueState>, event: impl FnOnce(&mut QueueState) -> R) -> R {
-        let result = event(&mut state);
-        let ended = std::mem::take(&mut state.ended);
-        drop(state);
-        for (waiter, error) in ended {
-            waiter.fail(error);
-        }
-        result
-    }
-
-    fn call(self: &Arc<Self>, call: Call) {
-        match call {
-            Call::Start => self.core.executor.spawn(dispatcher::run(Arc::clone(self))),
-            Call::Wake => self.changed.notify_one(),
-            Call::Nothing => {}
-        }
-    }
-
-    /// Gets a turn, within the request's budget.
+    /// Acquires the object within the request's budget.
     pub(crate) async fn acquire(self: &Arc<Self>, request: &Request) -> Result<Arc<GuardInner>, Error> {
         self.core.check(&self.target)?;
         let started = self.core.now();
         let span = tracing::debug_span!("acquire", name = %self.target.name);
-        // Where every caller has its own place on the server, none waits for another one.
+        // Readers and fair waiters do not wait for each other locally. The server orders them.
         let queue = if self.target.spec.has_local_queue() || request.budget == Budget::Try {
             Arc::clone(self)
         } else {
-            self.core.separate_queue(&self.target)
+            self.core.private_queue(&self.target)
         };
-        let mut result = queue.acquire_from(request, started).instrument(span).await;
-        if let Err(closed) = self.core.check_open() {
-            // What was granted while the keeper closed is given back by dropping it.
-            result = Err(closed);
-        }
-        account(&self.core, &self.target, request, started, &result);
+        let result = queue.acquire_from(request, started).instrument(span).await;
+        // If the keeper closed meanwhile, this drops the guard and so releases it.
+        let result = self.core.check_open().and(result);
+        self.record(request, started, &result);
         result
     }
 
     async fn acquire_from(self: &Arc<Self>, request: &Request, started: Moment) -> Result<Arc<GuardInner>, Error> {
-        let deadline = request.deadline(&self.core.settings, started);
+        let core = &self.core;
+        let deadline = request.deadline(&core.settings, started);
         loop {
             if request.budget == Budget::Try && self.target.spec.has_one_hold() {
-                tokio::select! {
-                    biased;
-                    () = self.let_others_go_first() => {}
-                    () = sleep_until(&self.core, deadline.unwrap_or(started)) => {}
-                }
+                core.timeout_at(deadline, self.yield_to_other_processes()).await;
                 self.check_time(request, started, deadline)?;
             }
-            let now = self.core.now();
-            // Asked under the lock: a closing keeper ends the waits that it finds, and no later one.
-            let arrival = self.update_at(now, |state| {
-                self.core.check_open()?;
-                Ok::<_, Error>(state.arrive(request, now))
-            })?;
-            let waiter = match arrival {
-                Arrival::Busy(left) => return Err(self.busy_error(0, left)),
-                Arrival::Queued(waiter, call) => {
-                    self.call(call);
-                    waiter
-                }
-                Arrival::Attempt { first } => match self.attempt_directly(request, first, started, deadline).await? {
-                    Direct::Granted(turn) => return Ok(turn),
-                    Direct::Queued(waiter) => waiter,
-                    Direct::TooLate => {
-                        self.check_time(request, started, deadline)?;
-                        continue;
-                    }
-                },
+            let now = core.now();
+            // Checked under the lock, because a closing keeper fails only the waiters that are already queued.
+            let guard = match self.update_at(now, |state| core.check_open().map(|()| state.arrive(request, now)))? {
+                Admission::Busy(time_left) => return Err(self.busy_error(0, time_left)),
+                Admission::Direct { first } => self.attempt_directly(request, first, started, deadline).await?,
+                Admission::Queued(waiter) => self.wait(&waiter, deadline).await?,
             };
-            match Wait::new(self, waiter, deadline).await {
-                // It lay in the slot until its lease had expired, since nobody polled the caller.
-                Waited::Granted(turn) if matches!(turn.state(), HoldState::Lost(_)) => drop(turn),
-                Waited::Granted(turn) => return Ok(turn),
-                Waited::Failed(error) => return Err(error),
-                Waited::Evicted => {}
-                Waited::TimedOut => return Err(self.timed_out(request, started, self.core.now())),
+            match guard {
+                Some(guard) => return Ok(guard),
+                None => self.check_time(request, started, deadline)?,
             }
-            self.check_time(request, started, deadline)?;
         }
     }
 
-    /// A caller that does not wait keeps the same distance to its own process's last run as the others.
-    async fn let_others_go_first(&self) {
+    /// Makes a direct attempt. If it is not granted, a caller that is willing to wait does so at the head of the queue.
+    ///
+    /// Returns `None` if the grant had expired on arrival, or if [`wait`](Self::wait) does.
+    async fn attempt_directly(
+        self: &Arc<Self>,
+        request: &Request,
+        first: bool,
+        started: Moment,
+        deadline: Moment,
+    ) -> Result<Option<Arc<GuardInner>>, Error> {
+        let (core, settings) = (&self.core, &self.core.settings);
+        let waits = request.budget != Budget::Try;
+        let mut attempt = Attempt::new(core, &self.target, request, 1);
+        // For a mutex, the dispatcher requests the queue entry later, once it has subscribed.
+        if waits && !self.target.spec.hands_off_remotely() {
+            attempt.request_entry(settings, started, Duration::ZERO);
+        }
+        let attempt = Arc::new(attempt);
+        let end_direct = OnDrop::new(|| self.update(|state| state.end_direct(first)));
+        let revoke = OnDrop::new(|| self.revoke_in_order(&attempt));
+        let sent = core.clock_now();
+        let until = sent.plus(request.attempt_window(settings)).min(deadline);
+        let reply = match attempt.run(core, Lane::Foreground, until).await {
+            AttemptOutcome::Granted(grant) => return Ok(self.guard_of(grant).inspect(|_| revoke.disarm())),
+            AttemptOutcome::Busy(busy) => Ok(busy),
+            AttemptOutcome::Failed(error) => Err(error),
+        };
+        revoke.disarm();
+        let now = core.now();
+        let queued = match reply {
+            Ok(busy) if !waits => Err(self.busy_error(busy.member, busy.time_left.map(Duration::from_millis))),
+            Err(error) if !waits || !error.is_transient() => Err(error.into_error("acquiring", &self.target)),
+            reply => self.update(|state| {
+                core.check_open()?;
+                let waiter = state.enqueue_first(request, started)?;
+                state.keep_entry(&attempt);
+                match reply {
+                    Ok(busy) => state.refused(&waiter, busy, None, settings, now),
+                    Err(error) => state.failed(request, error, sent, settings, now),
+                }
+                Ok(waiter)
+            }),
+        };
+        if queued.is_err() && attempt.needs_revocation() {
+            self.revoke(&attempt);
+        }
+        drop(end_direct);
+        self.wait(&queued?, deadline).await
+    }
+
+    /// Waits in the queue. Returns `None` at the deadline, or if the caller was polled too late to use its guard.
+    async fn wait(
+        self: &Arc<Self>,
+        waiter: &Arc<LocalWaiter>,
+        deadline: Moment,
+    ) -> Result<Option<Arc<GuardInner>>, Error> {
+        let leave = OnDrop::new(|| {
+            // Dropping a guard that has just arrived hands it off or releases it.
+            drop(waiter.take());
+            self.update(|state| state.leave(waiter));
+        });
+        // `cooperative` makes a task yield now and then even if its guard is always ready.
+        let ready = poll_fn(|context| waiter.poll_ready(context));
+        if deadline == Moment::FAR {
+            cooperative(ready).await;
+        } else {
+            cooperative(self.core.timeout_at(deadline, ready)).await;
+        }
+        let Some(result) = waiter.take() else { return Ok(None) };
+        leave.disarm();
+        let guard = result?;
+        guard.hold.is_picked_up.store(true, Ordering::Release);
+        Ok((!matches!(guard.state(), HoldState::Lost(_))).then_some(guard))
+    }
+
+    /// Delays a `try` call while this process yields the lock, so that a loop of tries cannot starve other processes.
+    async fn yield_to_other_processes(self: &Arc<Self>) {
         let now = self.core.now();
         if self.update_at(now, |state| state.is_held(now)) {
             return;
         }
         self.core.releases.settled(&self.target).await;
-        loop {
-            let now = self.core.clock_now();
-            let until = self.lock().yields_until(now);
-            let Some(until) = until else { return };
-            sleep_until(&self.core, until).await;
+        while let Some(until) = self.update(|state| state.yields_until(self.core.clock_now())) {
+            self.core.sleep_until(until).await;
         }
     }
 
-    /// Whether the caller has time left to begin anew.
-    fn check_time(&self, request: &Request, started: Moment, deadline: Option<Moment>) -> Result<(), Error> {
+    /// Fails if the keeper is closed or the deadline has passed. The error distinguishes contention from an outage.
+    fn check_time(self: &Arc<Self>, request: &Request, started: Moment, deadline: Moment) -> Result<(), Error> {
         self.core.check_open()?;
         let now = self.core.now();
-        if deadline.is_some_and(|deadline| now >= deadline) {
-            return Err(self.timed_out(request, started, now));
+        if now < deadline {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    /// How a wait that ran out of time ended: by contention, or because the server did not answer.
-    fn timed_out(&self, request: &Request, started: Moment, now: Moment) -> Error {
-        let (silent_since, trouble) = self.update_at(now, |state| state.silence(now));
-        let end = request.listened_until(started, now);
-        match outage(&self.core.settings, trouble.as_ref(), silent_since, end) {
-            Some(error) => error.into_error("waiting", &self.target),
-            None if request.budget == Budget::Try => self.busy_error(0, None),
-            None => Error::TimedOut {
+        // A busy client notices its deadline late. That delay is not the server's silence.
+        let end = if request.budget == Budget::Try { now } else { deadline };
+        match self.update_at(now, |state| state.outage(&self.core.settings, end, now)) {
+            Some(error) => Err(error.into_error("waiting", &self.target)),
+            None if request.budget == Budget::Try => Err(self.busy_error(0, None)),
+            None => Err(Error::TimedOut {
                 name: self.target.name.to_string(),
                 waited: now.since(started),
-            },
+            }),
         }
     }
 
     fn busy_error(&self, member: usize, time_left: Option<Duration>) -> Error {
-        Error::Busy {
-            name: self.target.name_of(member).to_string(),
-            time_left,
+        let name = self.target.name_of(member).to_string();
+        Error::Busy { name, time_left }
+    }
+
+    /// Records the result of a call in the metrics and the log.
+    fn record(&self, request: &Request, started: Moment, result: &Result<Arc<GuardInner>, Error>) {
+        let (name, waited) = (&self.target.name, self.core.clock_now().since(started));
+        self.core.meters.count_call(result.as_ref().err(), waited);
+        match result {
+            Ok(guard) => {
+                let (owner, token) = (guard.hold.owner(), guard.token.get());
+                tracing::debug!(%name, %owner, token, ?waited, "lock acquired");
+            }
+            Err(error) => tracing::debug!(%name, budget = ?request.budget, ?waited, %error, "lock not acquired"),
         }
     }
 
-    fn refused(&self, busy: Busy) -> Error {
-        self.busy_error(busy.member, busy.time_left.map(Duration::from_millis))
-    }
+    // The life of a hold.
 
-    /// A caller goes away.
-    fn leave(self: &Arc<Self>, waiter: &Arc<Waiter>) {
-        let call = self.update(|state| state.leave(waiter));
-        self.call(call);
-    }
-
-    /// Makes a grant a hold of this process; `None` if it came so late that it is worth nothing.
-    fn install(&self, grant: Grant, now: Moment) -> Option<Arc<Hold>> {
+    /// Turns a grant into a hold and starts its renewal. Returns `None` if the grant has already expired.
+    fn install(self: &Arc<Self>, grant: Grant, now: Moment) -> Option<Arc<Hold>> {
         let hold = Arc::new(Hold::new(grant, now, Arc::clone(&self.core.meters)));
-        if matches!(hold.state(now), HoldState::Lost(_)) {
+        if hold.is_lost(now) {
             return None;
         }
         if let Some(replaced) = self.update(|state| state.install(&hold, now)) {
@@ -239,23 +232,94 @@ impl WaitQueue {
         Some(hold)
     }
 
-    // For a keeper that closes.
-
-    /// Ends all waits.
-    pub(crate) fn dismiss(&self) {
-        self.update(QueueState::dismiss);
-        self.changed.notify_one();
+    /// Installs the grant of a direct attempt, and returns its first guard.
+    fn guard_of(self: &Arc<Self>, grant: Grant) -> Option<Arc<GuardInner>> {
+        let now = self.core.now();
+        let hold = self.install(grant, now)?;
+        let token = lock(&self.state).next_token(&hold);
+        Some(GuardInner::new(self, &hold, token, now))
     }
 
-    /// Whether an attempt is in flight that may yet be granted, or a release.
-    pub(crate) fn is_in_flight(&self) -> bool {
-        let state = self.lock();
-        state.is_attempting() || state.is_releasing()
+    /// Gives the next local waiter a guard for `hold`. Returns false if no waiter may use the hold.
+    fn hand_off(self: &Arc<Self>, hold: &Arc<Hold>, now: Moment) -> bool {
+        while let Some((next, token)) = self.update(|state| state.hand_off(hold, &self.core.settings, now)) {
+            hold.is_picked_up.store(false, Ordering::Release);
+            let Some(Ok(unwanted)) = next.finish(Ok(GuardInner::new(self, hold, token, now))) else {
+                return true;
+            };
+            // The waiter has just left. Dropping its guard must not release the hold.
+            unwanted.mark_ended();
+        }
+        false
     }
-}
 
-impl Drop for WaitQueue {
-    fn drop(&mut self) {
-        self.core.queues.forget(&self.target, self.serial);
+    /// Ends a hold locally, or returns why it was already lost.
+    ///
+    /// On success with `will_release`, the caller must send the release. Later attempts wait for its reply.
+    fn end_hold(self: &Arc<Self>, hold: &Arc<Hold>, will_release: bool, now: Moment) -> Result<(), LossReason> {
+        let before = hold.state(now);
+        let will_release = will_release && !matches!(before, HoldState::Lost(_));
+        let was_installed = self.update(|state| state.end_hold(hold, will_release, now));
+        hold.mark_released();
+        self.core.renewal.remove(hold);
+        match before {
+            HoldState::Lost(reason) => Err(reason),
+            _ if was_installed => Ok(()),
+            _ if self.core.check_open().is_ok() => Err(LossReason::GoneOnServer),
+            _ => Err(LossReason::KeeperClosed),
+        }
+    }
+
+    /// Makes later attempts wait for a matching call of [`released`](Self::released).
+    fn begin_release(&self) {
+        let now = self.core.clock_now();
+        lock(&self.state).begin_release(now);
+    }
+
+    /// Reports the first reply to a release, or `None` if the client stopped trying.
+    fn released(self: &Arc<Self>, reply: Option<Released>) {
+        let now = self.core.clock_now();
+        self.update(|state| state.released(reply, &self.core.settings, now));
+    }
+
+    // Access to the state machine.
+
+    /// Applies an event to the state, then runs the resulting commands.
+    fn update<R>(self: &Arc<Self>, event: impl FnOnce(&mut QueueState) -> R) -> R {
+        let mut state = lock(&self.state);
+        let result = event(&mut state);
+        self.run_commands(state);
+        result
+    }
+
+    /// Like [`update`](Self::update), for an event that reads the state of the hold at `now`.
+    fn update_at<R>(self: &Arc<Self>, now: Moment, event: impl FnOnce(&mut QueueState) -> R) -> R {
+        let mut state = lock(&self.state);
+        while let Some(expired) = state.expired(now) {
+            drop(state);
+            // This marks the hold as lost and wakes its watchers, so it must run unlocked.
+            expired.state(now);
+            state = lock(&self.state);
+        }
+        let result = event(&mut state);
+        self.run_commands(state);
+        result
+    }
+
+    /// Unlocks the state and runs its commands. A waker can run any code, even the drop of a guard of this queue.
+    fn run_commands(self: &Arc<Self>, mut state: MutexGuard<'_, QueueState>) {
+        let commands = std::mem::take(&mut state.commands);
+        drop(state);
+        if let Some(attempt) = commands.revoke {
+            self.revoke(&attempt);
+        }
+        for (waiter, error) in commands.fail {
+            waiter.finish(Err(error));
+        }
+        if commands.start_dispatcher {
+            dispatcher::start(self);
+        } else if commands.wake_dispatcher {
+            self.changed.notify_one();
+        }
     }
 }

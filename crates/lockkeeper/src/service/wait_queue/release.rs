@@ -1,211 +1,199 @@
+//! Releases holds and revokes owner ids on the server.
+//!
+//! A request that was sent cannot be recalled, so an unanswered acquire may run after the release that should undo it.
+//! A *revocation* therefore repeats the release until the reply is final, which means that no earlier request can still
+//! run. A revoked owner id is never used again.
+
 use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::sync::oneshot;
 
 use super::WaitQueue;
-use super::state::Call;
+use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
-use crate::error::{Error, LossReason};
+use crate::engine::{Cause, InFlightRequests, Lane, Release, Released};
+use crate::error::{Effect, Error, Refusal};
+use crate::service::OnDrop;
 use crate::service::attempt::Attempt;
-use crate::service::cleanup::{Closed, Revocation, close};
-use crate::service::guard::GuardInner;
-use crate::service::hold::{Hold, HoldState};
-use crate::service::release::{Releasing, Unlocked};
-
-/// What the end of a turn leads to.
-enum Ended {
-    HandedOff,
-    Release,
-    Lost(LossReason),
-}
+use crate::service::hold::{Hold, Unlocked};
 
 impl WaitQueue {
-    /// The turn of the caller whose own attempt was granted.
-    pub(super) fn first_turn(self: &Arc<Self>, hold: &Arc<Hold>, now: Moment) -> Arc<GuardInner> {
-        let token = self.update(|state| state.next_token(hold));
-        GuardInner::new(self, hold, token, now)
-    }
-
-    /// Hands a hold off to the next caller of this process; false if none may use it.
-    pub(super) fn hand_off(self: &Arc<Self>, hold: &Arc<Hold>, now: Moment) -> bool {
-        let settings = &self.core.settings;
-        while let Some((next, token)) = self.update(|state| state.hand_off(hold, settings, now)) {
-            hold.set_claimed(false);
-            match next.grant(GuardInner::new(self, hold, token, now)) {
-                Ok(waker) => {
-                    if let Some(waker) = waker {
-                        waker.wake();
-                    }
-                    return true;
-                }
-                // That caller has just gone. Its turn never began.
-                Err(turn) => {
-                    turn.end();
-                }
-            }
-        }
-        false
-    }
-
-    /// Ends a turn. Local state changes before any request leaves.
-    fn end(self: &Arc<Self>, turn: &GuardInner) -> Ended {
-        let now = self.core.now();
-        turn.record(now);
-        let hold = &turn.hold;
-        let may_pass_on = self.target.spec.hands_off_locally() && hold.state(now) == HoldState::Held;
-        if may_pass_on && self.hand_off(hold, now) {
-            self.core.meters.local_handoffs.increment(1);
-            return Ended::HandedOff;
-        }
-        match self.give_up(hold, true, now) {
-            Ok(()) => Ended::Release,
-            Err(reason) => Ended::Lost(reason),
-        }
-    }
-
-    /// Ends a hold for this process, or says how it was lost. If it `will_release`, what follows is ordered behind that.
-    pub(super) fn give_up(
-        self: &Arc<Self>,
-        hold: &Arc<Hold>,
-        will_release: bool,
-        now: Moment,
-    ) -> Result<(), LossReason> {
-        let loss = match hold.state(now) {
-            HoldState::Lost(reason) => Some(reason),
-            _ => None,
-        };
-        let call = self.update(|state| state.give_up(hold, will_release && loss.is_none(), now));
-        hold.give_up();
-        self.core.renewal.remove(hold);
-        match (loss, call) {
-            (Some(reason), _) => {
-                self.call(call.unwrap_or(Call::Nothing));
-                Err(reason)
-            }
-            (None, Some(call)) => {
-                self.call(call);
-                Ok(())
-            }
-            (None, None) => Err(match self.core.check_open() {
-                Ok(()) => LossReason::GoneOnServer,
-                Err(_) => LossReason::KeeperClosed,
-            }),
-        }
-    }
-
-    /// The end of a turn whose guard was dropped. It never blocks, and needs no runtime.
-    pub(crate) fn end_in_background(self: &Arc<Self>, turn: &GuardInner) {
-        if !turn.hold.is_of_this_process() {
-            // A forked child has the memory, not the lock.
-            return;
-        }
-        match self.end(turn) {
-            Ended::HandedOff => {}
-            Ended::Release => self.release(&turn.hold),
-            Ended::Lost(_) => close(&self.core, Revocation::of(&self.core, &turn.hold), |_| {}),
-        }
-    }
-
-    /// Gives a turn up and tells what became of the hold. Dropping the future leaves the release to the background.
-    pub(crate) async fn unlock(self: &Arc<Self>, turn: &GuardInner) -> Result<Unlocked, Error> {
-        if !turn.end() {
-            return Ok(Unlocked::StillHeld);
-        }
-        if !turn.hold.is_of_this_process() {
-            return Err(Error::Lost(LossReason::Forked));
-        }
-        match self.end(turn) {
-            Ended::HandedOff => Ok(Unlocked::HandedOff),
-            Ended::Release => Releasing::new(&self.core, &turn.hold, self.hears()).send().await,
-            Ended::Lost(reason) => {
-                close(&self.core, Revocation::of(&self.core, &turn.hold), |_| {});
-                Err(Error::Lost(reason))
-            }
-        }
-    }
-
-    /// Leaves a turn to its caller for good: what it took is the caller's own, and nothing is renewed or given back any more.
+    /// Releases a hold that has ended locally, and waits for the reply.
     ///
-    /// # Errors
-    /// [`Error::Closed`] if it was given back meanwhile, because the keeper closed.
-    pub(crate) fn forget(self: &Arc<Self>, turn: &GuardInner) -> Result<(), Error> {
-        if !turn.end() {
-            return Err(Error::Closed);
+    /// If the request fails or the future is dropped, a revocation takes over.
+    pub(super) async fn release(self: &Arc<Self>, hold: &Hold) -> Result<Unlocked, Error> {
+        let core = &self.core;
+        let in_flight = core.releases.begin(&self.target);
+        let cancelled = OnDrop::new(|| self.release_in_background(hold));
+        // The caller does not wait past the deadline, when the lease expires anyway.
+        let deadline = hold.deadline();
+        let limit = deadline.since(core.clock_now()).min(core.settings.response_limit);
+        let answer = core.engine.ask(Lane::Foreground, hold.release_step(), limit).await;
+        cancelled.disarm();
+        let released = match answer {
+            Ok(answer) => {
+                self.released(Some(answer.reply));
+                if hold.grant.attempt.step.requests.open_after(&answer).is_some() {
+                    self.revoke_hold(hold);
+                }
+                answer.reply
+            }
+            Err(error) => {
+                let (caller, first_reply) = oneshot::channel();
+                let mut revocation = Revocation::of_hold(self, hold).in_order();
+                revocation.may_have_released = error.effect == Effect::Possible;
+                revocation.caller = Some(caller);
+                core.meters.revocations.increment(1);
+                revocation.start();
+                // The revocation has registered its own release.
+                drop(in_flight);
+                let Some(Ok(Some(released))) = core.timeout_at(deadline, first_reply).await else {
+                    let detail = error.into_error("releasing", &self.target).to_string();
+                    return Err(Error::OutcomeUnknown { detail });
+                };
+                released
+            }
+        };
+        match released {
+            Released::Freed { .. } => Ok(Unlocked::Freed),
+            Released::Cooldown { .. } => Ok(Unlocked::Cooldown),
+            Released::Unclear => Ok(Unlocked::Ended),
+            Released::NotThere => Err(Error::NotHeld),
         }
-        let now = self.core.now();
-        turn.record(now);
-        self.give_up(&turn.hold, false, now).map_err(|_| Error::Closed)
     }
 
-    /// Releases a hold in the background that was given up.
-    pub(super) fn release(self: &Arc<Self>, hold: &Hold) {
-        close(&self.core, Revocation::of(&self.core, hold), self.hears());
+    /// Like [`release`](Self::release), without waiting for the reply.
+    pub(super) fn release_in_background(self: &Arc<Self>, hold: &Hold) {
+        Revocation::of_hold(self, hold).in_order().start();
     }
 
-    /// The same for a hold that may have been converted.
-    pub(super) fn release_converted(self: &Arc<Self>, closing: Revocation) {
-        let now = self.core.clock_now();
-        self.update(|state| state.begin_release(now));
-        close(&self.core, closing, self.hears());
+    /// Revokes the owner id of a hold that is already lost, released or converted.
+    pub(super) fn revoke_hold(self: &Arc<Self>, hold: &Hold) {
+        Revocation::of_hold(self, hold).start();
     }
 
-    /// Revokes the owner id of an attempt in the background.
-    pub(super) fn revoke(&self, attempt: &Attempt) {
-        self.core.meters.clean_ups.increment(1);
-        close(&self.core, attempt.closing(&self.core), |_| {});
+    /// Revokes the owner id of an attempt that was not granted.
+    pub(super) fn revoke(self: &Arc<Self>, attempt: &Attempt) {
+        Revocation::of_attempt(self, attempt).start();
     }
 
-    /// The same for an attempt that may have been granted: what follows is ordered behind it.
+    /// Revokes the owner id of an attempt that may have been granted. Later attempts wait for the first reply.
     pub(super) fn revoke_in_order(self: &Arc<Self>, attempt: &Attempt) {
-        let now = self.core.clock_now();
-        self.update(|state| state.begin_release(now));
-        self.revoke_begun(attempt);
+        self.begin_release();
+        Revocation::of_attempt(self, attempt).in_order().start();
     }
+}
 
-    /// As [`revoke_in_order`](Self::revoke_in_order), where the state knows already that a release is in flight.
-    pub(super) fn revoke_begun(self: &Arc<Self>, attempt: &Attempt) {
-        self.core.meters.clean_ups.increment(1);
-        close(&self.core, attempt.closing(&self.core), self.hears());
-    }
+/// The background task that removes everything an owner id has, or may still get, on the server.
+#[must_use = "a revocation does nothing until it is started"]
+pub(super) struct Revocation {
+    queue: Arc<WaitQueue>,
+    release: Release,
+    requests: Arc<InFlightRequests>,
+    /// When the key has expired even if no release arrives.
+    expires: Moment,
+    /// Whether an unanswered release may have ended the hold.
+    may_have_released: bool,
+    /// Whether the queue is waiting for the first reply.
+    queue_waits: bool,
+    /// The `unlock` call that is waiting for the first reply.
+    caller: Option<oneshot::Sender<Option<Released>>>,
+}
 
-    /// Keeps an attempt that was not granted, if it has an entry in the server's queue.
-    pub(super) fn keep(&self, attempt: &Arc<Attempt>) {
-        if let Some(attempt) = self.update(|state| state.keep(Arc::clone(attempt))) {
-            self.revoke(&attempt);
+impl Revocation {
+    fn new(queue: &Arc<WaitQueue>, attempt: &Attempt, release: Release, lease_ms: u64) -> Self {
+        Self {
+            queue: Arc::clone(queue),
+            release,
+            requests: Arc::clone(&attempt.step.requests),
+            expires: queue.core.latest_expiry(lease_ms),
+            may_have_released: false,
+            queue_waits: false,
+            caller: None,
         }
     }
 
-    /// Hears the first answer to a release.
-    pub(super) fn hears(self: &Arc<Self>) -> impl Fn(Closed) + Clone + Send + 'static {
-        let queue = Arc::clone(self);
-        move |closed| {
-            let now = queue.core.clock_now();
-            let call = queue.update(|state| state.released(closed, &queue.core.settings, now));
-            queue.call(call);
+    fn of_hold(queue: &Arc<WaitQueue>, hold: &Hold) -> Self {
+        Self::new(queue, &hold.grant.attempt, hold.release_step(), hold.longest_lease_ms())
+    }
+
+    pub(super) fn of_attempt(queue: &Arc<WaitQueue>, attempt: &Attempt) -> Self {
+        queue.core.meters.revocations.increment(1);
+        let mut release = Release::new(&queue.target, &attempt.step.owner);
+        release.queue_entry = attempt.step.queue_entry();
+        Self::new(queue, attempt, release, attempt.step.lease)
+    }
+
+    /// Reports the first reply to the queue, which must already count this release as in flight.
+    pub(super) const fn in_order(mut self) -> Self {
+        self.queue_waits = true;
+        self
+    }
+
+    pub(super) fn start(mut self) {
+        if self.requests.are_void() {
+            // No request had an effect, so there is nothing to undo. The server may not even be reachable.
+            return self.report(Some(Released::NotThere));
+        }
+        let core = Arc::clone(&self.queue.core);
+        let running = core.revocations.begin();
+        let in_flight = core.releases.begin(&self.release.target);
+        let mut task = FutureExt::boxed(async move {
+            let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+            let mut next = self.send(&mut backoff).await;
+            // Direct attempts wait only for the first request, whether or not it is answered.
+            drop(in_flight);
+            while let Some(again) = next.filter(|again| *again < self.expires) {
+                self.queue.core.sleep_until(again).await;
+                next = self.send(&mut backoff).await;
+            }
+            self.report(None);
+            drop(running);
+        });
+        // The embedded engine replies at once, so one poll finishes the task without a runtime.
+        if !core.engine.is_immediate() || (&mut task).now_or_never().is_none() {
+            core.executor.handle().spawn(task);
         }
     }
 
-    // For a keeper that closes.
+    /// Sends the release once. Returns when to repeat it, or `None` if the result is final.
+    async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
+        let (engine, limit) = (&self.queue.core.engine, self.queue.core.settings.response_limit);
+        let pause = match engine.ask(Lane::Background, self.release.clone(), limit).await {
+            Ok(answer) => {
+                self.report(Some(match answer.reply {
+                    Released::NotThere if self.may_have_released => Released::Unclear,
+                    released => released,
+                }));
+                let until_final = self.requests.open_after(&answer)?;
+                // A late request usually arrives soon. So repeat early and often, and once more after its use-by time.
+                (until_final + Duration::from_millis(1)).min(backoff.next())
+            }
+            Err(error) => {
+                self.may_have_released |= error.effect == Effect::Possible;
+                let (name, owner) = (&self.release.target.name, &self.release.owner);
+                tracing::debug!(%name, %owner, ?error, "retrying a release");
+                // A server that is out of memory refuses to start a cooldown, but may recover within the lease.
+                if !error.is_transient() && !matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) {
+                    tracing::warn!(%name, %owner, ?error, "release refused; the hold ends when its lease expires");
+                    return None;
+                }
+                backoff.next()
+            }
+        };
+        Some(self.queue.core.clock_now().plus(pause))
+    }
 
-    /// Releases all holds in the background; their guards turn lost. Tells whether something is in flight that may yet become a hold, and whether
-    /// there is or was something to release.
-    pub(crate) fn release_all(self: &Arc<Self>, reason: LossReason) -> (bool, bool) {
-        let now = self.core.clock_now();
-        let (holds, is_attempting, is_releasing) =
-            self.update(|state| (state.take_holds(now), state.is_attempting(), state.is_releasing()));
-        for hold in &holds {
-            hold.lose(reason);
-            self.core.renewal.remove(hold);
-            self.release(hold);
+    /// Passes a reply to the queue and the caller, if they are still waiting for one.
+    fn report(&mut self, reply: Option<Released>) {
+        if std::mem::take(&mut self.queue_waits) {
+            self.queue.released(reply);
         }
-        (is_attempting, is_releasing)
-    }
-
-    /// Whether the last release had nothing to free: it was that of a waiter, to whom nothing was granted.
-    pub(crate) fn had_nothing(&self) -> bool {
-        self.lock().last_release() == Some(Closed::NotThere)
-    }
-
-    /// Whether the last release was refused, or could not be sent before the lease had expired.
-    pub(crate) fn is_unconfirmed(&self) -> bool {
-        self.lock().last_release() == Some(Closed::LeaseOver)
+        if let Some(caller) = self.caller.take() {
+            // The caller may have been cancelled.
+            let _ = caller.send(reply);
+        }
     }
 }

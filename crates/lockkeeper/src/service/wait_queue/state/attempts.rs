@@ -1,50 +1,42 @@
-//! What follows from the end of an attempt.
+//! The rules for attempts that were refused or failed, and for their queue entries.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::next::Pause;
-use super::{Call, QueueState};
-use crate::base::backoff::Backoff;
+use super::QueueState;
+use super::next::{DispatcherPause, LastRefusal};
 use crate::base::clock::Moment;
-use crate::base::owner::Owner;
-use crate::engine::{Busy, RemoteGrant, Seen, StepError, Target};
+use crate::engine::{Busy, Cause, HandoffMessage, Seen, StepError};
 use crate::error::Error;
-use crate::service::attempt::Attempt;
-use crate::service::core::Settings;
-use crate::service::hold::{Grant, HoldState};
-use crate::service::request::{Budget, Request};
-use crate::service::retry::Trouble;
-use crate::service::wait_queue::waiter::Waiter;
+use crate::service::Settings;
+use crate::service::attempt::{Attempt, Budget, Grant, Request};
+use crate::service::hold::HoldState;
+use crate::service::retry::{FailureStreak, is_long_silence, is_outage};
+use crate::service::wait_queue::waiter::LocalWaiter;
 use crate::service::waiting::recheck_after;
 
 impl QueueState {
-    pub(in crate::service::wait_queue) const fn begin_direct(&mut self) {
-        self.direct += 1;
-    }
-
-    /// A direct attempt has ended.
-    pub(in crate::service::wait_queue) fn end_direct(&mut self, first: bool) -> Call {
-        self.direct -= 1;
-        if first {
-            self.first_direct = None;
-        }
-        if first { self.wake() } else { Call::Nothing }
-    }
-
-    /// A caller whose direct attempt was not granted goes on waiting, before all others.
+    /// Puts a caller whose direct attempt was not granted at the head of the queue.
     ///
     /// # Errors
-    /// [`Error::AttemptsExhausted`] if it was to be the only attempt.
-    pub(in crate::service::wait_queue) fn enqueue_first(
-        &mut self,
-        request: &Request,
-        since: Moment,
-    ) -> Result<(Arc<Waiter>, Call), Error> {
+    /// [`Error::AttemptsExhausted`] if the caller allows only one attempt.
+    pub(crate) fn enqueue_first(&mut self, request: &Request, since: Moment) -> Result<Arc<LocalWaiter>, Error> {
         self.check_attempts(request, 1)?;
-        let waiter = Waiter::new(request.clone(), since, 1);
+        let waiter = LocalWaiter::new(request.clone(), since, 1);
         self.waiters.push_front(Arc::clone(&waiter));
-        Ok((waiter, self.call()))
+        self.start_or_wake_dispatcher();
+        Ok(waiter)
+    }
+
+    /// Counts a refused attempt, and fails the waiter if that was its last one.
+    pub(crate) fn count_attempt(&mut self, waiter: &Arc<LocalWaiter>) {
+        let attempts = waiter.attempts.fetch_add(1, Ordering::Relaxed) + 1;
+        if let Err(error) = self.check_attempts(&waiter.request, attempts)
+            && self.remove(waiter).is_some()
+        {
+            self.commands.fail.push((Arc::clone(waiter), error));
+        }
     }
 
     fn check_attempts(&self, request: &Request, attempts: u32) -> Result<(), Error> {
@@ -57,184 +49,129 @@ impl QueueState {
         }
     }
 
-    /// The server answered the attempt for a caller that the object is taken. `seen` are the signals that had come before it was asked; where
-    /// they are not known, one may have been missed, and the next attempt is due at once.
-    pub(in crate::service::wait_queue) fn refused(
+    /// Records that the object was busy for `waiter`, and sets the pause before the next attempt.
+    ///
+    /// `seen` is the signal count from before the request. Without it a signal may have been missed, so the next
+    /// attempt is due at once.
+    pub(crate) fn refused(
         &mut self,
-        waiter: &Arc<Waiter>,
+        waiter: &Arc<LocalWaiter>,
         busy: Busy,
         seen: Option<Seen>,
         settings: &Settings,
         now: Moment,
     ) {
-        self.asked = None;
-        self.trouble = None;
-        self.backoff = backoff();
-        self.run = None;
-        self.busy = Some(busy.member);
-        let ends = busy.time_left.map(|left| now.plus(Duration::from_millis(left)));
-        let until = ends.unwrap_or(Moment::FAR).min(now.plus(settings.recheck_plain));
-        self.refusal = Some((until, ends));
-        self.pause = None;
-        let Some(first) = self.waiters.front() else { return };
-        // That caller may have gone meanwhile, and the next one may want something else.
-        if !Arc::ptr_eq(first, waiter) && !waits_alike(first, waiter) {
+        self.attempt_answered();
+        self.yielding.refused();
+        let expires = busy.time_left.map(|left| now.plus(Duration::from_millis(left)));
+        self.dispatcher.last_refusal = Some(LastRefusal {
+            member: busy.member,
+            expires,
+            fresh_until: expires.unwrap_or(Moment::FAR).min(now.plus(settings.recheck_plain)),
+        });
+        let Some(head) = self.waiters.front() else { return };
+        // The waiter may have left, and the refusal may not apply to its successor.
+        if !Arc::ptr_eq(head, waiter) && !head.waits_like(waiter) {
             return;
         }
-        if let Some(polling) = first.request.polling {
-            self.pause = Some(Pause::until(now.plus(polling.pause_after(first.attempts()))));
-        } else if seen.is_some()
-            && self.is_subscribed()
-            && let Some(channel) = &self.channel
-        {
-            let longest = recheck_after(settings, self.target.spec, busy, channel.is_live());
-            self.pause = Some(Pause {
-                until: now.plus(longest),
-                seen,
-            });
+        if let Some(polling) = head.request.polling {
+            let pause = polling.pause_after(head.attempts.load(Ordering::Relaxed));
+            self.dispatcher.pause = Some(DispatcherPause::until(now.plus(pause)));
+        } else if let (Some(_), Some(channel)) = (seen, self.wanted_channel()) {
+            let until = now.plus(recheck_after(settings, self.target.spec, busy, channel.is_live()));
+            self.dispatcher.pause = Some(DispatcherPause { until, seen });
         }
     }
 
-    /// Counts an attempt for a caller, whose wait ends if it has had all that it wanted.
-    pub(in crate::service::wait_queue) fn count_attempt(&mut self, waiter: &Arc<Waiter>) {
-        let attempts = waiter.count_attempt();
-        if let Err(error) = self.check_attempts(&waiter.request, attempts)
-            && let Some(index) = self.position(waiter)
-        {
-            self.waiters.remove(index);
-            self.ended.push((Arc::clone(waiter), error));
-        }
-    }
-
-    /// An attempt for `request` that began at `began` had no answer, or an error for one.
-    pub(in crate::service::wait_queue) fn failed(
+    /// Records that an attempt sent at `sent` got an error or no reply.
+    pub(crate) fn failed(
         &mut self,
         request: &Request,
         error: StepError,
-        began: Moment,
+        sent: Moment,
         settings: &Settings,
         now: Moment,
     ) {
-        self.asked = None;
+        self.attempt_sent = None;
         if !error.is_transient() {
-            // Whoever wants the same would be told the same.
-            self.pause = None;
-            return self.end_waits(
-                |waiter| waiter.request.spec == request.spec,
-                |target| error.clone().into_error("acquiring", target),
-            );
+            self.dispatcher.pause = None;
+            // Every waiter with the same spec would get the same error.
+            let error = error.into_error("acquiring", &self.target);
+            return self.fail_waiters(&error, &|waiter| waiter.request.spec == request.spec);
         }
-        let trouble = Trouble::after(settings, self.trouble.take(), error, began, now);
-        self.fail_unlimited(trouble.since, settings, now, |target| {
-            trouble.error.clone().into_error("waiting", target)
-        });
-        self.trouble = Some(trouble);
-        self.pause = Some(Pause::until(now.plus(self.backoff.next())));
+        let failures = FailureStreak::after(settings, self.failures.take(), error, sent, now);
+        let error = failures.error.clone().into_error("waiting", &self.target);
+        self.fail_unlimited(&error, failures.since, settings, now);
+        self.failures = Some(failures);
+        self.dispatcher.pause = Some(DispatcherPause::until(now.plus(self.backoff.next())));
     }
 
-    /// Ends the wait of callers that set no limit and have had no answer for too long from a server that is silent since then. The others wait
-    /// until their limit.
-    pub(super) fn fail_unlimited(
-        &mut self,
-        silent_since: Moment,
-        settings: &Settings,
-        now: Moment,
-        error: impl Fn(&Target) -> Error,
-    ) {
-        let is_over = |waiter: &Waiter| {
-            let waited = now.since(silent_since.max(waiter.since));
-            waiter.request.budget == Budget::Unlimited && waited >= settings.unreachable_after
-        };
-        self.end_waits(is_over, error);
-    }
-
-    fn end_waits(&mut self, is_over: impl Fn(&Waiter) -> bool, error: impl Fn(&Target) -> Error) {
-        let Self {
-            target, waiters, ended, ..
-        } = self;
-        waiters.retain(|waiter| {
-            let stays = !is_over(waiter);
-            if !stays {
-                ended.push((Arc::clone(waiter), error(target)));
-            }
-            stays
-        });
-    }
-
-    /// Until when the dispatcher may repeat one attempt.
-    pub(in crate::service::wait_queue) fn attempt_until(
-        &self,
-        request: &Request,
-        settings: &Settings,
-        now: Moment,
-    ) -> Moment {
+    /// Until when the dispatcher may retry an attempt that starts at `now`.
+    pub(crate) fn attempt_until(&self, request: &Request, settings: &Settings, now: Moment) -> Moment {
         let until = now.plus(request.attempt_window(settings));
-        match &self.trouble {
-            Some(Trouble { since, .. }) if request.budget == Budget::Unlimited => {
-                // Its patience ends in between, though the server gets a fair chance to answer.
-                let patience = since.plus(settings.unreachable_after);
-                until.min(patience.max(now.plus(settings.response_limit / 4)))
+        match &self.failures {
+            Some(failures) if request.budget == Budget::Unlimited => {
+                // Stop when the server counts as unreachable, but leave it some time to reply.
+                let unreachable = failures.since.plus(settings.unreachable_after);
+                until.min(unreachable.max(now.plus(settings.response_limit / 4)))
             }
             _ => until,
         }
     }
 
-    /// Since when this process has had no answer to something, and what the last error was.
-    pub(in crate::service::wait_queue) fn silence(&self, now: Moment) -> (Option<Moment>, Option<Trouble>) {
-        let since = match self.shared_hold() {
-            Some(hold) => (hold.state(now) == HoldState::Doubtful).then_some(hold.granted),
-            None if self.target.spec.has_one_hold() && self.releasing > 0 => Some(self.releasing_since),
-            None => self.first_direct.or(self.asked),
-        };
-        (since, self.trouble.clone())
+    /// The error for a wait that timed out at `end`, if the cause was an outage rather than contention.
+    pub(crate) fn outage(&self, settings: &Settings, end: Moment, now: Moment) -> Option<StepError> {
+        if let Some(FailureStreak { since, error }) = &self.failures
+            && is_outage(settings, error, end.since(*since))
+        {
+            return Some(error.clone());
+        }
+        let silent_for = end.since(match self.shared_hold() {
+            Some(hold) => (hold.state(now) == HoldState::Doubtful).then_some(hold.grant.since)?,
+            None if self.target.spec.has_one_hold() && self.releasing > 0 => self.releasing_since,
+            None => self.first_direct.or(self.attempt_sent)?,
+        });
+        is_long_silence(settings, silent_for).then(|| StepError::possible(Cause::NoReply("answer", silent_for)))
     }
 
     // The entry in the server's queue.
 
-    /// Keeps an attempt that was not granted if it has an entry in the server's queue. Returns an attempt that is to be revoked instead.
-    pub(in crate::service::wait_queue) fn keep(&mut self, attempt: Arc<Attempt>) -> Option<Arc<Attempt>> {
-        // What some nodes of a quorum granted would stand in the way of others who keep theirs.
-        if attempt.has_entry() && (self.target.spec.keeps_entries() || !attempt.is_open()) {
-            return self.entry.replace(attempt);
-        }
-        attempt.is_to_revoke().then_some(attempt)
-    }
-
-    pub(in crate::service::wait_queue) const fn take_entry(&mut self) -> Option<Arc<Attempt>> {
-        self.entry.take()
-    }
-
-    /// Another process handed the lock off to an owner id. It counts if this process still waits under that id; otherwise the id is being revoked,
-    /// which hands the lock off again.
-    pub(in crate::service::wait_queue) fn handed_off(
-        &mut self,
-        owner: &Owner,
-        message: RemoteGrant,
-        now: Moment,
-    ) -> Option<(Arc<Attempt>, Grant)> {
-        let entry = self.entry.as_ref().filter(|entry| entry.owner == *owner)?;
-        let Some(grant) = entry.handed_off(message, now) else {
-            // The server knows, and answers the same owner.
-            self.pause = None;
-            return None;
+    /// Keeps an ungranted attempt for its queue entry, or revokes it if necessary. Returns whether it was kept.
+    pub(crate) fn keep_entry(&mut self, attempt: &Arc<Attempt>) -> bool {
+        // An unresolved attempt may hold some nodes of a quorum. Keeping those would block the other clients.
+        let keep = attempt.has_entry() && (self.target.spec.keeps_entries() || !attempt.is_unresolved());
+        self.commands.revoke = if keep {
+            self.dispatcher.entry.replace(Arc::clone(attempt))
+        } else {
+            attempt.needs_revocation().then(|| Arc::clone(attempt))
         };
-        Some((self.entry.take()?, grant))
+        keep
     }
 
-    /// The dispatcher is to look again no later than this.
-    pub(in crate::service::wait_queue) fn look_by(&mut self, moment: Moment) {
-        if let Some(pause) = &mut self.pause {
-            pause.until = pause.until.min(moment);
+    pub(crate) const fn take_entry(&mut self) -> Option<Arc<Attempt>> {
+        self.dispatcher.entry.take()
+    }
+
+    /// Applies a message from the process channel, and returns its grant if this process can use it.
+    pub(crate) fn handoff_message(&mut self, message: HandoffMessage, now: Moment) -> Option<Grant> {
+        let dispatcher = &mut self.dispatcher;
+        match message {
+            HandoffMessage::Granted(owner, grant) => {
+                // Any other owner id is being revoked, which hands the lock off again.
+                let entry = dispatcher.entry.as_ref().filter(|entry| entry.step.owner == owner)?;
+                let grant = entry.handed_off(grant, now);
+                match grant {
+                    Some(_) => dispatcher.entry = None,
+                    // Ask the server at once, under the same owner id.
+                    None => dispatcher.pause = None,
+                }
+                grant
+            }
+            HandoffMessage::RetryAfter(after) => {
+                let pause = dispatcher.pause.as_mut()?;
+                pause.until = pause.until.min(now.plus(after + Duration::from_millis(1)));
+                None
+            }
         }
     }
-}
-
-/// Whether one caller may go on where the other one was waiting: for the same signals, and with the same wish.
-pub(super) fn waits_alike(one: &Waiter, other: &Waiter) -> bool {
-    let has_rhythm = |waiter: &Waiter| waiter.request.polling.is_some();
-    !has_rhythm(one) && !has_rhythm(other) && one.request.spec == other.request.spec
-}
-
-pub(super) fn backoff() -> Backoff {
-    Backoff::new(Duration::from_millis(10), Duration::from_secs(1))
 }

@@ -1,5 +1,7 @@
-//! The rules of a wait queue. Each event is a function that is told the time and returns what is to be done: there is no clock, no request and
-//! no wake-up in here.
+//! The rules of the wait queue, as a state machine.
+//!
+//! Each event is a method that takes the current time. It returns its decision and records side effects as
+//! [`QueueCommands`]. Nothing here reads a clock, sends a request or wakes a task.
 
 mod attempts;
 mod next;
@@ -9,86 +11,70 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::attempts::{backoff, waits_alike};
-pub(super) use self::next::{Next, Pause};
-use self::yielding::{Run, Yielding};
-use super::waiter::Waiter;
+use self::next::DispatcherState;
+pub(super) use self::next::{DispatcherPause, DispatcherStep};
+use self::yielding::Yielding;
+use super::waiter::LocalWaiter;
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::token::Token;
-use crate::engine::{Channel, Target, Topic};
+use crate::engine::{Released, Target};
 use crate::error::Error;
-use crate::service::attempt::Attempt;
-use crate::service::cleanup::Closed;
-use crate::service::core::Settings;
+use crate::service::Settings;
+use crate::service::attempt::{Attempt, Budget, Request};
 use crate::service::hold::{Hold, HoldState};
-use crate::service::request::{Budget, Request};
-use crate::service::retry::Trouble;
+use crate::service::retry::FailureStreak;
 
 #[derive(Debug)]
 pub(super) struct QueueState {
     target: Arc<Target>,
-    /// The callers that wait, in the order in which they are served.
-    waiters: VecDeque<Arc<Waiter>>,
-    /// What this process holds. Of an object whose holds are handed off locally there is one at most.
+    /// The waiters, in the order in which they are served.
+    waiters: VecDeque<Arc<LocalWaiter>>,
+    /// The holds of this process. A mutex has at most one, the *shared hold*.
     holds: Vec<Arc<Hold>>,
-    /// How many callers have used that one hold.
-    turns: u32,
-    /// Callers that have their turn and do not know it yet, and since when.
-    not_picked_up: VecDeque<(Arc<Waiter>, Moment)>,
-    /// Whether the dispatcher runs. It does whenever somebody waits.
-    is_dispatching: bool,
-    /// How many callers make an attempt themselves.
-    direct: u32,
-    /// When the direct attempt began whose outcome the other callers wait for.
+    /// The number of guards that the shared hold has had.
+    tokens_used: u32,
+    /// The waiters that may not have picked up their guard yet, each with the time of its hand-off.
+    not_picked_up: VecDeque<(Arc<LocalWaiter>, Moment)>,
+    dispatcher: DispatcherState,
+    /// The number of direct attempts in flight.
+    direct_attempts: u32,
+    /// The start of the direct attempt whose outcome the other callers are waiting for.
     first_direct: Option<Moment>,
-    /// When the request of the dispatcher was sent that is in flight.
-    asked: Option<Moment>,
-    /// How many releases are in flight, and since when.
+    /// When the dispatcher sent its unanswered attempt. This outlives the dispatcher, for a waiter that has timed out.
+    attempt_sent: Option<Moment>,
+    /// The number of releases in flight.
     releasing: u32,
     releasing_since: Moment,
-    last_release: Option<Closed>,
-    /// What the dispatcher waits for before the next attempt.
-    pause: Option<Pause>,
-    /// The member that the last answer called busy.
-    busy: Option<usize>,
-    /// Until when callers that do not wait are told what that answer said, and when the hold ends that it spoke of.
-    refusal: Option<(Moment, Option<Moment>)>,
-    /// The attempt that has an entry in the server's queue.
-    entry: Option<Arc<Attempt>>,
-    /// The channel to which the dispatcher is subscribed.
-    topic: Option<Topic>,
-    channel: Option<Arc<Channel>>,
-    /// Why there was no answer of late.
-    trouble: Option<Trouble>,
+    /// The result of the last release since the last grant; `Some(None)` if the server never confirmed it.
+    pub(super) last_release: Option<Option<Released>>,
+    /// The failures since the last grant or refusal.
+    failures: Option<FailureStreak>,
     backoff: Backoff,
-    /// Somebody waited for a hold of this process since the queue was last empty, so that a hold is worth handing off.
+    /// Whether a caller has waited for a local holder since the queue was last empty. Grants then reserve more tokens.
     is_contended: bool,
-    run: Option<Run>,
-    yielding: Option<Yielding>,
-    signals_at_release: u64,
-    /// Callers whose wait has ended with an error. They are woken after the state is unlocked.
-    pub(super) ended: Vec<(Arc<Waiter>, Error)>,
+    yielding: Yielding,
+    pub(super) commands: QueueCommands,
 }
 
-/// What a caller does that has just come.
+/// The side effects of an event. The queue runs them in this order, after unlocking the state.
+#[derive(Debug, Default)]
+pub(super) struct QueueCommands {
+    pub(super) revoke: Option<Arc<Attempt>>,
+    pub(super) fail: Vec<(Arc<LocalWaiter>, Error)>,
+    pub(super) start_dispatcher: bool,
+    pub(super) wake_dispatcher: bool,
+}
+
+/// The decision for a caller that has just arrived.
 #[derive(Debug)]
-pub(super) enum Arrival {
-    /// It asks the server itself. Later callers wait for the outcome if it is the `first`.
-    Attempt { first: bool },
-    /// It waits.
-    Queued(Arc<Waiter>, Call),
-    /// It does not wait, and the object is taken; for so long, if that is known.
+pub(super) enum Admission {
+    /// The caller makes a direct attempt. If it is the `first`, later callers wait for its outcome.
+    Direct { first: bool },
+    /// The caller waits in the queue.
+    Queued(Arc<LocalWaiter>),
+    /// A `try` call fails without a request. The value is the holder's remaining time, if known.
     Busy(Option<Duration>),
-}
-
-/// How the dispatcher learns of a change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Call {
-    Start,
-    Wake,
-    /// It will look in time.
-    Nothing,
 }
 
 impl QueueState {
@@ -97,262 +83,244 @@ impl QueueState {
             target,
             waiters: VecDeque::new(),
             holds: Vec::new(),
-            turns: 0,
+            tokens_used: 0,
             not_picked_up: VecDeque::new(),
-            is_dispatching: false,
-            direct: 0,
+            dispatcher: DispatcherState::default(),
+            direct_attempts: 0,
             first_direct: None,
-            asked: None,
+            attempt_sent: None,
             releasing: 0,
             releasing_since: Moment::from_nanos(0),
             last_release: None,
-            pause: None,
-            busy: None,
-            refusal: None,
-            entry: None,
-            topic: None,
-            channel: None,
-            trouble: None,
-            backoff: backoff(),
+            failures: None,
+            backoff: Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
             is_contended: false,
-            run: None,
-            yielding: None,
-            signals_at_release: 0,
-            ended: Vec::new(),
+            yielding: Yielding::default(),
+            commands: QueueCommands::default(),
         }
     }
 
-    /// The one hold that serves the local callers in turn.
+    // Callers.
+
+    /// Decides whether a new caller sends a request, waits or fails at once.
+    pub(super) fn arrive(&mut self, request: &Request, now: Moment) -> Admission {
+        self.forget_lost(now);
+        let is_try = request.budget == Budget::Try;
+        let is_idle = self.waiters.is_empty() && !self.dispatcher.is_running;
+        if is_idle {
+            self.failures = None;
+        }
+        if !self.target.spec.has_one_hold() {
+            if is_try || is_idle {
+                return self.begin_direct(false);
+            }
+        } else if let Some(hold) = self.shared_hold() {
+            if is_try {
+                return match hold.state(now) {
+                    HoldState::Held => Admission::Busy(Some(hold.deadline().since(now))),
+                    // Only the server knows whether a doubtful hold still exists.
+                    _ => self.begin_direct(false),
+                };
+            }
+            self.is_contended = true;
+        } else if is_try
+            && self.has_waiters()
+            && let Some(refusal) = self.dispatcher.last_refusal
+            && now < refusal.fresh_until
+        {
+            // The dispatcher was just refused. Another request could only overtake the waiters.
+            return Admission::Busy(refusal.expires.map(|expires| expires.since(now)));
+        } else if self.releasing > 0 && !is_try {
+            self.is_contended = true;
+        } else if is_idle && self.first_direct.is_none() && self.yields_until(now).is_none() {
+            self.first_direct = Some(now);
+            return self.begin_direct(true);
+        } else if is_try {
+            return self.begin_direct(false);
+        }
+        // A running dispatcher has nothing to do for a caller behind another waiter or a local holder.
+        if !self.dispatcher.is_running || (self.waiters.is_empty() && self.shared_hold().is_none()) {
+            self.start_or_wake_dispatcher();
+        }
+        let waiter = LocalWaiter::new(request.clone(), now, 0);
+        self.waiters.push_back(Arc::clone(&waiter));
+        Admission::Queued(waiter)
+    }
+
+    /// Counts a direct attempt until [`end_direct`](Self::end_direct).
+    pub(super) const fn begin_direct(&mut self, first: bool) -> Admission {
+        self.direct_attempts += 1;
+        Admission::Direct { first }
+    }
+
+    pub(super) const fn end_direct(&mut self, first: bool) {
+        self.direct_attempts -= 1;
+        if first {
+            self.first_direct = None;
+            self.wake_dispatcher();
+        }
+    }
+
+    /// Removes a waiter that timed out or was cancelled.
+    pub(super) fn leave(&mut self, waiter: &Arc<LocalWaiter>) {
+        if self.remove(waiter) == Some(0) {
+            // The head of the queue changed, so the current pause may no longer apply.
+            if !self.waiters.front().is_some_and(|next| next.waits_like(waiter)) {
+                self.dispatcher.pause = None;
+            }
+            self.wake_dispatcher();
+        }
+    }
+
+    /// Removes a waiter, and returns its position if it was still queued.
+    fn remove(&mut self, waiter: &Arc<LocalWaiter>) -> Option<usize> {
+        let index = self.waiters.iter().position(|other| Arc::ptr_eq(other, waiter))?;
+        self.waiters.remove(index).map(|_| index)
+    }
+
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.waiters.is_empty()
+    }
+
+    /// Fails all waiters because the keeper is closing.
+    pub(super) fn dismiss(&mut self) {
+        self.fail_waiters(&Error::Closed, &|_| true);
+        self.wake_dispatcher();
+    }
+
+    /// Fails the waiters without a time limit that have waited through `unreachable_after` of an outage.
+    fn fail_unlimited(&mut self, error: &Error, outage_since: Moment, settings: &Settings, now: Moment) {
+        self.fail_waiters(error, &|waiter| {
+            let waited = now.since(outage_since.max(waiter.since));
+            waiter.request.budget == Budget::Unlimited && waited >= settings.unreachable_after
+        });
+    }
+
+    fn fail_waiters(&mut self, error: &Error, is_affected: &dyn Fn(&LocalWaiter) -> bool) {
+        for waiter in std::mem::take(&mut self.waiters) {
+            if is_affected(&waiter) {
+                self.commands.fail.push((waiter, error.clone()));
+            } else {
+                self.waiters.push_back(waiter);
+            }
+        }
+    }
+
+    const fn start_or_wake_dispatcher(&mut self) {
+        self.wake_dispatcher();
+        self.commands.start_dispatcher |= !self.dispatcher.is_running;
+        self.dispatcher.is_running = true;
+    }
+
+    const fn wake_dispatcher(&mut self) {
+        self.commands.wake_dispatcher |= self.dispatcher.is_running;
+    }
+
+    // Holds.
+
+    /// The hold on a mutex, which local callers use one after another.
     fn shared_hold(&self) -> Option<&Arc<Hold>> {
         self.holds.first().filter(|_| self.target.spec.has_one_hold())
     }
 
-    /// Whether this process has the one hold for certain.
+    /// Whether the shared hold exists and is not doubtful.
     pub(super) fn is_held(&self, now: Moment) -> bool {
-        self.shared_hold()
-            .is_some_and(|hold| hold.state(now) == HoldState::Held)
+        self.shared_hold().map(|hold| hold.state(now)) == Some(HoldState::Held)
     }
 
-    /// A hold whose deadline has passed and that does not know it yet. Telling it wakes others, so it is told before the state is used.
+    /// The shared hold, if its deadline has passed but it is not yet marked as lost.
     pub(super) fn expired(&self, now: Moment) -> Option<Arc<Hold>> {
         let hold = self.shared_hold()?;
         (hold.is_live() && now >= hold.deadline()).then(|| Arc::clone(hold))
     }
 
-    /// The next caller asks the server under a new owner id.
+    /// Forgets a lost shared hold, so that the next caller acquires under a new owner id.
     fn forget_lost(&mut self, now: Moment) {
-        if self
-            .shared_hold()
-            .is_some_and(|hold| matches!(hold.state(now), HoldState::Lost(_)))
-        {
+        if self.shared_hold().is_some_and(|hold| hold.is_lost(now)) {
             self.holds.clear();
             self.not_picked_up.clear();
         }
     }
 
-    // Callers come and go.
-
-    pub(super) fn arrive(&mut self, request: &Request, now: Moment) -> Arrival {
-        let arrival = self.place(request, now);
-        if matches!(arrival, Arrival::Attempt { .. }) {
-            self.begin_direct();
-        }
-        arrival
-    }
-
-    fn place(&mut self, request: &Request, now: Moment) -> Arrival {
-        self.forget_lost(now);
-        let is_try = request.budget == Budget::Try;
-        let is_empty = self.waiters.is_empty() && !self.is_dispatching;
-        if is_empty {
-            self.trouble = None;
-        }
-        if !self.target.spec.has_one_hold() {
-            if is_try || is_empty {
-                return Arrival::Attempt { first: false };
-            }
-        } else if let Some(hold) = self.shared_hold() {
-            // A hold in doubt is neither free nor busy: the server decides.
-            if is_try {
-                return match hold.state(now) {
-                    HoldState::Held => Arrival::Busy(Some(hold.deadline().since(now))),
-                    _ => Arrival::Attempt { first: false },
-                };
-            }
-            self.is_contended = true;
-        } else if is_try
-            && !self.waiters.is_empty()
-            && let Some((until, ends)) = self.refusal
-            && now < until
-        {
-            // The dispatcher asks for those who wait. Another request would only come before theirs.
-            return Arrival::Busy(ends.map(|ends| ends.since(now)));
-        } else if self.releasing > 0 && !is_try {
-            self.is_contended = true;
-        } else if is_empty && self.first_direct.is_none() && self.yields_until(now).is_none() {
-            self.first_direct = Some(now);
-            return Arrival::Attempt { first: true };
-        } else if is_try {
-            return Arrival::Attempt { first: false };
-        }
-        let waiter = Waiter::new(request.clone(), now, 0);
-        self.waiters.push_back(Arc::clone(&waiter));
-        let call = match self.call() {
-            Call::Wake if self.waiters.len() > 1 || self.shared_hold().is_some() => Call::Nothing,
-            call => call,
-        };
-        Arrival::Queued(waiter, call)
-    }
-
-    /// The dispatcher has something to do.
-    fn call(&mut self) -> Call {
-        if std::mem::replace(&mut self.is_dispatching, true) {
-            Call::Wake
-        } else {
-            Call::Start
-        }
-    }
-
-    /// The dispatcher, if it runs, has something new to look at.
-    const fn wake(&self) -> Call {
-        if self.is_dispatching { Call::Wake } else { Call::Nothing }
-    }
-
-    /// A caller goes away. Tells whether that concerns the dispatcher.
-    pub(super) fn leave(&mut self, waiter: &Arc<Waiter>) -> Call {
-        let Some(index) = self.position(waiter) else {
-            return Call::Nothing;
-        };
-        self.waiters.remove(index);
-        if index > 0 {
-            return Call::Nothing;
-        }
-        // The next one waits for the same signals, unless it wants something else or has a rhythm of its own.
-        if !self.waiters.front().is_some_and(|next| waits_alike(next, waiter)) {
-            self.pause = None;
-        }
-        Call::Wake
-    }
-
-    fn position(&self, waiter: &Arc<Waiter>) -> Option<usize> {
-        self.waiters.iter().position(|other| Arc::ptr_eq(other, waiter))
-    }
-
-    /// Ends every wait, because the keeper closes.
-    pub(super) fn dismiss(&mut self) {
-        let dismissed = self.waiters.drain(..).map(|waiter| (waiter, Error::Closed));
-        self.ended.extend(dismissed);
-    }
-
-    // Signals.
-
-    pub(super) fn subscribed(&mut self, topic: Topic, channel: &Arc<Channel>) {
-        self.topic = Some(topic);
-        self.channel = Some(Arc::clone(channel));
-    }
-
-    /// The topic on which the head of the queue is woken.
-    fn wanted_topic(&self) -> Topic {
-        let entry = self.entry.as_ref().filter(|_| self.target.spec.wakes_each_waiter());
-        Topic::Change {
-            member: self.busy.unwrap_or(0),
-            waiter: entry.map(|entry| entry.owner.clone()),
-        }
-    }
-
-    fn is_subscribed(&self) -> bool {
-        self.topic.as_ref() == Some(&self.wanted_topic())
-    }
-
-    /// The channel, if its subscription is confirmed.
-    fn live_channel(&self) -> Option<&Arc<Channel>> {
-        self.channel.as_ref().filter(|channel| channel.is_live())
-    }
-
-    /// How many signals came, if the subscription is confirmed.
-    fn signals(&self) -> u64 {
-        self.live_channel().map_or(0, |channel| channel.count())
-    }
-
-    // Holds.
-
-    /// A grant was made this process's hold. Returns the hold that it replaces: the server has granted it, so the other is gone.
+    /// Adds a new hold. Returns the previous shared hold, which the new grant proves to be gone from the server.
     pub(super) fn install(&mut self, hold: &Arc<Hold>, now: Moment) -> Option<Arc<Hold>> {
         let mut replaced = None;
         if self.target.spec.has_one_hold() {
             replaced = self.holds.pop();
-            self.turns = 0;
+            self.tokens_used = 0;
             self.not_picked_up.clear();
         }
         self.holds.push(Arc::clone(hold));
-        self.asked = None;
-        self.busy = None;
-        self.refusal = None;
-        self.pause = None;
-        self.trouble = None;
-        self.backoff = backoff();
+        self.attempt_answered();
         self.last_release = None;
-        self.count_grant(now);
+        self.yielding.count_grant(now);
         replaced
     }
 
-    /// The token of the next caller who uses this hold.
-    pub(super) fn next_token(&mut self, hold: &Hold) -> Token {
-        if !self.target.spec.has_one_hold() {
-            return Token::new(hold.first_token);
-        }
-        self.turns += 1;
-        Token::new(hold.first_token + u64::from(self.turns) - 1)
+    /// Forgets the outcome of earlier attempts, after a grant or a refusal.
+    fn attempt_answered(&mut self) {
+        self.attempt_sent = None;
+        self.failures = None;
+        self.backoff.reset();
+        self.dispatcher.last_refusal = None;
+        self.dispatcher.pause = None;
     }
 
-    /// Takes the caller out of the queue to whom a hold may pass, with its token.
+    /// Takes the fencing token for the next guard of `hold`.
+    pub(super) fn next_token(&mut self, hold: &Hold) -> Token {
+        let token = hold.grant.first_token + u64::from(self.tokens_used);
+        self.tokens_used += u32::from(self.target.spec.has_one_hold());
+        Token::new(token)
+    }
+
+    /// Removes the head of the queue if it may use `hold`, and returns it with its token.
     pub(super) fn hand_off(
         &mut self,
         hold: &Arc<Hold>,
         settings: &Settings,
         now: Moment,
-    ) -> Option<(Arc<Waiter>, Token)> {
-        if !self.has(hold) {
+    ) -> Option<(Arc<LocalWaiter>, Token)> {
+        if self.waiters.front()?.request.spec != *hold.spec() || self.position_of(hold).is_none() {
             return None;
         }
-        let is_used = self.target.spec.has_one_hold() && self.turns > 0;
-        let may_pass_on = !is_used
-            || (self.turns < hold.block
-                && hold.spec.longest.is_none()
-                && now.since(hold.turns_from) <= settings.turn.time);
-        let first = self.waiters.front()?;
-        if !may_pass_on || first.request.spec != hold.spec {
-            return None;
-        }
-        let next = self.waiters.pop_front()?;
-        if is_used {
-            self.count_grant(now);
+        if self.tokens_used > 0 {
+            let is_in_budget =
+                self.tokens_used < hold.grant.block && now.since(hold.handoffs_since) <= settings.handoff.time;
+            if !is_in_budget || hold.spec().max_hold.is_some() {
+                return None;
+            }
+            self.yielding.count_grant(now);
             self.not_picked_up.clear();
         }
+        let next = self.waiters.pop_front()?;
         self.not_picked_up.push_back((Arc::clone(&next), now));
         Some((next, self.next_token(hold)))
     }
 
-    fn has(&self, hold: &Arc<Hold>) -> bool {
-        self.holds.iter().any(|one| Arc::ptr_eq(one, hold))
+    fn position_of(&self, hold: &Arc<Hold>) -> Option<usize> {
+        self.holds.iter().position(|other| Arc::ptr_eq(other, hold))
     }
 
-    /// This process gives a hold up, or has lost it. A release is in flight from now on if there is one to come. `None` if the hold is not here any
-    /// more: it is being released already, or another one has taken its place.
-    pub(super) fn give_up(&mut self, hold: &Arc<Hold>, will_release: bool, now: Moment) -> Option<Call> {
-        let index = self.holds.iter().position(|one| Arc::ptr_eq(one, hold))?;
+    /// Removes a hold. With `will_release`, its release counts as in flight from now on.
+    ///
+    /// Returns false if the hold was already removed, because it was lost, replaced or released by a closing keeper.
+    pub(super) fn end_hold(&mut self, hold: &Arc<Hold>, will_release: bool, now: Moment) -> bool {
+        let Some(index) = self.position_of(hold) else {
+            return false;
+        };
         self.holds.swap_remove(index);
-        if self.target.spec.has_one_hold() && self.holds.is_empty() {
+        if self.target.spec.has_one_hold() {
             self.not_picked_up.clear();
         }
         if will_release {
             self.begin_release(now);
-            return Some(Call::Nothing);
+        } else {
+            self.wake_dispatcher();
         }
-        Some(self.wake())
+        true
     }
 
-    /// Takes out all holds, to release them.
+    /// Removes all holds. The caller must release each of them.
     pub(super) fn take_holds(&mut self, now: Moment) -> Vec<Arc<Hold>> {
         let holds = std::mem::take(&mut self.holds);
         self.not_picked_up.clear();
@@ -362,43 +330,38 @@ impl QueueState {
 
     // Releases.
 
-    /// Something is being given back, and what follows is ordered behind it.
+    /// Counts a release as in flight until [`released`](Self::released). The waiters of a mutex wait for it.
     pub(super) fn begin_release(&mut self, now: Moment) {
         if self.releasing == 0 {
             self.releasing_since = now;
         }
         self.releasing += 1;
-        self.signals_at_release = self.signals();
+        self.yielding.begin_release(self.dispatcher.signals());
     }
 
-    /// A release was answered, or its lease has expired.
-    pub(super) fn released(&mut self, closed: Closed, settings: &Settings, now: Moment) -> Call {
+    /// Records the reply to a release, or `None` if the client stopped trying.
+    pub(super) fn released(&mut self, reply: Option<Released>, settings: &Settings, now: Moment) {
         self.releasing = self.releasing.saturating_sub(1);
-        // What a waiter gives back that had nothing says nothing of a hold that was released.
-        if closed != Closed::NotThere || self.last_release.is_none() {
-            self.last_release = Some(closed);
+        // Revoking a mere waiter must not hide the result of releasing a hold.
+        if reply != Some(Released::NotThere) || self.last_release.is_none() {
+            self.last_release = Some(reply);
         }
-        if let Closed::Freed { receivers } = closed {
-            self.give_way(receivers, settings, now);
+        if let Some(Released::Freed { receivers }) = reply {
+            let is_subscribed = self.dispatcher.live_channel().is_some();
+            self.yielding.freed(receivers, is_subscribed, settings, now);
         }
-        if self.waiters.is_empty() {
-            self.is_contended = false;
-        }
-        self.wake()
+        self.is_contended &= self.has_waiters();
+        self.wake_dispatcher();
     }
 
-    // For a keeper that closes.
-
-    /// Whether an attempt is in flight that may yet be granted.
-    pub(super) const fn is_attempting(&self) -> bool {
-        self.is_dispatching || self.direct > 0
+    /// Until when this process leaves the lock to other processes.
+    pub(super) fn yields_until(&mut self, now: Moment) -> Option<Moment> {
+        self.yielding.until(self.dispatcher.signals(), now)
     }
 
-    pub(super) const fn is_releasing(&self) -> bool {
-        self.releasing > 0
-    }
-
-    pub(super) const fn last_release(&self) -> Option<Closed> {
-        self.last_release
+    /// Whether an attempt may still be granted, and whether a release is in flight.
+    pub(super) const fn in_flight(&self) -> (bool, bool) {
+        let is_attempting = self.dispatcher.is_running || self.direct_attempts > 0;
+        (is_attempting, self.releasing > 0)
     }
 }

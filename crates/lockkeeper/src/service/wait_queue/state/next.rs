@@ -1,161 +1,195 @@
-//! What the dispatcher does next.
+//! Decides what the dispatcher does next.
 
 use std::sync::Arc;
 
 use super::QueueState;
 use crate::base::clock::Moment;
-use crate::engine::{Seen, Topic};
+use crate::engine::{Channel, Seen, Topic};
 use crate::error::{Effect, Error};
+use crate::service::Settings;
 use crate::service::attempt::Attempt;
-use crate::service::core::Settings;
 use crate::service::hold::Hold;
-use crate::service::wait_queue::waiter::Waiter;
+use crate::service::wait_queue::waiter::LocalWaiter;
 
-/// What to wait for: the moment, or a signal that is not among those `seen`.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::service::wait_queue) struct Pause {
-    pub(in crate::service::wait_queue) until: Moment,
-    pub(in crate::service::wait_queue) seen: Option<Seen>,
+/// The part of the queue's state that is reset when the dispatcher stops.
+#[derive(Debug, Default)]
+pub(super) struct DispatcherState {
+    /// Always true while the queue has waiters.
+    pub(super) is_running: bool,
+    /// The pause before the next attempt.
+    pub(super) pause: Option<DispatcherPause>,
+    pub(super) last_refusal: Option<LastRefusal>,
+    /// The attempt that has an entry in the server's queue.
+    pub(super) entry: Option<Arc<Attempt>>,
+    subscription: Option<(Topic, Arc<Channel>)>,
 }
 
-impl Pause {
+impl DispatcherState {
+    fn channel(&self) -> Option<&Channel> {
+        self.subscription.as_ref().map(|(_, channel)| &**channel)
+    }
+
+    /// The subscribed channel, if the server has confirmed the subscription.
+    pub(super) fn live_channel(&self) -> Option<&Channel> {
+        self.channel().filter(|channel| channel.is_live())
+    }
+
+    /// The number of signals received; 0 without a confirmed subscription.
+    pub(super) fn signals(&self) -> u64 {
+        self.live_channel().map_or(0, Channel::count)
+    }
+}
+
+/// The server's latest reply that the object is busy.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastRefusal {
+    /// The index of the busy name in a multi mutex; otherwise 0.
+    pub(super) member: usize,
+    /// When the holder's lease expires, if known.
+    pub(super) expires: Option<Moment>,
+    /// Until when `try` calls get this reply without a request.
+    pub(super) fresh_until: Moment,
+}
+
+/// A pause that ends at `until`, or at the first signal after `seen`.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::service::wait_queue) struct DispatcherPause {
+    pub(crate) until: Moment,
+    pub(crate) seen: Option<Seen>,
+}
+
+impl DispatcherPause {
     pub(super) const fn until(until: Moment) -> Self {
         Self { until, seen: None }
     }
 }
 
-/// What the dispatcher does next.
+/// An instruction for the dispatcher.
 #[derive(Debug)]
-pub(in crate::service::wait_queue) enum Next {
-    /// Nobody waits any more. The attempt has an entry in the server's queue that is to be given up.
+pub(in crate::service::wait_queue) enum DispatcherStep {
+    /// Stop, and revoke the attempt that has a queue entry. Its release already counts as in flight.
     Stop(Option<Arc<Attempt>>),
-    /// Takes a turn back that its caller did not pick up.
-    TakeBack(Arc<Waiter>),
-    /// Waits, also for a change of the hold.
-    Pause(Pause, Option<Arc<Hold>>),
+    /// Take back the guard that this waiter did not pick up.
+    TakeBack(Arc<LocalWaiter>),
+    /// Sleep until the pause ends or the hold changes.
+    Pause(DispatcherPause, Option<Arc<Hold>>),
+    /// Subscribe to the topic.
     Subscribe(Topic),
-    /// Asks the server for this caller, and for so many tokens.
-    Attempt {
-        waiter: Arc<Waiter>,
-        block: u32,
-    },
+    /// Try to acquire for this waiter, reserving `block` tokens.
+    Attempt { waiter: Arc<LocalWaiter>, block: u32 },
 }
 
 impl QueueState {
-    pub(in crate::service::wait_queue) fn is_deserted(&self) -> bool {
-        self.waiters.is_empty()
-    }
-
-    pub(in crate::service::wait_queue) fn next(&mut self, settings: &Settings, now: Moment) -> Next {
+    pub(crate) fn next(&mut self, settings: &Settings, now: Moment) -> DispatcherStep {
         self.forget_lost(now);
         self.not_picked_up.retain(|(waiter, _)| !waiter.has_left());
-        let pickup = self
-            .not_picked_up
-            .front()
-            .map_or(Moment::FAR, |(_, since)| since.plus(settings.pickup_timeout));
+        let oldest = self.not_picked_up.front();
+        let pickup = oldest.map_or(Moment::FAR, |(_, since)| since.plus(settings.pickup_timeout));
         if now >= pickup
             && let Some((waiter, _)) = self.not_picked_up.pop_front()
         {
-            return Next::TakeBack(waiter);
+            return DispatcherStep::TakeBack(waiter);
         }
         if self.waiters.is_empty() {
             return match pickup {
                 Moment::FAR => self.stop(now),
-                until => Next::Pause(Pause::until(until), self.shared_hold().cloned()),
+                until => DispatcherStep::Pause(DispatcherPause::until(until), self.shared_hold().cloned()),
             };
         }
         if self.target.spec.has_one_hold()
-            && let Some(next) = self.next_of_shared(settings, now)
+            && let Some(pause) = self.local_pause(settings, now)
         {
-            return next;
+            return DispatcherStep::Pause(pause, self.shared_hold().cloned());
         }
-        if let Some(pause) = self.pause
-            && now < pause.until
-            && self.is_unsignalled(pause)
+        if let Some(DispatcherPause { until, seen }) = self.dispatcher.pause
+            && now < until
+            && Option::zip(self.dispatcher.channel(), seen).is_none_or(|(channel, seen)| channel.is_unchanged(seen))
         {
-            let until = pause.until.min(pickup);
-            return Next::Pause(Pause { until, ..pause }, None);
+            let until = until.min(pickup);
+            return DispatcherStep::Pause(DispatcherPause { until, seen }, None);
         }
-        self.pause = None;
+        self.dispatcher.pause = None;
         self.attempt(settings, now)
     }
 
-    /// What the dispatcher waits for while this process has the lock, gives it back, or leaves it to others.
-    fn next_of_shared(&mut self, settings: &Settings, now: Moment) -> Option<Next> {
-        // Callers get their turns without the dispatcher, and some may not pick them up.
-        let retry_after = now.plus(settings.pickup_timeout);
-        if let Some(hold) = self.shared_hold().cloned() {
-            self.pause = None;
-            let until = hold.deadline().min(retry_after);
-            return Some(Next::Pause(Pause::until(until), Some(hold)));
+    /// The pause while this process itself holds, acquires, releases or yields a mutex.
+    fn local_pause(&mut self, settings: &Settings, now: Moment) -> Option<DispatcherPause> {
+        // Local hand-offs do not wake the dispatcher, so it checks regularly for guards that were not picked up.
+        let next_check = now.plus(settings.pickup_timeout);
+        if let Some(deadline) = self.shared_hold().map(|hold| hold.deadline()) {
+            self.dispatcher.pause = None;
+            return Some(DispatcherPause::until(deadline.min(next_check)));
         }
         if let Some(since) = self.first_direct {
-            // If its caller is not polled to the end, the others go on without it.
-            let window = self
-                .waiters
-                .iter()
-                .map(|one| one.request.attempt_window(settings))
-                .max();
-            let window = window.unwrap_or_default().max(settings.response_limit);
+            // If the future of the direct attempt is no longer polled, the waiters proceed without it.
+            let windows = self.waiters.iter().map(|one| one.request.attempt_window(settings));
+            let window = windows.fold(settings.response_limit, Ord::max);
             let until = since.plus(window.saturating_add(settings.pickup_timeout));
             if now < until {
-                return Some(Next::Pause(Pause::until(until), None));
+                return Some(DispatcherPause::until(until));
             }
             self.first_direct = None;
         }
         if self.releasing > 0 {
-            let patience = self.releasing_since.plus(settings.unreachable_after);
-            if now < patience {
-                return Some(Next::Pause(Pause::until(patience), None));
+            let until = self.releasing_since.plus(settings.unreachable_after);
+            if now < until {
+                return Some(DispatcherPause::until(until));
             }
-            let silence = now.since(self.releasing_since);
-            self.fail_unlimited(self.releasing_since, settings, now, |_| Error::Unreachable {
+            let error = Error::Unreachable {
                 doing: "waiting",
-                detail: format!("a release had no answer for {silence:?}"),
+                detail: format!("no reply to a release for {:?}", now.since(self.releasing_since)),
                 effect: Effect::None,
-            });
-            return Some(Next::Pause(Pause::until(retry_after), None));
+            };
+            self.fail_unlimited(&error, self.releasing_since, settings, now);
+            return Some(DispatcherPause::until(next_check));
         }
         let until = self.yields_until(now)?;
-        let seen = self.live_channel().map(|channel| channel.seen(false));
-        Some(Next::Pause(Pause { until, seen }, None))
+        let seen = self.dispatcher.live_channel().map(|channel| channel.seen(false));
+        Some(DispatcherPause { until, seen })
     }
 
-    fn attempt(&mut self, settings: &Settings, now: Moment) -> Next {
-        let first = Arc::clone(&self.waiters[0]);
-        if self.busy.is_some() && first.request.polling.is_none() && !self.is_subscribed() {
-            return Next::Subscribe(self.wanted_topic());
+    /// Starts an attempt for the head of the queue. After a refusal, the dispatcher subscribes first.
+    fn attempt(&mut self, settings: &Settings, now: Moment) -> DispatcherStep {
+        let waiter = Arc::clone(&self.waiters[0]);
+        let needs_signals = self.dispatcher.last_refusal.is_some() && waiter.request.polling.is_none();
+        if needs_signals && self.wanted_channel().is_none() {
+            return DispatcherStep::Subscribe(self.wanted_topic());
         }
-        let is_shared = self.target.spec.hands_off_locally()
-            && first.request.spec.longest.is_none()
+        let will_hand_off = self.target.spec.hands_off_locally()
+            && waiter.request.spec.max_hold.is_none()
             && (self.is_contended || self.waiters.len() > 1);
-        self.asked = Some(now);
-        Next::Attempt {
-            waiter: first,
-            block: if is_shared { settings.turn.block() } else { 1 },
-        }
+        let block = if will_hand_off { settings.handoff.block() } else { 1 };
+        self.attempt_sent = Some(now);
+        DispatcherStep::Attempt { waiter, block }
     }
 
-    fn stop(&mut self, now: Moment) -> Next {
-        self.is_dispatching = false;
+    fn stop(&mut self, now: Moment) -> DispatcherStep {
         self.is_contended &= self.releasing > 0 || !self.holds.is_empty();
-        self.topic = None;
-        self.channel = None;
-        self.pause = None;
-        self.busy = None;
-        self.refusal = None;
-        let entry = self.entry.take();
+        let entry = std::mem::take(&mut self.dispatcher).entry;
         if entry.is_some() {
-            // The lock may have been handed off to it just now.
+            // The lock may just have been handed off to this entry.
             self.begin_release(now);
         }
-        Next::Stop(entry)
+        DispatcherStep::Stop(entry)
     }
 
-    fn is_unsignalled(&self, pause: Pause) -> bool {
-        match (&self.channel, pause.seen) {
-            (Some(channel), Some(seen)) => channel.is_unchanged(seen),
-            _ => true,
+    pub(crate) fn subscribed(&mut self, topic: Topic, channel: &Arc<Channel>) {
+        self.dispatcher.subscription = Some((topic, Arc::clone(channel)));
+    }
+
+    /// The topic whose signals wake the head of the queue.
+    fn wanted_topic(&self) -> Topic {
+        let entry = self.dispatcher.entry.as_ref();
+        let entry = entry.filter(|_| self.target.spec.wakes_each_waiter());
+        Topic::Change {
+            member: self.dispatcher.last_refusal.map_or(0, |refusal| refusal.member),
+            waiter: entry.map(|entry| entry.step.owner.clone()),
         }
+    }
+
+    /// The channel of the wanted topic, if the dispatcher has subscribed to it.
+    pub(super) fn wanted_channel(&self) -> Option<&Arc<Channel>> {
+        let (topic, channel) = self.dispatcher.subscription.as_ref()?;
+        (*topic == self.wanted_topic()).then_some(channel)
     }
 }

@@ -1,63 +1,50 @@
-//! When this process leaves a contended lock to others.
+//! Fairness between processes: when this process leaves a contended lock to others.
 
-use super::QueueState;
 use crate::base::clock::Moment;
-use crate::service::core::{HandoffBudget, Settings};
+use crate::service::{HandoffBudget, Settings};
 
-/// Grants to this process that followed each other.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Run {
-    started: Moment,
-    grants: u32,
-}
-
-/// The time after a run that belongs to other processes: until each of those who heard of the release can have had its turn.
-#[derive(Clone, Copy, Debug)]
+/// Tracks a run of consecutive grants to this process, and the pause that follows a long run.
+#[derive(Debug, Default)]
 pub(super) struct Yielding {
-    until: Moment,
-    /// The count of signals at which it ends sooner.
-    signals: u64,
+    /// The start of the run and its number of grants, including local hand-offs.
+    run: Option<(Moment, u32)>,
+    /// The end of the pause, and the signal count at which it ends early.
+    pause: Option<(Moment, u64)>,
+    signals_at_release: u64,
 }
 
-impl QueueState {
+impl Yielding {
     pub(super) fn count_grant(&mut self, now: Moment) {
-        let run = self.run.get_or_insert(Run {
-            started: now,
-            grants: 0,
-        });
-        run.grants = run.grants.saturating_add(1);
+        let (_, grants) = self.run.get_or_insert((now, 0));
+        *grants = grants.saturating_add(1);
     }
 
-    /// After a run that used up its budget, the others who heard of the release get a moment to come first. Runs that alternate with those of
-    /// others never use it up, since each refusal begins a new one.
-    pub(super) fn give_way(&mut self, receivers: u64, settings: &Settings, now: Moment) {
-        let Some(run) = self.run else { return };
-        let least = HandoffBudget::default();
-        if run.grants < settings.turn.count.max(least.count)
-            && now.since(run.started) <= settings.turn.time.max(least.time)
-        {
+    /// Ends the run because another process has the lock. Processes that alternate therefore never pause.
+    pub(super) const fn refused(&mut self) {
+        self.run = None;
+    }
+
+    pub(super) const fn begin_release(&mut self, signals: u64) {
+        self.signals_at_release = signals;
+    }
+
+    /// Starts a pause if the run has used up the hand-off budget and the release signalled other processes.
+    pub(super) fn freed(&mut self, receivers: u64, is_subscribed: bool, settings: &Settings, now: Moment) {
+        let Some((started, grants)) = self.run else { return };
+        let (budget, least) = (settings.handoff, HandoffBudget::default());
+        if grants < budget.count.max(least.count) && now.since(started) <= budget.time.max(least.time) {
             return;
         }
         self.run = None;
-        let ours = u64::from(self.live_channel().is_some());
-        let others = receivers.saturating_sub(ours);
-        if others > 0 {
-            self.yielding = Some(Yielding {
-                until: now.plus(settings.yield_time),
-                // Our own release, then one of each of the others.
-                signals: self.signals_at_release + ours + others,
-            });
+        if receivers > u64::from(is_subscribed) {
+            // Expect one release signal per subscriber, this process included.
+            self.pause = Some((now.plus(settings.yield_time), self.signals_at_release + receivers));
         }
     }
 
-    /// Until when the lock is left to other processes.
-    pub(in crate::service::wait_queue) fn yields_until(&mut self, now: Moment) -> Option<Moment> {
-        let yielding = self.yielding?;
-        let signals = self.signals();
-        if now < yielding.until && signals < yielding.signals {
-            return Some(yielding.until);
-        }
-        self.yielding = None;
-        None
+    /// The end of the current pause, given the number of signals received so far.
+    pub(super) fn until(&mut self, signals: u64, now: Moment) -> Option<Moment> {
+        self.pause = self.pause.filter(|&(until, enough)| now < until && signals < enough);
+        self.pause.map(|(until, _)| until)
     }
 }

@@ -1,0 +1,99 @@
+//! The shared inside of every guard, and the ways in which it ends.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::WaitQueue;
+use crate::base::clock::Moment;
+use crate::base::token::Token;
+use crate::error::{Error, LossReason};
+use crate::service::Core;
+use crate::service::hold::{Hold, HoldState, Unlocked};
+
+/// One caller's use of a hold. Re-entrant guards share it.
+///
+/// Dropping it hands the hold off locally, or releases it in the background. That never blocks and needs no runtime.
+#[derive(Debug)]
+pub(crate) struct GuardInner {
+    pub(crate) queue: Arc<WaitQueue>,
+    pub(crate) hold: Arc<Hold>,
+    pub(crate) token: Token,
+    started: Moment,
+    ended: AtomicBool,
+}
+
+impl GuardInner {
+    pub(super) fn new(queue: &Arc<WaitQueue>, hold: &Arc<Hold>, token: Token, started: Moment) -> Arc<Self> {
+        Arc::new(Self {
+            queue: Arc::clone(queue),
+            hold: Arc::clone(hold),
+            token,
+            started,
+            ended: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn core(&self) -> &Arc<Core> {
+        &self.queue.core
+    }
+
+    /// The current state of the hold.
+    pub(crate) fn state(&self) -> HoldState {
+        self.hold.state_here(self.core().now())
+    }
+
+    /// Hands the hold off or releases it. If the future is dropped, the release continues in the background.
+    pub(crate) async fn unlock(&self) -> Result<Unlocked, Error> {
+        match self.unlock_locally().map_err(Error::Lost)? {
+            Some(unlocked) => Ok(unlocked),
+            None => self.queue.release(&self.hold).await,
+        }
+    }
+
+    /// The part of an unlock that precedes any request. Returns `None` if the caller must now send the release.
+    fn unlock_locally(&self) -> Result<Option<Unlocked>, LossReason> {
+        let (queue, hold) = (&self.queue, &self.hold);
+        if !self.mark_ended() {
+            return Ok(Some(Unlocked::StillHeld));
+        }
+        if !hold.is_of_this_process() {
+            return Err(LossReason::Forked);
+        }
+        let now = self.record_end();
+        if queue.target.spec.hands_off_locally() && hold.state(now) == HoldState::Held && queue.hand_off(hold, now) {
+            queue.core.meters.local_handoffs.increment(1);
+            return Ok(Some(Unlocked::HandedOff));
+        }
+        // The key of a lost hold may still exist.
+        let ended = queue.end_hold(hold, true, now);
+        ended.map(|()| None).inspect_err(|_| queue.revoke_hold(hold))
+    }
+
+    /// Ends the guard and its renewal without a release, or returns why the hold was already lost.
+    pub(crate) fn forget(&self) -> Result<(), LossReason> {
+        self.mark_ended();
+        self.queue.end_hold(&self.hold, false, self.record_end())
+    }
+
+    /// Makes dropping the guard a no-op. Returns true the first time.
+    pub(super) fn mark_ended(&self) -> bool {
+        !self.ended.swap(true, Ordering::AcqRel)
+    }
+
+    /// Records the guard's lifetime in the metrics and the log. Returns the current time.
+    fn record_end(&self) -> Moment {
+        let now = self.core().now();
+        let (name, held) = (&self.queue.target.name, now.since(self.started));
+        self.core().meters.hold.record(held);
+        tracing::debug!(%name, owner = %self.hold.owner(), token = self.token.get(), ?held, "lock released");
+        now
+    }
+}
+
+impl Drop for GuardInner {
+    fn drop(&mut self) {
+        if self.unlock_locally() == Ok(None) {
+            self.queue.release_in_background(&self.hold);
+        }
+    }
+}

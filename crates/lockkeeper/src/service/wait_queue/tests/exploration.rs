@@ -1,0 +1,322 @@
+//! Explores orders of events on the state machine: all short ones, and longer ones at random.
+//!
+//! A model plays the callers, the dispatcher and the server. Its dispatcher runs only when the real one would be woken.
+//! After each order of events the object becomes free, and every waiter must be served. Timers may not help with that,
+//! except for the backoff after a failure. So a lost wake-up fails the test.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Bench, trying, waiting};
+use crate::base::token::Token;
+use crate::engine::{
+    Busy, Cause, FENCED_MUTEX, MUTEX, ObjectSpec, Released, SEMAPHORE, Seen, SignalTable, StepError, Subscription,
+};
+use crate::error::LossReason;
+use crate::service::hold::Hold;
+use crate::service::wait_queue::state::{Admission, DispatcherPause, DispatcherStep};
+use crate::service::wait_queue::waiter::LocalWaiter;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Event {
+    Lock,
+    TryLock,
+    CancelHead,
+    Dispatch,
+    /// The server grants the oldest attempt in flight. `Refuse` and `Fail` are the other outcomes.
+    Grant,
+    Refuse,
+    Fail,
+    Signal,
+    Unlock,
+    ReleaseReply,
+    Lose,
+    Tick,
+}
+
+const EVENTS: [Event; 12] = [
+    Event::Lock,
+    Event::TryLock,
+    Event::CancelHead,
+    Event::Dispatch,
+    Event::Grant,
+    Event::Refuse,
+    Event::Fail,
+    Event::Signal,
+    Event::Unlock,
+    Event::ReleaseReply,
+    Event::Lose,
+    Event::Tick,
+];
+
+const OBJECTS: [&ObjectSpec; 3] = [&MUTEX, &FENCED_MUTEX, &SEMAPHORE];
+
+enum Task {
+    Stopped,
+    Ready,
+    Asleep(DispatcherPause, Option<Arc<Hold>>),
+    AwaitingReply,
+}
+
+/// An attempt in flight.
+enum Sent {
+    Direct { first: bool, waits: bool },
+    Dispatched(Arc<LocalWaiter>, u32, Seen),
+}
+
+struct Model {
+    bench: Bench,
+    subscription: Subscription,
+    dispatcher: Task,
+    is_woken: bool,
+    waiters: VecDeque<Arc<LocalWaiter>>,
+    sent: VecDeque<Sent>,
+    /// The hold of each live guard.
+    guards: VecDeque<Arc<Hold>>,
+    releases: u32,
+    last_reserved_token: u64,
+    last_used_token: u64,
+    history: Vec<Event>,
+}
+
+impl Model {
+    fn new(spec: &'static ObjectSpec) -> Self {
+        let subscription = Arc::new(SignalTable::new(|_| {})).subscribe(&"releases".into());
+        subscription.channel().set_live(true);
+        let mut bench = Bench::new(spec);
+        bench.settings.handoff.count = 2;
+        Self {
+            bench,
+            subscription,
+            dispatcher: Task::Stopped,
+            is_woken: false,
+            waiters: VecDeque::new(),
+            sent: VecDeque::new(),
+            guards: VecDeque::new(),
+            releases: 0,
+            last_reserved_token: 0,
+            last_used_token: 0,
+            history: Vec::new(),
+        }
+    }
+
+    #[track_caller]
+    fn check(&self, holds: bool, rule: &str) {
+        assert!(
+            holds,
+            "{rule}: {} after {:?}",
+            self.bench.target.spec.kind, self.history
+        );
+    }
+
+    fn holds_mutex(&self) -> bool {
+        self.bench.target.spec.has_one_hold() && self.guards.iter().any(|hold| hold.is_live())
+    }
+
+    fn allows(&self, event: Event) -> bool {
+        match event {
+            Event::Lock | Event::TryLock => self.waiters.len() + self.sent.len() < 4,
+            Event::CancelHead => !self.waiters.is_empty(),
+            Event::Dispatch => match &self.dispatcher {
+                Task::Stopped | Task::AwaitingReply => false,
+                Task::Ready => true,
+                Task::Asleep(pause, hold) => {
+                    self.is_woken
+                        || self.bench.now() >= pause.until
+                        || pause
+                            .seen
+                            .is_some_and(|seen| !self.subscription.channel().is_unchanged(seen))
+                        || hold.as_ref().is_some_and(|hold| !hold.is_live())
+                }
+            },
+            Event::Grant => !self.sent.is_empty() && self.guards.is_empty(),
+            Event::Refuse | Event::Fail => !self.sent.is_empty(),
+            Event::Signal | Event::Tick => matches!(self.dispatcher, Task::Asleep(..) | Task::AwaitingReply),
+            Event::Unlock => !self.guards.is_empty(),
+            Event::ReleaseReply => self.releases > 0,
+            Event::Lose => self.guards.front().is_some_and(|hold| hold.is_live()),
+        }
+    }
+
+    fn allowed(&self) -> Vec<Event> {
+        EVENTS.into_iter().filter(|event| self.allows(*event)).collect()
+    }
+
+    fn apply(&mut self, event: Event) {
+        self.history.push(event);
+        let now = self.bench.now();
+        match event {
+            Event::Lock | Event::TryLock => self.arrive(event == Event::Lock),
+            Event::CancelHead => self.bench.state.leave(&self.waiters.pop_front().unwrap()),
+            Event::Dispatch => self.dispatch(),
+            Event::Grant | Event::Refuse | Event::Fail => self.reply(event),
+            Event::Signal => self.subscription.channel().signal(),
+            Event::Unlock => {
+                let hold = self.guards.pop_front().unwrap();
+                self.hand_off_or_release(&hold, self.bench.target.spec.hands_off_locally() && hold.is_live());
+            }
+            Event::ReleaseReply => {
+                self.releases -= 1;
+                let freed = Some(Released::Freed { receivers: 0 });
+                self.bench.state.released(freed, &self.bench.settings, now);
+            }
+            Event::Lose => self.guards[0].lose(LossReason::GoneOnServer),
+            Event::Tick => self.bench.now += 20,
+        }
+        let commands = std::mem::take(&mut self.bench.state.commands);
+        self.check(commands.fail.is_empty(), "a short outage fails no waiter");
+        self.is_woken |= commands.wake_dispatcher;
+        if commands.start_dispatcher {
+            self.check(matches!(self.dispatcher, Task::Stopped), "only one dispatcher runs");
+            self.dispatcher = Task::Ready;
+        }
+        let is_running = !matches!(self.dispatcher, Task::Stopped);
+        self.check(is_running || self.waiters.is_empty(), "waiters have a dispatcher");
+        let in_flight = (is_running || !self.sent.is_empty(), self.releases > 0);
+        self.check(self.bench.state.in_flight() == in_flight, "all requests are counted");
+    }
+
+    fn arrive(&mut self, waits: bool) {
+        match self.bench.arrive(&if waits { waiting() } else { trying() }) {
+            Admission::Direct { first } => {
+                self.check(!self.holds_mutex(), "no request is sent for a held mutex");
+                self.check(!waits || self.waiters.is_empty(), "a new waiter does not overtake");
+                self.sent.push_back(Sent::Direct { first, waits });
+            }
+            Admission::Queued(waiter) => {
+                self.check(waits, "a try is never queued");
+                self.waiters.push_back(waiter);
+            }
+            Admission::Busy(_) => {
+                let is_taken = self.holds_mutex() || !self.waiters.is_empty();
+                self.check(!waits && is_taken, "only a try fails, and only behind another caller");
+            }
+        }
+    }
+
+    fn dispatch(&mut self) {
+        self.is_woken = false;
+        let channel = self.subscription.channel();
+        self.dispatcher = match self.bench.next() {
+            DispatcherStep::Stop(_) => Task::Stopped,
+            DispatcherStep::TakeBack(_) => panic!("a guard in use is taken back after {:?}", self.history),
+            DispatcherStep::Pause(pause, hold) => Task::Asleep(pause, hold),
+            DispatcherStep::Subscribe(topic) => {
+                self.bench.state.subscribed(topic, channel);
+                Task::Ready
+            }
+            DispatcherStep::Attempt { waiter, block } => {
+                let is_releasing = self.bench.target.spec.has_one_hold() && self.releases > 0;
+                self.check(!self.holds_mutex() && !is_releasing, "attempts follow the release");
+                self.sent
+                    .push_back(Sent::Dispatched(waiter, block, channel.seen(false)));
+                Task::AwaitingReply
+            }
+        };
+    }
+
+    fn reply(&mut self, event: Event) {
+        let now = self.bench.now();
+        let (waiter, seen) = match self.sent.pop_front().unwrap() {
+            Sent::Direct { first, waits } => {
+                self.bench.state.end_direct(first);
+                if event == Event::Grant {
+                    let hold = self.grant(1);
+                    let token = self.bench.state.next_token(&hold);
+                    return self.add_guard(&hold, token);
+                } else if !waits {
+                    return;
+                }
+                let waiter = self.bench.state.enqueue_first(&waiting(), now).unwrap();
+                self.waiters.push_front(Arc::clone(&waiter));
+                (waiter, None)
+            }
+            Sent::Dispatched(waiter, block, seen) => {
+                self.dispatcher = Task::Ready;
+                if event == Event::Grant {
+                    let hold = self.grant(block);
+                    return self.hand_off_or_release(&hold, true);
+                }
+                (waiter, Some(seen))
+            }
+        };
+        let Bench { state, settings, .. } = &mut self.bench;
+        if event == Event::Refuse {
+            state.refused(&waiter, Busy::until(None), seen, settings, now);
+        } else {
+            let error = StepError::possible(Cause::NoReply("answer", Duration::from_millis(1)));
+            state.failed(&waiter.request, error, now, settings, now);
+        }
+    }
+
+    fn grant(&mut self, block: u32) -> Arc<Hold> {
+        let first_token = self.last_reserved_token + 1;
+        self.last_reserved_token += u64::from(block);
+        self.bench.grant_tokens(&waiting(), first_token, block)
+    }
+
+    fn hand_off_or_release(&mut self, hold: &Arc<Hold>, may_hand_off: bool) {
+        let now = self.bench.now();
+        if may_hand_off && let Some((waiter, token)) = self.bench.state.hand_off(hold, &self.bench.settings, now) {
+            let head = self.waiters.pop_front().unwrap();
+            self.check(Arc::ptr_eq(&head, &waiter), "waiters are served in order");
+            waiter.take();
+            return self.add_guard(hold, token);
+        }
+        let was_installed = self.bench.state.end_hold(hold, hold.is_live(), now);
+        self.check(was_installed || !hold.is_live(), "a live hold is released");
+        self.releases += u32::from(hold.is_live());
+        hold.mark_released();
+    }
+
+    fn add_guard(&mut self, hold: &Arc<Hold>, token: Token) {
+        let unused = self.last_used_token + 1..=self.last_reserved_token;
+        self.check(unused.contains(&token.get()), "tokens rise within their block");
+        self.last_used_token = token.get();
+        self.guards.push_back(Arc::clone(hold));
+    }
+
+    /// Frees the object, and checks that all waiters are served.
+    fn finish(mut self) {
+        self.apply(Event::Signal);
+        if self.history.contains(&Event::Fail) {
+            // Skip the longest backoff.
+            self.bench.now += 1_000;
+        }
+        let progress = [Event::Dispatch, Event::Unlock, Event::ReleaseReply, Event::Grant];
+        while let Some(event) = progress.into_iter().find(|event| self.allows(*event)) {
+            self.check(self.history.len() < 200, "the dispatcher does not spin");
+            self.apply(event);
+        }
+        self.check(self.waiters.is_empty(), "every waiter is served");
+        self.check(matches!(self.dispatcher, Task::Stopped), "the dispatcher stops");
+    }
+}
+
+#[test]
+fn every_order_of_six_events_keeps_the_rules() {
+    for spec in OBJECTS {
+        let mut orders = vec![Vec::new()];
+        while let Some(order) = orders.pop() {
+            let mut model = Model::new(spec);
+            order.iter().for_each(|event| model.apply(*event));
+            if order.len() < 6 {
+                orders.extend(model.allowed().into_iter().map(|next| [&order[..], &[next]].concat()));
+            }
+            model.finish();
+        }
+    }
+}
+
+#[test]
+fn random_orders_of_events_keep_the_rules() {
+    for seed in 0..6_000 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut model = Model::new(random.choice(OBJECTS).unwrap());
+        for _ in 0..random.usize(7..50) {
+            model.apply(random.choice(model.allowed()).unwrap());
+        }
+        model.finish();
+    }
+}

@@ -1,0 +1,284 @@
+//! Tests of the state machine. Each one replays, in a few events, a race first seen with real servers.
+
+mod exploration;
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use super::state::{Admission, DispatcherStep, QueueState};
+use super::waiter::LocalWaiter;
+use crate::base::clock::Moment;
+use crate::base::name::Name;
+use crate::engine::embedded::EmbeddedEngine;
+use crate::engine::{
+    Busy, COUNTING_SEMAPHORE, Cause, FENCED_MUTEX, MUTEX, ObjectSpec, Released, SEMAPHORE, StepError, Target, Topic,
+    WRITER,
+};
+use crate::error::Error;
+use crate::object::options::Options;
+use crate::service::attempt::{Attempt, Request};
+use crate::service::executor::Executor;
+use crate::service::hold::Hold;
+use crate::service::waiting::Polling;
+use crate::service::{Core, Settings};
+
+/// Supplies owner ids and metrics. No request is sent through it.
+static CORE: LazyLock<Arc<Core>> = LazyLock::new(|| {
+    Core::new(
+        Arc::new(EmbeddedEngine::new()),
+        Executor::thread_or_panic(),
+        Settings::default(),
+    )
+});
+
+/// A queue state with a manual clock in milliseconds.
+struct Bench {
+    state: QueueState,
+    target: Arc<Target>,
+    settings: Settings,
+    now: u64,
+}
+
+impl Bench {
+    fn new(kind: &'static ObjectSpec) -> Self {
+        let target = Arc::new(Target::new(kind, Name::new("seat").unwrap()));
+        Self {
+            state: QueueState::new(Arc::clone(&target)),
+            target,
+            settings: Settings::default(),
+            now: 1,
+        }
+    }
+
+    fn now(&self) -> Moment {
+        Moment::from_nanos(self.now * 1_000_000)
+    }
+
+    fn arrive(&mut self, request: &Request) -> Admission {
+        self.state.arrive(request, self.now())
+    }
+
+    /// Adds a caller, which must be queued.
+    fn queued(&mut self, request: &Request) -> Arc<LocalWaiter> {
+        match self.arrive(request) {
+            Admission::Queued(waiter) => waiter,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn next(&mut self) -> DispatcherStep {
+        self.state.next(&self.settings, self.now())
+    }
+
+    /// Expects an attempt as the dispatcher's next step, and returns its waiter.
+    fn attempted(&mut self) -> Arc<LocalWaiter> {
+        match self.next() {
+            DispatcherStep::Attempt { waiter, .. } => waiter,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn refuse(&mut self, waiter: &Arc<LocalWaiter>) {
+        let channel = EmbeddedEngine::new();
+        let subscription = crate::engine::Engine::subscribe(&channel, &self.target, &Topic::CHANGE);
+        self.state.subscribed(Topic::CHANGE, subscription.channel());
+        let seen = subscription.channel().seen(false);
+        self.state.count_attempt(waiter);
+        self.state
+            .refused(waiter, Busy::until(None), Some(seen), &self.settings, self.now());
+    }
+
+    fn grant(&mut self, request: &Request) -> Arc<Hold> {
+        self.grant_tokens(request, 7, 1)
+    }
+
+    fn grant_tokens(&mut self, request: &Request, first_token: u64, block: u32) -> Arc<Hold> {
+        let attempt = Arc::new(Attempt::new(&CORE, &self.target, request, block));
+        let grant = attempt.grant(self.now(), first_token, first_token, block);
+        let hold = Arc::new(Hold::new(grant, self.now(), Arc::clone(&CORE.meters)));
+        assert!(self.state.install(&hold, self.now()).is_none());
+        hold
+    }
+
+    fn is_pausing(&mut self) -> bool {
+        matches!(self.next(), DispatcherStep::Pause(..))
+    }
+}
+
+fn waiting() -> Request {
+    Options::default().waiting().unwrap()
+}
+
+fn trying() -> Request {
+    Options::default().trying().unwrap()
+}
+
+fn polling(polling: Polling) -> Request {
+    let options = Options {
+        polling: Some(polling),
+        ..Options::default()
+    };
+    options.waiting().unwrap()
+}
+
+#[test]
+fn the_first_caller_asks_and_later_ones_wait_for_the_outcome() {
+    let mut bench = Bench::new(&MUTEX);
+    assert!(matches!(bench.arrive(&waiting()), Admission::Direct { first: true }));
+    assert!(matches!(bench.arrive(&waiting()), Admission::Queued(_)));
+    assert!(bench.state.commands.start_dispatcher);
+    assert!(bench.is_pausing());
+    // A direct attempt that is no longer polled does not block the queue.
+    bench.now += 60_000;
+    bench.attempted();
+}
+
+#[test]
+fn a_try_does_not_ask_while_this_process_holds_the_lock() {
+    let mut bench = Bench::new(&MUTEX);
+    bench.grant(&waiting());
+    assert!(matches!(bench.arrive(&trying()), Admission::Busy(Some(_))));
+    // A doubtful hold needs a request.
+    bench.now += 15_000;
+    assert!(matches!(bench.arrive(&trying()), Admission::Direct { first: false }));
+}
+
+#[test]
+fn a_try_does_not_overtake_waiters() {
+    let mut bench = Bench::new(&FENCED_MUTEX);
+    assert!(matches!(bench.arrive(&waiting()), Admission::Direct { .. }));
+    bench.state.end_direct(true);
+    bench.grant(&waiting());
+    let waiter = bench.queued(&waiting());
+    let holds = bench.state.take_holds(bench.now());
+    assert_eq!(holds.len(), 1);
+    bench.state.released(
+        Some(Released::Freed { receivers: 0 }),
+        &bench.settings.clone(),
+        bench.now(),
+    );
+    assert!(Arc::ptr_eq(&bench.attempted(), &waiter));
+    bench.refuse(&waiter);
+    assert!(matches!(bench.arrive(&trying()), Admission::Busy(_)));
+    bench.now += 200;
+    assert!(matches!(bench.arrive(&trying()), Admission::Direct { first: false }));
+}
+
+#[test]
+fn a_refusal_concerns_only_the_caller_who_asked() {
+    let mut bench = Bench::new(&SEMAPHORE);
+    assert!(matches!(bench.arrive(&waiting()), Admission::Direct { .. }));
+    let greedy = bench
+        .state
+        .enqueue_first(&waiting().with_permits(5), bench.now())
+        .unwrap();
+    let modest = bench.queued(&waiting());
+    assert!(Arc::ptr_eq(&bench.attempted(), &greedy));
+    assert!(!bench.state.commands.wake_dispatcher);
+    bench.state.leave(&greedy);
+    assert!(bench.state.commands.wake_dispatcher);
+    bench.refuse(&greedy);
+    assert_eq!(modest.attempts.load(Ordering::Relaxed), 0);
+    assert!(
+        Arc::ptr_eq(&bench.attempted(), &modest),
+        "no attempt for one permit was made yet"
+    );
+}
+
+#[test]
+fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
+    let mut bench = Bench::new(&SEMAPHORE);
+    let once_more = polling(Polling::every(Duration::from_secs(30)).attempts(2));
+    let first = bench.state.enqueue_first(&once_more, bench.now()).unwrap();
+    let next = bench.queued(&waiting());
+    assert!(Arc::ptr_eq(&bench.attempted(), &first));
+    bench.refuse(&first);
+    assert!(
+        matches!(&bench.state.commands.fail[..], [(waiter, Error::AttemptsExhausted { attempts: 2, .. })] if Arc::ptr_eq(waiter, &first))
+    );
+    assert!(Arc::ptr_eq(&bench.attempted(), &next));
+}
+
+#[test]
+fn the_pause_of_a_polling_waiter_is_not_inherited() {
+    let mut bench = Bench::new(&MUTEX);
+    let rarely = polling(Polling::every(Duration::from_secs(30)));
+    let first = bench.state.enqueue_first(&rarely, bench.now()).unwrap();
+    let next = bench.queued(&waiting());
+    assert!(Arc::ptr_eq(&bench.attempted(), &first));
+    bench.refuse(&first);
+    assert!(bench.is_pausing());
+    bench.state.leave(&first);
+    assert!(Arc::ptr_eq(&bench.attempted(), &next));
+}
+
+#[test]
+fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
+    let mut bench = Bench::new(&MUTEX);
+    let first = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
+    bench.queued(&waiting());
+    bench.attempted();
+    bench.refuse(&first);
+    bench.state.leave(&first);
+    assert!(bench.is_pausing(), "short waits must not make many requests");
+}
+
+#[test]
+fn an_outage_counts_from_the_arrival_of_each_waiter() {
+    let mut bench = Bench::new(&MUTEX);
+    let silent = || StepError::possible(Cause::NoReply("answer", Duration::from_secs(2)));
+    let old = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
+    let fail = |bench: &mut Bench, waiter: &Arc<LocalWaiter>| {
+        let (began, settings) = (bench.now(), bench.settings.clone());
+        bench.now += 2_000;
+        bench
+            .state
+            .failed(&waiter.request, silent(), began, &settings, bench.now());
+    };
+    fail(&mut bench, &old);
+    bench.now += 7_500;
+    let new = bench.queued(&waiting());
+    fail(&mut bench, &old);
+    assert!(
+        matches!(&bench.state.commands.fail[..], [(waiter, Error::Unreachable { .. })] if Arc::ptr_eq(waiter, &old))
+    );
+    assert!(Arc::ptr_eq(&bench.state.commands.fail[0].0, &old) && !Arc::ptr_eq(&old, &new));
+    assert!(bench.state.has_waiters());
+}
+
+#[test]
+fn a_guard_that_is_not_picked_up_is_taken_back() {
+    let mut bench = Bench::new(&MUTEX);
+    let waiter = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
+    bench.attempted();
+    let hold = bench.grant(&waiting());
+    let settings = bench.settings.clone();
+    let (next, token) = bench.state.hand_off(&hold, &settings, bench.now()).unwrap();
+    assert!(Arc::ptr_eq(&next, &waiter) && token.get() == 7);
+    assert!(bench.is_pausing());
+    bench.now += 1_000;
+    assert!(matches!(bench.next(), DispatcherStep::TakeBack(late) if Arc::ptr_eq(&late, &waiter)));
+    // The queue is empty, so the keeper can close.
+    bench.state.take_holds(bench.now());
+    assert!(matches!(bench.next(), DispatcherStep::Stop(None)));
+}
+
+#[test]
+fn a_hold_is_released_once() {
+    let mut bench = Bench::new(&COUNTING_SEMAPHORE);
+    let hold = bench.grant(&waiting());
+    assert_eq!(bench.state.take_holds(bench.now()).len(), 1);
+    assert!(!bench.state.end_hold(&hold, true, bench.now()));
+}
+
+#[test]
+fn revoking_a_waiter_does_not_hide_a_release() {
+    let mut bench = Bench::new(&WRITER);
+    let settings = bench.settings.clone();
+    for reply in [Some(Released::Freed { receivers: 1 }), Some(Released::NotThere)] {
+        bench.state.begin_release(bench.now());
+        bench.state.released(reply, &settings, bench.now());
+    }
+    assert_eq!(bench.state.last_release, Some(Some(Released::Freed { receivers: 1 })));
+}
