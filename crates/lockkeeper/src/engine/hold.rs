@@ -10,19 +10,19 @@ use crate::base::owner::Owner;
 pub(crate) struct Acquire {
     pub(crate) target: Arc<Target>,
     pub(crate) owner: Owner,
-    /// The owner's hold on the other side of a read-write lock, which the new hold replaces.
+    /// For an upgrade or downgrade of a read-write lock: the hold that the new one replaces.
     pub(crate) from: Option<Owner>,
-    /// The key's life in milliseconds.
+    /// The TTL of the key in milliseconds.
     pub(crate) lease: u64,
-    /// How many tokens to set aside for local hand-over, at least 1.
+    /// How many tokens to reserve for local hand-offs; at least 1.
     pub(crate) block: u32,
-    /// How many permits a plain semaphore is to give. Leased ones are counted by the ids in the owner text.
+    /// How many permits a counting semaphore grants. Leased permits are counted by the ids in `owner`.
     pub(crate) permits: u32,
-    /// Whether the caller goes on waiting if it is refused, and since when: some kinds keep a place for it.
+    /// Set if a refused caller will wait. Some objects then record it on the server.
     pub(crate) waiting: Option<Waiting>,
-    /// Whether a refused caller takes an entry in the queue of a mutex with a later step. Otherwise it waits outside of the queue.
+    /// Whether a refused caller will enqueue for a mutex with a later step. Otherwise it waits outside the queue.
     pub(crate) will_queue: bool,
-    /// What an election tells others of its leader.
+    /// The candidate's description, which observers of an election see.
     pub(crate) candidate: Option<Arc<str>>,
     pub(crate) requests: Arc<InFlightRequests>,
 }
@@ -44,12 +44,12 @@ impl Acquire {
         }
     }
 
-    /// Whether a refused caller takes an entry in the queue with a later step. Other objects have no such queue.
+    /// Whether a refused caller will enqueue with a later step, and the object has such a queue.
     pub(crate) fn queues_later(&self) -> bool {
         self.will_queue && self.target.spec.hands_off_remotely()
     }
 
-    /// With what its owner takes its place in the line of a mutex if it is refused.
+    /// The queue entry that this step creates if the mutex is busy.
     pub(crate) fn queue_entry(&self) -> Option<QueueEntry> {
         let waiting = self.waiting.filter(|_| self.target.spec.hands_off_remotely())?;
         Some(QueueEntry {
@@ -60,31 +60,30 @@ impl Acquire {
     }
 }
 
-/// What some kinds want to know of a caller that goes on waiting.
+/// The details of a caller that will wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Waiting {
     /// How long it has waited, in milliseconds.
     pub(crate) waited: u64,
-    /// How long what is kept for a caller that is not heard of is kept, in milliseconds: a place in line, or of a mutex the lock itself
-    /// once it was passed on to the caller.
+    /// How long the server reserves a queue position, or a lock handed off, for a silent waiter, in milliseconds.
     pub(crate) grace: u64,
-    /// The longest pause between two looks of a caller that is woken by no message, in milliseconds; else 0.
+    /// The longest poll interval in milliseconds; 0 for a caller that is woken by messages.
     pub(crate) pause: u64,
 }
 
-/// What an owner that waits in the line of a mutex is to get when the lock is passed on to it.
+/// An entry in the queue of a mutex: the terms of a remote hand-off to its owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct QueueEntry {
-    /// How long the lock is kept for it before it is heard of, in milliseconds.
+    /// The TTL of the handed-off lock until its first renewal, in milliseconds.
     pub(crate) life: u64,
-    /// How many tokens are to be set aside.
+    /// How many tokens to reserve.
     pub(crate) block: u32,
-    /// The longest pause between two polls, in milliseconds; 0 for an owner whose process is told by a message.
+    /// The longest poll interval in milliseconds; 0 for a process that is woken by messages.
     pub(crate) pause: u64,
 }
 
 impl QueueEntry {
-    /// What an entry of the line says.
+    /// Parses a stored entry.
     pub(crate) fn read(entry: &str) -> Option<(Owner, Self)> {
         let mut words = entry.splitn(4, ' ');
         let queue_entry = Self {
@@ -95,39 +94,38 @@ impl QueueEntry {
         Some((Owner::from_text(words.next()?), queue_entry))
     }
 
-    /// How it is written in the line.
+    /// Formats the entry as it is stored.
     pub(crate) fn entry(self, owner: &Owner) -> String {
         format!("{} {} {} {}", self.life, self.block, self.pause, owner.as_str())
     }
 }
 
-/// A waiter in the queue of a mutex looks again at least this often, in milliseconds: the lock may have been handed to a process that
-/// never reacts.
+/// The longest time between two polls of a queued waiter, in milliseconds. The lock may have been handed off to a
+/// process that never reacts.
 pub(crate) const QUEUE_POLL_INTERVAL: u64 = 5_000;
 
-/// Until when a name stays taken after its hold.
+/// The time for which a name stays reserved after a hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cooldown {
-    /// In milliseconds of the server's time.
+    /// The end, in milliseconds of server time.
     pub(crate) until: u64,
-    /// No longer than this from the end of the hold, in milliseconds: more than that is a clock that stepped back.
+    /// The maximum length in milliseconds, in case the server's clock stepped back.
     pub(crate) longest: u64,
 }
 
-/// Frees the object if this owner holds it, and removes the owner from any queue in which it waits. A mutex is handed to the next waiter
-/// in its queue.
+/// Releases this owner's hold and removes it from any queue. A mutex is handed off to its next waiter.
 #[derive(Clone, Debug)]
 pub(crate) struct Release {
     pub(crate) target: Arc<Target>,
     pub(crate) owner: Owner,
     /// The owner's entry in the queue of a mutex, if it may have one.
     pub(crate) queue_entry: Option<QueueEntry>,
-    /// Keeps the name taken, by nobody, for some time after the hold.
+    /// Keeps the name reserved after the hold.
     pub(crate) cooldown: Option<Cooldown>,
 }
 
 impl Release {
-    /// The release of a hold that leaves neither a queue entry nor a taken name behind.
+    /// A release without a queue entry or a cooldown.
     pub(crate) fn new(target: &Arc<Target>, owner: &Owner) -> Self {
         Self {
             target: Arc::clone(target),
@@ -138,7 +136,7 @@ impl Release {
     }
 }
 
-/// Frees the object whoever holds it, and reports whether it was held.
+/// Releases the object regardless of its owner, and reports whether it was held.
 #[derive(Clone, Debug)]
 pub(crate) struct ForceRelease(pub(crate) Arc<Target>);
 
@@ -147,34 +145,42 @@ pub(crate) struct ForceRelease(pub(crate) Arc<Target>);
 pub(crate) struct Renew {
     pub(crate) target: Arc<Target>,
     pub(crate) owner: Owner,
-    /// The life wanted from now on, in milliseconds; a longer remaining life is kept.
+    /// The new TTL in milliseconds. A longer TTL is kept.
     pub(crate) lease: u64,
-    /// The longest lease that this hold ever asked for: a longer remaining life is a clock step, and is cut to this.
+    /// The longest lease ever requested for this hold. A longer TTL comes from a clock step, and is cut to this.
     pub(crate) longest: u64,
-    /// Whether the token record's life is to be refreshed too.
+    /// Whether to refresh the TTL of the token record too.
     pub(crate) refresh_token: bool,
     pub(crate) requests: Arc<InFlightRequests>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Acquired {
-    /// Granted; the same owner asking again gets the same tokens.
+    /// Granted. A retry gets the same tokens.
     Granted { first_token: u64, block: u32 },
     /// All members were granted, each with a token of its own, in their order.
     GrantedAll { tokens: Box<[u64]> },
-    /// Held by somebody else.
+    /// Held by another owner.
     Busy(Busy),
 }
 
-/// What a refused caller is told.
+impl Acquired {
+    /// The grant of a read hold or of permits. They do not exclude other holders, so they have no token.
+    pub(crate) const WITHOUT_TOKEN: Self = Self::granted(0, 1);
+
+    pub(crate) const fn granted(first_token: u64, block: u32) -> Self {
+        Self::Granted { first_token, block }
+    }
+}
+
+/// The reply to a refused acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Busy {
-    /// The present hold has so many more milliseconds; `None` if the key has no expiry.
+    /// The milliseconds left of the current hold; `None` if the key has no expiry.
     pub(crate) time_left: Option<u64>,
-    /// Whoever goes on waiting must look again after so many milliseconds, whatever it hears; `None` where the time left
-    /// says enough.
+    /// A waiter must retry within this many milliseconds, even without a signal. `None` if `time_left` is enough.
     pub(crate) retry_after: Option<u64>,
-    /// Which member of several is held; 0 where there is but one thing to hold.
+    /// The index of the busy member; 0 for an object without members.
     pub(crate) member: usize,
 }
 
@@ -190,7 +196,7 @@ impl Busy {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Renewed {
-    /// Still held, for so many more milliseconds.
+    /// Still held, and renewed.
     Held,
     /// This owner does not hold it.
     Gone,
@@ -198,14 +204,22 @@ pub(crate) enum Renewed {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Released {
-    /// Freed; so many subscribers heard of it.
+    /// Released. `receivers` subscribers got the signal.
     Freed { receivers: u64 },
-    /// It rests, for so many more milliseconds; nobody was told.
+    /// In cooldown for `time_left` milliseconds. Nothing was published.
     Cooldown { time_left: Option<u64> },
     /// This owner does not hold it.
     NotThere,
-    /// This owner is in nobody's way any more, but whether it held it until now is not known. There is nothing of it, and an earlier
-    /// copy of the release may have ended it with a reply that was lost; or some nodes of a quorum freed it, some had nothing of it,
-    /// and the others, on which it depends, do not answer.
+    /// This owner no longer holds it, but whether it did until now is unknown.
+    ///
+    /// Either an earlier release may have succeeded with a lost reply, or the nodes of a quorum disagree and the
+    /// deciding ones do not reply.
     Unclear,
+}
+
+impl Released {
+    /// `Freed` with this number of receivers, or `NotThere` for `None`.
+    pub(crate) fn of(receivers: Option<u64>) -> Self {
+        receivers.map_or(Self::NotThere, |receivers| Self::Freed { receivers })
+    }
 }

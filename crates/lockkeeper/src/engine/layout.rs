@@ -2,69 +2,84 @@
 
 use crate::base::owner::Owner;
 
-/// How a lock is laid out on the server, and so with whom it is shared.
+/// How a lock is stored on the server, which decides the libraries that can share it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Layout {
     /// Redisson's hash: Java services with Redisson and Rust services exclude and wake each other.
     #[default]
     Redisson,
-    /// One string, as `SET name value NX PX ms` makes it: shared with redis-py's `Lock`, redsync, bsm/redislock,
-    /// node-redlock and hand-written locks. Peers send no signal, so waiting also polls.
+    /// One string, as `SET name value NX PX ms` writes it. It is compatible with redis-py's `Lock`, redsync,
+    /// bsm/redislock, node-redlock and hand-written locks. Those publish nothing on release, so waiters also poll.
     Plain,
 }
 
 /// Tokens and counts stay below this, so that they are exact in Lua and JavaScript too.
 pub(crate) const NUMBER_LIMIT: u64 = 1 << 53;
 
-/// The end of a permit that never ends, as Java writes it.
+/// The message of the error for a token that would reach [`NUMBER_LIMIT`].
+pub(crate) const TOKENS_EXHAUSTED: &str =
+    "the fencing tokens of this name have reached 2^53, or a token key is invalid";
+
+/// A longer `mode` field cannot be ours, and is not read.
+pub(crate) const MAX_MODE_LEN: usize = 16;
+
+/// A longer kind record cannot be ours.
+pub(crate) const MAX_KIND_LEN: usize = 32;
+
+/// The expiry that Redisson writes for a permit without a lease.
 pub(crate) const NEVER: i64 = 922_337_203_685_477;
 
-/// How long the answer to an operation is kept, in milliseconds: longer than any copy of it may come late.
+/// TTL of an operation's stored result in milliseconds. No duplicate request can arrive later than this.
 pub(crate) const IDEMPOTENCY_TTL: u64 = 60_000;
 
-/// The mark of a name that rests, before the text of its last owner: no step of that owner finds itself there any more,
-/// but for a repeat of the one that laid it to rest.
+/// Precedes the last owner id during a cooldown. Only a retry of that owner's release still matches it.
 const COOLDOWN_PREFIX: &str = "lockkeeper_cooldown:";
 
-/// The text in the place of an owner's while its name rests.
+/// The value that replaces the owner id during a cooldown.
 pub(crate) fn cooldown_marker(owner: &Owner) -> String {
     format!("{COOLDOWN_PREFIX}{}", owner.as_str())
 }
 
-/// What `show` calls the note that Redisson makes of an unlock, for a repeat. Old ones leave it behind, by the thousand.
+/// The prefix of the keys in which Redisson stores the result of an unlock. Old versions leave thousands behind.
 pub(crate) const UNLOCK_LATCH: &str = "redisson_unlock_latch";
 
-/// Whether a text is such a note: it tells nothing of any lock, and nobody holds it.
+/// Whether a key and its value are such a stored result, and so not a lock.
 pub(crate) fn is_unlock_latch(name: &str, text: &str) -> bool {
     let rest = name.strip_prefix(UNLOCK_LATCH);
     matches!(text, "0" | "1") && rest.is_some_and(|rest| rest.starts_with(':'))
 }
 
-/// Whether the values of a hash that never ends are those of no mutex: that has one field, its owner, with a count.
+/// Whether a hash without expiry is application data. A mutex has exactly one field, with a hold count.
 pub(crate) fn is_data<'a>(mut values: impl Iterator<Item = &'a str>) -> bool {
     let is_count = |text: &str| !text.starts_with('0') && is_digits(text);
     !values.next().is_some_and(is_count) || values.next().is_some()
 }
 
-/// Whether a text is a number as semaphores and latches are kept.
+/// Whether a string looks like the counter of a semaphore or latch.
 pub(crate) fn is_number(text: &str) -> bool {
     is_digits(text.strip_prefix('-').unwrap_or(text))
 }
 
-/// Whether a text may be the name of an object, as records on the server have it.
+/// Whether a string can be the name of an object kind in a kind record.
 pub(crate) fn is_name(text: &str) -> bool {
     let is_letter = |byte: u8| byte.is_ascii_lowercase();
-    text.len() <= 32
+    text.len() <= MAX_KIND_LEN
         && text.bytes().next().is_some_and(is_letter)
         && text.bytes().all(|byte| is_letter(byte) || byte == b' ')
 }
 
-fn is_digits(text: &str) -> bool {
+/// Parses the counter of a semaphore or latch: an integer as Redis writes it, within [`NUMBER_LIMIT`].
+pub(crate) fn parse_counter(text: &str) -> Option<i64> {
+    let number: i64 = text.parse().ok()?;
+    (number.to_string() == text && number.unsigned_abs() < NUMBER_LIMIT).then_some(number)
+}
+
+pub(crate) fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Whether the text of a holder is that of a name at rest.
+/// Whether a stored owner id is a cooldown marker.
 pub(crate) fn is_cooldown_marker(text: &str) -> bool {
     text.starts_with(COOLDOWN_PREFIX)
 }

@@ -48,8 +48,7 @@ pub(crate) use hold::{
 pub use inspection::{Holder, Inspection, NodeInspection, QueuedWaiter};
 pub use layout::Layout;
 pub(crate) use layout::{
-    IDEMPOTENCY_TTL, NEVER, UNLOCK_LATCH, cooldown_marker, is_cooldown_marker, is_data, is_name, is_number,
-    is_unlock_latch,
+    IDEMPOTENCY_TTL, NEVER, UNLOCK_LATCH, cooldown_marker, is_cooldown_marker, is_data, is_number, is_unlock_latch,
 };
 pub(crate) use listing::{Cursor, KEYS_PER_STEP, Listing, Page};
 pub use object::BarrierState;

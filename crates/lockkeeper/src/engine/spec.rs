@@ -1,4 +1,4 @@
-//! What tells one kind of object from another.
+//! The properties that distinguish one kind of object from another.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -8,9 +8,9 @@ use super::inspection::{Facts, Inspection};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 
-/// What an object is. Each object has one row of these, and whatever depends on the kind of object reads it.
+/// The properties of an object. Code that depends on the kind of object reads them from here.
 pub(crate) struct ObjectSpec {
-    /// Records on the server use its name to tell objects apart that look alike.
+    /// Kind records on the server store its name, to distinguish objects with the same layout.
     pub(crate) kind: ObjectKind,
     /// The field `mode` of the hash under the object's name; empty if it has none.
     pub(crate) mode: &'static str,
@@ -20,21 +20,21 @@ pub(crate) struct ObjectSpec {
     pub(crate) owner_ids: OwnerIds,
     pub(crate) local_callers: LocalCallers,
     pub(crate) server_queue: ServerQueue,
-    /// What each of its members is, if it is several objects held together.
+    /// The spec of each member, if the object is several objects held together.
     pub(crate) member: Option<&'static Self>,
-    /// What the keys of an object with a `mode` tell an operator; `None` if they cannot be read.
+    /// Builds the inspection of an object with a `mode`. Returns `None` if its keys are malformed.
     pub(crate) inspect: fn(&Facts) -> Option<Inspection>,
-    /// Why several independent servers cannot keep it; `None` if they can.
+    /// Why a quorum does not support the object; `None` if it does.
     pub(crate) not_on_quorum: Option<&'static str>,
 }
 
-/// What the owner ids of an object look like.
+/// The format of an object's owner ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OwnerIds {
     Plain,
-    /// Marked as that of a writer.
+    /// With Redisson's suffix for a writer.
     Writer,
-    /// One id for each permit, in one text.
+    /// One id per permit, concatenated.
     Permits,
 }
 
@@ -43,20 +43,20 @@ pub(crate) enum OwnerIds {
 pub(crate) enum LocalCallers {
     /// Each caller has a hold and a queue of its own.
     Apart,
-    /// Each caller has a hold of its own; those that wait are in one queue, of which only the head asks the server.
+    /// Each caller has its own hold. Waiting callers share one queue, and only its head sends requests.
     Queued,
     /// The process has one hold at most. Its other callers wait for the end of that hold without asking the server.
     OneHold,
-    /// As `OneHold`, and the hold may pass from one caller to the next without a request.
+    /// Like `OneHold`, with local hand-off: the hold passes to the next caller without a request.
     HandOff,
 }
 
-/// What the server keeps of waiting callers.
+/// How the server records waiting callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServerQueue {
     None,
-    /// A notice of each waiter, which keeps others from coming first.
-    Notices,
+    /// An intent per waiter, which keeps new callers from overtaking it.
+    Intents,
     /// An entry for each waiter, which has a channel of its own. They are served in order.
     InOrder,
     /// An entry for each process that waits. A release hands the lock to the first of them.
@@ -64,6 +64,22 @@ pub(crate) enum ServerQueue {
 }
 
 impl ObjectSpec {
+    /// A spec with the most common values. An object overrides the fields in which it differs.
+    pub(crate) const fn new(kind: ObjectKind, channel: fn(&Name) -> String) -> Self {
+        Self {
+            kind,
+            channel,
+            mode: "",
+            layout: Layout::Redisson,
+            owner_ids: OwnerIds::Plain,
+            local_callers: LocalCallers::Queued,
+            server_queue: ServerQueue::None,
+            member: None,
+            inspect: |_| None,
+            not_on_quorum: None,
+        }
+    }
+
     /// Whether a process has one hold of it at most.
     pub(crate) fn has_one_hold(&self) -> bool {
         matches!(self.local_callers, LocalCallers::OneHold | LocalCallers::HandOff)
@@ -89,12 +105,12 @@ impl ObjectSpec {
         self.server_queue == ServerQueue::InOrder
     }
 
-    /// Whether the server's entry of a waiter is to be removed when the waiter goes away, although nothing is held.
+    /// Whether a waiter that gives up must remove its entry from the server.
     pub(crate) fn keeps_entries(&self) -> bool {
-        matches!(self.server_queue, ServerQueue::Notices | ServerQueue::InOrder)
+        matches!(self.server_queue, ServerQueue::Intents | ServerQueue::InOrder)
     }
 
-    /// Whether its peers publish nothing when they free it, so that waiters also poll.
+    /// Whether other libraries release it without publishing, so that waiters must also poll.
     pub(crate) fn is_silent(&self) -> bool {
         self.layout == Layout::Plain
     }

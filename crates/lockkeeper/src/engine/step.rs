@@ -1,4 +1,4 @@
-//! One atomic step: what is asked, and what is answered.
+//! The atomic steps that an engine performs, and their replies.
 
 use super::{
     Acquire, Acquired, Cause, ForceRelease, Inspection, Operation, Outcome, Release, Released, Renew, Renewed,
@@ -85,7 +85,7 @@ impl TypedStep for Renew {
     }
 }
 
-/// Reports what the server knows about a name, of whatever kind it is.
+/// Reports what is stored for a name, whatever kind of object it is.
 #[derive(Clone, Debug)]
 pub(crate) struct Inspect(pub(crate) Name);
 
@@ -93,7 +93,7 @@ pub(crate) struct Inspect(pub(crate) Name);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
     Acquired(Acquired),
-    /// One result an entry: a failed part of a batch says nothing of the others.
+    /// One result per entry. Entries fail independently.
     Renewed(Vec<Result<Renewed, StepError>>),
     Released(Released),
     /// Whether the object was held.

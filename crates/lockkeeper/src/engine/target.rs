@@ -1,4 +1,4 @@
-//! What an object is, and where it lives.
+//! The keys and channels of one named object.
 
 use std::sync::Arc;
 
@@ -7,22 +7,22 @@ use super::spec::ObjectSpec;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 
-/// Where one object lives: its name with the keys and the channel that follow from it.
+/// One named object, with the keys and channels derived from its name.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) spec: &'static ObjectSpec,
     pub(crate) name: Name,
     /// The signal channel.
     pub(crate) channel: Arc<str>,
-    /// Our own record of the last token and of the block that the present owner was given.
+    /// Our record of the last token and of the current owner's block.
     pub(crate) token_key: String,
-    /// Redisson's token key: a floor, raised where it exists. Only the fenced mutex makes it.
+    /// Redisson's token key: a floor for our tokens, raised if it exists. Only the fenced mutex creates it.
     pub(crate) peer_token_key: String,
-    /// The line of those to whom a mutex is passed on, each with its claim; and what the channels begin with on which they are told.
+    /// The queue of a mutex. It is also the prefix of the process channels.
     pub(crate) queue_key: String,
-    /// When the lock is left free for waiters outside of the queue.
+    /// The record of when the queue yields to outside waiters.
     pub(crate) yield_key: String,
-    /// What a multi mutex takes together, in the order of their names; empty for every other kind.
+    /// The members of a multi mutex, sorted by name; empty for other objects.
     pub(crate) members: Box<[Self]>,
 }
 
@@ -40,7 +40,7 @@ impl Target {
         }
     }
 
-    /// Several objects under the name by which people know them all; `names` is sorted and has no name twice.
+    /// Several objects with the display name `together`. `names` must be sorted and free of duplicates.
     pub(crate) fn of_members(spec: &'static ObjectSpec, together: Name, names: Vec<Name>) -> Self {
         let member = |name| Some(Self::new(spec.member?, name));
         Self {
@@ -49,7 +49,12 @@ impl Target {
         }
     }
 
-    /// What has keys of its own: the members, or else the target itself.
+    /// The main key, which is the name.
+    pub(crate) fn key(&self) -> &str {
+        self.name.as_str()
+    }
+
+    /// The targets that have keys: the members, or else this target.
     pub(crate) fn parts(&self) -> &[Self] {
         match self.spec.member {
             Some(_) => &self.members,
@@ -57,22 +62,22 @@ impl Target {
         }
     }
 
-    /// The name of one part, as people know it.
+    /// The name of one member, or of the target if it has none.
     pub(crate) fn name_of(&self, member: usize) -> &Name {
         self.members.get(member).map_or(&self.name, |member| &member.name)
     }
 
-    /// Where the answer to one operation is kept for a while, so that a repeat gets the same.
+    /// The stored result for an idempotency key.
     pub(crate) fn result_key(&self, mark: &Owner) -> String {
         format!("{}:{}", self.name.prefixed("lockkeeper_result"), mark.as_str())
     }
 
-    /// The ids of the permits that are held, as 16 bytes each, with their ends in milliseconds of the server's time.
+    /// The leased permits: ids of 16 bytes, scored by expiry in milliseconds of server time.
     pub(crate) fn permits_key(&self) -> String {
         self.name.suffixed("timeout")
     }
 
-    /// What we made the number under the name as, since those of both semaphores and of a latch look alike.
+    /// The kind record, which says whether the counter belongs to a latch or to which semaphore.
     pub(crate) fn number_record_key(&self) -> String {
         self.name.prefixed("lockkeeper_number")
     }
@@ -80,6 +85,11 @@ impl Target {
     /// How a latch last ended, and when.
     pub(crate) fn latch_record_key(&self) -> String {
         self.name.prefixed("lockkeeper_latch")
+    }
+
+    /// The participants of a barrier's current round, scored by lease expiry in milliseconds of server time.
+    pub(crate) fn barrier_parties_key(&self) -> String {
+        self.name.prefixed("lockkeeper_barrier_parties")
     }
 
     /// The channel of a topic.
@@ -101,37 +111,37 @@ impl Target {
         format!("{}:{waiter}", self.channel).into()
     }
 
-    /// The channel on which a process is told that the lock was handed off to it.
+    /// The channel on which a process receives hand-off messages.
     pub(crate) fn process_channel(&self, process: &str) -> Arc<str> {
         format!("{}:{process}", self.queue_key).into()
     }
 
-    /// The line of a fair mutex, head first.
+    /// The queue of a fair mutex, head first.
     pub(crate) fn fair_queue_key(&self) -> String {
         self.name.prefixed("redisson_lock_queue")
     }
 
-    /// When each waiter of a fair mutex counts as dead, in milliseconds of the server's time.
+    /// The timeouts of the fair waiters, in milliseconds of server time.
     pub(crate) fn timeout_key(&self) -> String {
         self.name.prefixed("redisson_lock_timeout")
     }
 
-    /// The key of an owner's first read hold; ours have no other.
+    /// The key of an owner's first read hold. Our owners never have a second.
     pub(crate) fn hold_key(&self, owner: &Owner) -> String {
         self.name.suffixed(&format!("{}:rwlock_timeout:1", owner.as_str()))
     }
 
-    /// What the keys of all read holds of a read-write lock begin with, before the owner.
+    /// The prefix of the keys of all read holds. The owner id follows it.
     pub(crate) fn hold_key_base(&self) -> String {
         self.name.suffixed("")
     }
 
-    /// Which writers wait, each with the moment until which its notice stands, in milliseconds of the server's time.
+    /// The write intents of a read-write lock, scored by expiry in milliseconds of server time.
     pub(crate) fn writers_key(&self) -> String {
         self.name.prefixed("lockkeeper_writer")
     }
 
-    /// There while it is the turn of readers who have waited for long.
+    /// The reader priority: while this key exists, readers that have waited long come first.
     pub(crate) fn readers_key(&self) -> String {
         self.name.prefixed("lockkeeper_reader")
     }

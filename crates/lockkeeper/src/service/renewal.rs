@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use super::hold::{AtomicMoment, Hold};
 use super::{CLOCK_CHECK_INTERVAL, lock};
 use crate::base::clock::Moment;
-use crate::engine::embedded::{EmbeddedEngine, Participant};
+use crate::engine::embedded::{EmbeddedEngine, ScheduledWork};
 use crate::engine::{Answer, Engine, Lane, Renew, Renewed, StepError};
 use crate::error::LossReason;
 
@@ -245,7 +245,7 @@ impl Renewal {
     }
 }
 
-impl Participant for Renewal {
+impl ScheduledWork for Renewal {
     fn next_due(&self) -> Option<Moment> {
         lock(&self.holds).keys().next().map(|(due, _)| *due)
     }

@@ -43,6 +43,7 @@ static RELEASE: Hashes = LazyLock::new(|| {
     ])
 });
 static RAISE: Hashes = LazyLock::new(|| hashes(&["mutex/raise_token"]));
+static LEAVE: Hashes = LazyLock::new(|| hashes(&["barrier/leave"]));
 static UPGRADE: Hashes = LazyLock::new(|| hashes(&["rwlock/upgrade"]));
 static DOWNGRADE: Hashes = LazyLock::new(|| hashes(&["rwlock/downgrade"]));
 static READ_RENEWAL: Hashes = LazyLock::new(|| hashes(&["rwlock/renew_read"]));
@@ -62,6 +63,10 @@ pub(crate) fn is_renewal(request: &Request) -> bool {
 
 pub(crate) fn is_release(request: &Request) -> bool {
     calls(request, &RELEASE)
+}
+
+pub(crate) fn is_leave(request: &Request) -> bool {
+    calls(request, &LEAVE)
 }
 
 pub(crate) fn is_upgrade(request: &Request) -> bool {

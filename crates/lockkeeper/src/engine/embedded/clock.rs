@@ -1,3 +1,5 @@
+//! The embedded engine's clock, which follows tokio's virtual time.
+
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -5,42 +7,34 @@ use tokio::time::Instant;
 
 use crate::base::clock::{Clock, SystemClock};
 
-/// The time that has passed since the clock was made: on the clock of the runtime it was made in, so that it stands
-/// still and moves with tokio's paused clock, else on the system's.
+/// The time since the clock was created, on the runtime that created it, or else on the system clock.
 ///
-/// It can be read from everywhere: from another thread or runtime, after the runtime's end, and from a guard that is
-/// dropped while its thread goes away.
+/// It can be read from another thread or runtime, after the runtime has ended, and while a thread exits.
 #[derive(Debug)]
-pub(super) struct RuntimeClock {
-    source: Source,
-}
-
-#[derive(Debug)]
-enum Source {
+pub(super) enum RuntimeClock {
     Runtime { handle: Handle, origin: Instant },
     System { origin: Duration },
 }
 
 impl RuntimeClock {
     pub(super) fn new() -> Self {
-        let source = match Handle::try_current() {
-            Ok(handle) => Source::Runtime {
+        match Handle::try_current() {
+            Ok(handle) => Self::Runtime {
                 handle,
                 origin: Instant::now(),
             },
-            Err(_) => Source::System {
+            Err(_) => Self::System {
                 origin: SystemClock.now(),
             },
-        };
-        Self { source }
+        }
     }
 }
 
 impl Clock for RuntimeClock {
     fn now(&self) -> Duration {
-        match &self.source {
-            Source::Runtime { handle, origin } => now_in(handle).saturating_duration_since(*origin),
-            Source::System { origin } => SystemClock.now().saturating_sub(*origin),
+        match self {
+            Self::Runtime { handle, origin } => now_in(handle).saturating_duration_since(*origin),
+            Self::System { origin } => SystemClock.now().saturating_sub(*origin),
         }
     }
 }
@@ -58,8 +52,9 @@ fn now_in(handle: &Handle) -> Instant {
     }
 }
 
-/// Asks from a thread that still has its tokio context; this one is going away. Rare, and worth the cost: a stale answer
-/// would let a hold be believed past its deadline.
+/// Reads the time on a new thread, because this one is exiting and has lost its tokio context.
+///
+/// This is rare and worth the cost: with a stale time, a hold could count as valid past its deadline.
 fn now_from_a_new_thread(handle: &Handle) -> Instant {
     let handle = handle.clone();
     std::thread::Builder::new()
@@ -69,7 +64,7 @@ fn now_from_a_new_thread(handle: &Handle) -> Instant {
         })
         .ok()
         .and_then(|thread| thread.join().ok())
-        // Without threads there is only the system's time left.
+        // If no thread can be started, only the system time is available.
         .unwrap_or_else(|| Instant::from_std(std::time::Instant::now()))
 }
 
@@ -122,28 +117,28 @@ mod tests {
         assert!(clock.now() > first);
     }
 
-    /// Asks the clock when it is dropped, as a guard does, and tells whether tokio's context was gone by then.
-    struct Asking {
+    /// Reads the clock on drop, as a guard does, and reports whether tokio's context was already gone.
+    struct ReadsOnDrop {
         clock: Arc<RuntimeClock>,
-        told: mpsc::Sender<(bool, Duration)>,
+        report: mpsc::Sender<(bool, Duration)>,
     }
 
-    impl Drop for Asking {
+    impl Drop for ReadsOnDrop {
         fn drop(&mut self) {
             let gone = Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed());
-            self.told.send((gone, self.clock.now())).ok();
+            self.report.send((gone, self.clock.now())).ok();
         }
     }
 
     #[test]
     fn a_guard_in_a_dying_thread_still_gets_the_right_time() {
-        thread_local!(static KEPT: RefCell<Option<Asking>> = const { RefCell::new(None) });
+        thread_local!(static KEPT: RefCell<Option<ReadsOnDrop>> = const { RefCell::new(None) });
         let runtime = paused();
         let clock = an_hour_on(&runtime);
-        let (told, answers) = mpsc::channel();
+        let (report, answers) = mpsc::channel();
         std::thread::spawn(move || {
-            // Thread locals go in the reverse order of their first use: tokio's context before this one.
-            KEPT.with(|kept| *kept.borrow_mut() = Some(Asking { clock, told }));
+            // Thread locals are dropped in reverse order of first use, so tokio's context goes first.
+            KEPT.with(|kept| *kept.borrow_mut() = Some(ReadsOnDrop { clock, report }));
             let entered = runtime.enter();
             drop(entered);
         })

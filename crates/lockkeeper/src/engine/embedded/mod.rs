@@ -1,9 +1,9 @@
-//! The embedded engine: the specification of every step, in plain Rust, inside one process.
+//! The embedded engine: it keeps the state in this process, and is the specification for the scripts.
 //!
-//! Each [object](super::object) says what a step does to the [`keyspace`]. It has no thread and no timer: [`timeline`] brings what is due up to date whenever
-//! somebody looks, on the clock of the runtime in which the engine was made, so that it honours tokio's paused clock.
+//! Each [object](super::object) defines what its steps do to the [`Store`]. The engine has no thread and no timer.
+//! Instead, the [`timeline`] runs due work whenever the engine is used. It reads the clock of the runtime that created
+//! it, so it follows tokio's paused clock.
 
-mod answer;
 mod clock;
 mod inspect;
 mod timeline;
@@ -19,31 +19,32 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use self::clock::RuntimeClock;
 use self::timeline::Timeline;
 use super::{
-    Answer, Cursor, Engine, ForceRelease, InFlightRequests, Inspect, Lane, Listing, Operation, Outcome, Renew, Reply,
-    SignalChange, SignalTable, Step, StepError, StepFuture, Subscription, Target, Topic, TypedStep,
+    Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL, InFlightRequests, Inspect, Lane, Listing, Operation,
+    Outcome, Renew, Reply, SignalChange, SignalTable, Step, StepError, StepFuture, Subscription, Target, Topic,
+    TypedStep,
 };
 use crate::base::clock::{Clock, Moment};
 use crate::engine::object::steps_of;
 use crate::engine::store::Store;
 use crate::engine::store::keyspace::{Keyspace, Now};
 
-pub(crate) use self::timeline::Participant;
+pub(crate) use self::timeline::ScheduledWork;
 
 /// Keeps the state in this process. Several keepers may share one, as several processes share a server.
 pub(crate) struct EmbeddedEngine {
     clock: Arc<dyn Clock>,
-    /// The clock's reading when the engine was made, and what the server's time was then, in microseconds since 1970.
+    /// The clock's reading at creation. `epoch` is the server time then, in microseconds since 1970.
     origin: Moment,
     epoch: u64,
-    state: Mutex<State>,
+    state: Mutex<EmbeddedState>,
     timeline: Timeline,
     signals: Arc<SignalTable>,
     steps: AtomicU64,
 }
 
-struct State {
+struct EmbeddedState {
     keyspace: Keyspace,
-    /// The latest moment at which anything was done; the state never goes back behind it.
+    /// The time of the latest step. No later step runs at an earlier time.
     reached: Moment,
 }
 
@@ -59,14 +60,14 @@ impl EmbeddedEngine {
         Self::on_since(clock, u64::try_from(epoch.as_micros()).unwrap_or(0))
     }
 
-    /// An empty engine whose server's time is now `epoch`, in microseconds since 1970.
+    /// An empty engine whose server time starts at `epoch`, in microseconds since 1970.
     fn on_since(clock: Arc<dyn Clock>, epoch: u64) -> Self {
         let origin = Moment::of(&*clock);
         Self {
             clock,
             origin,
             epoch,
-            state: Mutex::new(State {
+            state: Mutex::new(EmbeddedState {
                 keyspace: Keyspace::default(),
                 reached: origin,
             }),
@@ -87,17 +88,17 @@ impl EmbeddedEngine {
         self.signals.subscribe(channel)
     }
 
-    /// Lets a participant take part in virtual time for as long as it lives.
-    pub(crate) fn enroll(&self, participant: Weak<dyn Participant>) {
-        self.timeline.enroll(participant);
+    /// Registers scheduled work until it is dropped.
+    pub(crate) fn enroll(&self, work: Weak<dyn ScheduledWork>) {
+        self.timeline.enroll(work);
     }
 
-    /// Some participant has something to do at `due`, earlier than it told before.
+    /// Notes that scheduled work is now due at `due`, earlier than before.
     pub(crate) fn expect(&self, due: Moment) {
         self.timeline.expect(due);
     }
 
-    /// Performs a step at a due moment: for participants, while they run what is due.
+    /// Performs a step at its due time. Only [`ScheduledWork::run_due`] calls this.
     pub(crate) fn perform_at<S: TypedStep>(&self, at: Moment, step: S) -> Result<Answer<S::Reply>, StepError> {
         self.run(step.into(), |reached| reached.max(at))?.of::<S>()
     }
@@ -106,7 +107,7 @@ impl EmbeddedEngine {
     pub(crate) fn perform_now<S: TypedStep>(&self, step: S) -> Result<Answer<S::Reply>, StepError> {
         let now = Moment::of(&*self.clock);
         let is_advanced = self.timeline.advance_to(now, self);
-        // Without that something due before is still to be run: the step belongs to the moment that has been reached.
+        // If earlier work is still pending, the step runs at the time reached so far.
         let moment = |reached: Moment| if is_advanced { reached.max(now) } else { reached };
         self.run(step.into(), moment)?.of::<S>()
     }
@@ -121,10 +122,12 @@ impl EmbeddedEngine {
             server_time: self.server_time(at),
         };
         let mut store = Store::new(&mut state.keyspace, now, &self.signals);
-        let reply = take(step, &mut store);
-        let outbox = store.into_outbox();
+        let reply = dispatch(step, &mut store);
+        let outbox = store.outbox;
         drop(state);
-        outbox.publish(&self.signals);
+        for (channel, message) in outbox {
+            self.signals.publish(&channel, &message);
+        }
         Ok(Answer {
             reply: reply?,
             sent: at,
@@ -132,14 +135,14 @@ impl EmbeddedEngine {
         })
     }
 
-    /// Moves the state on to a due moment, and tells the moment that is now reached.
+    /// Advances the state to `due`, and returns the time reached.
     fn reach(&self, due: Moment) -> Moment {
         let mut state = self.state();
         state.reached = state.reached.max(due);
         state.reached
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, EmbeddedState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -149,16 +152,16 @@ impl EmbeddedEngine {
     }
 }
 
-/// Does what the step says, by the object that it is for.
-fn take(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
+/// Dispatches a step to its object.
+fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
     Ok(match step {
         Step::Acquire(step) => {
-            note_copy(&step.requests, store.now.at);
+            record_request(&step.requests, store.now.at);
             Reply::Acquired(steps_of(step.target.spec).acquire(store, &step)?)
         }
         Step::Renew(entries) => {
             let mut renew = |entry: &Renew| {
-                note_copy(&entry.requests, store.now.at);
+                record_request(&entry.requests, store.now.at);
                 Ok(steps_of(entry.target.spec).renew(store, entry))
             };
             Reply::Renewed(entries.iter().map(&mut renew).collect())
@@ -168,30 +171,28 @@ fn take(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
             Reply::ForceReleased(steps_of(target.spec).force_release(store, &target)?)
         }
         Step::Operate(step) => {
-            note_copy(&step.requests, store.now.at);
+            record_request(&step.requests, store.now.at);
             Reply::Operated(operate(store, &step)?)
         }
         Step::Inspect(Inspect(name)) => Reply::Inspected(inspect::inspect(store, &name)),
     })
 }
 
-/// An operation, whose answer is kept if it changed something.
+/// Runs an operation. A change runs only once per idempotency key.
 fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
-    let kept = step.action.is_change().then(|| step.target.result_key(&step.mark));
-    if let Some(key) = &kept
-        && let Some(answer) = answer::known(store, key)
-    {
-        return Ok(answer);
+    let key = step.action.is_change().then(|| step.target.result_key(&step.mark));
+    if let Some(result) = key.as_ref().and_then(|key| store.number(key)) {
+        return Ok(Outcome::Number(result));
     }
     let outcome = steps_of(step.target.spec).operate(store, step)?;
-    if let Some(key) = &kept {
-        answer::keep(store, key, &outcome);
+    if let (Some(key), Outcome::Number(result)) = (&key, &outcome) {
+        store.put_text(key, &result.to_string(), IDEMPOTENCY_TTL);
     }
     Ok(outcome)
 }
 
-/// A copy that is answered at once: it only tells when the first one was sent.
-fn note_copy(requests: &InFlightRequests, at: Moment) {
+/// Records a request that is answered at once, so that its sending time is known.
+fn record_request(requests: &InFlightRequests, at: Moment) {
     requests.sending(at, 0).answered();
 }
 

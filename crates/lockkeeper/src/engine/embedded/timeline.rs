@@ -1,4 +1,4 @@
-//! Virtual time: what is due happens at its due moment and in due order, whenever somebody next looks.
+//! Virtual time: whenever the engine is used, due work runs first, in order and at its due time.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,35 +9,35 @@ use std::time::Duration;
 use super::EmbeddedEngine;
 use crate::base::clock::Moment;
 
-/// Who has something to do at certain moments: the renewal service of a keeper. The engine has no thread, so it runs
-/// what is due before it does or tells anything at a later moment.
-pub(crate) trait Participant: fmt::Debug + Send + Sync {
-    /// The earliest moment at which there is something to do. Whenever it gets earlier, tell the engine by
-    /// [`EmbeddedEngine::expect`], after this function already knows.
+/// Work that is due at certain times, such as a keeper's renewals.
+///
+/// The engine has no thread, so it runs due work before any later step or query.
+pub(crate) trait ScheduledWork: fmt::Debug + Send + Sync {
+    /// The earliest time at which work is due. After it becomes earlier, call [`EmbeddedEngine::expect`].
     fn next_due(&self) -> Option<Moment>;
 
-    /// Does what is due at `at`, or a part of it, using [`EmbeddedEngine::perform_at`] with this moment. It is called
-    /// again while [`next_due`](Self::next_due) is not later, though not for ever.
+    /// Runs some or all of the work due at `at`, using [`EmbeddedEngine::perform_at`].
     ///
-    /// It runs in whatever thread looked. Take no lock here that may be held while the engine is called.
+    /// It is called again, a limited number of times, while [`next_due`](Self::next_due) is not later. It runs on any
+    /// thread that uses the engine, so it must not take a lock that may be held during an engine call.
     fn run_due(&self, at: Moment, engine: &EmbeddedEngine);
 }
 
-/// How many due moments are run through in one go. That is months of a single renewed hold; what is left is run through
-/// by whoever looks next, and until then the state stays at the moment that was reached.
-const MOST_ROUNDS: usize = 1_000_000;
+/// How many due times one advance handles: months of renewals for one hold. The next advance handles the rest, and
+/// until then the state stays at the time reached.
+const MAX_ROUNDS: usize = 1_000_000;
 
-/// How often a participant may be called at one moment before it must wait until somebody looks again.
-const MOST_ROUNDS_AT_ONCE: usize = 10_000;
+/// How often work may run at one due time before it must wait for the next advance.
+const MAX_ROUNDS_AT_ONCE: usize = 10_000;
 
-/// How long one thread waits for another that is running what is due. It ends long before in any sound use; the limit
-/// turns a forbidden lock order into a delay.
-const LONGEST_TURN: Duration = Duration::from_millis(200);
+/// How long a thread waits for another that is running due work. It turns a deadlock from a wrong lock order into a
+/// delay, and is never reached otherwise.
+const MAX_ADVANCE_WAIT: Duration = Duration::from_millis(200);
 
-/// The participants, and the next moment at which one of them has something to do.
+/// All scheduled work, and the next time at which some is due.
 #[derive(Debug)]
 pub(super) struct Timeline {
-    participants: Mutex<Vec<Weak<dyn Participant>>>,
+    scheduled: Mutex<Vec<Weak<dyn ScheduledWork>>>,
     /// In nanoseconds; never later than what is really due, once `expect` has returned.
     next_due: AtomicU64,
     /// How often something became due earlier.
@@ -49,7 +49,7 @@ pub(super) struct Timeline {
 impl Timeline {
     pub(super) fn new() -> Self {
         Self {
-            participants: Mutex::default(),
+            scheduled: Mutex::default(),
             next_due: AtomicU64::new(u64::MAX),
             expectations: AtomicU64::new(0),
             running: Mutex::new(None),
@@ -57,12 +57,9 @@ impl Timeline {
         }
     }
 
-    pub(super) fn enroll(&self, participant: Weak<dyn Participant>) {
-        let due = participant.upgrade().and_then(|participant| participant.next_due());
-        self.participants
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(participant);
+    pub(super) fn enroll(&self, work: Weak<dyn ScheduledWork>) {
+        let due = work.upgrade().and_then(|work| work.next_due());
+        self.scheduled.lock().unwrap_or_else(PoisonError::into_inner).push(work);
         self.expect(due.unwrap_or(Moment::FAR));
     }
 
@@ -71,67 +68,66 @@ impl Timeline {
         self.next_due.fetch_min(due.as_nanos(), Ordering::AcqRel);
     }
 
-    /// Runs everything due up to `now`, and tells whether that is done: if not, it is being done further up in this very
-    /// thread, or by another one that takes long.
+    /// Runs all work due up to `now`, and returns whether it is done.
+    ///
+    /// Returns `false` on a re-entrant call, or if another thread has been running the work for too long.
     pub(super) fn advance_to(&self, now: Moment, engine: &EmbeddedEngine) -> bool {
         if self.next_due.load(Ordering::Acquire) > now.as_nanos() {
             return true;
         }
-        let Some(turn) = self.take_turn() else { return false };
+        let Some(guard) = self.start_advance() else {
+            return false;
+        };
         if self.next_due.load(Ordering::Acquire) > now.as_nanos() {
             return true;
         }
-        let mut participants = self.present();
+        let mut scheduled = self.live_work();
         let (mut moment, mut rounds_at_once) = (None, 0);
-        for _ in 0..MOST_ROUNDS {
-            let due = participants
+        for _ in 0..MAX_ROUNDS {
+            let due = scheduled
                 .iter()
                 .enumerate()
-                .filter_map(|(index, participant)| Some((participant.next_due()?, index)))
+                .filter_map(|(index, work)| Some((work.next_due()?, index)))
                 .min();
             let Some((due, index)) = due.filter(|(due, _)| *due <= now) else {
                 break;
             };
             let at = engine.reach(due);
-            participants[index].run_due(at, engine);
+            scheduled[index].run_due(at, engine);
             rounds_at_once = if moment == Some(at) { rounds_at_once + 1 } else { 1 };
             moment = Some(at);
-            let still_due = participants[index].next_due().is_some_and(|due| due <= at);
-            if still_due && rounds_at_once > MOST_ROUNDS_AT_ONCE {
-                // It gets nowhere: others shall not wait for it.
-                participants.swap_remove(index);
+            let still_due = scheduled[index].next_due().is_some_and(|due| due <= at);
+            if still_due && rounds_at_once > MAX_ROUNDS_AT_ONCE {
+                // This work makes no progress, and must not block the rest.
+                scheduled.swap_remove(index);
             }
         }
         let next = self.note_next_due();
-        drop(turn);
+        drop(guard);
         next > now
     }
 
-    fn present(&self) -> Vec<Arc<dyn Participant>> {
-        let mut participants = self.participants.lock().unwrap_or_else(PoisonError::into_inner);
-        participants.retain(|participant| participant.strong_count() > 0);
-        participants.iter().filter_map(Weak::upgrade).collect()
+    fn live_work(&self) -> Vec<Arc<dyn ScheduledWork>> {
+        let mut scheduled = self.scheduled.lock().unwrap_or_else(PoisonError::into_inner);
+        scheduled.retain(|work| work.strong_count() > 0);
+        scheduled.iter().filter_map(Weak::upgrade).collect()
     }
 
     fn note_next_due(&self) -> Moment {
         loop {
             let before = self.expectations.load(Ordering::Acquire);
-            let due = self
-                .present()
-                .iter()
-                .filter_map(|participant| participant.next_due())
-                .min();
+            let due = self.live_work().iter().filter_map(|work| work.next_due()).min();
             let due = due.unwrap_or(Moment::FAR);
             self.next_due.store(due.as_nanos(), Ordering::Release);
-            // An expectation told meanwhile may just have been overwritten: look again.
+            // The store may have overwritten a concurrent `expect`. If so, retry.
             if self.expectations.load(Ordering::Acquire) == before {
                 return due;
             }
         }
     }
 
-    /// The right to run what is due; none if this thread has it already, or if another keeps it too long.
-    fn take_turn(&self) -> Option<Turn<'_>> {
+    /// Acquires the right to run due work. Fails if this thread already has it, or another keeps it too long.
+    fn start_advance(&self) -> Option<AdvanceGuard<'_>> {
         let me = std::thread::current().id();
         let running = self.lock_running();
         if *running == Some(me) {
@@ -139,13 +135,13 @@ impl Timeline {
         }
         let (mut running, _) = self
             .finished
-            .wait_timeout_while(running, LONGEST_TURN, |running| running.is_some())
+            .wait_timeout_while(running, MAX_ADVANCE_WAIT, |running| running.is_some())
             .unwrap_or_else(PoisonError::into_inner);
         if running.is_some() {
             return None;
         }
         *running = Some(me);
-        Some(Turn { timeline: self })
+        Some(AdvanceGuard { timeline: self })
     }
 
     fn lock_running(&self) -> MutexGuard<'_, Option<ThreadId>> {
@@ -153,12 +149,12 @@ impl Timeline {
     }
 }
 
-/// Given back on every way out, a panic of a participant included.
-struct Turn<'a> {
+/// The right to run due work. It is released on drop, also after a panic.
+struct AdvanceGuard<'a> {
     timeline: &'a Timeline,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for AdvanceGuard<'_> {
     fn drop(&mut self) {
         *self.timeline.lock_running() = None;
         self.timeline.finished.notify_all();

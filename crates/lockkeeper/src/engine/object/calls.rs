@@ -1,82 +1,76 @@
-//! What is sent for the steps of an object: each step is one script.
-
-use std::sync::LazyLock;
+//! The trait that maps an object's steps to script calls, and the calls that several objects share.
 
 use redis::{Cmd, Value};
 
-use crate::engine::script::{RENEWAL, Script};
+use crate::engine::script::{Script, ScriptArg, ScriptCall};
+use crate::engine::store::token::record_ttl;
 use crate::engine::{Acquire, Action, ObjectSpec, Operation, Outcome, Release, Renew, StepError, Target};
 
-pub(crate) static RENEW: LazyLock<Script> =
-    LazyLock::new(|| Script::new("renew", &[], &[include_str!("renew.lua"), RENEWAL]));
+/// Renews locks that are a hash with the owner id as a field.
+pub(crate) static RENEW: Script = Script::new("renew", &[], include_str!("renew.lua"));
 
-/// How much longer than the lease a token record lives, in milliseconds. Longer than any clock of a server steps back.
-const RECORD_OUTLIVES_LEASE: u64 = 10 * 60 * 1000;
-
-/// The life of a token record beside a lease, in milliseconds.
-pub(crate) fn record_life(lease: u64) -> u64 {
-    lease.saturating_add(RECORD_OUTLIVES_LEASE)
-}
-
-/// A script, and the command that runs it.
-pub(crate) type Call = (&'static Script, Cmd);
-
-/// Until when a copy that is sent now may run, in microseconds.
+/// The time in which a request may take effect. It is sent as two arguments.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
-    /// In server time.
+    /// The server refuses the request after this time, in microseconds of server time.
     pub(crate) use_by: u64,
-    /// The response limit.
+    /// The response limit in microseconds.
     pub(crate) limit: u64,
 }
 
-/// One key to renew: that of an entry, or of one of its members.
+impl ScriptArg for Window {
+    fn add_to(&self, command: &mut Cmd) {
+        command.arg(self.use_by).arg(self.limit);
+    }
+}
+
+/// One lock to renew: the target of an entry, or one of its members.
 #[derive(Clone, Copy)]
-pub(crate) struct Part<'a> {
-    /// The place of the entry.
-    pub(crate) place: usize,
+pub(crate) struct RenewalPart<'a> {
+    /// The position of the entry in its step.
+    pub(crate) index: usize,
     pub(crate) entry: &'a Renew,
     pub(crate) target: &'a Target,
 }
 
-/// The scripts of one kind of object. An object has those steps that its users can ask for; the others are refused.
+/// The script calls of one kind of object. Each step is one script; steps that the object lacks are refused.
 pub(crate) trait Calls: Sync {
     /// All scripts that the object runs.
     fn scripts(&self) -> Vec<&'static Script>;
 
-    fn acquire(&self, step: &Acquire, _: Window) -> Result<Call, StepError> {
+    fn acquire(&self, step: &Acquire, _: Window) -> Result<ScriptCall, StepError> {
         Err(StepError::not_offered(&step.target))
     }
 
-    /// The script that renews holds: by default that for hashes with a field of the owner.
+    /// The script that [`renew`](Self::renew) calls. Only holds with the same script share a batch.
     fn renewal(&self, _: &ObjectSpec) -> &'static Script {
         &RENEW
     }
 
-    /// The command that renews holds of one mode, one lease and one longest lease.
-    fn renew(&self, batch: &[Part<'_>], window: Window) -> Cmd {
-        renew_command(&RENEW, Some(batch[0].target.spec.mode), batch, window)
+    /// Renews a batch of holds with the same mode, lease and longest lease.
+    fn renew(&self, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
+        renew_locks_call(&RENEW, Some(batch[0].target.spec.mode), batch, window)
     }
 
-    fn release(&self, step: &Release) -> Result<Call, StepError> {
+    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         Err(StepError::not_offered(&step.target))
     }
 
-    fn force_release(&self, target: &Target) -> Result<Call, StepError> {
+    fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
         Err(StepError::not_offered(target))
     }
 
-    fn operate(&self, step: &Operation, _: Window) -> Result<Call, StepError> {
+    fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
         Err(StepError::not_offered(&step.target))
     }
 
-    /// One operation of each sort, in an order in which the later ones find something. Tests try them all.
+    /// One sample of each operation for the tests, ordered so that the later ones find state to work on.
     #[cfg(test)]
     fn operations(&self) -> Vec<Action> {
         Vec::new()
     }
 
-    /// What the reply to an operation says, its status and its time aside.
+    /// Parses the reply to an operation, after its status and the server time.
     fn outcome(&self, _: Action, reply: &[Value]) -> Option<Outcome> {
         match reply {
             [Value::Int(number)] => Some(Outcome::Number(*number)),
@@ -85,50 +79,45 @@ pub(crate) trait Calls: Sync {
     }
 }
 
-/// Adds what a script reads that may grant tokens: the first arguments of `shared/grant`.
-pub(crate) fn add_grant(command: &mut Cmd, step: &Acquire, window: Window) {
-    command
-        .arg(step.owner.as_str())
-        .arg(step.lease)
-        .arg(record_life(step.lease))
-        .arg(step.block.max(1))
-        .arg(window.use_by)
-        .arg(window.limit);
+/// Calls a script that uses `grant` of `grant.lua`. Its own `keys` and `argument` follow the common ones.
+pub(super) fn grant_call(
+    script: &'static Script,
+    step: &Acquire,
+    window: Window,
+    keys: &[&str],
+    argument: &dyn ScriptArg,
+) -> ScriptCall {
+    let (target, ttl, block) = (&step.target, record_ttl(step.lease), step.block.max(1));
+    let common = [target.key(), &target.token_key, &target.peer_token_key];
+    script.call_joined(
+        &common,
+        keys,
+        &[&step.owner, &(step.lease, ttl, block), &window, argument],
+    )
 }
 
-/// Adds what every renewal reads first: the window, the lease and the longest lease of the batch.
-pub(crate) fn add_leases(command: &mut Cmd, batch: &[Part<'_>], window: Window) {
-    let first = batch[0].entry;
-    command
-        .arg(window.use_by)
-        .arg(window.limit)
-        .arg(first.lease)
-        .arg(first.longest.max(first.lease));
+/// Calls a script that uses `renewal.lua`. Its own `arguments` come between the common ones and the owner ids.
+pub(super) fn renewal_call(
+    script: &'static Script,
+    batch: &[RenewalPart<'_>],
+    window: Window,
+    keys: &[&str],
+    arguments: &dyn ScriptArg,
+) -> ScriptCall {
+    let Renew { lease, longest, .. } = *batch[0].entry;
+    let owners: Vec<_> = batch.iter().map(|part| part.entry.owner.as_str()).collect();
+    script.call(keys, &[&window, &lease, &longest.max(lease), arguments, &owners])
 }
 
-/// Adds the owner of each key to renew.
-pub(crate) fn add_owners(command: &mut Cmd, batch: &[Part<'_>]) {
-    for part in batch {
-        command.arg(part.entry.owner.as_str());
-    }
-}
-
-/// Renews keys that are held by an owner in each, and the token records of those that ask for it, which come first.
-pub(crate) fn renew_command(script: &Script, mode: Option<&str>, batch: &[Part<'_>], window: Window) -> Cmd {
-    let records = batch.iter().filter(|part| part.entry.refresh_token);
-    let arguments = 5 + usize::from(mode.is_some()) + batch.len();
-    let mut command = script.call(batch.len() + records.clone().count(), arguments, batch.len() * 96);
-    for part in batch {
-        command.arg(part.target.name.as_str());
-    }
-    for part in records {
-        command.arg(&part.target.token_key);
-    }
-    add_leases(&mut command, batch, window);
-    command.arg(record_life(batch[0].entry.lease));
-    if let Some(mode) = mode {
-        command.arg(mode);
-    }
-    add_owners(&mut command, batch);
-    command
+/// Renews locks and their token records. The parts whose record is refreshed must come first in the batch.
+pub(super) fn renew_locks_call(
+    script: &'static Script,
+    mode: Option<&str>,
+    batch: &[RenewalPart<'_>],
+    window: Window,
+) -> ScriptCall {
+    let mut keys: Vec<_> = batch.iter().map(|part| part.target.key()).collect();
+    let refreshed = batch.iter().filter(|part| part.entry.refresh_token);
+    keys.extend(refreshed.map(|part| &*part.target.token_key));
+    renewal_call(script, batch, window, &keys, &(record_ttl(batch[0].entry.lease), mode))
 }

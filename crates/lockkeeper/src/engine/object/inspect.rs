@@ -1,4 +1,4 @@
-//! What the keys of a name say. It is the same for every engine that keeps Redis' keys.
+//! Turns the stored keys of a name into an inspection. Both engines share this.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::token::Token;
 use crate::engine::inspection::{Content, Facts, Permits};
+use crate::engine::layout::parse_counter;
 use crate::engine::{Holder, Inspection, Layout, UNLOCK_LATCH, is_cooldown_marker, is_data, is_unlock_latch};
 
 pub(crate) fn inspect(name: &Name, facts: Facts) -> Inspection {
@@ -39,7 +40,7 @@ pub(crate) fn inspect(name: &Name, facts: Facts) -> Inspection {
     }
 }
 
-/// A name without a key of its own: somebody may wait for it.
+/// Inspects a name whose key does not exist. It may still have waiters.
 fn waited_for(facts: Facts) -> Inspection {
     let (kind, waiting) = match (facts.fair_queue, facts.writers) {
         (waiting, _) if !waiting.is_empty() => (Some(ObjectKind::FairMutex), waiting),
@@ -53,7 +54,7 @@ fn waited_for(facts: Facts) -> Inspection {
     }
 }
 
-/// The owners in the fields of a hash, each with a count; `None` if it is no lock.
+/// The holders in a hash, with their hold counts; `None` if the hash is not a lock.
 fn holders(fields: &BTreeMap<String, String>, time_left: Option<u64>) -> Option<Vec<Holder>> {
     if time_left.is_none() && is_data(fields.values().map(String::as_str)) {
         return None;
@@ -71,7 +72,7 @@ fn lock(layout: Layout, mut holders: Vec<Holder>, facts: Facts) -> Inspection {
     let all = holders.len();
     let time_left = facts.time_left.map(Duration::from_millis);
     holders.retain(|holder| !is_cooldown_marker(&holder.owner));
-    // Without waiters in Redisson's queue a fair mutex cannot be told from another.
+    // A fair mutex can be recognised only by its waiters.
     let (kind, waiting) = match (layout, facts.fair_queue) {
         (_, waiting) if !waiting.is_empty() => (ObjectKind::FairMutex, waiting),
         (Layout::Redisson, _) => (ObjectKind::Mutex, facts.queue),
@@ -86,15 +87,12 @@ fn lock(layout: Layout, mut holders: Vec<Holder>, facts: Facts) -> Inspection {
     }
 }
 
-/// A number is a semaphore or a latch, if that is on record or it never ends. One that ends is the owner of a hand-written lock.
+/// Inspects a number as a semaphore or latch. One with an expiry and no record is a hand-written lock's owner id.
 fn number(text: &str, facts: &Facts) -> Option<Inspection> {
     let is_known = facts.permits.is_some() || facts.number_kind.is_some();
-    let number = text
-        .parse::<i64>()
-        .ok()
-        .filter(|_| is_known || facts.time_left.is_none())?;
-    // Numbers are exact in every language below 2^53.
-    let number = Some(number).filter(|number| number.to_string() == text && number.abs() < 1 << 53);
+    if text.parse::<i64>().is_err() || !is_known && facts.time_left.is_some() {
+        return None;
+    }
     let mut kinds = all_specs().map(|spec| spec.kind);
     let kind = match &facts.permits {
         Some(_) => ObjectKind::Semaphore,
@@ -104,7 +102,7 @@ fn number(text: &str, facts: &Facts) -> Option<Inspection> {
     };
     let none = Permits::default();
     let permits = facts.permits.as_ref().unwrap_or(&none);
-    let counts = number.map(|number| match kind {
+    let counts = parse_counter(text).map(|number| match kind {
         ObjectKind::Semaphore => vec![("available", number + permits.ended), ("acquired", permits.held)],
         ObjectKind::CountingSemaphore => vec![("available", number)],
         _ => vec![("count", number)],

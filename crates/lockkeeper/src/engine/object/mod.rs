@@ -1,6 +1,6 @@
-//! The objects, each in a folder: its spec, its steps on the embedded engine, and the scripts that do the same on Redis.
+//! The objects. Each folder has a spec, the embedded steps, and the scripts that do the same on Redis.
 //!
-//! The embedded steps are the specification, and the scripts agree with them reply by reply.
+//! The embedded steps are the specification. The differential test checks that the scripts give the same replies.
 
 mod barrier;
 pub(crate) mod calls;
@@ -40,56 +40,59 @@ pub(crate) use multi_mutex::MULTI_MUTEX;
 pub(crate) use mutex::{JOB_LOCK, MUTEX, queued};
 pub(crate) use number::kind_on_record;
 pub(crate) use plain_mutex::{PLAIN_JOB_LOCK, PLAIN_MUTEX};
-pub(crate) use rwlock::{READ_HOLDS, READER, WRITER, are_too_many, hold_left, waiting_writers};
-pub(crate) use semaphore::{SEMAPHORE, has_ended};
+pub(crate) use rwlock::{READER, RWLOCK_LUA, WRITER, read_hold_ttls, waiting_writers};
+pub(crate) use semaphore::{SEMAPHORE, has_expired};
 
-/// The operations that objects have beside being held, or instead of it.
+/// The action of an [`Operation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Set the count of a latch that has none; answers 1 if that was done, else 0.
+    /// Sets the count of a latch that has none. Returns 1 if it did, else 0.
     SetCount(u64),
-    /// Count a latch down; answers the count that is left.
+    /// Decrements a latch. Returns the remaining count.
     CountDown,
-    /// Tell the count of a latch.
+    /// Returns the count of a latch.
     Count,
-    /// The same for who waits, and knows that it was closed at a server time of `since` microseconds (0 if it knows nothing):
-    /// answers the count and how long the latch is there, or [`LATCH_OPENED`] and the like if it has ended since then.
+    /// Returns the count and TTL of a latch, or how it ended (such as [`LATCH_OPENED`]) after `since`.
+    ///
+    /// `since` is the server time in microseconds at which the waiter saw it closed, or 0.
     AwaitLatch { since: u64 },
-    /// Remove a latch whatever its count; answers 1 if there was one, else 0.
+    /// Deletes a latch whatever its count. Returns 1 if it existed, else 0.
     RemoveLatch,
-    /// Let no token below this be the last one on record, for a hold of so many milliseconds that several servers granted;
-    /// answers the last token. The mark is the owner.
+    /// Raises the last recorded token to `floor` and returns it, for a hold that several servers granted.
+    ///
+    /// `lease` is in milliseconds. The idempotency key is the owner id.
     RaiseToken { floor: u64, lease: u64 },
-    /// Something at a barrier.
+    /// An operation on a barrier.
     Barrier(BarrierAction),
-    /// Set the permits of a semaphore that has none, for so many milliseconds or for ever; answers 1 if that was done, else 0.
+    /// Creates a semaphore unless it exists, with an optional TTL in milliseconds. Returns 1 if it did, else 0.
     TrySetPermits { permits: u64, life: Option<u64> },
-    /// Set the permits of a leased semaphore, those that are held counted in.
+    /// Sets the total of a semaphore with leased permits, including the held ones.
     SetPermits(u64),
-    /// Add so many permits, or take so many away; answers 0 if the semaphore had to be there for that and is not, else 1.
+    /// Adds or removes permits. Returns 0 if the semaphore must exist and does not, else 1.
     AddPermits { permits: i64, if_there: bool },
-    /// Take away all permits that are available; answers how many.
+    /// Removes all available permits. Returns their number.
     DrainPermits,
-    /// Tell how many permits are available, and how many are held.
+    /// Returns the numbers of available and held permits.
     CountPermits,
-    /// Remove a semaphore with all that is held of it; answers 1 if there was one, else 0.
+    /// Deletes a semaphore and its held permits. Returns 1 if it existed, else 0.
     RemovePermits,
 }
 
 impl Action {
-    /// Whether it changes something that a repeat would change again, so that its answer is kept.
+    /// Whether a retry would change the state again, so that the result must be stored.
     pub(crate) const fn is_change(self) -> bool {
         match self {
             Self::Count | Self::AwaitLatch { .. } | Self::CountPermits | Self::RaiseToken { .. } => false,
-            // The steps of a party have a record of their own.
+            // A participant's seat already makes its steps idempotent.
             Self::Barrier(action) => matches!(action, BarrierAction::Reset { .. }),
             _ => true,
         }
     }
 }
 
-/// What an object does beside being held. An operation that changes something carries a mark, under which its answer is
-/// kept: the same mark again changes nothing and gets the same answer.
+/// A step other than acquire, renew and release.
+///
+/// The result of a change is stored under its idempotency key. A retry gets that result and changes nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     pub(crate) target: Arc<Target>,
@@ -109,16 +112,16 @@ impl Operation {
     }
 }
 
-/// The answer to an operation.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Number(i64),
-    /// What who waits for a latch is told: the count or how it ended, and how many milliseconds it has left, if it is there and ends.
+    /// For a waiter of a latch: the count or how the latch ended, and its TTL in milliseconds if it has one.
     Latch {
         count: i64,
         time_left: Option<u64>,
     },
-    /// What a party of a barrier is told.
+    /// For a participant of a barrier.
     ParticipantState(ParticipantState),
     Barrier(BarrierState),
     Permits {
@@ -128,7 +131,7 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    /// What a participant of a barrier is told.
+    /// The state of a barrier's participant.
     pub(crate) const fn standing(&self) -> ParticipantState {
         match self {
             Self::ParticipantState(standing) => *standing,
@@ -136,7 +139,7 @@ impl Outcome {
         }
     }
 
-    /// The number that most actions answer with.
+    /// The number that most actions return.
     pub(crate) const fn number(&self) -> i64 {
         match self {
             Self::Number(number) | Self::Latch { count: number, .. } => *number,
@@ -207,8 +210,10 @@ pub(crate) const fn job_lock_in(layout: Layout) -> &'static ObjectSpec {
     }
 }
 
-/// What a step found under a key: the type of the key with the mode of a hash that has one, the name of an object on record, or
-/// `permits` for a number that has some beside it.
+/// Parses the kind that a step reported for a wrong key.
+///
+/// `found` is a Redis type with the mode of a hash, the name in a kind record, or `permits` for a counter with leased
+/// permits.
 pub(crate) fn kind_of_found(found: &str) -> ObjectKind {
     let mode = found.strip_prefix("hash ").filter(|mode| !mode.is_empty());
     let spec = all_specs().find(|spec| {

@@ -1,66 +1,59 @@
-//! The numbers of both semaphores and of a latch look alike. What tells them apart are the ids of permits beside one, or else our own
-//! record of what it was made as. A number that a peer made has no record, and is whatever it is asked as.
+//! Tells the counters of the two semaphores and of the latch apart.
+//!
+//! All three are a plain number under the name. Leased permits beside it identify a semaphore. Otherwise our *kind
+//! record* says which object created it. A counter that Redisson created has no record, and all three accept it.
 
-use std::time::Duration;
+use crate::engine::layout::{MAX_KIND_LEN, is_name, parse_counter};
+use crate::engine::script::{LuaLibrary, Script, ScriptArg, ScriptCall, library};
+use crate::engine::store::{Store, wrong_kind};
+use crate::engine::{OwnerIds, StepError, Target};
 
-use crate::engine::spec::OwnerIds;
-use crate::engine::store::Store;
-use crate::engine::store::keyspace::Value;
-use crate::engine::{Cause, StepError, Target, is_name};
+/// TTL of the kind record in milliseconds, from the last time the counter was set, added to or counted down.
+const KIND_RECORD_TTL: u64 = 24 * 60 * 60 * 1000;
 
-/// How long it is remembered what a number is, a semaphore or a latch, in milliseconds, from when it was last set, added to or counted
-/// down.
-pub(crate) const NUMBER_RECORD_TTL: u64 = 24 * 60 * 60 * 1000;
+pub(super) const NUMBER_LUA: LuaLibrary = library!("number.lua", KIND_RECORD_TTL, MAX_KIND_LEN);
 
-/// The text of the number under the name, `None` if there is none. Whatever else is there is another kind.
-pub(crate) fn text(store: &mut Store<'_>, target: &Target) -> Result<Option<String>, StepError> {
-    let wrong = |found: String| Err(StepError::none(Cause::WrongKind(found)));
-    let text = match store.get(target.name.as_str()).map(|entry| &entry.value) {
-        None => None,
-        Some(Value::Text(text)) => Some(text.clone()),
-        Some(other) => return wrong(other.kind()),
-    };
-    let has_permits = match store.get(&target.permits_key()).map(|entry| &entry.value) {
-        None => false,
-        Some(Value::Scores(_)) => true,
-        Some(other) => return wrong(other.kind()),
-    };
+/// Calls a script whose own `keys` follow the counter, the leased permits and the kind record.
+pub(super) fn counter_call(
+    script: &'static Script,
+    target: &Target,
+    keys: &[&str],
+    arguments: &[&dyn ScriptArg],
+) -> ScriptCall {
+    let common = [target.key(), &target.permits_key(), &target.number_record_key()];
+    script.call_joined(&common, keys, arguments)
+}
+
+/// Returns the counter, or `None` if there is none. Fails if the keys hold another kind of object.
+pub(super) fn read_counter(store: &mut Store<'_>, target: &Target) -> Result<Option<i64>, StepError> {
+    let exists = store.check_kind(target.key(), "string")?;
+    let has_permits = store.check_kind(&target.permits_key(), "zset")?;
     let other = kind_on_record(store, target).filter(|known| known != target.spec.kind.name());
-    match other {
-        other if has_permits && target.spec.owner_ids != OwnerIds::Permits => {
-            wrong(other.unwrap_or_else(|| "permits".to_owned()))
-        }
-        Some(other) if text.is_some() && !has_permits => wrong(other),
-        _ => Ok(text),
+    if has_permits && target.spec.owner_ids != OwnerIds::Permits {
+        return Err(wrong_kind(other.as_deref().unwrap_or("permits")));
     }
+    if let Some(other) = other.filter(|_| exists && !has_permits) {
+        return Err(wrong_kind(&other));
+    }
+    let parse = |text: &mut String| parse_counter(text).ok_or_else(|| wrong_kind("string"));
+    store.text(target.key()).map(parse).transpose()
 }
 
-/// The name of the object that the number was made as, if one of our steps made it not long ago.
+/// The kind of object in the kind record, if the record exists.
 pub(crate) fn kind_on_record(store: &mut Store<'_>, target: &Target) -> Option<String> {
-    match &store.get(&target.number_record_key())?.value {
-        Value::Text(text) if is_name(text) => Some(text.clone()),
-        _ => None,
-    }
+    let name = store.text(&target.number_record_key())?;
+    is_name(name).then(|| name.clone())
 }
 
-/// Remembers what the number is, for no longer than it lives.
-pub(crate) fn note(store: &mut Store<'_>, target: &Target) {
-    let now = store.now;
-    let life = store.get(target.name.as_str()).and_then(|entry| entry.expiry);
-    let expiry = now.at.plus(Duration::from_millis(NUMBER_RECORD_TTL));
-    let expiry = life.map_or(expiry, |life| life.min(expiry));
-    let word = Value::Text(target.spec.kind.name().to_owned());
-    store.put(&target.number_record_key(), word, Some(expiry));
+/// Writes the kind record. It expires no later than the counter.
+pub(super) fn record_kind(store: &mut Store<'_>, target: &Target) {
+    let ttl = store.ttl(target.key()).unwrap_or(u64::MAX).min(KIND_RECORD_TTL);
+    store.put_text(&target.number_record_key(), target.spec.kind.name(), ttl);
 }
 
-/// The number was asked for or changed: it is remembered for longer, if it is remembered at all.
-pub(crate) fn refresh(store: &mut Store<'_>, target: &Target) {
+/// Renews the kind record if it exists.
+pub(super) fn refresh_kind(store: &mut Store<'_>, target: &Target) {
     if kind_on_record(store, target).is_some() {
-        note(store, target);
+        record_kind(store, target);
     }
-}
-
-/// There is no number any more.
-pub(crate) fn forget(store: &mut Store<'_>, target: &Target) {
-    store.remove(&target.number_record_key());
 }

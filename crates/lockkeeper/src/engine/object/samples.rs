@@ -1,4 +1,4 @@
-//! Steps of every sort that an object has, for tests that try all objects.
+//! Sample steps of each object, for tests that cover all objects.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::{MULTI_MUTEX, SEMAPHORE};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::object::calls::{Part, Window};
+use crate::engine::object::calls::{RenewalPart, Window};
 use crate::engine::object::calls_of;
 use crate::engine::script::Script;
 use crate::engine::{
@@ -23,7 +23,7 @@ pub(crate) const WINDOW: Window = Window {
     limit: 2_000_000,
 };
 
-/// The object of this name; of several names this one alone.
+/// The target with this name. A multi mutex gets it as its only member.
 pub(crate) fn target(spec: &'static ObjectSpec, name: Name) -> Arc<Target> {
     Arc::new(match spec {
         spec if spec == &MULTI_MUTEX => Target::of_members(spec, name.clone(), vec![name]),
@@ -31,7 +31,7 @@ pub(crate) fn target(spec: &'static ObjectSpec, name: Name) -> Arc<Target> {
     })
 }
 
-/// An owner of the form that the object has: a name, or the id of a permit.
+/// An owner id in the object's format.
 pub(crate) fn owner(spec: &ObjectSpec) -> Owner {
     Owner::from_text(match spec {
         spec if spec == &SEMAPHORE => "61616161616161616161616161616161",
@@ -39,7 +39,7 @@ pub(crate) fn owner(spec: &ObjectSpec) -> Owner {
     })
 }
 
-/// One step of each sort, in an order in which the later ones find something.
+/// One sample of each step, ordered so that the later ones find state to work on.
 pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     let calls = calls_of(target.spec);
     let asking = Acquire::new(target, owner, LEASE);
@@ -85,7 +85,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     }
     let mut changes = 0;
     for action in calls.operations() {
-        // The same mark again would be a repeat, which changes nothing.
+        // Each change needs a new idempotency key, or it would count as a retry.
         let mark = match changes {
             0 => owner.clone(),
             _ if action.is_change() => Owner::from_text(&format!("{}:{changes}", owner.as_str())),
@@ -100,7 +100,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     steps
 }
 
-/// The script of a step, and what is sent for it; `None` for an inspection, which is not an object's.
+/// The script call of a step; `None` for an inspection, which belongs to no object.
 pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
     let call = match step {
         Step::Acquire(step) => calls_of(step.target.spec).acquire(step, WINDOW),
@@ -109,14 +109,14 @@ pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
         Step::Operate(step) => calls_of(step.target.spec).operate(step, WINDOW),
         Step::Renew(entries) => {
             let entry = &entries[0];
-            let part = |target| Part {
-                place: 0,
+            let part = |target| RenewalPart {
+                index: 0,
                 entry,
                 target,
             };
             let parts: Vec<_> = entry.target.parts().iter().map(part).collect();
             let calls = calls_of(entry.target.spec);
-            Ok((calls.renewal(entry.target.spec), calls.renew(&parts, WINDOW)))
+            Ok(calls.renew(&parts, WINDOW))
         }
         Step::Inspect(_) => return None,
     };

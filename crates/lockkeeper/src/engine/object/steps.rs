@@ -1,7 +1,9 @@
+//! The trait for an object's steps on the embedded engine.
+
 use crate::engine::store::Store;
 use crate::engine::{Acquire, Acquired, Operation, Outcome, Release, Released, Renew, Renewed, StepError, Target};
 
-/// What each step does to one kind of object. An object has those steps that its users can ask for; the others are refused.
+/// The embedded steps of one kind of object. Steps that the object lacks are refused.
 pub(crate) trait Steps: Sync {
     fn acquire(&self, _: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         Err(StepError::not_offered(&step.target))

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::confirming::{ConfirmingPool, PoolCheckout};
 use super::connection::Connection;
 use super::reconnecting::{Checkout, MIN_HEDGE_DELAY, ReconnectingConnection};
-use super::{hold, inspect, operation, renewal};
+use super::{hold, inspect, renewal};
 use crate::engine::{
     Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, NO_REPLY_AFTER, Released, Reply, Step, StepError,
 };
@@ -143,7 +143,7 @@ async fn send(connection: &Connection, step: &Step, until: Instant) -> HedgeResu
         Step::Renew(entries) => renewal::renew(connection, entries, until).await,
         Step::Release(release) => hold::release(connection, release).await,
         Step::ForceRelease(ForceRelease(target)) => hold::force_release(connection, target).await,
-        Step::Operate(operation) => operation::operate(connection, operation, until).await,
+        Step::Operate(operation) => hold::operate(connection, operation, until).await,
         Step::Inspect(Inspect(name)) => inspect::inspect(connection, name).await,
     }
 }

@@ -1,7 +1,6 @@
-//! Taking, freeing and freeing by force, for every object that is held: one script each. What is sent is the
-//! object's own business.
+//! Runs the script of an acquire, a release or an operation, and parses its reply. The object builds the call.
 
-use redis::{Cmd, Value};
+use redis::Value;
 use tokio::time::Instant;
 
 use super::confirming::{check_confirmed, wait_command};
@@ -11,11 +10,11 @@ use super::reply::{ScriptReply, Status, not_understood, number, place, time_left
 use crate::base::clock::Moment;
 use crate::engine::object::calls::Window;
 use crate::engine::object::calls_of;
-use crate::engine::script::Script;
-use crate::engine::{Acquire, Acquired, Answer, Busy, Cause, Release, Released, Reply, StepError, Target};
+use crate::engine::script::ScriptCall;
+use crate::engine::{Acquire, Acquired, Answer, Busy, Cause, Operation, Release, Released, Reply, StepError, Target};
 
 impl Window {
-    /// The window of a copy whose answer nobody awaits after `until`.
+    /// The window of a request whose caller stops waiting at `until`.
     pub(super) fn of(connection: &Connection, sent: Moment, until: Instant) -> Self {
         let left = until.saturating_duration_since(Instant::now());
         let limit = u64::try_from(left.min(connection.server.config.response_limit).as_micros()).unwrap_or(0);
@@ -26,7 +25,6 @@ impl Window {
     }
 }
 
-/// Acquires the object.
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
     let sent = connection.server.now();
     let quarantine = connection.quarantine.as_ref();
@@ -34,69 +32,46 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
         quarantine.check_acquire(step.lease, connection.offset.server_time(sent))?;
     }
     let window = Window::of(connection, sent, until);
-    let (script, command) = calls_of(step.target.spec).acquire(step, window)?;
-    let ticket = step.requests.sending(sent, window.use_by);
-    // The wait for replicas comes last: it holds up what follows it.
-    let then = || {
+    let call = calls_of(step.target.spec).acquire(step, window)?;
+    let request = step.requests.sending(sent, window.use_by);
+    // `WAIT` comes last, because it blocks the commands behind it.
+    let follow_ups = || {
         let record = quarantine.map(|_| Quarantine::read()).into_iter();
         record.chain(wait_command(&connection.server.config, until)).collect()
     };
-    let settled = run_then(connection, script, &command, &then, sent, |told| {
-        Some(Reply::Acquired(match (told.status, told.rest) {
-            (Status::Done, tokens) if step.target.spec.member.is_some() => Acquired::GrantedAll {
-                tokens: all_tokens(&step.target, tokens)?,
-            },
-            (Status::Done, [first, size]) => Acquired::Granted {
-                first_token: number(first)?,
-                block: u32::try_from(number(size)?).ok()?,
-            },
-            // Where a hold does not exclude others there are no tokens.
-            (Status::Done, []) => Acquired::Granted {
-                first_token: 0,
-                block: 1,
-            },
-            (Status::Not, [left]) => Acquired::Busy(Busy::until(time_left(left))),
-            (Status::Not, [left, again]) => Acquired::Busy(Busy {
-                time_left: time_left(left),
-                retry_after: time_left(again),
-                member: 0,
-            }),
-            (Status::Not, [left, again, member]) => Acquired::Busy(Busy {
-                time_left: time_left(left),
-                retry_after: time_left(again),
-                member: place(member)?,
-            }),
-            _ => return None,
-        }))
-    })
-    .await;
-    match settled {
-        Ok((answer, after)) => {
-            ticket.answered();
-            // A refusal needs nobody's confirmation.
-            if matches!(
-                answer.reply,
-                Reply::Acquired(Acquired::Granted { .. } | Acquired::GrantedAll { .. })
-            ) && let Err(cause) = check_grant(connection, &after, answer.server_time)
-            {
-                step.requests.undo();
-                return Err(StepError::possible(cause));
-            }
-            Ok(answer)
-        }
-        Err(failure) => {
-            if failure.is_final() {
-                ticket.refused(failure.effect);
-            }
-            Err(failure)
-        }
+    let parse = |reply: &ScriptReply<'_>| parse_acquired(&step.target, reply).map(Reply::Acquired);
+    let result = run_with(connection, &call, &follow_ups, sent, &parse).await;
+    match &result {
+        Ok(_) => request.answered(),
+        Err(error) if error.is_final() => request.refused(error.effect),
+        Err(_) => {}
     }
+    let (answer, after) = result?;
+    // A refusal needs no confirmation.
+    if !matches!(answer.reply, Reply::Acquired(Acquired::Busy(_)))
+        && let Err(cause) = check_grant(connection, &after, answer.server_time)
+    {
+        step.requests.undo();
+        return Err(StepError::possible(cause));
+    }
+    Ok(answer)
 }
 
-/// The tokens of all members, if the reply has one for each.
-fn all_tokens(target: &Target, told: &[Value]) -> Option<Box<[u64]>> {
-    let tokens: Box<[u64]> = told.iter().map(number).collect::<Option<_>>()?;
-    (tokens.len() == target.members.len()).then_some(tokens)
+fn parse_acquired(target: &Target, reply: &ScriptReply<'_>) -> Option<Acquired> {
+    Some(match (reply.status, reply.rest) {
+        (Status::Done, tokens) if target.spec.member.is_some() => {
+            let tokens: Box<[u64]> = tokens.iter().map(number).collect::<Option<_>>()?;
+            (tokens.len() == target.members.len()).then_some(Acquired::GrantedAll { tokens })?
+        }
+        (Status::Done, [first, size]) => Acquired::granted(number(first)?, number(size)?.try_into().ok()?),
+        (Status::Done, []) => Acquired::WITHOUT_TOKEN,
+        (Status::Not, [left, optional @ ..]) if optional.len() <= 2 => Acquired::Busy(Busy {
+            time_left: time_left(left),
+            retry_after: optional.first().and_then(time_left),
+            member: optional.get(1).map_or(Some(0), place)?,
+        }),
+        _ => return None,
+    })
 }
 
 /// Checks a grant against the replies to its follow-ups: the quarantine record and `WAIT`.
@@ -109,10 +84,9 @@ fn check_grant(connection: &Connection, after: &[Value], server_time: u64) -> Re
 }
 
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
-    let (script, command) = calls_of(step.target.spec).release(step)?;
-    let sent = connection.server.now();
-    run(connection, script, &command, sent, |told| {
-        Some(Reply::Released(match (told.status, told.rest) {
+    let call = calls_of(step.target.spec).release(step)?;
+    let parse = |reply: &ScriptReply<'_>| {
+        Some(Reply::Released(match (reply.status, reply.rest) {
             (Status::Done, [receivers]) => Released::Freed {
                 receivers: number(receivers)?,
             },
@@ -122,50 +96,63 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
             (Status::Not, []) => Released::NotThere,
             _ => return None,
         }))
-    })
-    .await
+    };
+    run(connection, &call, connection.server.now(), &parse).await
 }
 
 pub(super) async fn force_release(connection: &Connection, target: &Target) -> Result<Answer, StepError> {
-    let (script, command) = calls_of(target.spec).force_release(target)?;
-    let sent = connection.server.now();
-    run(connection, script, &command, sent, |told| match told.status {
-        Status::Done => Some(Reply::ForceReleased(true)),
-        Status::Not => Some(Reply::ForceReleased(false)),
-        _ => None,
-    })
-    .await
+    let call = calls_of(target.spec).force_release(target)?;
+    let parse = |reply: &ScriptReply<'_>| Some(Reply::ForceReleased(reply.status == Status::Done));
+    run(connection, &call, connection.server.now(), &parse).await
 }
 
-/// Runs one script and reads its reply; `read` knows what belongs to the step.
+pub(super) async fn operate(connection: &Connection, step: &Operation, until: Instant) -> Result<Answer, StepError> {
+    let sent = connection.server.now();
+    let window = Window::of(connection, sent, until);
+    let calls = calls_of(step.target.spec);
+    let call = calls.operate(step, window)?;
+    let request = step.requests.sending(sent, window.use_by);
+    let parse = |reply: &ScriptReply<'_>| {
+        let outcome = calls.outcome(step.action, reply.rest)?;
+        (reply.status == Status::Done).then_some(Reply::Operated(outcome))
+    };
+    let result = run(connection, &call, sent, &parse).await;
+    if result.as_ref().err().is_none_or(StepError::is_final) {
+        request.answered();
+    }
+    result
+}
+
+/// Parses a script's reply whose status is not an error. Returns `None` if it is malformed.
+type ReplyParser<'a> = dyn Fn(&ScriptReply<'_>) -> Option<Reply> + Sync + 'a;
+
+/// Runs one script and parses its reply.
 pub(super) async fn run(
     connection: &Connection,
-    script: &Script,
-    command: &Cmd,
+    call: &ScriptCall,
     sent: Moment,
-    read: impl FnOnce(&ScriptReply<'_>) -> Option<Reply>,
+    parse: &ReplyParser<'_>,
 ) -> Result<Answer, StepError> {
-    let (answer, _) = run_then(connection, script, command, &Vec::new, sent, read).await?;
-    Ok(answer)
+    Ok(run_with(connection, call, &Vec::new, sent, parse).await?.0)
 }
 
-/// The same with commands that follow the script without any gap; their answers come along as they are.
-async fn run_then(
+/// Like [`run`], with commands pipelined behind the script. Their replies are returned unparsed.
+pub(super) async fn run_with(
     connection: &Connection,
-    script: &Script,
-    command: &Cmd,
-    then: &FollowUps<'_>,
+    (script, command): &ScriptCall,
+    follow_ups: &FollowUps<'_>,
     sent: Moment,
-    read: impl FnOnce(&ScriptReply<'_>) -> Option<Reply>,
+    parse: &ReplyParser<'_>,
 ) -> Result<(Answer, Vec<Value>), StepError> {
-    let (value, after) = connection.evaluate(script, command, then).await?;
-    let told = ScriptReply::parse(&value)?;
-    connection.offset.learn(told.server_time, sent, connection.server.now());
-    told.check()?;
+    let (value, after) = connection.evaluate(script, command, follow_ups).await?;
+    let reply = ScriptReply::parse(&value)?;
+    let server_time = reply.server_time;
+    connection.offset.learn(server_time, sent, connection.server.now());
+    reply.check()?;
     let answer = Answer {
-        reply: read(&told).ok_or_else(not_understood)?,
+        reply: parse(&reply).ok_or_else(not_understood)?,
         sent,
-        server_time: told.server_time,
+        server_time,
     };
     Ok((answer, after))
 }

@@ -1,59 +1,54 @@
-//! What is known of a name, of whatever kind it is.
+//! Runs `inspect.lua` and parses its reply.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
-use redis::{Cmd, Value};
+use redis::Value;
 
 use super::connection::Connection;
 use super::hold::run;
 use super::reply::{Status, any_text, text, time_left};
 use crate::base::name::Name;
 use crate::engine::inspection::{Content, Facts, Permits};
+use crate::engine::layout::NUMBER_LIMIT;
 use crate::engine::object::{self, MUTEX};
-use crate::engine::script::{OPENING, Script};
+use crate::engine::script::{Script, ScriptCall};
 use crate::engine::{Answer, Holder, NEVER, QueueEntry, QueuedWaiter, Reply, StepError, Target};
 
-pub(super) static INSPECT: LazyLock<Script> = LazyLock::new(|| {
-    let parts = [OPENING, object::READ_HOLDS];
-    Script::new("inspect", &parts, &[include_str!("scripts/inspect.lua")])
-});
+pub(super) static INSPECT: Script = Script::new("inspect", &[object::RWLOCK_LUA], include_str!("inspect.lua"));
 
-/// How many fields of a hash are listed at most: a lock has few, and a peer's big hash must not hold up the server.
-const MOST_FIELDS: u32 = 10_000;
+/// The most hash fields, waiters and permits to list. A large foreign key must not block the server.
+const MAX_LISTED: u32 = 10_000;
 
 pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answer, StepError> {
-    let command = inspect_call(name.clone());
+    let call = inspect_call(name.clone());
     let sent = connection.server.now();
-    run(connection, &INSPECT, &command, sent, |told| {
-        (told.status == Status::Done).then_some(())?;
-        let facts = read(told.rest, told.server_time / 1000)?;
+    run(connection, &call, sent, &|reply| {
+        (reply.status == Status::Done).then_some(())?;
+        let facts = read(reply.rest, reply.server_time / 1000)?;
         Some(Reply::Inspected(object::inspect(name, facts)))
     })
     .await
 }
 
-pub(super) fn inspect_call(name: Name) -> Cmd {
+pub(super) fn inspect_call(name: Name) -> ScriptCall {
     let target = Target::new(&MUTEX, name);
-    let name = target.name.as_str();
-    let mut command = INSPECT.call(11, 1, 11 * name.len() + 280);
-    command
-        .arg(name)
-        .arg(&target.token_key)
-        .arg(&target.peer_token_key)
-        .arg(target.fair_queue_key())
-        .arg(target.timeout_key())
-        .arg(target.writers_key())
-        .arg(target.hold_key_base())
-        .arg(target.permits_key())
-        .arg(target.number_record_key())
-        .arg(target.barrier_parties_key())
-        .arg(&target.queue_key)
-        .arg(MOST_FIELDS);
-    command
+    let keys = [
+        target.key(),
+        &target.token_key,
+        &target.peer_token_key,
+        &target.fair_queue_key(),
+        &target.timeout_key(),
+        &target.writers_key(),
+        &target.hold_key_base(),
+        &target.permits_key(),
+        &target.number_record_key(),
+        &target.barrier_parties_key(),
+        &target.queue_key,
+    ];
+    INSPECT.call(&keys, &[&MAX_LISTED])
 }
 
-/// Takes the reply of the script apart; `now` is its time in milliseconds.
+/// Parses the script's reply. `now` is the server time in milliseconds.
 fn read(rest: &[Value], now: u64) -> Option<Facts> {
     let [
         kind,
@@ -75,14 +70,14 @@ fn read(rest: &[Value], now: u64) -> Option<Facts> {
         return None;
     };
     let mut holders = timed(permits, now, hex)?;
-    holders.sort();
+    holders.sort_unstable();
     let permits = Permits {
         held: *held,
         ended: *ended,
         holders: holders.into_iter().map(|(id, left)| Holder::new(id, left)).collect(),
     };
-    let mut parties = waiting(parties, now)?;
-    parties.sort_by(|one, next| one.owner.cmp(&next.owner));
+    let mut parties = timed(parties, now, any_text)?;
+    parties.sort_unstable();
     Some(Facts {
         time_left: time_left(left),
         token: last_token(record).max(last_token(peer)),
@@ -90,9 +85,9 @@ fn read(rest: &[Value], now: u64) -> Option<Facts> {
         permits: (*held >= 0).then_some(permits),
         read_holds: read_holds_of(content, read_holds)?,
         queue: queued(queue)?,
-        fair_queue: waiting(fair_queue, now)?,
-        writers: waiting(writers, now)?,
-        parties,
+        fair_queue: waiting(timed(fair_queue, now, any_text)?),
+        writers: waiting(timed(writers, now, any_text)?),
+        parties: waiting(parties),
         content: content_of(text(kind)?, content),
     })
 }
@@ -128,8 +123,9 @@ fn read_holds_of(fields: &Value, left: &Value) -> Option<BTreeMap<String, Option
     Some(owners.zip(left).collect())
 }
 
-/// Members of a sorted set with the milliseconds until their moments, which may be written with an exponent; `None` for one that never
-/// comes, or is not on record.
+/// Parses pairs of a member and its expiry, which may have an exponent, into the milliseconds left.
+///
+/// The time is `None` if the member never expires or has no score.
 fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<(String, Option<u64>)>> {
     let pairs = pairs.as_sequence()?.chunks(2);
     pairs
@@ -143,9 +139,9 @@ fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<(S
         .collect()
 }
 
-fn waiting(pairs: &Value, now: u64) -> Option<Vec<QueuedWaiter>> {
+fn waiting(members: Vec<(String, Option<u64>)>) -> Vec<QueuedWaiter> {
     let waiter = |(owner, time_left)| QueuedWaiter::new(owner, time_left);
-    Some(timed(pairs, now, any_text)?.into_iter().map(waiter).collect())
+    members.into_iter().map(waiter).collect()
 }
 
 /// The processes in the queue of a mutex.
@@ -163,7 +159,7 @@ fn hex(id: &Value) -> String {
     }
 }
 
-/// The number at the beginning of a record or of Redisson's token; `None` where there is none, or none below 2^53.
+/// Parses the last token of our record or of Redisson's key; `None` if it is missing or invalid.
 fn last_token(value: &Value) -> Option<u64> {
     let number = text(value)?.split(' ').next()?;
     let is_plain = number.bytes().all(|byte| byte.is_ascii_digit());
@@ -171,5 +167,5 @@ fn last_token(value: &Value) -> Option<u64> {
         .then_some(number)?
         .parse()
         .ok()
-        .filter(|token| *token < 1 << 53)
+        .filter(|token| *token < NUMBER_LIMIT)
 }

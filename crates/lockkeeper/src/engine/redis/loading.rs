@@ -23,7 +23,7 @@ use crate::error::Error;
 
 /// All scripts, without duplicates.
 pub(super) fn all() -> Vec<&'static Script> {
-    let mut scripts = vec![&*INSPECT, &*QUARANTINE_SCRIPT, &*RENEW];
+    let mut scripts = vec![&INSPECT, &QUARANTINE_SCRIPT, &RENEW];
     for script in all_specs().flat_map(|spec| calls_of(spec).scripts()) {
         if scripts.iter().all(|known| known.name() != script.name()) {
             scripts.push(script);
@@ -73,7 +73,7 @@ pub fn scripts() -> Vec<LuaScript> {
     };
     let mut scripts = Vec::new();
     for script in all() {
-        let (plain, sharded) = script.texts();
+        let (plain, sharded) = (script.variant(false), script.variant(true));
         scripts.push(describe(script.name().to_owned(), plain));
         if sharded != plain {
             scripts.push(describe(format!("{} sharded", script.name()), sharded));

@@ -22,7 +22,6 @@ mod hold;
 mod inspect;
 mod listing;
 mod loading;
-mod operation;
 pub(crate) mod optimistic;
 mod permissions;
 mod pool;

@@ -1,167 +1,115 @@
-//! Renewal in batches: one script for up to a hundred holds.
+//! Renews holds in batches: one script for up to a hundred of them.
 
 use futures_util::future::join_all;
-use redis::Value;
 use tokio::time::Instant;
 
 use super::confirming::{check_confirmed, wait_command};
 use super::connection::Connection;
-use super::reply::{ScriptReply, Status, not_understood, place};
-use crate::base::clock::Moment;
-use crate::engine::object::calls::{Call, Part, Window};
+use super::hold::run_with;
+use super::reply::{ScriptReply, Status, place};
+use crate::engine::object::calls::{RenewalPart, Window};
 use crate::engine::object::calls_of;
 use crate::engine::{Answer, Cause, Renew, Renewed, Reply, StepError};
 
-/// The most holds in one script, so that it does not keep the server from others for long.
-const BATCH: usize = 100;
+/// Limits how long one script blocks the server.
+const MAX_BATCH_LEN: usize = 100;
 
-/// What the entries of one batch have in common.
-type Terms = (&'static str, &'static str, u64, u64);
-
-fn terms_of(part: &Part<'_>) -> Terms {
-    let (entry, spec) = (part.entry, part.target.spec);
-    let script = calls_of(part.target.spec).renewal(part.target.spec);
-    (script.name(), spec.mode, entry.lease, entry.longest.max(entry.lease))
-}
-
-/// What came of one batch: which of its parts are gone, and when.
-struct Told {
-    gone: Vec<usize>,
-    /// Why the others do not count as renewed all the same.
-    unconfirmed: Option<StepError>,
-    sent: Moment,
-    server_time: u64,
-}
+/// One result per entry of a step, or per part of a batch.
+type RenewalResults = Vec<Result<Renewed, StepError>>;
 
 /// Renews all entries. The batches are sent concurrently and fail independently.
 pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Instant) -> Result<Answer, StepError> {
     let batches = batches(entries);
-    let told = join_all(batches.iter().map(|batch| renew_batch(connection, batch, until))).await;
+    let answers = join_all(batches.iter().map(|batch| renew_batch(connection, batch, until))).await;
 
+    // Deadlines count from the sending of the request. With several batches, the earliest one is safe for all.
     let now = connection.server.now();
-    let mut results: Vec<Result<Renewed, StepError>> = vec![Ok(Renewed::Held); entries.len()];
-    // A hold is confirmed from the sending of its copy: with several batches, from the first.
-    let (mut sent, mut server_time) = (now, u64::MAX);
-    for (batch, told) in batches.iter().zip(told) {
-        match told {
-            Ok(told) => {
-                sent = sent.min(told.sent);
-                server_time = server_time.min(told.server_time);
-                if let Some(error) = told.unconfirmed {
-                    for part in batch {
-                        fail(&mut results[part.place], &error);
-                    }
-                }
-                for part in told.gone {
-                    results[batch[part].place] = Ok(Renewed::Gone);
-                }
-            }
-            Err(error) => {
-                for part in batch {
-                    fail(&mut results[part.place], &error);
-                }
+    let sent = answers.iter().flatten().map(|answer| answer.sent).min();
+    let server_time = answers.iter().flatten().map(|answer| answer.server_time).min();
+    let mut results: RenewalResults = vec![Ok(Renewed::Held); entries.len()];
+    for (batch, answer) in batches.iter().zip(answers) {
+        let of_parts = answer.map_or_else(|error| vec![Err(error); batch.len()], |answer| answer.reply);
+        for (part, result) in batch.iter().zip(of_parts) {
+            // One lost member decides the whole entry, even if the renewal of another failed.
+            if result != Ok(Renewed::Held) && results[part.index] != Ok(Renewed::Gone) {
+                results[part.index] = result;
             }
         }
     }
     Ok(Answer {
         reply: Reply::Renewed(results),
-        sent,
-        server_time: if server_time == u64::MAX {
-            connection.offset.server_time(now)
-        } else {
-            server_time
-        },
+        sent: sent.unwrap_or(now),
+        server_time: server_time.unwrap_or_else(|| connection.offset.server_time(now)),
     })
 }
 
-/// Notes what became of one part. That another member is gone is certain whatever became of this one.
-fn fail(result: &mut Result<Renewed, StepError>, error: &StepError) {
-    if *result != Ok(Renewed::Gone) {
-        *result = Err(error.clone());
-    }
+/// Parts with the same script, mode, lease and longest lease can share a batch.
+fn batch_key(part: &RenewalPart<'_>) -> (&'static str, &'static str, u64, u64) {
+    let (entry, spec) = (part.entry, part.target.spec);
+    let script = calls_of(spec).renewal(spec);
+    (script.name(), spec.mode, entry.lease, entry.longest.max(entry.lease))
 }
 
-/// The parts of the entries, batch by batch. Those whose token record is refreshed come first in each.
-fn batches(entries: &[Renew]) -> Vec<Vec<Part<'_>>> {
-    let mut parts: Vec<Part<'_>> = Vec::with_capacity(entries.len());
-    for (place, entry) in entries.iter().enumerate() {
-        let part = |target| Part { place, entry, target };
+/// Splits the entries into batches. In each, the parts whose token record is refreshed come first.
+pub(super) fn batches(entries: &[Renew]) -> Vec<Vec<RenewalPart<'_>>> {
+    let mut parts: Vec<RenewalPart<'_>> = Vec::with_capacity(entries.len());
+    for (index, entry) in entries.iter().enumerate() {
+        let part = |target| RenewalPart { index, entry, target };
         parts.extend(entry.target.parts().iter().map(part));
     }
-    parts.sort_by_key(|part| (terms_of(part), !part.entry.refresh_token));
+    parts.sort_by_key(|part| (batch_key(part), !part.entry.refresh_token));
     parts
-        .chunk_by(|one, next| terms_of(one) == terms_of(next))
-        .flat_map(|alike| alike.chunks(BATCH))
-        .map(<[Part<'_>]>::to_vec)
+        .chunk_by(|one, next| batch_key(one) == batch_key(next))
+        .flat_map(|alike| alike.chunks(MAX_BATCH_LEN))
+        .map(<[RenewalPart<'_>]>::to_vec)
         .collect()
 }
 
-async fn renew_batch(connection: &Connection, batch: &[Part<'_>], until: Instant) -> Result<Told, StepError> {
-    let first = renew_once(connection, batch, until).await;
-    match first {
-        // The refusal told the server's time: the next copy has a use-by that fits.
+async fn renew_batch(
+    connection: &Connection,
+    batch: &[RenewalPart<'_>],
+    until: Instant,
+) -> Result<Answer<RenewalResults>, StepError> {
+    match renew_once(connection, batch, until).await {
+        // The refusal carried the server time, so the retry has a valid use-by.
         Err(StepError { cause: Cause::Late, .. }) => renew_once(connection, batch, until).await,
-        outcome => outcome,
+        result => result,
     }
 }
 
-async fn renew_once(connection: &Connection, batch: &[Part<'_>], until: Instant) -> Result<Told, StepError> {
-    let lease = batch[0].entry.lease;
+async fn renew_once(
+    connection: &Connection,
+    batch: &[RenewalPart<'_>],
+    until: Instant,
+) -> Result<Answer<RenewalResults>, StepError> {
     if let Some(quarantine) = &connection.quarantine {
-        quarantine.check_lease(lease)?;
+        quarantine.check_lease(batch[0].entry.lease)?;
     }
     let sent = connection.server.now();
     let window = Window::of(connection, sent, until);
-    let (script, command) = renew_call(batch, window);
-    let tickets: Vec<_> = batch
+    let call = calls_of(batch[0].target.spec).renew(batch, window);
+    let requests: Vec<_> = batch
         .iter()
         .map(|part| part.entry.requests.sending(sent, window.use_by))
         .collect();
     let wait = || wait_command(&connection.server.config, until).into_iter().collect();
-    let outcome = match connection.evaluate(script, &command, &wait).await {
-        Ok((value, confirmed)) => read(connection, &value, batch.len(), sent).map(|told| Told {
-            unconfirmed: check_confirmed(&connection.server.config, confirmed.first())
-                .err()
-                .map(StepError::possible),
-            ..told
-        }),
-        Err(failure) => Err(failure),
+    let parse = |reply: &ScriptReply<'_>| {
+        let mut results = vec![Ok(Renewed::Held); batch.len()];
+        for lost in reply.rest {
+            *results.get_mut(place(lost)?)? = Ok(Renewed::Gone);
+        }
+        (reply.status == Status::Done).then_some(Reply::Renewed(results))
     };
-    let settled = outcome.as_ref().map_or_else(|failure| failure.is_final(), |_| true);
-    if settled {
-        tickets.into_iter().for_each(|ticket| ticket.answered());
+    let result = run_with(connection, &call, &wait, sent, &parse).await;
+    if result.as_ref().err().is_none_or(StepError::is_final) {
+        requests.into_iter().for_each(|request| request.answered());
     }
-    outcome
-}
-
-fn read(connection: &Connection, value: &Value, parts: usize, sent: Moment) -> Result<Told, StepError> {
-    let told = ScriptReply::parse(value)?;
-    connection.offset.learn(told.server_time, sent, connection.server.now());
-    told.check()?;
-    let gone: Option<Vec<usize>> = told
-        .rest
-        .iter()
-        .map(|value| place(value).filter(|part| *part < parts))
-        .collect();
-    match (told.status, gone) {
-        (Status::Done, Some(gone)) => Ok(Told {
-            gone,
-            unconfirmed: None,
-            sent,
-            server_time: told.server_time,
-        }),
-        _ => Err(not_understood()),
+    let (answer, confirmed) = result?;
+    let mut answer = answer.of::<Vec<Renew>>()?;
+    if let Err(cause) = check_confirmed(&connection.server.config, confirmed.first()) {
+        for result in answer.reply.iter_mut().filter(|result| **result == Ok(Renewed::Held)) {
+            *result = Err(StepError::possible(cause.clone()));
+        }
     }
-}
-
-/// The call for the first batch.
-#[cfg(test)]
-pub(super) fn first_renew_call(entries: &[Renew], window: Window) -> Call {
-    renew_call(&batches(entries)[0], window)
-}
-
-fn renew_call(batch: &[Part<'_>], window: Window) -> Call {
-    let target = batch[0].target;
-    let calls = calls_of(target.spec);
-    (calls.renewal(target.spec), calls.renew(batch, window))
+    Ok(answer)
 }

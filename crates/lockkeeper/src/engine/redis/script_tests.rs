@@ -1,4 +1,4 @@
-//! The scripts' headers against what the scripts use and what is really sent.
+//! Checks each script's header against its code and against the calls that the engine sends.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use redis::{Arg, Cmd};
 
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::object::{all_specs, samples};
+use crate::engine::object::{all_specs, calls_of, samples};
 use crate::engine::redis::connection::quarantine::quarantine_call;
 use crate::engine::redis::inspect::{INSPECT, inspect_call};
 use crate::engine::redis::loading::all;
-use crate::engine::redis::renewal::first_renew_call;
+use crate::engine::redis::renewal::batches;
 use crate::engine::script::Script;
 use crate::engine::{InFlightRequests, MULTI_MUTEX, ObjectSpec, READER, Renew, SEMAPHORE, Step, Target};
 
@@ -25,7 +25,12 @@ struct Declared {
 
 fn declared(script: &Script, table: &str) -> Declared {
     let mut declared = Declared::default();
-    for line in script.source().lines().take_while(|line| line.starts_with("--")) {
+    for line in script
+        .variant(false)
+        .0
+        .lines()
+        .take_while(|line| line.starts_with("--"))
+    {
         let text = line.trim_start_matches("--").trim_start();
         let Some(inside) = text.strip_prefix(table).and_then(|rest| rest.strip_prefix('[')) else {
             continue;
@@ -41,7 +46,8 @@ fn declared(script: &Script, table: &str) -> Declared {
 
 fn code(script: &Script) -> impl Iterator<Item = &str> {
     script
-        .source()
+        .variant(false)
+        .0
         .lines()
         .map(|line| line.split("--").next().unwrap_or_default())
 }
@@ -72,13 +78,13 @@ fn target(kind: &'static ObjectSpec) -> Arc<Target> {
     Arc::new(Target::new(kind, Name::new("a").unwrap()))
 }
 
-/// One call that the engine makes: the script, what is sent, and how many keys and arguments it has beyond the numbered ones.
-type Call = (&'static Script, Cmd, Option<(usize, usize)>);
+/// A script call, with the numbers of keys and arguments beyond the individually numbered ones.
+type SampleCall = (&'static Script, Cmd, Option<(usize, usize)>);
 
-fn calls() -> Vec<Call> {
+fn calls() -> Vec<SampleCall> {
     let (script, command) = quarantine_call("run", Duration::from_secs(30));
     let mut calls = vec![
-        (&*INSPECT, inspect_call(Name::new("a").unwrap()), None),
+        (&INSPECT, inspect_call(Name::new("a").unwrap()).1, None),
         (script, command, None),
     ];
     for spec in all_specs() {
@@ -90,7 +96,7 @@ fn calls() -> Vec<Call> {
             target(spec)
         };
         for step in samples::steps(&target, &samples::owner(spec)) {
-            // A script of several names has so many keys for each of the three.
+            // The multi mutex sends six or three keys for each of the three names.
             let beyond = match &step {
                 Step::Acquire(_) if several => Some((18, 0)),
                 Step::Release(_) if several => Some((9, 0)),
@@ -103,7 +109,7 @@ fn calls() -> Vec<Call> {
             calls.push((script, command, beyond));
         }
         if spec.kind.has_holders() && !several {
-            let (script, command) = first_renew_call(&holds(3, spec, 2), samples::WINDOW);
+            let (script, command) = calls_of(spec).renew(&batches(&holds(3, spec, 2))[0], samples::WINDOW);
             let beside = match spec {
                 // Each read hold has a key of its own, and none has a token.
                 spec if spec == &READER => 3,
@@ -127,10 +133,11 @@ fn words(command: &Cmd) -> Vec<String> {
 }
 
 #[test]
-fn every_header_tells_name_reply_and_cost() {
+fn every_header_has_name_reply_and_cost() {
     for script in all() {
         let header: Vec<_> = script
-            .source()
+            .variant(false)
+            .0
             .lines()
             .take_while(|line| line.starts_with("--"))
             .collect();
@@ -171,7 +178,7 @@ fn what_is_sent_is_what_is_declared() {
     for (script, command, batch) in calls() {
         called.insert(script.name());
         let words = words(&command);
-        assert_eq!((&*words[0], &*words[1]), ("EVALSHA", script.hash()));
+        assert_eq!((&*words[0], &*words[1]), ("EVALSHA", script.variant(false).1));
         let keys: usize = words[2].parse().unwrap();
         let arguments = words.len() - 3 - keys;
         let (declared_keys, declared_arguments) = (declared(script, "KEYS"), declared(script, "ARGV"));
@@ -203,7 +210,7 @@ fn no_key_is_built_inside_a_script() {
                     let Some((command, arguments)) = rest.split_once("',") else {
                         continue;
                     };
-                    // These have a command of their own in between.
+                    // These commands have a subcommand before the key.
                     let arguments = match command {
                         "PUBSUB" => arguments.strip_prefix(" 'NUMSUB',"),
                         "MEMORY" => arguments.strip_prefix(" 'USAGE',"),
@@ -221,7 +228,7 @@ fn no_key_is_built_inside_a_script() {
 
 #[test]
 fn hashes_are_those_of_the_text() {
-    let hashes: BTreeSet<_> = all().iter().map(|script| script.hash().to_owned()).collect();
+    let hashes: BTreeSet<_> = all().iter().map(|script| script.variant(false).1.to_owned()).collect();
     assert_eq!(hashes.len(), all().len());
     // The hash that every server gives this text.
     assert_eq!(

@@ -1,29 +1,78 @@
--- shared/basics: what every script begins with. Others may have written anything under our keys, in any size, so no more of it is read than
--- ours have.
+-- Functions for all scripts. Another client may have written anything under our keys, so every read is bounded.
 
--- The text under a key, as far as any of ours goes; false if there is none; or the server's error.
-local function text_at(key)
-  local text = redis.pcall('GETRANGE', key, '0', '255')
-  return (text ~= '' or redis.call('EXISTS', key) == 1) and text
+-- The server time in milliseconds.
+local now_ms = math.floor(now / 1000)
+
+-- Formats a number without an exponent.
+local function integer(number)
+  return string.format('%.0f', number)
 end
 
--- What a key holds: its type, and the mode of a hash that has one. Of a mode that is no word, and so none of ours, nothing is told.
+-- Whether the use-by time has passed or is implausibly far ahead. Raises an error if an argument is not a number.
+local function is_late(use_by, limit)
+  use_by, limit = use_by + 0, limit + 0
+  return now > use_by or use_by > now + 2 * limit
+end
+
+-- Whether the result of `pcall` is an error other than WRONGTYPE.
+local function is_failure(result)
+  return type(result) == 'table' and not string.find(result.err, 'WRONGTYPE', 1, true)
+end
+
+-- Returns the first 256 bytes of a string, false if the key does not exist, or the server's error.
+local function get_string(key)
+  local text = pcall('GETRANGE', key, '0', '255')
+  return (text ~= '' or call('EXISTS', key) == 1) and text
+end
+
+-- Returns the first 256 bytes of a string, or '' if they cannot be read.
+local function string_or_empty(key)
+  local text = get_string(key)
+  return type(text) == 'string' and text or ''
+end
+
+-- Returns the type of a key, followed by the `mode` field if it is a hash with one. A mode that is not a short word
+-- cannot be ours and is left out.
 local function kind_of(key)
-  local kind = redis.call('TYPE', key).ok
-  if kind ~= 'hash' or redis.call('HEXISTS', key, 'mode') == 0 then
+  local kind = call('TYPE', key).ok
+  if kind ~= 'hash' or call('HEXISTS', key, 'mode') == 0 then
     return kind
   end
-  local mode = redis.call('HSTRLEN', key, 'mode') <= 16 and redis.call('HGET', key, 'mode') or ''
+  local mode = call('HSTRLEN', key, 'mode') <= ${MAX_MODE_LEN} and call('HGET', key, 'mode') or ''
   return 'hash ' .. (string.match(mode, '^%a+$') or '')
 end
 
--- Whether a hash has no more than so many fields and bytes, and so may be read as a whole.
+-- Whether a hash is within both limits, and so may be read whole.
 local function is_small(key, fields, bytes)
-  return redis.call('HLEN', key) <= fields and (redis.call('MEMORY', 'USAGE', key, 'SAMPLES', '0') or 0) <= bytes
+  return call('HLEN', key) <= fields and (call('MEMORY', 'USAGE', key, 'SAMPLES', '0') or 0) <= bytes
 end
 
--- Publishes a message, and tells how many subscribers heard it. A user who may not publish is no error: the others find out by their timers.
+-- Raises the TTL of a key to `ttl` milliseconds. A longer TTL is kept.
+local function extend(key, ttl)
+  if call('PTTL', key) < ttl + 0 then
+    call('PEXPIRE', key, ttl)
+  end
+end
+
+-- Publishes a message and returns the number of receivers. A missing permission is no error: waiters also poll.
 local function publish(key_channel, message)
-  local heard = redis.pcall('PUBLISH', key_channel, message)
-  return type(heard) == 'number' and heard or 0
+  local receivers = pcall('PUBLISH', key_channel, message)
+  return type(receivers) == 'number' and receivers or 0
+end
+
+-- Runs `apply` once per idempotency key; ARGV[1] and ARGV[2] are the use-by time and the response limit. If `apply`
+-- returns a number, it is stored for retries. If it returns a table, that is the reply and nothing is stored.
+local function idempotent(key_result, apply)
+  if is_late(ARGV[1], ARGV[2]) then
+    return {2, now}
+  end
+  local result = tonumber(get_string(key_result))
+  if not result then
+    result = apply()
+    if type(result) == 'table' then
+      return result
+    end
+    call('SET', key_result, result, 'PX', '${IDEMPOTENCY_TTL}')
+  end
+  return {0, now, result}
 end

@@ -1,86 +1,80 @@
--- shared/grant: the part of every acquire that does not depend on the layout. It stands behind a script that declares
--- the keys and arguments, and that defines
---   look(owner, now)  tells whether the owner holds the lock, and what else is there: {milliseconds left}, {milliseconds left, nil,
---                milliseconds until it must look again}, {false, kind}, {gone = true} if the hold that is to be converted is not there,
---                or an error of the server's
---   take(owner, now)  writes the lock
-local time = call('TIME')
-local now = time[1] * 1000000 + time[2]
--- Arithmetic turns texts into numbers, and raises an error where there is none.
-local lease, life, size, use_by, limit = ARGV[2] + 0, ARGV[3] + 0, ARGV[4] + 0, ARGV[5] + 0, ARGV[6] + 0
-if lease < 1 or life < 1 or size < 1 then
-  return redis.error_reply('ERR bad arguments')
-end
-if now > use_by or use_by > now + 2 * limit then
-  return {2, now}
-end
+-- Fencing tokens, and the common part of all scripts that grant them.
 
-local owner = ARGV[1]
-local ours, other = look(owner, now)
-if other then
-  if other.err then
-    return other
-  end
-  if other.gone then
-    return {4, now}
-  end
-  if other[1] then
-    return {1, now, other[1], other[3]}
-  end
-  return {3, now, other[2]}
-end
-
-local exhausted = 'TOKENEXHAUSTED the tokens of this name have reached 2^53, or their key holds no token'
-local last = 0
-local record = text_at(KEYS[2])
-if record then
-  if type(record) ~= 'string' and not string.find(record.err, 'WRONGTYPE', 1, true) then
-    return record
-  end
-  local known, first, count, holder
-  if type(record) == 'string' then
-    known, first, count, holder = string.match(record, '^(%d+) (%d+) (%d+) (.*)$')
-  end
-  if not known then
-    return redis.error_reply(exhausted)
-  end
-  if ours and holder == owner then
-    if call('PTTL', KEYS[1]) < lease then
-      call('PEXPIRE', KEYS[1], ARGV[2])
+-- Reads our token record, or Redisson's token if `is_peer`. Returns an error reply or false, then the last token,
+-- and for a record its first token, block size and owner id. Returns nothing if the key does not exist.
+local function read_token(key, is_peer)
+  local text = get_string(key)
+  if type(text) ~= 'string' then
+    if not text or is_failure(text) then
+      return text
     end
-    if call('PTTL', KEYS[2]) < life then
-      call('PEXPIRE', KEYS[2], ARGV[3])
-    end
-    return {0, now, tonumber(first), tonumber(count)}
+    text = ''
   end
-  last = tonumber(known)
-end
-local peer = text_at(KEYS[3])
-if peer then
-  if type(peer) ~= 'string' and not string.find(peer.err, 'WRONGTYPE', 1, true) then
-    return peer
-  end
-  if type(peer) ~= 'string' or not string.find(peer, '^%d+$') then
-    return redis.error_reply(exhausted)
-  end
-  last = math.max(last, tonumber(peer))
-end
-local first = math.max(last + 1, now)
--- Grouped so that every number on the way is exact.
-last = first + (size - 1)
-if last >= 9007199254740992 then
-  return redis.error_reply(exhausted)
+  local pattern = is_peer and '^(%d+)$' or '^(%d+) (%d+) (%d+) (.*)$'
+  local last, first, size, owner = string.match(text, pattern)
+  return not last and redis.error_reply('TOKENEXHAUSTED ${TOKENS_EXHAUSTED}'), tonumber(last), first, size, owner
 end
 
-local last_text = string.format('%.0f', last)
-local first_text = size == 1 and last_text or string.format('%.0f', first)
-call('SET', KEYS[2], last_text .. ' ' .. first_text .. ' ' .. ARGV[4] .. ' ' .. owner, 'PX', ARGV[3])
-if peer then
-  call('SET', KEYS[3], last_text, 'KEEPTTL')
+-- Finds the next block of `size` tokens: above `last` and Redisson's token, and not below the server time. Returns
+-- an error reply or false, the first token, and `key_peer` if that key exists.
+local function next_block(key_peer, last, size)
+  local failure, peer
+  -- Most names have no such key, and reading a missing key takes two commands.
+  if call('EXISTS', key_peer) == 1 then
+    failure, peer = read_token(key_peer, true)
+  end
+  local first = math.max((last or 0) + 1, (peer or 0) + 1, now)
+  -- The parentheses keep every intermediate result exact.
+  if not failure and first + (size - 1) >= ${NUMBER_LIMIT} then
+    failure = redis.error_reply('TOKENEXHAUSTED ${TOKENS_EXHAUSTED}')
+  end
+  return failure, first, peer and key_peer
 end
-if not ours then
-  take(owner, now)
-elseif call('PTTL', KEYS[1]) < lease then
-  call('PEXPIRE', KEYS[1], ARGV[2])
+
+-- Records a block, and raises Redisson's token if `key_peer` is given. `size` and the returned first token are strings.
+local function record_block(key_record, key_peer, first, size, owner, ttl)
+  local token = string.format('%.0f', first)
+  local last = size == '1' and token or string.format('%.0f', first + (size - 1))
+  call('SET', key_record, last .. ' ' .. token .. ' ' .. size .. ' ' .. owner, 'PX', ttl)
+  if key_peer then
+    call('SET', key_peer, last, 'KEEPTTL')
+  end
+  return token
 end
-return {0, now, first, size}
+
+-- Grants a lock with a block of tokens. Reads the first three keys and the first six arguments.
+--   check(owner)         returns the reply that refuses the request; or nothing, and whether the owner is the holder
+--   write(owner, token)  writes a new hold
+local function grant(check, write)
+  local owner, size = ARGV[1], ARGV[4] + 0
+  if ARGV[2] + 0 < 1 or ARGV[3] + 0 < 1 or size < 1 then
+    return redis.error_reply('ERR bad arguments')
+  end
+  if is_late(ARGV[5], ARGV[6]) then
+    return {2, now}
+  end
+  local refusal, is_holder = check(owner)
+  if refusal then
+    return refusal
+  end
+  local failure, last, known_first, known_size, known_owner = read_token(KEYS[2])
+  if failure then
+    return failure
+  end
+  if is_holder and known_owner == owner then
+    extend(KEYS[1], ARGV[2])
+    extend(KEYS[2], ARGV[3])
+    return {0, now, tonumber(known_first), tonumber(known_size)}
+  end
+  local failure, first, key_peer = next_block(KEYS[3], last, size)
+  if failure then
+    return failure
+  end
+  local token = record_block(KEYS[2], key_peer, first, ARGV[4], owner, ARGV[3])
+  if is_holder then
+    extend(KEYS[1], ARGV[2])
+  else
+    write(owner, token)
+  end
+  return {0, now, first, size}
+end

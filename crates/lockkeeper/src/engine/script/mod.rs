@@ -1,38 +1,88 @@
-//! The scripts: one file a step, each hashed once. `EVALSHA` runs them; a server that does not know one is given it.
+//! Assembles the Lua scripts, and builds the `EVALSHA` commands that call them.
+//!
+//! A script is one file with a header and a body. It may use the functions of the Lua files in this folder and of the
+//! libraries that its object names. `${NAME}` stands for the Rust constant of that name, which both engines share.
+//!
+//! Lua files are split into paragraphs at empty lines, so a function must not contain one. In a library, a paragraph
+//! defines one `local` and may use only those above it.
 
+use std::fmt::Display;
 use std::sync::OnceLock;
 
-use redis::{Arg, Cmd};
+use redis::{Arg, Cmd, ToRedisArgs};
 
-/// What every script begins with.
-const BASICS: &str = include_str!("basics.lua");
+use super::layout::{IDEMPOTENCY_TTL, MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
+use crate::base::owner::Owner;
 
-/// One script with its hash.
-#[derive(Debug)]
+/// Lua functions that several scripts share, and the constants that they and those scripts use.
+pub(crate) struct LuaLibrary {
+    pub(crate) source: &'static str,
+    pub(crate) constants: &'static [(&'static str, &'static (dyn Display + Sync))],
+}
+
+/// Makes a [`LuaLibrary`] from a file and a list of constants.
+macro_rules! library {
+    ($file:literal $(, $constant:ident)*) => {
+        $crate::engine::script::LuaLibrary {
+            source: include_str!($file),
+            constants: &[$((concat!("${", stringify!($constant), "}"), &$constant)),*],
+        }
+    };
+}
+
+/// Declares the scripts of one folder with the libraries that they use, and `SCRIPTS`, the list of them.
+macro_rules! scripts {
+    ($folder:literal with $libraries:expr; $($script:ident = $file:literal;)+) => {
+        $(pub(crate) static $script: Script =
+            Script::new(concat!($folder, "/", $file), &$libraries, include_str!(concat!($file, ".lua")));)+
+        static SCRIPTS: &[&Script] = &[$(&$script),+];
+    };
+}
+pub(crate) use {library, scripts};
+
+/// The libraries that every script may use.
+const COMMON: &[LuaLibrary] = &[
+    library!("basics.lua", IDEMPOTENCY_TTL, MAX_MODE_LEN, NUMBER_LIMIT),
+    library!("grant.lua", TOKENS_EXHAUSTED),
+    library!("renewal.lua"),
+];
+
+/// A script, and the command that runs it.
+pub(crate) type ScriptCall = (&'static Script, Cmd);
+
+/// A value that adds zero or more arguments to a script call.
+pub(crate) trait ScriptArg {
+    fn add_to(&self, command: &mut Cmd);
+}
+
+impl<T: ToRedisArgs> ScriptArg for T {
+    fn add_to(&self, command: &mut Cmd) {
+        self.write_redis_args(command);
+    }
+}
+
+impl ScriptArg for Owner {
+    fn add_to(&self, command: &mut Cmd) {
+        command.arg(self.as_str());
+    }
+}
+
+/// A Lua script. It is assembled and hashed on first use.
 pub(crate) struct Script {
     name: &'static str,
-    source: String,
-    hash: String,
-    /// The same for servers on which messages stay within their shard.
-    sharded: OnceLock<(String, String)>,
+    libraries: &'static [LuaLibrary],
+    file: &'static str,
+    /// Source and hash, for ordinary and for sharded pub/sub.
+    variants: [OnceLock<(String, String)>; 2],
 }
 
 impl Script {
-    /// The parts `before` stand between the header and the body of the source.
-    pub(crate) fn new(name: &'static str, before: &[&str], source: &[&str]) -> Self {
-        let source = source.concat();
-        let header: usize = source
-            .split_inclusive('\n')
-            .take_while(|line| line.starts_with("--"))
-            .map(str::len)
-            .sum();
-        let (header, body) = source.split_at(header);
-        let source = [header, BASICS, &before.concat(), body].concat();
+    pub(crate) const fn new(name: &'static str, libraries: &'static [LuaLibrary], file: &'static str) -> Self {
         Self {
             name,
-            hash: redis::Script::new(&source).get_hash().to_owned(),
-            source,
-            sharded: OnceLock::new(),
+            libraries,
+            file,
+            variants: [OnceLock::new(), OnceLock::new()],
         }
     }
 
@@ -40,26 +90,50 @@ impl Script {
         self.name
     }
 
-    /// Text and hash, as they are and where messages stay within their shard.
-    pub(crate) fn texts(&self) -> ((&str, &str), (&str, &str)) {
-        let (source, hash) = self.sharded();
-        ((&self.source, &self.hash), (source, hash))
+    /// Returns the source and its hash. The `sharded` variant uses sharded pub/sub.
+    pub(crate) fn variant(&self, sharded: bool) -> (&str, &str) {
+        let (source, hash) = self.variants[usize::from(sharded)].get_or_init(|| {
+            let mut source = self.assemble();
+            if sharded {
+                source = source
+                    .replace("'PUBLISH'", "'SPUBLISH'")
+                    .replace("'NUMSUB'", "'SHARDNUMSUB'");
+            }
+            let hash = redis::Script::new(&source).get_hash().to_owned();
+            (source, hash)
+        });
+        (source, hash)
     }
 
-    #[cfg(test)]
-    pub(crate) fn source(&self) -> &str {
-        &self.source
+    /// Inserts each library function before the first paragraph that uses it, and fills in the constants.
+    ///
+    /// The server creates a closure for each function on every call. So unused functions are left out, and a script
+    /// that returns early does not pay for the later ones.
+    fn assemble(&self) -> String {
+        let header = self
+            .file
+            .split_inclusive('\n')
+            .take_while(|line| line.starts_with("--"));
+        let (header, body) = self.file.split_at(header.map(str::len).sum());
+        let mut paragraphs: Vec<&str> = body.split("\n\n").collect();
+        let libraries = || COMMON.iter().chain(self.libraries).rev();
+        for definition in libraries().flat_map(|library| library.source.trim_end().rsplit("\n\n")) {
+            if let Some(usage) = usage_of(definition)
+                && let Some(first) = paragraphs.iter().position(|paragraph| paragraph.contains(usage))
+            {
+                paragraphs.insert(first, definition);
+            }
+        }
+        let mut source = [header, include_str!("opening.lua"), &paragraphs.join("\n\n")].concat();
+        for (placeholder, value) in libraries().flat_map(|library| library.constants) {
+            source = source.replace(placeholder, &value.to_string());
+        }
+        source
     }
 
-    #[cfg(test)]
-    pub(crate) fn hash(&self) -> &str {
-        &self.hash
-    }
-
-    /// The commands that it runs, as a user is allowed them.
+    /// The commands that the script runs, spelled as in an ACL rule.
     pub(crate) fn commands(&self) -> Vec<&'static str> {
-        let source = without_unused(self.source.clone());
-        let calls = source.split("call('").skip(1);
+        let calls = self.variant(false).0.split("call('").skip(1);
         let command = |call: &str| {
             let mut words = call.split('\'');
             let command = words.next().unwrap_or_default().to_lowercase();
@@ -72,65 +146,53 @@ impl Script {
         calls.map(command).collect()
     }
 
-    /// The beginning of a call: keys, then arguments, are to follow. `size` is about how many bytes they have.
-    pub(crate) fn call(&self, keys: usize, arguments: usize, size: usize) -> Cmd {
-        let mut command = Cmd::with_capacity(3 + keys + arguments, 64 + size);
-        command.arg("EVALSHA").arg(&self.hash).arg(keys);
-        command
+    /// Builds the `EVALSHA` command.
+    pub(crate) fn call(&'static self, keys: &[&str], arguments: &[&dyn ScriptArg]) -> ScriptCall {
+        self.call_joined(keys, &[], arguments)
     }
 
-    /// Source and hash for a server on which messages stay within their shard.
-    fn sharded(&self) -> &(String, String) {
-        self.sharded.get_or_init(|| {
-            let source = self
-                .source
-                .replace("'PUBLISH'", "'SPUBLISH'")
-                .replace("'NUMSUB'", "'SHARDNUMSUB'");
-            let hash = redis::Script::new(&source).get_hash().to_owned();
-            (source, hash)
-        })
+    /// Like [`call`](Self::call), with the keys in two parts, so that the caller need not allocate.
+    pub(crate) fn call_joined(&'static self, keys: &[&str], more: &[&str], arguments: &[&dyn ScriptArg]) -> ScriptCall {
+        let count = keys.len() + more.len();
+        let key_bytes: usize = keys.iter().chain(more).map(|key| key.len()).sum();
+        // Enough for an acquire or a release. A batch grows the buffers.
+        let mut command = Cmd::with_capacity(count + 10, key_bytes + 288);
+        command.arg("EVALSHA").arg(self.variant(false).1).arg(count);
+        command.arg(keys).arg(more);
+        for argument in arguments {
+            argument.add_to(&mut command);
+        }
+        (self, command)
     }
 
-    /// A call with the text of the script in the place of its hash.
+    /// Turns a call into an `EVAL` that carries the source.
     pub(crate) fn whole_call(&self, call: &Cmd, sharded: bool) -> Cmd {
-        let source = if sharded { &self.sharded().0 } else { &self.source };
-        with_first(call, "EVAL", source)
+        with_script(call, "EVAL", self.variant(sharded).0)
     }
 
-    /// The same call where messages stay within their shard.
+    /// Turns a call into one of the sharded variant.
     pub(crate) fn sharded_call(&self, call: &Cmd) -> Cmd {
-        with_first(call, "EVALSHA", &self.sharded().1)
+        with_script(call, "EVALSHA", self.variant(true).1)
     }
 
     pub(crate) fn load_command(&self, sharded: bool) -> Cmd {
-        let source = if sharded { &self.sharded().0 } else { &self.source };
-        let mut command = Cmd::with_capacity(3, 16 + source.len());
-        command.arg("SCRIPT").arg("LOAD").arg(source);
-        command
+        redis::cmd("SCRIPT").arg("LOAD").arg(self.variant(sharded).0).take()
     }
 }
 
-/// The source without the functions that nothing in it calls: not every script needs all of a part that it shares.
-fn without_unused(mut source: String) -> String {
-    const BEGIN: &str = "\nlocal function ";
-    loop {
-        let mut functions = source.match_indices(BEGIN);
-        let unused = functions.find_map(|(begin, _)| {
-            let (name, _) = source[begin + BEGIN.len()..].split_once('(')?;
-            let end = begin + source[begin..].find("\nend\n")? + "\nend".len();
-            (source.matches(&format!("{name}(")).count() == 1).then_some(begin..end)
-        });
-        match unused {
-            Some(unused) => source.replace_range(unused, ""),
-            None => return source,
-        }
+/// How code refers to the `local` that a paragraph defines: `name(` for a function, `name` for a value.
+fn usage_of(paragraph: &str) -> Option<&str> {
+    let definition = paragraph.lines().find_map(|line| line.strip_prefix("local "))?;
+    match definition.strip_prefix("function ") {
+        Some(function) => function.split_inclusive('(').next(),
+        None => definition.split(' ').next(),
     }
 }
 
-/// A call of the same keys and arguments, by another command with another first word.
-fn with_first(call: &Cmd, name: &str, first: &str) -> Cmd {
+/// Copies a call, with another command name and another hash or source.
+fn with_script(call: &Cmd, name: &str, script: &str) -> Cmd {
     let mut command = redis::cmd(name);
-    command.arg(first);
+    command.arg(script);
     for argument in call.args_iter().skip(2) {
         if let Arg::Simple(bytes) = argument {
             command.arg(bytes);
@@ -138,34 +200,3 @@ fn with_first(call: &Cmd, name: &str, first: &str) -> Cmd {
     }
     command
 }
-
-/// Parts of scripts that several objects share.
-pub(crate) const DATA: &str = include_str!("data.lua");
-pub(crate) const GRANT: &str = include_str!("grant.lua");
-pub(crate) const NUMBER: &str = include_str!("number.lua");
-pub(crate) const OPENING: &str = include_str!("opening.lua");
-pub(crate) const RECORD: &str = include_str!("record.lua");
-pub(crate) const RENEWAL: &str = include_str!("renewal.lua");
-pub(crate) const SIGNAL: &str = include_str!("signal.lua");
-
-/// Declares the scripts of one folder, and a function that has all of them. Each is the file of its name, with parts that stand between its
-/// header and its body, and with parts behind it.
-macro_rules! scripts {
-    ($folder:literal: $($constant:ident = $file:literal $(after ($($before:ident)+))? $(then $behind:ident)?;)+) => {
-        $(
-            static $constant: std::sync::LazyLock<$crate::engine::script::Script> =
-                std::sync::LazyLock::new(|| {
-                    $crate::engine::script::Script::new(
-                        concat!($folder, "/", $file),
-                        &[$($($before),+)?],
-                        &[include_str!(concat!($file, ".lua")), $($behind)?],
-                    )
-                });
-        )+
-
-        pub(crate) fn all() -> Vec<&'static $crate::engine::script::Script> {
-            vec![$(&*$constant),+]
-        }
-    };
-}
-pub(crate) use scripts;

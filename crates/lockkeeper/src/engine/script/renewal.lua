@@ -1,47 +1,63 @@
--- shared/renewal: the part of a renewal that does not depend on the layout. It stands behind a script that declares the keys and
--- arguments, and that defines
---   FIRST_OWNER        the place of the first owner among the arguments
---   holds(key, owner)  tells whether the owner holds the lock, and what the server told of the key, which may be an error
-local call = redis.call
-local time = call('TIME')
-local now = time[1] * 1000000 + time[2]
--- Arithmetic turns texts into numbers, and raises an error where there is none.
-local use_by, limit, lease, longest, life = ARGV[1] + 0, ARGV[2] + 0, ARGV[3] + 0, ARGV[4] + 0, ARGV[5] + 0
-if lease < 1 or longest < lease or life < 1 then
-  return redis.error_reply('ERR bad arguments')
-end
-if now > use_by or use_by > now + 2 * limit then
-  return {2, now}
+-- The common part of all renewal scripts. `first_owner` is the position of the first owner id among the arguments.
+
+-- Checks the first four arguments. Returns the reply that refuses the request; or false, and both leases.
+local function check_renewal()
+  local lease, longest = ARGV[3] + 0, ARGV[4] + 0
+  if lease < 1 or longest < lease then
+    return redis.error_reply('ERR bad arguments')
+  end
+  return is_late(ARGV[1], ARGV[2]) and {2, now}, lease, longest
 end
 
-local reply = {0, now}
--- An end told as a moment costs the server less than one told as a span, and one text does for all.
-local due = string.format('%.0f', math.floor(now / 1000) + lease)
-local count = #ARGV - FIRST_OWNER + 1
-local records = #KEYS - count
-for i = 1, count do
-  local key = KEYS[i]
-  local is_held, told = holds(key, ARGV[FIRST_OWNER + i - 1])
-  if is_held then
-    if lease == longest then
-      -- No honest life is longer than the one that begins now.
-      call('PEXPIREAT', key, due)
-    else
-      local left = call('PTTL', key)
+-- Renews each hold of a batch in the script's own way.
+--   renew(i, owner, lease, longest)  returns true; or false and what it read, which may be the server's error
+local function renew_each(first_owner, renew)
+  local refusal, lease, longest = check_renewal()
+  if refusal then
+    return refusal
+  end
+  local reply = {0, now}
+  for i = 1, #ARGV - first_owner + 1 do
+    local is_held, found = renew(i, ARGV[first_owner + i - 1], lease, longest)
+    if not is_held then
+      if is_failure(found) then
+        return found
+      end
+      reply[#reply + 1] = i
+    end
+  end
+  return reply
+end
+
+-- Renews locks that expire with their key, and their token records. It has its own loop to save a call per lock.
+--   holds(key, owner)  returns whether the owner is the holder, and what it read
+local function renew_locks(first_owner, holds)
+  local refusal, lease, longest = check_renewal()
+  if refusal or ARGV[5] + 0 < 1 then
+    return refusal or redis.error_reply('ERR bad arguments')
+  end
+  local reply, count = {0, now}, #ARGV - first_owner + 1
+  -- PEXPIREAT costs the server less than PEXPIRE, and one string serves the whole batch.
+  local expiry, records = integer(now_ms + lease), #KEYS - count
+  for i = 1, count do
+    local key = KEYS[i]
+    local is_held, found = holds(key, ARGV[first_owner + i - 1])
+    if is_held then
+      -- If no longer lease was ever requested, the new expiry is right whatever the current one is.
+      local left = lease == longest and 0 or call('PTTL', key)
       if left < lease then
-        call('PEXPIREAT', key, due)
+        call('PEXPIREAT', key, expiry)
       elseif left > longest then
         call('PEXPIRE', key, ARGV[4])
       end
+      if i <= records then
+        extend(KEYS[count + i], ARGV[5])
+      end
+    elseif is_failure(found) then
+      return found
+    else
+      reply[#reply + 1] = i
     end
-    if i <= records and call('PTTL', KEYS[count + i]) < life then
-      call('PEXPIRE', KEYS[count + i], ARGV[5])
-    end
-  else
-    if type(told) == 'table' and not string.find(told.err, 'WRONGTYPE', 1, true) then
-      return told
-    end
-    reply[#reply + 1] = i
   end
+  return reply
 end
-return reply

@@ -1,10 +1,13 @@
+//! Keys with values and expiries, as Redis has them.
+
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
-use super::token::TokenRecord;
 use crate::base::clock::Moment;
+use crate::base::owner::Owner;
+use crate::engine::layout::MAX_MODE_LEN;
 
-/// The moment at which a step runs, on the deadline clock and as the server's time that tokens are made of.
+/// The time at which a step runs, on the deadline clock and as server time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Now {
     pub(crate) at: Moment,
@@ -17,28 +20,55 @@ impl Now {
     pub(crate) fn milliseconds(self) -> i64 {
         i64::try_from(self.server_time / 1_000).unwrap_or(i64::MAX)
     }
+
+    /// The moment `ttl` milliseconds from now.
+    pub(crate) fn after(self, ttl: u64) -> Moment {
+        self.at.plus(Duration::from_millis(ttl))
+    }
+
+    /// The milliseconds until a server time in milliseconds; 0 if it has passed.
+    pub(crate) fn until(self, time: i64) -> u64 {
+        u64::try_from(time.saturating_sub(self.milliseconds())).unwrap_or(0)
+    }
 }
 
-/// What a key holds, told apart as Redis' `TYPE` does.
-#[derive(Clone, PartialEq, Eq)]
+/// The value of a key, by Redis type.
 pub(crate) enum Value {
     Text(String),
     Hash(BTreeMap<String, String>),
     /// Never empty.
     List(VecDeque<String>),
-    /// Members with numbers, as Redis' sorted sets have. Never empty.
+    /// A sorted set: members with their scores. Never empty.
     Scores(BTreeMap<String, i64>),
-    /// Our own record of the last token; only ever behind a token key.
+    /// Our token record, kept parsed. It occurs only under a token key.
     Token(TokenRecord),
 }
 
 impl Value {
-    /// What a step tells of a key that holds something else: the type, and the mode of a hash that has one.
+    pub(crate) fn hash(pairs: &[(&str, &str)]) -> Self {
+        let mut fields = BTreeMap::new();
+        for &(field, value) in pairs {
+            fields.insert(field.to_owned(), value.to_owned());
+        }
+        Self::Hash(fields)
+    }
+
+    /// Whether this is a collection without elements, which Redis would delete.
+    pub(super) fn is_empty(&self) -> bool {
+        match self {
+            Self::Hash(fields) => fields.is_empty(),
+            Self::List(items) => items.is_empty(),
+            Self::Scores(scores) => scores.is_empty(),
+            Self::Text(_) | Self::Token(_) => false,
+        }
+    }
+
+    /// The type, followed by the `mode` field if it is a hash with one. Errors report this.
     pub(crate) fn kind(&self) -> String {
         match self {
             Self::Text(_) => "string".to_owned(),
             Self::Hash(fields) => match fields.get("mode") {
-                Some(mode) if mode.len() <= LONGEST_MODE => format!("hash {mode}"),
+                Some(mode) if mode.len() <= MAX_MODE_LEN => format!("hash {mode}"),
                 Some(_) => "hash ".to_owned(),
                 None => "hash".to_owned(),
             },
@@ -49,57 +79,68 @@ impl Value {
     }
 }
 
-/// A longer mode is none of ours.
-const LONGEST_MODE: usize = 16;
+/// Our record of a name's tokens: the last one, and the current owner's block.
+pub(crate) struct TokenRecord {
+    pub(super) last: u64,
+    pub(super) owner: Owner,
+    pub(super) block: TokenBlock,
+}
 
-/// A key's value and the moment from which it is there no more; `None` if it stays.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Entry {
+/// The consecutive tokens reserved for one hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TokenBlock {
+    pub(crate) first: u64,
+    pub(crate) size: u32,
+}
+
+/// A key's value and its expiry, if it has one.
+pub(crate) struct KeyEntry {
     pub(crate) value: Value,
     pub(crate) expiry: Option<Moment>,
 }
 
-impl Entry {
-    /// How many milliseconds are left, a begun one counted whole; `None` if the key stays.
+impl KeyEntry {
+    fn is_live(&self, at: Moment) -> bool {
+        self.expiry.is_none_or(|expiry| at < expiry)
+    }
+
+    /// The TTL in milliseconds, rounded up; `None` if the key has no expiry.
     pub(crate) fn time_left(&self, now: Now) -> Option<u64> {
         let left = self.expiry?.since(now.at);
         Some(u64::try_from(left.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
     }
 
-    /// Lets the key live for at least `life` milliseconds from now; never shortens. A key that stayed gets an end: every
-    /// key has one.
-    pub(crate) fn live_for(&mut self, now: Now, life: u64) {
-        let wanted = now.at.plus(Duration::from_millis(life));
+    /// Raises the TTL to `ttl` milliseconds. A longer TTL is kept, and a key without expiry gets one.
+    pub(crate) fn extend(&mut self, now: Now, ttl: u64) {
+        let wanted = now.after(ttl);
         self.expiry = Some(self.expiry.map_or(wanted, |present| present.max(wanted)));
     }
 
-    /// Lets the key live for at most `life` milliseconds from now.
-    pub(crate) fn live_no_longer_than(&mut self, now: Now, life: u64) {
-        let longest = now.at.plus(Duration::from_millis(life));
+    /// Cuts the TTL to `ttl` milliseconds.
+    pub(crate) fn shorten(&mut self, now: Now, ttl: u64) {
+        let longest = now.after(ttl);
         self.expiry = Some(self.expiry.map_or(longest, |present| present.min(longest)));
     }
 }
 
-/// All keys. An expired key is as good as none from the very moment on; it is swept out some time later.
+/// All keys. An expired key is invisible at once, and is deleted later.
 #[derive(Default)]
 pub(crate) struct Keyspace {
-    entries: HashMap<String, Entry>,
+    entries: HashMap<String, KeyEntry>,
     sweep_at: usize,
 }
 
-/// Below this many keys it is not worth looking for expired ones.
-const SMALLEST_SWEEP: usize = 1024;
+/// Expired keys are not swept while there are fewer keys than this.
+const MIN_KEYS_TO_SWEEP: usize = 1024;
 
 impl Keyspace {
-    pub(crate) fn get(&mut self, key: &str, now: Now) -> Option<&mut Entry> {
-        self.entries
-            .get_mut(key)
-            .filter(|entry| entry.expiry.is_none_or(|expiry| now.at < expiry))
+    pub(crate) fn get(&mut self, key: &str, now: Now) -> Option<&mut KeyEntry> {
+        self.entries.get_mut(key).filter(|entry| entry.is_live(now.at))
     }
 
     pub(crate) fn put(&mut self, key: &str, value: Value, expiry: Option<Moment>, now: Now) {
         self.sweep(now);
-        let entry = Entry { value, expiry };
+        let entry = KeyEntry { value, expiry };
         if let Some(present) = self.entries.get_mut(key) {
             *present = entry;
         } else {
@@ -107,10 +148,9 @@ impl Keyspace {
         }
     }
 
-    /// Every key that is there.
+    /// All keys that have not expired.
     pub(crate) fn keys(&self, at: Moment) -> Vec<String> {
-        let there = |entry: &Entry| entry.expiry.is_none_or(|expiry| at < expiry);
-        let keys = self.entries.iter().filter(|(_, entry)| there(entry));
+        let keys = self.entries.iter().filter(|(_, entry)| entry.is_live(at));
         keys.map(|(key, _)| key.clone()).collect()
     }
 
@@ -120,20 +160,19 @@ impl Keyspace {
 
     /// Drops what has expired whenever the number of keys has doubled, so that names used once do not pile up.
     fn sweep(&mut self, now: Now) {
-        if self.entries.len() < self.sweep_at.max(SMALLEST_SWEEP) {
+        if self.entries.len() < self.sweep_at.max(MIN_KEYS_TO_SWEEP) {
             return;
         }
-        self.entries
-            .retain(|_, entry| entry.expiry.is_none_or(|expiry| now.at < expiry));
+        self.entries.retain(|_, entry| entry.is_live(now.at));
         self.sweep_at = self.entries.len() * 2;
     }
 
-    /// Brings the end of every key closer by `span`, as if that time had passed.
+    /// Brings every expiry forward by `span`, as if that time had passed.
     #[cfg(test)]
     pub(crate) fn lapse(&mut self, span: Duration, now: Now) {
         self.entries.retain(|_, entry| {
             if let Value::Scores(scores) = &mut entry.value {
-                // Moments of the server's time come closer as well; one that never comes does not.
+                // Scores are server times, so they move too. `NEVER` does not.
                 for score in scores
                     .values_mut()
                     .filter(|score| (1..crate::engine::NEVER).contains(*score))
@@ -150,7 +189,7 @@ impl Keyspace {
 
     /// Every key with what it holds.
     #[cfg(test)]
-    pub(crate) fn entries(&self) -> impl Iterator<Item = (&String, &Entry)> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (&String, &KeyEntry)> {
         self.entries.iter()
     }
 }
@@ -179,8 +218,8 @@ mod tests {
     }
 
     #[test]
-    fn a_begun_millisecond_counts_whole() {
-        let entry = Entry {
+    fn a_ttl_is_rounded_up() {
+        let entry = KeyEntry {
             value: text(),
             expiry: Some(Moment::from_nanos(1_000_001)),
         };
@@ -188,18 +227,18 @@ mod tests {
     }
 
     #[test]
-    fn a_life_is_lengthened_never_shortened_unless_cut() {
-        let mut entry = Entry {
+    fn extend_never_shortens_and_shorten_never_extends() {
+        let mut entry = KeyEntry {
             value: text(),
             expiry: Some(at(100).at),
         };
-        entry.live_for(at(10), 20);
+        entry.extend(at(10), 20);
         assert_eq!(entry.time_left(at(10)), Some(90));
-        entry.live_for(at(10), 200);
+        entry.extend(at(10), 200);
         assert_eq!(entry.time_left(at(10)), Some(200));
-        entry.live_no_longer_than(at(10), 50);
+        entry.shorten(at(10), 50);
         assert_eq!(entry.time_left(at(10)), Some(50));
-        entry.live_no_longer_than(at(10), 80);
+        entry.shorten(at(10), 80);
         assert_eq!(entry.time_left(at(10)), Some(50));
     }
 
@@ -210,7 +249,11 @@ mod tests {
             let now = at(step);
             keyspace.put(&step.to_string(), text(), Some(at(step + 10).at), now);
         }
-        assert!(keyspace.entries.len() <= SMALLEST_SWEEP, "{}", keyspace.entries.len());
+        assert!(
+            keyspace.entries.len() <= MIN_KEYS_TO_SWEEP,
+            "{}",
+            keyspace.entries.len()
+        );
     }
 
     #[test]

@@ -1,31 +1,22 @@
+//! An in-memory model of Redis, against which the objects write their embedded steps.
+
 pub(crate) mod keyspace;
 pub(crate) mod token;
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
-use self::keyspace::{Entry, Keyspace, Now, Value};
-use crate::base::clock::Moment;
-use crate::engine::{HandoffMessage, Message, SignalTable};
+use self::keyspace::{KeyEntry, Keyspace};
+pub(crate) use self::keyspace::{Now, Value};
+use crate::engine::{Cause, Message, SignalTable, StepError};
 
-/// What one step works on: the keys at one moment, and the messages that it publishes.
+/// The context of one step: the keys at one moment, and the messages to publish. All TTLs are milliseconds.
 pub(crate) struct Store<'a> {
     keyspace: &'a mut Keyspace,
     pub(crate) now: Now,
     signals: &'a SignalTable,
-    outbox: Outbox,
-}
-
-/// The messages of one step. They are published after the state is unlocked, since a subscriber may perform a step at once.
-#[derive(Default)]
-pub(crate) struct Outbox(Vec<(Arc<str>, Message)>);
-
-impl Outbox {
-    pub(crate) fn publish(self, signals: &SignalTable) {
-        for (channel, message) in self.0 {
-            signals.publish(&channel, &message);
-        }
-    }
+    /// Published after the keyspace is unlocked, because a subscriber may perform a step at once.
+    pub(crate) outbox: Vec<(Arc<str>, Message)>,
 }
 
 impl<'a> Store<'a> {
@@ -34,39 +25,135 @@ impl<'a> Store<'a> {
             keyspace,
             now,
             signals,
-            outbox: Outbox::default(),
+            outbox: Vec::new(),
         }
     }
 
-    pub(crate) fn into_outbox(self) -> Outbox {
-        self.outbox
-    }
-
-    pub(crate) fn get(&mut self, key: &str) -> Option<&mut Entry> {
+    pub(crate) fn get(&mut self, key: &str) -> Option<&mut KeyEntry> {
         self.keyspace.get(key, self.now)
     }
 
-    /// How many milliseconds a key has left; `None` if it does not exist or has no expiry.
-    pub(crate) fn left(&mut self, key: &str) -> Option<u64> {
+    /// The string under a key. Like the next three methods, it returns `None` for a key of another type.
+    pub(crate) fn text(&mut self, key: &str) -> Option<&mut String> {
+        match &mut self.get(key)?.value {
+            Value::Text(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn hash(&mut self, key: &str) -> Option<&mut BTreeMap<String, String>> {
+        match &mut self.get(key)?.value {
+            Value::Hash(fields) => Some(fields),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn list(&mut self, key: &str) -> Option<&mut VecDeque<String>> {
+        match &mut self.get(key)?.value {
+            Value::List(items) => Some(items),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn scores(&mut self, key: &str) -> Option<&mut BTreeMap<String, i64>> {
+        match &mut self.get(key)?.value {
+            Value::Scores(scores) => Some(scores),
+            _ => None,
+        }
+    }
+
+    /// The string under a key as an integer, if it is one.
+    pub(crate) fn number(&mut self, key: &str) -> Option<i64> {
+        self.text(key)?.parse().ok()
+    }
+
+    /// The scores and members of a sorted set, lowest score first.
+    pub(crate) fn sorted(&mut self, key: &str) -> Vec<(i64, &String)> {
+        let scores = self.scores(key).into_iter().flatten();
+        let mut sorted: Vec<_> = scores.map(|(member, score)| (*score, member)).collect();
+        sorted.sort_unstable();
+        sorted
+    }
+
+    /// Returns whether a key exists. Fails if it is not of this [kind](Value::kind).
+    pub(crate) fn check_kind(&mut self, key: &str, kind: &str) -> Result<bool, StepError> {
+        match self.get(key).map(|entry| entry.value.kind()) {
+            Some(found) if found != kind => Err(wrong_kind(&found)),
+            found => Ok(found.is_some()),
+        }
+    }
+
+    /// The TTL of a key; `None` if it does not exist or has no expiry.
+    pub(crate) fn ttl(&mut self, key: &str) -> Option<u64> {
         let now = self.now;
         self.get(key)?.time_left(now)
     }
 
-    pub(crate) fn put(&mut self, key: &str, value: Value, expiry: Option<Moment>) {
+    /// Writes a key with a new TTL, or without expiry.
+    pub(crate) fn put(&mut self, key: &str, value: Value, ttl: Option<u64>) {
+        let expiry = ttl.map(|ttl| self.now.after(ttl));
         self.keyspace.put(key, value, expiry, self.now);
     }
 
-    /// Writes a key that expires after `life` milliseconds.
-    pub(crate) fn put_for(&mut self, key: &str, value: Value, life: u64) {
-        self.put(key, value, Some(self.now.at.plus(Duration::from_millis(life))));
+    /// Writes a string with a new TTL.
+    pub(crate) fn put_text(&mut self, key: &str, text: &str, ttl: u64) {
+        self.put(key, Value::Text(text.to_owned()), Some(ttl));
     }
 
-    /// Lets a key, if it exists, live for at least `life` milliseconds from now.
-    pub(crate) fn live_for(&mut self, key: &str, life: u64) {
+    /// Writes a key and keeps its expiry. An empty collection deletes the key, as in Redis.
+    pub(crate) fn update(&mut self, key: &str, value: Value) {
+        match self.get(key) {
+            _ if value.is_empty() => self.remove(key),
+            Some(entry) => entry.value = value,
+            None => self.put(key, value, None),
+        }
+    }
+
+    /// Adds a member to a sorted set. If the member exists, `merge` combines its old and new scores.
+    pub(crate) fn add_score(&mut self, key: &str, member: String, score: i64, merge: fn(i64, i64) -> i64) {
+        if let Some(scores) = self.scores(key) {
+            let known = scores.entry(member).or_insert(score);
+            *known = merge(*known, score);
+        } else {
+            self.update(key, Value::Scores([(member, score)].into()));
+        }
+    }
+
+    /// Removes a field of a hash. Returns whether it existed.
+    pub(crate) fn remove_field(&mut self, key: &str, field: &str) -> bool {
+        let Some(fields) = self.hash(key) else { return false };
+        let existed = fields.remove(field).is_some();
+        if fields.is_empty() {
+            self.remove(key);
+        }
+        existed
+    }
+
+    /// Removes a member of a sorted set. Returns its score.
+    pub(crate) fn remove_score(&mut self, key: &str, member: &str) -> Option<i64> {
+        let scores = self.scores(key)?;
+        let score = scores.remove(member);
+        if scores.is_empty() {
+            self.remove(key);
+        }
+        score
+    }
+
+    /// Raises the TTL of a key to `ttl`. A longer TTL is kept, and a key without expiry gets one.
+    pub(crate) fn extend(&mut self, key: &str, ttl: u64) {
         let now = self.now;
         if let Some(entry) = self.get(key) {
-            entry.live_for(now, life);
+            entry.extend(now, ttl);
         }
+    }
+
+    /// Extends the TTL of a key to `min`, then cuts it to `max`. Returns the new TTL if the key exists.
+    pub(crate) fn clamp_ttl(&mut self, key: &str, min: u64, max: u64) -> Option<u64> {
+        let now = self.now;
+        let entry = self.get(key)?;
+        entry.extend(now, min);
+        entry.shorten(now, max);
+        entry.time_left(now)
     }
 
     pub(crate) fn remove(&mut self, key: &str) {
@@ -75,16 +162,21 @@ impl<'a> Store<'a> {
 
     /// Publishes a message after the step, and returns the number of its subscribers, as `PUBLISH` does.
     pub(crate) fn publish(&mut self, channel: &Arc<str>, message: impl Into<Message>) -> u64 {
-        self.outbox.0.push((Arc::clone(channel), message.into()));
+        self.outbox.push((Arc::clone(channel), message.into()));
         self.subscribers(channel)
-    }
-
-    /// Publishes a hand-off message after the step.
-    pub(crate) fn hand_off(&mut self, channel: &Arc<str>, message: HandoffMessage) {
-        self.outbox.0.push((Arc::clone(channel), Message::Handoff(message)));
     }
 
     pub(crate) fn subscribers(&self, channel: &str) -> u64 {
         self.signals.listeners(channel)
     }
+}
+
+/// The error for a key that holds another kind of object.
+pub(crate) fn wrong_kind(found: &str) -> StepError {
+    StepError::none(Cause::WrongKind(found.to_owned()))
+}
+
+/// Converts a count or a time to a Redis integer, saturating.
+pub(crate) fn signed(number: impl TryInto<i64>) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
 }

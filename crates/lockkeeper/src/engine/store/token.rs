@@ -1,202 +1,119 @@
-//! Fencing tokens: they rise in the order of grants, follow the server's time, and come in blocks for local hand-over.
+//! Fencing tokens. They rise from grant to grant, follow the server time, and come in blocks for local hand-offs.
 
-use std::time::Duration;
-
-use super::Store;
-use super::keyspace::Value;
+use super::keyspace::{TokenBlock, TokenRecord};
+use super::{Store, Value};
 use crate::base::owner::Owner;
-use crate::engine::layout::NUMBER_LIMIT;
-use crate::engine::{Cause, Outcome, StepError, Target};
+use crate::engine::layout::{NUMBER_LIMIT, TOKENS_EXHAUSTED, is_digits};
+use crate::engine::{Acquire, Acquired, Cause, StepError, Target};
 use crate::error::Refusal;
 
-/// How much longer than the lease a record lives, in milliseconds. Longer than any clock of a server steps back.
-const RECORD_OUTLIVES_LEASE: u64 = 10 * 60 * 1000;
+/// How long a token record outlives the lease, in milliseconds. This covers a server clock that steps back.
+pub(crate) const RECORD_EXTRA_TTL: u64 = 10 * 60 * 1000;
 
-/// Our own record of a name's tokens: the last one, and the block that the present owner was given.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct TokenRecord {
-    last: u64,
-    owner: Owner,
-    block: Block,
+/// The TTL of the token record for a lease, in milliseconds.
+pub(crate) fn record_ttl(lease: u64) -> u64 {
+    lease.saturating_add(RECORD_EXTRA_TTL)
 }
 
-/// Tokens set aside for one hold: the first, and how many.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Block {
-    pub(crate) first: u64,
-    pub(crate) size: u32,
-}
-
-/// A new block for a new hold: above every token on record and not below the server's time.
-pub(crate) fn new_block(
-    store: &mut Store<'_>,
-    target: &Target,
-    owner: &Owner,
-    lease: u64,
-    size: u32,
-) -> Result<Block, StepError> {
-    let block = next_block(store, target, size)?;
-    record_block(store, target, owner, lease, block);
-    Ok(block)
-}
-
-/// Puts a block on record that was found to be the next.
-pub(crate) fn record_block(store: &mut Store<'_>, target: &Target, owner: &Owner, lease: u64, block: Block) {
-    let last = block.first + u64::from(block.size) - 1;
-    let record = TokenRecord {
-        last,
-        owner: owner.clone(),
-        block,
-    };
-    store.put_for(
-        &target.token_key,
-        Value::Token(record),
-        lease.saturating_add(RECORD_OUTLIVES_LEASE),
-    );
-    if let Some(entry) = store.get(&target.peer_token_key) {
-        // Redisson's key is a floor, raised where it exists, with its expiry untouched.
-        entry.value = Value::Text(last.to_string());
+/// Grants a block of tokens. The current holder gets its block again, unless the record was lost.
+pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> Result<Acquired, StepError> {
+    let (target, owner) = (&*step.target, &step.owner);
+    if is_holder && let Some(block) = known_block(store, target, owner)? {
+        refresh(store, target, step.lease);
+        return Ok(Acquired::granted(block.first, block.size));
     }
+    let block = next_block(store, target, step.block)?;
+    record_block(store, target, owner, step.lease, block);
+    Ok(Acquired::granted(block.first, block.size))
 }
 
-/// The block behind every token on record, which is not below the server's time.
-pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> Result<Block, StepError> {
-    let now = store.now;
+/// Finds the next block: above every recorded token, and not below the server time. Writes nothing.
+pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> Result<TokenBlock, StepError> {
     let recorded = recorded(store, target)?.map(|record| record.last);
     let previous = recorded.max(peer_token(store, target)?).unwrap_or(0);
-    let block = Block {
-        first: (previous + 1).max(now.server_time),
-        size: size.max(1),
-    };
-    if block.first + u64::from(block.size) > NUMBER_LIMIT {
-        return Err(exhausted(target));
+    let (first, size) = ((previous + 1).max(store.now.server_time), size.max(1));
+    if first + u64::from(size) > NUMBER_LIMIT {
+        return Err(exhausted());
     }
-    Ok(block)
+    Ok(TokenBlock { first, size })
 }
 
-/// Whether a block of this size can be had.
-pub(crate) fn check(store: &mut Store<'_>, target: &Target, size: u32) -> Result<(), StepError> {
-    next_block(store, target, size).map(drop)
+/// Records a block as granted to `owner`. Redisson's token is raised if it exists, and keeps its expiry.
+pub(crate) fn record_block(store: &mut Store<'_>, target: &Target, owner: &Owner, lease: u64, block: TokenBlock) {
+    let (last, owner) = (block.first + u64::from(block.size) - 1, owner.clone());
+    let record = Value::Token(TokenRecord { last, owner, block });
+    store.put(&target.token_key, record, Some(record_ttl(lease)));
+    raise_peer_token(store, target, last);
 }
 
-/// The token of a new hold of the fenced mutex, which is on Redisson's key alone, and stays there for ever.
-pub(crate) fn new_fence(store: &mut Store<'_>, target: &Target) -> Result<Block, StepError> {
-    let block = next_block(store, target, 1)?;
-    store.put(&target.peer_token_key, Value::Text(block.first.to_string()), None);
-    Ok(block)
-}
-
-/// The token of the hold that this owner has: the last one, since nobody was granted another meanwhile.
-pub(crate) fn same_fence(store: &mut Store<'_>, target: &Target) -> Result<Block, StepError> {
-    match peer_token(store, target)? {
-        Some(first) if first > 0 => Ok(Block { first, size: 1 }),
-        _ => new_fence(store, target),
+fn raise_peer_token(store: &mut Store<'_>, target: &Target, floor: u64) {
+    if let Some(token) = store.text(&target.peer_token_key) {
+        *token = floor.max(token.parse().unwrap_or(0)).to_string();
     }
 }
 
-/// The block of the hold that this owner has: the one it was given, or a new one if the record was lost.
-pub(crate) fn same_block(
+/// The last block, if it was granted to this owner.
+pub(crate) fn known_block(
     store: &mut Store<'_>,
     target: &Target,
     owner: &Owner,
-    lease: u64,
-    size: u32,
-) -> Result<Block, StepError> {
-    match known_block(store, target, owner)? {
-        Some(block) => {
-            refresh(store, target, lease);
-            Ok(block)
-        }
-        None => new_block(store, target, owner, lease, size),
-    }
+) -> Result<Option<TokenBlock>, StepError> {
+    let record = recorded(store, target)?.filter(|record| record.owner == *owner);
+    Ok(record.map(|record| record.block))
 }
 
-/// The block that this owner was given, if that was the last one.
-pub(crate) fn known_block(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<Option<Block>, StepError> {
-    let record = recorded(store, target)?;
-    Ok(record
-        .filter(|record| record.owner == *owner)
-        .map(|record| record.block))
-}
-
-/// Lets the record, if there is one, outlive a lease that begins now.
+/// Extends the record, if there is one, for a lease that starts now.
 pub(crate) fn refresh(store: &mut Store<'_>, target: &Target, lease: u64) {
-    store.live_for(&target.token_key, lease.saturating_add(RECORD_OUTLIVES_LEASE));
+    store.extend(&target.token_key, record_ttl(lease));
 }
 
-/// Lets no token below `floor` be the last one on record; tells the last one.
+/// Raises the last recorded token to `floor`, and returns it. The current owner keeps its block.
 pub(crate) fn raise(
     store: &mut Store<'_>,
     target: &Target,
     owner: &Owner,
     floor: u64,
     lease: u64,
-) -> Result<Outcome, StepError> {
-    let now = store.now;
-    let peer = peer_token(store, target)?;
-    let known = recorded(store, target)?.cloned();
-    let last = known.as_ref().map_or(0, |record| record.last).max(floor);
-    match known {
-        Some(record) if record.last >= floor => {}
-        // What the present owner was given stays its own.
-        Some(record) => {
-            if let Some(entry) = store.get(&target.token_key) {
-                entry.value = Value::Token(TokenRecord { last, ..record });
-            }
-        }
-        None => {
-            let record = TokenRecord {
-                last,
-                owner: owner.clone(),
-                block: Block { first: floor, size: 1 },
-            };
-            let life = Duration::from_millis(lease.saturating_add(RECORD_OUTLIVES_LEASE));
-            store.put(&target.token_key, Value::Token(record), Some(now.at.plus(life)));
-        }
-    }
+) -> Result<u64, StepError> {
+    peer_token(store, target)?;
+    let Some(record) = recorded(store, target)? else {
+        record_block(store, target, owner, lease, TokenBlock { first: floor, size: 1 });
+        return Ok(floor);
+    };
+    let last = record.last.max(floor);
+    record.last = last;
     refresh(store, target, lease);
-    if peer.is_some_and(|peer| peer < last)
-        && let Some(entry) = store.get(&target.peer_token_key)
-    {
-        entry.value = Value::Text(last.to_string());
-    }
-    Ok(Outcome::Number(i64::try_from(last).unwrap_or(i64::MAX)))
+    raise_peer_token(store, target, last);
+    Ok(last)
 }
 
-/// The last token that either key tells of, if one does.
+/// The highest token in our record and in Redisson's key.
 pub(crate) fn last_known(store: &mut Store<'_>, target: &Target) -> Option<u64> {
     let recorded = recorded(store, target).ok().flatten().map(|record| record.last);
     let peer = peer_token(store, target).ok().flatten();
     recorded.max(peer)
 }
 
-/// The record of the last token, if there is one.
-fn recorded<'a>(store: &'a mut Store<'_>, target: &Target) -> Result<Option<&'a TokenRecord>, StepError> {
-    match store.get(&target.token_key).map(|entry| &entry.value) {
+fn recorded<'a>(store: &'a mut Store<'_>, target: &Target) -> Result<Option<&'a mut TokenRecord>, StepError> {
+    match store.get(&target.token_key).map(|entry| &mut entry.value) {
         None => Ok(None),
         Some(Value::Token(record)) => Ok(Some(record)),
-        Some(_) => Err(exhausted(target)),
+        Some(_) => Err(exhausted()),
     }
 }
 
 /// The token in Redisson's key, if that exists.
-fn peer_token(store: &mut Store<'_>, target: &Target) -> Result<Option<u64>, StepError> {
+pub(crate) fn peer_token(store: &mut Store<'_>, target: &Target) -> Result<Option<u64>, StepError> {
     match store.get(&target.peer_token_key).map(|entry| &entry.value) {
         None => Ok(None),
-        Some(Value::Text(digits)) if digits.bytes().all(|byte| byte.is_ascii_digit()) => match digits.parse() {
+        Some(Value::Text(digits)) if is_digits(digits) => match digits.parse() {
             Ok(token) if token < NUMBER_LIMIT => Ok(Some(token)),
-            _ => Err(exhausted(target)),
+            _ => Err(exhausted()),
         },
-        Some(_) => Err(exhausted(target)),
+        Some(_) => Err(exhausted()),
     }
 }
 
-fn exhausted(target: &Target) -> StepError {
-    StepError::none(Cause::Refused(
-        Refusal::TokenExhausted,
-        format!(
-            "the tokens of \"{}\" have reached 2^53, or their key holds no token",
-            target.name
-        ),
-    ))
+fn exhausted() -> StepError {
+    StepError::none(Cause::Refused(Refusal::TokenExhausted, TOKENS_EXHAUSTED.to_owned()))
 }

@@ -1,4 +1,4 @@
-//! The line of the fair mutex step by step, on both engines.
+//! The queue of the fair mutex, step by step, on both engines.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,16 +20,16 @@ use crate::engine::{
 const LEASE: u64 = 30_000;
 const GRACE: u64 = 5_000;
 
-/// What rounding takes from a time, in milliseconds.
+/// The rounding error of a time, in milliseconds.
 const ROUNDING: u64 = 2;
 
-struct Line {
+struct FairQueueStage {
     engine: Arc<dyn Engine>,
     target: Arc<Target>,
     begun: Instant,
 }
 
-impl Line {
+impl FairQueueStage {
     fn on(engine: Arc<dyn Engine>) -> Self {
         let name = Name::new("f").unwrap();
         let target = Arc::new(Target::new(&FAIR_MUTEX, name));
@@ -40,7 +40,7 @@ impl Line {
         }
     }
 
-    /// How far a time may be from the one that is expected: no farther than the test has lasted.
+    /// The allowed error of a time: as long as the test has run.
     fn tolerance(&self) -> u64 {
         u64::try_from(self.begun.elapsed().as_millis()).unwrap() + ROUNDING
     }
@@ -76,8 +76,8 @@ impl Line {
         self.perform(step).await
     }
 
-    /// Who is in line with about how many milliseconds left.
-    async fn assert_line(&self, expected: &[(u64, u64)]) {
+    /// Asserts the waiters, and the approximate milliseconds until their timeouts.
+    async fn assert_queue(&self, expected: &[(u64, u64)]) {
         let found = self.inspect().await.waiting;
         let owners: Vec<_> = found.iter().map(|waiter| waiter.owner.clone()).collect();
         let wanted: Vec<_> = expected
@@ -86,10 +86,10 @@ impl Line {
             .collect();
         assert_eq!(owners, wanted);
         for (waiter, (caller, left)) in found.iter().zip(expected) {
-            let told = waiter.time_left.map(whole_milliseconds).unwrap();
+            let reported = waiter.time_left.map(whole_milliseconds).unwrap();
             assert!(
-                told.abs_diff(*left) <= self.tolerance(),
-                "{caller}: {told} instead of {left}"
+                reported.abs_diff(*left) <= self.tolerance(),
+                "{caller}: {reported} instead of {left}"
             );
         }
     }
@@ -126,104 +126,103 @@ async fn redis(server: &RedisServer) -> Arc<dyn Engine> {
         .unwrap()
 }
 
-/// The vectors of Redisson's fair lock, as far as a waiter of ours does the same.
+/// The test vectors of Redisson's fair lock that apply to our waiters.
 async fn the_queue_has_redissons_layout(engine: Arc<dyn Engine>) {
-    let line = Line::on(engine);
-    assert!(line.is_granted(1).await);
-    line.assert_line(&[]).await;
+    let queue = FairQueueStage::on(engine);
+    assert!(queue.is_granted(1).await);
+    queue.assert_queue(&[]).await;
     for caller in [2, 3, 4] {
-        match line.acquire(caller, true).await {
-            Acquired::Busy(busy) => assert!(busy.time_left.unwrap().abs_diff(LEASE) <= line.tolerance()),
+        match queue.acquire(caller, true).await {
+            Acquired::Busy(busy) => assert!(busy.time_left.unwrap().abs_diff(LEASE) <= queue.tolerance()),
             granted => panic!("{granted:?}"),
         }
     }
-    line.assert_line(&[(2, 35_000), (3, 40_000), (4, 45_000)]).await;
-    assert!(!line.is_granted(3).await, "asking again keeps the place");
-    line.assert_line(&[(2, 35_000), (3, 40_000), (4, 45_000)]).await;
-    assert_eq!(line.release(3).await, Released::NotThere, "it gives up");
-    line.assert_line(&[(2, 35_000), (4, 40_000)]).await;
+    queue.assert_queue(&[(2, 35_000), (3, 40_000), (4, 45_000)]).await;
+    assert!(!queue.is_granted(3).await, "a retry keeps the position");
+    queue.assert_queue(&[(2, 35_000), (3, 40_000), (4, 45_000)]).await;
+    assert_eq!(queue.release(3).await, Released::NotThere, "it gives up");
+    queue.assert_queue(&[(2, 35_000), (4, 40_000)]).await;
 
-    let next = line.listen(2).await;
+    let next = queue.listen(2).await;
     let seen = next.channel().count();
-    assert_eq!(line.release(1).await, Released::Freed { receivers: 1 });
+    assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
     heard(&next, seen).await;
-    line.assert_line(&[(2, 35_000), (4, 40_000)]).await;
+    queue.assert_queue(&[(2, 35_000), (4, 40_000)]).await;
     assert!(
-        matches!(line.acquire(5, false).await, Acquired::Busy(_)),
-        "whoever only tries overtakes nobody"
+        matches!(queue.acquire(5, false).await, Acquired::Busy(_)),
+        "a single attempt does not overtake"
     );
-    line.assert_line(&[(2, 35_000), (4, 40_000)]).await;
-    assert!(line.is_granted(2).await);
-    line.assert_line(&[(4, 35_000)]).await;
-    let last = line.listen(4).await;
+    queue.assert_queue(&[(2, 35_000), (4, 40_000)]).await;
+    assert!(queue.is_granted(2).await);
+    queue.assert_queue(&[(4, 35_000)]).await;
+    let last = queue.listen(4).await;
     let seen = last.channel().count();
-    assert_eq!(line.release(2).await, Released::Freed { receivers: 1 });
+    assert_eq!(queue.release(2).await, Released::Freed { receivers: 1 });
     heard(&last, seen).await;
-    // Java's unlock of what is free signals the head again; so does ours.
+    // Releasing a free lock wakes the head again, as in Redisson.
     let seen = last.channel().count();
-    assert_eq!(line.release(2).await, Released::NotThere);
+    assert_eq!(queue.release(2).await, Released::NotThere);
     heard(&last, seen).await;
 }
 
-/// Rule 9 of the layout: whoever leaves the head of the line while the lock is free tells the next in the same step.
+/// Rule 9 of the layout: a head that leaves while the lock is free wakes the next waiter in the same step.
 async fn a_head_that_gives_up_a_free_lock_wakes_the_next(engine: Arc<dyn Engine>) {
-    let line = Line::on(engine);
-    assert!(line.is_granted(1).await);
-    assert!(!line.is_granted(2).await);
-    assert!(!line.is_granted(3).await);
-    let (head, next) = (line.listen(2).await, line.listen(3).await);
-    assert_eq!(line.release(1).await, Released::Freed { receivers: 1 });
+    let queue = FairQueueStage::on(engine);
+    assert!(queue.is_granted(1).await);
+    assert!(!queue.is_granted(2).await);
+    assert!(!queue.is_granted(3).await);
+    let (head, next) = (queue.listen(2).await, queue.listen(3).await);
+    assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
     let seen = next.channel().count();
-    assert_eq!(line.release(2).await, Released::NotThere);
+    assert_eq!(queue.release(2).await, Released::NotThere);
     heard(&next, seen).await;
-    assert!(line.is_granted(3).await);
+    assert!(queue.is_granted(3).await);
     drop(head);
 }
 
-/// Whoever finds the lock free behind another hurries that one: once, and for at most a grace.
+/// A waiter that finds the lock free wakes the head once, and limits its timeout to one grace.
 async fn a_head_that_does_not_come_is_hurried_once(engine: Arc<dyn Engine>) {
-    let line = Line::on(engine);
-    assert!(line.is_granted(1).await);
-    assert!(!line.is_granted(2).await);
-    let head = line.listen(2).await;
-    assert_eq!(line.release(1).await, Released::Freed { receivers: 1 });
+    let queue = FairQueueStage::on(engine);
+    assert!(queue.is_granted(1).await);
+    assert!(!queue.is_granted(2).await);
+    let head = queue.listen(2).await;
+    assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
     let seen = head.channel().count();
-    let Acquired::Busy(busy) = line.acquire(3, true).await else {
+    let Acquired::Busy(busy) = queue.acquire(3, true).await else {
         panic!("it is the head's turn");
     };
     assert!(busy.time_left.unwrap() <= GRACE, "{busy:?}");
     heard(&head, seen).await;
-    line.assert_line(&[(2, GRACE - 1_000), (3, 40_000)]).await;
-    let told = head.channel().count();
-    assert!(!line.is_granted(3).await);
-    line.assert_line(&[(2, GRACE - 1_000), (3, 40_000)]).await;
-    assert_eq!(head.channel().count(), told);
-    assert!(line.is_granted(2).await);
+    queue.assert_queue(&[(2, GRACE - 1_000), (3, 40_000)]).await;
+    let reported = head.channel().count();
+    assert!(!queue.is_granted(3).await);
+    queue.assert_queue(&[(2, GRACE - 1_000), (3, 40_000)]).await;
+    assert_eq!(head.channel().count(), reported);
+    assert!(queue.is_granted(2).await);
 }
 
-/// A message that nobody hears goes to the next in line.
-async fn a_head_without_ears_is_passed_over(engine: Arc<dyn Engine>) {
-    let line = Line::on(engine);
-    assert!(line.is_granted(1).await);
-    assert!(!line.is_granted(2).await);
-    assert!(!line.is_granted(3).await);
-    let next = line.listen(3).await;
+/// A message without a receiver goes to the next waiter.
+async fn a_disconnected_head_is_skipped(engine: Arc<dyn Engine>) {
+    let queue = FairQueueStage::on(engine);
+    assert!(queue.is_granted(1).await);
+    assert!(!queue.is_granted(2).await);
+    assert!(!queue.is_granted(3).await);
+    let next = queue.listen(3).await;
     let seen = next.channel().count();
-    assert_eq!(line.release(1).await, Released::Freed { receivers: 1 });
+    assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
     heard(&next, seen).await;
 }
 
-/// Of a line that is longer than one step looks at the first thousand move up, and a place behind those counts for no more than it would
-/// in a short line.
+/// Only the first thousand timeouts are brought forward. A later position adds no more time than in a short queue.
 async fn only_the_front_of_a_long_queue_moves_up(engine: Arc<dyn Engine>) {
-    let line = Line::on(engine);
-    assert!(line.is_granted(1).await);
+    let queue = FairQueueStage::on(engine);
+    assert!(queue.is_granted(1).await);
     for caller in 2..=1_005 {
-        assert!(!line.is_granted(caller).await);
+        assert!(!queue.is_granted(caller).await);
     }
-    assert_eq!(line.release(2).await, Released::NotThere, "it gives up");
-    assert!(!line.is_granted(1_006).await);
-    let ends: Vec<_> = line
+    assert_eq!(queue.release(2).await, Released::NotThere, "it gives up");
+    assert!(!queue.is_granted(1_006).await);
+    let ends: Vec<_> = queue
         .inspect()
         .await
         .waiting
@@ -244,7 +243,7 @@ async fn only_the_front_of_a_long_queue_moves_up(engine: Arc<dyn Engine>) {
             _ => GRACE,
         };
         assert!(
-            distance.abs_diff(expected.cast_signed()) <= line.tolerance(),
+            distance.abs_diff(expected.cast_signed()) <= queue.tolerance(),
             "{place}: {distance}"
         );
     }
@@ -270,23 +269,23 @@ on_both_engines!(
     the_queue_has_redissons_layout,
     a_head_that_gives_up_a_free_lock_wakes_the_next,
     a_head_that_does_not_come_is_hurried_once,
-    a_head_without_ears_is_passed_over,
+    a_disconnected_head_is_skipped,
     only_the_front_of_a_long_queue_moves_up,
 );
 
-/// What a turn takes the server grows with the line in no number of commands.
+/// The number of commands per grant does not grow with the queue.
 #[tokio::test]
 async fn a_turn_takes_few_commands_however_many_wait() {
     let server = RedisServer::start();
-    let line = Line::on(redis(&server).await);
+    let queue = FairQueueStage::on(redis(&server).await);
     for caller in 1..=200 {
-        assert_eq!(line.is_granted(caller).await, caller == 1);
+        assert_eq!(queue.is_granted(caller).await, caller == 1);
     }
     let commands = async || -> u64 { server.command_stats().await.values().map(|one| one.calls).sum() };
     let before = commands().await;
-    line.release(1).await;
-    assert!(line.is_granted(2).await);
+    queue.release(1).await;
+    assert!(queue.is_granted(2).await);
     let taken = commands().await - before;
-    // Nobody listens, so that the release calls those in front one by one.
+    // No waiter is subscribed, so the release tries to wake the first ones in turn.
     assert!(taken < 120, "{taken} commands");
 }

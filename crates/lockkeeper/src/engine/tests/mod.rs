@@ -1,2 +1,4 @@
+//! Tests that run on both engines.
+
 mod differential;
 mod fair;

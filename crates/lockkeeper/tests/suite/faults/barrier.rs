@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use lockkeeper::{Error, Layout};
 use lockkeeper_testkit::Matcher;
-use lockkeeper_testkit::proxy::Request;
 
 use super::bed::{Bed, soon};
+use crate::scripts::is_leave;
 
-/// Matches a participant's leave request: the only one with four keys that starts with the idle barrier's TTL.
+/// Matches a participant's leave request.
 fn leaves(name: &str) -> Matcher {
-    let is_leave = |request: &Request| request.argument(1) == "4" && request.argument(6) == "3600000";
     Matcher::scripts().containing(name).when(is_leave)
 }
 

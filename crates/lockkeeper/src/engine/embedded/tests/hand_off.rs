@@ -1,4 +1,4 @@
-//! The hand-off of a mutex to the next in the queue, and the turns of those who wait outside of it.
+//! The remote hand-off of a mutex, and the queue's yields to outside waiters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ struct Scene {
     target: Arc<Target>,
 }
 
-/// A process with its subscriptions: its own, that of all in the queue, and the lock's; none if it died or polls.
+/// A process, subscribed to its process channel, the queue's and the lock's, unless it is dead or polls.
 struct Process {
     owner: Owner,
     ears: Vec<Subscription>,
@@ -35,7 +35,7 @@ fn retry_after(milliseconds: u64) -> HandoffMessage {
 }
 
 impl Process {
-    /// The messages for it alone, oldest first.
+    /// The messages on its process channel, oldest first.
     fn messages(&self) -> Vec<HandoffMessage> {
         let channel = self.ears[0].channel();
         std::iter::from_fn(|| channel.next_handoff()).collect()
@@ -98,7 +98,7 @@ impl Scene {
         self.acquire(self.ask(process))
     }
 
-    /// Refused, with an entry in the queue from now on.
+    /// Sends an acquire that is refused and enqueued.
     fn enqueue(&self, process: &Process) -> Busy {
         match self.wait(process) {
             Acquired::Busy(busy) => busy,
@@ -106,7 +106,7 @@ impl Scene {
         }
     }
 
-    /// One attempt of somebody who will not be in the queue.
+    /// Sends one acquire from outside the queue.
     fn try_once(&self) -> Acquired {
         let owner = OwnerSource::new().next();
         self.acquire(Acquire {
@@ -131,7 +131,7 @@ impl Scene {
 }
 
 #[test]
-fn a_released_lock_goes_to_the_first_in_the_queue_and_the_next_learns_when_to_look() {
+fn a_release_hands_off_to_the_head_and_schedules_the_next_waiter() {
     let scene = Scene::new();
     let [holder, first, second] = [(); 3].map(|()| scene.process());
     let Acquired::Granted { first_token: token, .. } = scene.wait(&holder) else {
@@ -145,27 +145,27 @@ fn a_released_lock_goes_to_the_first_in_the_queue_and_the_next_learns_when_to_lo
     assert_eq!(scene.release(&holder, false), Released::Freed { receivers: 0 });
 
     let messages = first.messages();
-    let [HandoffMessage::Granted(owner, told)] = &*messages else {
+    let [HandoffMessage::Granted(owner, reported)] = &*messages else {
         panic!("{messages:?}")
     };
     assert_eq!(owner, &first.owner);
-    assert!(told.first_token > token && told.block == 7, "{told:?}");
-    assert_eq!(told.life, Duration::from_millis(LIFE));
+    assert!(reported.first_token > token && reported.block == 7, "{reported:?}");
+    assert_eq!(reported.life, Duration::from_millis(LIFE));
     assert_eq!(second.messages(), [retry_after(LIFE)]);
-    // That is its life until its owner reacts; then it has the whole lease, and the same tokens.
+    // This TTL applies until the new holder reacts. It then has the whole lease and the same tokens.
     assert_eq!(scene.left(), Some(LIFE));
     assert_eq!(
         scene.wait(&first),
         Acquired::Granted {
-            first_token: told.first_token,
-            block: told.block
+            first_token: reported.first_token,
+            block: reported.block
         }
     );
     assert_eq!(scene.left(), Some(LEASE));
 }
 
 #[test]
-fn a_waiter_that_does_not_react_costs_the_life_of_the_hand_off_alone() {
+fn an_unresponsive_waiter_costs_only_the_handoff_ttl() {
     let scene = Scene::new();
     let [holder, first, second] = [(); 3].map(|()| scene.process());
     scene.wait(&holder);
@@ -178,7 +178,7 @@ fn a_waiter_that_does_not_react_costs_the_life_of_the_hand_off_alone() {
 }
 
 #[test]
-fn a_process_that_does_not_listen_or_has_left_is_passed_over() {
+fn a_disconnected_or_departed_process_is_skipped() {
     let scene = Scene::new();
     let [holder, mut dead, mut gone, alive] = [(); 4].map(|()| scene.process());
     scene.wait(&holder);
@@ -204,8 +204,7 @@ fn the_lock_is_free_where_nobody_listens() {
     scene.stage.granted(&scene.target, &scene.stage.owner(), LEASE, 1);
 }
 
-/// Two processes hand the lock to each other in turns of `LONG_TURN`. Tells in which turns it is left free for others, so that the one whose
-/// turn it would have been has to wait.
+/// Lets two processes alternate in holds of `LONG_TURN`. Returns the holds after which the queue yielded.
 fn turns_of_others(scene: &Scene, turns: usize, mut between: impl FnMut()) -> Vec<usize> {
     let [mut holder, mut waiting] = [(); 2].map(|()| scene.process());
     scene.wait(&holder);
@@ -227,7 +226,7 @@ fn turns_of_others(scene: &Scene, turns: usize, mut between: impl FnMut()) -> Ve
 }
 
 #[test]
-fn others_who_listen_have_their_turn_however_long_the_turns_are() {
+fn outside_subscribers_get_a_turn_however_long_the_holds_are() {
     let scene = Scene::new();
     let java = scene.stage.engine.listen(&scene.target.channel);
     let free = turns_of_others(&scene, 12, || {});
@@ -248,7 +247,7 @@ fn a_refused_attempt_without_an_entry_brings_a_turn_for_others() {
 }
 
 #[test]
-fn a_fair_waiter_has_its_turn_and_is_told() {
+fn a_fair_waiter_gets_a_turn_and_is_woken() {
     let scene = Scene::new();
     let fair = Arc::new(Target::new(&FAIR_MUTEX, scene.target.name.clone()));
     let waiter = scene.process();
@@ -269,7 +268,7 @@ fn a_fair_waiter_has_its_turn_and_is_told() {
         1,
         "the lock is free, and there is no other queue"
     );
-    // Beside another queue it has its turn too.
+    // The fair waiter also gets a turn when the mutex has a queue.
     scene.wait(&holder);
     scene.enqueue(&queued);
     scene.release(&holder, false);
@@ -312,7 +311,7 @@ fn a_clock_that_steps_back_starves_nobody() {
     let scene = Scene::new();
     let [holder, first, second] = [(); 3].map(|()| scene.process());
     scene.wait(&holder);
-    // What was written an hour ahead.
+    // Records written while the clock was an hour ahead.
     let now = scene.stage.engine.server_time(scene.stage.engine.settle());
     let ahead = now + 3_600_000_000;
     let record = super::Foreign::Text(format!("{ahead} {ahead}"));
@@ -327,7 +326,7 @@ fn a_clock_that_steps_back_starves_nobody() {
     assert_eq!(java.channel().messages(), 1);
 }
 
-/// A mutex that is left free for others: `first` is the head of its queue, and the other process has just released it.
+/// Sets up a yield. Returns the head of the queue, and the process that has just released.
 fn turn_of_others(scene: &Scene) -> (Process, Process) {
     let [released, first] = [(); 2].map(|()| scene.process());
     scene.wait(&first);
@@ -366,7 +365,7 @@ fn leaving_the_queue_of_a_free_lock_wakes_the_next_waiter() {
     assert_eq!(released.messages(), []);
     assert_eq!(scene.release(&first, true), Released::NotThere);
     assert_eq!(released.messages(), [retry_after(left)]);
-    // While somebody holds it, its release will tell them.
+    // While the lock is held, the waiters are woken by its release.
     assert!(matches!(scene.try_once(), Acquired::Granted { .. }));
     scene.enqueue(&first);
     assert_eq!(scene.release(&released, true), Released::NotThere);

@@ -1,3 +1,5 @@
+//! Tests of the embedded engine, and their access to its clock and keys.
+
 mod hand_off;
 mod multi;
 mod rwlock;
@@ -10,16 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::{EmbeddedEngine, State};
+use super::{EmbeddedEngine, EmbeddedState};
 use crate::base::clock::{Clock, Moment};
 use crate::engine::store::keyspace::{Keyspace, Now, Value};
 
-/// A clock that stands still until it is set.
+/// A clock that moves only when the test sets it.
 #[derive(Debug, Default)]
 pub(crate) struct HandClock(AtomicU64);
 
 impl HandClock {
-    /// Moves it on to so many microseconds since its origin; never back.
+    /// Advances it to this time since its origin. It never goes back.
     pub(crate) fn set(&self, microseconds: u64) {
         self.0.fetch_max(microseconds, Ordering::Relaxed);
     }
@@ -36,27 +38,27 @@ impl Clock for HandClock {
     }
 }
 
-/// What others may have put under a key.
+/// A value that another client wrote.
 #[derive(Clone, Debug)]
 pub(crate) enum Foreign {
     Text(String),
     List,
     Queue(Vec<String>),
     Scores(Vec<(String, i64)>),
-    /// Ids in hex digits, which a server has as bytes.
+    /// Permit ids in hex digits. Redis stores them as bytes.
     Permits(Vec<(String, i64)>),
     Hash(Vec<(String, String)>),
 }
 
-/// What a test may do beside the steps, as if others had done it.
+/// Direct access to the keys, as another client would have.
 impl EmbeddedEngine {
-    /// An engine on a clock moved by hand, whose server's time begins at `epoch` microseconds since 1970.
+    /// An engine on a manual clock, whose server time starts at `epoch` microseconds since 1970.
     pub(crate) fn by_hand(epoch: u64) -> (Self, Arc<HandClock>) {
         let clock = Arc::new(HandClock::default());
         (Self::on_since(clock.clone(), epoch), clock)
     }
 
-    fn with_state<T>(&self, work: impl FnOnce(&mut State, Now) -> T) -> T {
+    fn with_state<T>(&self, work: impl FnOnce(&mut EmbeddedState, Now) -> T) -> T {
         let mut state = self.state();
         let at = state.reached.max(Moment::of(&*self.clock));
         let now = Now {
@@ -66,12 +68,12 @@ impl EmbeddedEngine {
         work(&mut state, now)
     }
 
-    /// Brings the end of every key closer by `span`.
+    /// Brings every expiry forward by `span`.
     pub(crate) fn lapse(&self, span: Duration) {
         self.with_state(|state, now| state.keyspace.lapse(span, now));
     }
 
-    /// Puts a value under a key, for so many milliseconds or for ever.
+    /// Writes a key, with an optional TTL in milliseconds.
     pub(crate) fn put_foreign(&self, key: &str, value: Foreign, life: Option<u64>) {
         let value = match value {
             Foreign::Text(text) => Value::Text(text),
@@ -86,7 +88,7 @@ impl EmbeddedEngine {
         });
     }
 
-    /// Whether some key ends, or ended, less than `span` from now.
+    /// Whether any expiry is within `span` of now.
     pub(crate) fn is_near_an_expiry(&self, span: Duration) -> bool {
         self.with_state(|state, now| {
             let mut expiries = state.keyspace.entries().filter_map(|(_, entry)| entry.expiry);
@@ -94,10 +96,10 @@ impl EmbeddedEngine {
         })
     }
 
-    /// Takes over the lives, in milliseconds, of those keys whose own differs by no more than `within`.
-    pub(crate) fn adopt_lives(&self, lives: &BTreeMap<String, Option<u64>>, within: Duration) {
+    /// Adopts these TTLs (in milliseconds) for the keys whose own TTL differs by at most `within`.
+    pub(crate) fn adopt_ttls(&self, ttls: &BTreeMap<String, Option<u64>>, within: Duration) {
         self.with_state(|state, now| {
-            for (key, life) in lives {
+            for (key, life) in ttls {
                 let Some(entry) = state.keyspace.get(key, now) else {
                     continue;
                 };
@@ -118,7 +120,7 @@ impl EmbeddedEngine {
         self.with_state(|state, _| state.keyspace.remove(key));
     }
 
-    /// The text under a key, if there is one and it is a text.
+    /// The string under a key.
     pub(crate) fn text(&self, key: &str) -> Option<String> {
         self.with_state(|state, now| match &state.keyspace.get(key, now)?.value {
             Value::Text(text) => Some(text.clone()),
@@ -126,8 +128,8 @@ impl EmbeddedEngine {
         })
     }
 
-    /// How many milliseconds every key has left (`None` if it stays), the expired ones left out, sorted by key.
-    pub(crate) fn lives(&self) -> BTreeMap<String, Option<u64>> {
+    /// The TTL of each live key in milliseconds; `None` if it has no expiry.
+    pub(crate) fn ttls(&self) -> BTreeMap<String, Option<u64>> {
         self.with_state(|state, now| {
             let entries = state.keyspace.entries();
             entries

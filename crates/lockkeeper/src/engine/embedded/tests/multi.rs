@@ -1,4 +1,4 @@
-//! Several mutexes at once: all or none, whatever is in the way, and whatever becomes of a part.
+//! The embedded steps of the multi mutex: all or none, also with busy and lost members.
 
 use std::sync::Arc;
 
@@ -75,7 +75,7 @@ fn one_that_is_busy_keeps_all_free_and_is_named() {
 }
 
 #[test]
-fn who_is_refused_while_it_has_a_part_keeps_none_and_tells_those_who_wait() {
+fn a_refused_caller_releases_its_members_and_wakes_their_waiters() {
     let stage = Stage::new();
     let (both, owner) = (several(&["a", "b"]), stage.owner());
     stage.tokens(&both, &owner);
@@ -94,7 +94,7 @@ fn who_is_refused_while_it_has_a_part_keeps_none_and_tells_those_who_wait() {
 }
 
 #[test]
-fn what_was_lost_and_is_free_is_taken_anew_with_a_new_token() {
+fn a_retry_acquires_a_lost_member_with_a_new_token() {
     let stage = Stage::new();
     let (both, owner) = (several(&["a", "b"]), stage.owner());
     let first = stage.tokens(&both, &owner);
@@ -105,7 +105,7 @@ fn what_was_lost_and_is_free_is_taken_anew_with_a_new_token() {
 }
 
 #[test]
-fn asking_again_never_shortens_a_life() {
+fn a_retry_never_shortens_a_ttl() {
     let stage = Stage::new();
     let (both, owner) = (several(&["a", "b"]), stage.owner());
     stage.acquire(&both, &owner, 5000, 1).unwrap();
@@ -165,7 +165,7 @@ fn all_are_renewed_and_one_that_is_gone_is_the_loss_of_all() {
 }
 
 #[test]
-fn a_release_frees_all_that_is_left_and_is_honest() {
+fn a_release_frees_the_remaining_members_and_reports_the_loss() {
     let stage = Stage::new();
     let (all, owner) = (several(&["a", "b", "c"]), stage.owner());
     stage.tokens(&all, &owner);

@@ -42,7 +42,7 @@ impl Stage {
         self.reply(acquire).unwrap()
     }
 
-    /// The answer to a caller that goes on waiting, and has waited for so long.
+    /// The reply to a waiting caller that has waited for `waited` milliseconds.
     fn ask_after(&self, target: &Arc<Target>, owner: &Owner, waited: u64) -> Acquired {
         self.ask(asking(target, owner, 10_000, Some(waited)))
     }
@@ -58,7 +58,7 @@ impl Stage {
     }
 
     fn left(&self, key: &str) -> Option<u64> {
-        self.engine.lives().get(key).copied().flatten()
+        self.engine.ttls().get(key).copied().flatten()
     }
 }
 
@@ -76,7 +76,7 @@ const NOT_HELD: Result<Acquired, StepError> = Err(StepError {
 });
 
 #[test]
-fn each_reader_has_an_end_of_its_own_and_the_hash_the_longest() {
+fn each_reader_has_its_own_ttl_and_the_hash_the_longest() {
     let stage = Stage::new();
     let (read, write) = sides("a");
     let (one, two) = (stage.owner(), stage.owner());
@@ -86,7 +86,7 @@ fn each_reader_has_an_end_of_its_own_and_the_hash_the_longest() {
     assert_eq!(stage.left(&read.hold_key(&one)), Some(10_000));
     assert_eq!(stage.left(&read.hold_key(&two)), Some(3_000));
     stage.pass(1_000);
-    // The longer one goes: the hash is left to the shorter.
+    // After the longer hold is released, the hash expires with the shorter one.
     assert_eq!(stage.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
     assert_eq!(stage.left("a"), Some(2_000));
     assert_eq!(
@@ -94,7 +94,7 @@ fn each_reader_has_an_end_of_its_own_and_the_hash_the_longest() {
         busy(2_000, None)
     );
     assert_eq!(stage.release(&read, &two), Ok(Released::Freed { receivers: 0 }));
-    assert!(stage.engine.lives().is_empty(), "nothing is left");
+    assert!(stage.engine.ttls().is_empty(), "nothing is left");
     assert_eq!(stage.release(&read, &two), Ok(Released::NotThere));
 }
 
@@ -127,7 +127,7 @@ fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash() {
     let (read, write) = sides("a");
     let dead = stage.owner();
     stage.ask(asking(&read, &dead, 1_000, None));
-    // What a peer's longer write hold, given up while it read, leaves.
+    // The state after a Redisson writer that also reads has released its longer write hold.
     let fields = vec![
         ("mode".to_owned(), "read".to_owned()),
         (dead.as_str().to_owned(), "1".to_owned()),
@@ -165,7 +165,7 @@ fn the_last_live_reader_removes_the_fields_of_dead_readers() {
         .expect("still listed");
     assert_eq!(dead.time_left.map(whole_milliseconds), Some(0));
     stage.release(&read, &two).unwrap();
-    assert!(stage.engine.lives().is_empty());
+    assert!(stage.engine.ttls().is_empty());
 }
 
 #[test]
@@ -184,10 +184,10 @@ fn a_reader_whose_own_key_is_gone_is_gone() {
     assert_eq!(stage.renew(entries), [Renewed::Gone, Renewed::Held]);
     assert_eq!(stage.left(&read.hold_key(&two)), Some(20_000));
     assert_eq!(stage.left("a"), Some(20_000));
-    // Its field goes with its release, which says that it was no hold any more.
+    // The release removes its field, and reports the hold as lost.
     assert_eq!(stage.release(&read, &one), Ok(Released::NotThere));
     assert_eq!(stage.inspect(&read).holders.len(), 1);
-    // No side renews the other's.
+    // A write renewal does not renew a read hold.
     assert_eq!(stage.renew(vec![renewal(&write, &two, 1_000, 1_000)]), [Renewed::Gone]);
 }
 
@@ -204,7 +204,7 @@ fn a_renewal_touches_its_own_key_alone() {
     assert_eq!(stage.left(&read.hold_key(&one)), Some(30_000));
     assert_eq!(stage.left(&read.hold_key(&two)), Some(9_000));
     assert_eq!(stage.left("a"), Some(30_000));
-    // A shorter one, and one that cuts a clock's step.
+    // A shorter lease, and one that cuts the TTL after a clock step.
     stage.renew(vec![renewal(&read, &one, 2_000, 40_000)]);
     assert_eq!(stage.left(&read.hold_key(&one)), Some(30_000));
     stage.renew(vec![renewal(&read, &one, 2_000, 5_000)]);
@@ -220,23 +220,23 @@ fn readers_come_after_a_writer_that_waits() {
     stage.ask(asking(&read, &reader, 10_000, None));
     assert_eq!(stage.ask_after(&write, &writer, 0), busy(10_000, Some(1_000)));
     assert_eq!(stage.inspect(&read).waiting.len(), 1);
-    // Whoever tries is refused, and so is whoever waits, however long, while others read.
+    // While others read, a new reader is refused however long it has waited.
     assert_eq!(stage.ask(asking(&read, &late, 10_000, None)), busy(10_000, None));
     assert_eq!(stage.ask_after(&read, &late, 0), busy(10_000, Some(2_001)));
     assert_eq!(stage.ask_after(&read, &late, 5_000), busy(10_000, Some(2_001)));
-    // Whoever is in is in.
+    // A current reader's retry is still granted.
     assert_eq!(stage.ask_after(&read, &reader, 0), READING);
     stage.release(&read, &reader).unwrap();
-    // Free, but the writer comes first; a reader that will have waited for long soon looks again then.
+    // The lock is free, but the writer comes first. The reader retries when it gets priority.
     assert_eq!(stage.ask_after(&read, &late, 400), busy(2_000, Some(601)));
     assert!(matches!(stage.ask_after(&write, &writer, 0), Acquired::Granted { .. }));
-    assert!(stage.inspect(&read).waiting.is_empty(), "its notice is taken back");
+    assert!(stage.inspect(&read).waiting.is_empty(), "its intent is withdrawn");
     stage.release(&write, &writer).unwrap();
     assert_eq!(stage.ask_after(&read, &late, 500), READING);
 }
 
 #[test]
-fn the_notice_of_a_dead_writer_expires() {
+fn the_intent_of_a_dead_writer_expires() {
     let stage = Stage::new();
     let (read, write) = sides("a");
     let reader = stage.owner();
@@ -246,7 +246,7 @@ fn the_notice_of_a_dead_writer_expires() {
     let alive = stage.writer();
     stage.ask_after(&write, &alive, 0);
     stage.pass(500);
-    assert_eq!(stage.inspect(&read).waiting.len(), 1, "the first has fallen");
+    assert_eq!(stage.inspect(&read).waiting.len(), 1, "the first has expired");
     assert_eq!(
         stage.ask(asking(&read, &stage.owner(), 1_000, None)),
         busy(58_000, None)
@@ -257,7 +257,7 @@ fn the_notice_of_a_dead_writer_expires() {
 }
 
 #[test]
-fn a_writer_that_goes_away_takes_its_notice_back_and_wakes_readers() {
+fn a_writer_that_gives_up_withdraws_its_intent_and_wakes_readers() {
     let stage = Stage::new();
     let (read, write) = sides("a");
     let heard = stage.engine.listen(&read.channel);
@@ -290,7 +290,7 @@ fn readers_who_waited_for_long_come_in_together_before_the_next_writer() {
     assert_eq!(stage.left(&read.readers_key()), Some(11_000));
     stage.release(&write, &first).unwrap();
 
-    // The next writer steps back, though only for so long.
+    // The next writer holds back for one turn.
     assert_eq!(stage.ask_after(&write, &next, 500), busy(50, Some(1_000)));
     stage.pass(10);
     assert_eq!(stage.ask_after(&read, &one, 1_200), READING);
@@ -329,7 +329,7 @@ fn readers_who_died_waiting_cost_writers_one_round() {
 }
 
 #[test]
-fn a_patient_reader_passes_a_notice_once_the_lock_is_free() {
+fn a_reader_with_priority_ignores_intents_once_the_lock_is_free() {
     let stage = Stage::new();
     let (read, write) = sides("a");
     let reader = stage.owner();
@@ -385,7 +385,7 @@ fn the_only_live_reader_becomes_the_writer_in_one_step() {
     stage.pass(1_000);
     assert_eq!(stage.convert(&write, &one, 10_000), Ok(busy(9_000, None)));
     assert_eq!(stage.convert(&write, &stage.owner(), 10_000), NOT_HELD);
-    assert_eq!(stage.convert(&write, &dead, 10_000), NOT_HELD, "its hold is over");
+    assert_eq!(stage.convert(&write, &dead, 10_000), NOT_HELD, "its hold has expired");
     stage.release(&read, &two).unwrap();
     let granted = stage.convert(&write, &one, 5_000).unwrap();
     assert!(matches!(
@@ -452,6 +452,6 @@ fn keys_of_other_kinds_are_refused_by_every_step() {
                 [Renewed::Gone]
             );
         }
-        assert_eq!(stage.engine.lives().len(), 1, "nothing beside it");
+        assert_eq!(stage.engine.ttls().len(), 1, "nothing beside it");
     }
 }

@@ -16,7 +16,7 @@ use crate::engine::{
 
 const EPOCH: u64 = 1_800_000_000_000_000;
 
-/// An engine, its clock, one name, and the steps in short.
+/// An engine with its clock, one name, and shorthands for the steps.
 struct Stage {
     engine: EmbeddedEngine,
     clock: Arc<HandClock>,
@@ -152,7 +152,11 @@ fn leased_permits_go_as_redissons_do() {
     stage.pass(1);
     let next = stage.take(1, 30_000);
     assert_eq!((said(), stage.counts()), (Some(1), (0, 3)));
-    assert_eq!(stage.busy(1), Some(30_000), "what never ends is not the next to end");
+    assert_eq!(
+        stage.busy(1),
+        Some(30_000),
+        "a permit without expiry is not the next to expire"
+    );
     assert_eq!(stage.release(&short), Released::NotThere);
     assert_eq!(stage.release(&next), Released::Freed { receivers: 1 });
     assert_eq!((said(), stage.counts()), (Some(1), (1, 2)));
@@ -160,7 +164,7 @@ fn leased_permits_go_as_redissons_do() {
     assert_eq!(
         (said(), stage.counts()),
         (Some(3), (3, 0)),
-        "what is available, where Redisson tells how many came back"
+        "the available count, where Redisson publishes the released count"
     );
 }
 
@@ -216,7 +220,7 @@ fn renewal_is_for_those_who_hold_all_of_their_permits() {
 }
 
 #[test]
-fn both_keys_of_a_semaphore_with_a_life_end_together() {
+fn both_keys_of_a_semaphore_with_a_ttl_expire_together() {
     let stage = Stage::new(&SEMAPHORE);
     let life = Some(5_000);
     assert_eq!(stage.operate(Action::TrySetPermits { permits: 2, life }), 1);
@@ -260,7 +264,7 @@ fn numbers_stay_exact_or_are_refused() {
 }
 
 #[test]
-fn what_was_given_to_nobody_comes_back_once() {
+fn a_cancelled_grant_is_returned_once() {
     let stage = Stage::new(&COUNTING_SEMAPHORE);
     stage.operate(set(3));
     let (taker, early) = (stage.owners.next(), stage.owners.next());
@@ -277,7 +281,7 @@ fn what_was_given_to_nobody_comes_back_once() {
         assert_eq!(
             stage.acquire(owner, 1000, 2),
             Acquired::Busy(Busy::until(None)),
-            "a late copy"
+            "a late duplicate"
         );
     }
     assert_eq!(stage.counts(), (3, 0));
@@ -302,7 +306,7 @@ fn leased_permits_are_no_plain_number() {
 }
 
 #[test]
-fn a_waiter_learns_how_a_latch_ended_after_it_looked() {
+fn a_waiter_learns_how_a_latch_ended_since_its_last_poll() {
     let stage = Stage::new(&LATCH);
     assert_eq!(stage.operate(Action::AwaitLatch { since: 0 }), LATCH_OPENED);
     stage.operate(Action::SetCount(1));
@@ -319,7 +323,7 @@ fn a_waiter_learns_how_a_latch_ended_after_it_looked() {
     assert_eq!(
         stage.operate(Action::AwaitLatch { since: stage.now() }),
         7,
-        "for who came later"
+        "for a later waiter"
     );
     stage.pass(1);
     stage.operate(Action::RemoveLatch);
@@ -332,7 +336,7 @@ fn a_waiter_learns_how_a_latch_ended_after_it_looked() {
 }
 
 #[test]
-fn a_latch_says_zero_only_when_it_opens() {
+fn a_latch_publishes_zero_only_when_it_opens() {
     let stage = Stage::new(&LATCH);
     let channel = stage.engine.listen(&stage.target.channel);
     let heard = || (channel.channel().messages(), channel.channel().last_message());

@@ -19,7 +19,7 @@ use crate::error::{Effect, Refusal};
 const EPOCH: u64 = 1_800_000_000_000_000;
 const BOTH: [Layout; 2] = [Layout::Redisson, Layout::Plain];
 
-/// An engine, its clock, and the steps in short.
+/// An engine with its clock, and shorthands for the steps.
 pub(super) struct Stage {
     pub(super) engine: EmbeddedEngine,
     clock: Arc<HandClock>,
@@ -62,7 +62,7 @@ impl Stage {
         self.reply(step)
     }
 
-    /// Acquires, and gives back the first token and the size of the block.
+    /// Acquires, and returns the first token and the size of the block.
     pub(super) fn granted(&self, target: &Arc<Target>, owner: &Owner, lease: u64, block: u32) -> (u64, u32) {
         match self.acquire(target, owner, lease, block).unwrap() {
             Acquired::Granted { first_token, block } => (first_token, block),
@@ -121,7 +121,7 @@ fn is_exhausted(error: &StepError) -> bool {
 }
 
 #[test]
-fn one_holds_and_the_others_are_told_how_long() {
+fn one_owner_holds_and_the_others_get_the_ttl() {
     for layout in BOTH {
         let stage = Stage::new();
         let target = target(layout, "a");
@@ -191,7 +191,7 @@ fn tokens_follow_the_time_and_rise_through_blocks() {
     stage.pass(5);
     assert_eq!(stage.granted(&target, &first, 1000, 100), (EPOCH + 5000, 100));
     stage.release(&target, &first).unwrap();
-    // No time has passed: above the whole block.
+    // No time has passed, so the token follows the whole block.
     assert_eq!(stage.granted(&target, &second, 1000, 1), (EPOCH + 5100, 1));
     stage.release(&target, &second).unwrap();
     stage.pass(1000);
@@ -225,7 +225,7 @@ fn the_record_outlives_the_lease_by_ten_minutes() {
     let stage = Stage::new();
     let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
     stage.granted(&target, &owner, 5000, 1);
-    let life = |stage: &Stage| stage.engine.lives()[&target.token_key];
+    let life = |stage: &Stage| stage.engine.ttls()[&target.token_key];
     assert_eq!(life(&stage), Some(605_000));
     stage.pass(1000);
     let quiet = renewal(&target, &owner, 5000, 5000);
@@ -278,7 +278,7 @@ fn redissons_token_is_a_floor_raised_where_it_exists_and_never_made() {
     assert_eq!(stage.granted(&target, &owner, 1000, 10), (ahead + 1, 10));
     let raised = (ahead + 10).to_string();
     assert_eq!(stage.engine.text(&target.peer_token_key), Some(raised));
-    assert_eq!(stage.engine.lives()[&target.peer_token_key], None);
+    assert_eq!(stage.engine.ttls()[&target.peer_token_key], None);
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn tokens_end_below_two_to_the_53rd_with_nothing_changed() {
     };
     put((last - 5).to_string());
     assert!(is_exhausted(&stage.acquire(&target, &owner, 1000, 6).unwrap_err()));
-    assert_eq!(stage.engine.lives().len(), 1, "nothing was written");
+    assert_eq!(stage.engine.ttls().len(), 1, "nothing was written");
     assert_eq!(stage.granted(&target, &owner, 1000, 5), (last - 4, 5));
     stage.release(&target, &owner).unwrap();
     assert!(is_exhausted(&stage.acquire(&target, &owner, 1000, 1).unwrap_err()));
@@ -338,7 +338,7 @@ fn another_kind_is_reported_and_left_alone() {
         assert_eq!(stage.force_release(&target), Err(wrong_kind(found)));
         assert_eq!(stage.renew(vec![renewal(&target, &owner, 1000, 1000)]), [Renewed::Gone]);
         assert_eq!(stage.inspect(&target), before);
-        assert_eq!(stage.engine.lives().len(), 1);
+        assert_eq!(stage.engine.ttls().len(), 1);
     }
 }
 
@@ -405,7 +405,7 @@ fn a_release_takes_nothing_from_a_second_owner() {
 }
 
 #[test]
-fn a_release_signals_whoever_listens_and_nobody_else() {
+fn a_release_signals_only_its_subscribers() {
     let stage = Stage::new();
     let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
     let subscriptions = [0, 1].map(|_| stage.engine.listen(&target.channel));
@@ -469,7 +469,7 @@ fn inspection_reports_the_stored_state() {
 }
 
 #[test]
-fn inspection_tells_what_is_no_mutex() {
+fn inspection_reports_keys_of_other_kinds() {
     let pair = |field: &str, value: &str| (field.to_owned(), value.to_owned());
     let readers = Foreign::Hash(vec![pair("mode", "read"), pair("uuid:5", "2")]);
     let no_lock = Foreign::Hash(vec![pair("colour", "blue")]);
@@ -490,7 +490,7 @@ fn inspection_tells_what_is_no_mutex() {
 }
 
 #[test]
-fn inspection_tells_the_higher_of_both_tokens() {
+fn inspection_reports_the_higher_of_both_tokens() {
     let stage = Stage::new();
     let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
     let put = |text: &str| {
@@ -508,7 +508,7 @@ fn inspection_tells_the_higher_of_both_tokens() {
 }
 
 #[test]
-fn an_answer_carries_its_times_and_its_copy_is_answered() {
+fn an_answer_carries_its_times_and_settles_its_request() {
     let stage = Stage::new();
     stage.pass(250);
     let requests = Arc::new(InFlightRequests::new());
@@ -524,7 +524,7 @@ fn an_answer_carries_its_times_and_its_copy_is_answered() {
 }
 
 #[test]
-fn debug_tells_no_owner() {
+fn debug_output_has_no_owner_id() {
     let stage = Stage::new();
     let owner = stage.owner();
     stage.granted(&target(Layout::Redisson, "a"), &owner, 1000, 1);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
-use crate::engine::embedded::{EmbeddedEngine, Participant};
+use crate::engine::embedded::{EmbeddedEngine, ScheduledWork};
 use crate::engine::{Acquire, Acquired, Busy, Engine, InFlightRequests, Inspect, MUTEX, Renew, Renewed, Target};
 
 fn target(name: &str) -> Arc<Target> {
@@ -24,7 +24,7 @@ async fn is_free(engine: &EmbeddedEngine, target: &Arc<Target>) -> bool {
     engine.perform_now(Inspect(name)).unwrap().reply.holders.is_empty()
 }
 
-/// A hold that is renewed every period; notes when, and whether it was still held.
+/// A hold that is renewed every period. It records the time and result of each renewal.
 #[derive(Debug)]
 struct Renewing {
     target: Arc<Target>,
@@ -39,11 +39,11 @@ struct Renewing {
 impl Renewing {
     async fn start(engine: &EmbeddedEngine, target: &Arc<Target>, period: Duration) -> Arc<Self> {
         let renewing = Arc::new(Self::of(engine, target, period).await);
-        engine.enroll(Arc::downgrade(&(renewing.clone() as Arc<dyn Participant>)));
+        engine.enroll(Arc::downgrade(&(renewing.clone() as Arc<dyn ScheduledWork>)));
         renewing
     }
 
-    /// Takes the hold, without taking part in virtual time yet.
+    /// Acquires the hold without enrolling it.
     async fn of(engine: &EmbeddedEngine, target: &Arc<Target>, period: Duration) -> Self {
         let (owner, lease) = (OwnerSource::new().next(), period * 3);
         assert!(matches!(
@@ -71,7 +71,7 @@ impl Renewing {
     }
 }
 
-impl Participant for Renewing {
+impl ScheduledWork for Renewing {
     fn next_due(&self) -> Option<Moment> {
         *self.due.lock().unwrap()
     }
@@ -142,7 +142,7 @@ async fn a_renewal_due_before_an_expiry_counts_and_one_after_it_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn participants_take_their_turns_in_due_order() {
+async fn scheduled_work_runs_in_due_order() {
     let engine = EmbeddedEngine::new();
     let order = Arc::new(Mutex::new(Vec::new()));
     #[derive(Debug)]
@@ -151,7 +151,7 @@ async fn participants_take_their_turns_in_due_order() {
         due: Mutex<Moment>,
         order: Arc<Mutex<Vec<Moment>>>,
     }
-    impl Participant for Noting {
+    impl ScheduledWork for Noting {
         fn next_due(&self) -> Option<Moment> {
             Some(*self.due.lock().unwrap())
         }
@@ -167,7 +167,7 @@ async fn participants_take_their_turns_in_due_order() {
             due: Mutex::new(now.plus(period * SECOND)),
             order: Arc::clone(&order),
         });
-        engine.enroll(Arc::downgrade(&(participant.clone() as Arc<dyn Participant>)));
+        engine.enroll(Arc::downgrade(&(participant.clone() as Arc<dyn ScheduledWork>)));
         participant
     });
     tokio::time::advance(105 * SECOND).await;
@@ -205,7 +205,7 @@ async fn nothing_due_means_nobody_is_asked() {
         asked: AtomicUsize,
         due: Mutex<Moment>,
     }
-    impl Participant for Counting {
+    impl ScheduledWork for Counting {
         fn next_due(&self) -> Option<Moment> {
             self.asked.fetch_add(1, Ordering::Relaxed);
             Some(*self.due.lock().unwrap())
@@ -219,7 +219,7 @@ async fn nothing_due_means_nobody_is_asked() {
         asked: AtomicUsize::new(0),
         due: Mutex::new(Moment::of(&**engine.clock()).plus(500 * SECOND)),
     });
-    engine.enroll(Arc::downgrade(&(counting.clone() as Arc<dyn Participant>)));
+    engine.enroll(Arc::downgrade(&(counting.clone() as Arc<dyn ScheduledWork>)));
     let mut asked = Vec::new();
     for _ in 0..1000 {
         tokio::time::advance(SECOND).await;
@@ -231,15 +231,15 @@ async fn nothing_due_means_nobody_is_asked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_participant_that_gets_nowhere_holds_nobody_up() {
+async fn work_without_progress_blocks_no_other_work() {
     #[derive(Debug)]
     struct Stuck(Moment, AtomicUsize);
-    impl Participant for Stuck {
+    impl ScheduledWork for Stuck {
         fn next_due(&self) -> Option<Moment> {
             Some(self.0)
         }
         fn run_due(&self, _: Moment, engine: &EmbeddedEngine) {
-            // Looking again from within neither recurses nor waits.
+            // A re-entrant call neither recurses nor waits.
             assert_eq!(engine.settle(), self.0);
             self.1.fetch_add(1, Ordering::Relaxed);
         }
@@ -248,7 +248,7 @@ async fn a_participant_that_gets_nowhere_holds_nobody_up() {
     let engine = EmbeddedEngine::new();
     let target = target("a");
     let stuck = Arc::new(Stuck(Moment::of(&**engine.clock()), AtomicUsize::new(0)));
-    engine.enroll(Arc::downgrade(&(stuck.clone() as Arc<dyn Participant>)));
+    engine.enroll(Arc::downgrade(&(stuck.clone() as Arc<dyn ScheduledWork>)));
     let renewing = Renewing::start(&engine, &target, 10 * SECOND).await;
     tokio::time::advance(60 * SECOND).await;
     engine.settle();
@@ -264,7 +264,7 @@ async fn much_at_one_moment_may_be_done_in_parts() {
         due: Moment,
         left: AtomicUsize,
     }
-    impl Participant for InParts {
+    impl ScheduledWork for InParts {
         fn next_due(&self) -> Option<Moment> {
             (self.left.load(Ordering::Relaxed) > 0).then_some(self.due)
         }
@@ -278,7 +278,7 @@ async fn much_at_one_moment_may_be_done_in_parts() {
         due: Moment::of(&**engine.clock()).plus(SECOND),
         left: AtomicUsize::new(1000),
     });
-    engine.enroll(Arc::downgrade(&(in_parts.clone() as Arc<dyn Participant>)));
+    engine.enroll(Arc::downgrade(&(in_parts.clone() as Arc<dyn ScheduledWork>)));
     tokio::time::advance(SECOND).await;
     engine.settle();
     assert_eq!(in_parts.left.load(Ordering::Relaxed), 0);
@@ -294,7 +294,7 @@ async fn a_jump_of_a_month_is_quick_and_exact() {
     assert_eq!(renewing.renewals().len(), 30 * 24 * 360);
 }
 
-/// Stays in the middle of its first turn until it is told to go on.
+/// Blocks in its first run until the test releases it.
 #[derive(Debug)]
 struct Slow {
     renewing: Arc<Renewing>,
@@ -302,7 +302,7 @@ struct Slow {
     go_on: Mutex<mpsc::Receiver<()>>,
 }
 
-impl Participant for Slow {
+impl ScheduledWork for Slow {
     fn next_due(&self) -> Option<Moment> {
         self.renewing.next_due()
     }
@@ -316,13 +316,13 @@ impl Participant for Slow {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_looks_while_another_thread_is_behind_never_runs_ahead_of_it() {
+async fn a_step_never_overtakes_due_work_on_another_thread() {
     let engine = Arc::new(EmbeddedEngine::new());
     let target = target("a");
     let renewing = Arc::new(Renewing::of(&engine, &target, 10 * SECOND).await);
     let (entered, was_entered) = mpsc::channel();
     let (tell, go_on) = mpsc::channel();
-    let slow: Arc<dyn Participant> = Arc::new(Slow {
+    let slow: Arc<dyn ScheduledWork> = Arc::new(Slow {
         renewing: Arc::clone(&renewing),
         entered,
         go_on: Mutex::new(go_on),

@@ -1,46 +1,45 @@
-//! What the steps of a cyclic barrier say and answer. Redisson has no barrier: the layout is ours.
+//! The operations of a barrier, and their results.
 
-use crate::engine::Target;
-
-/// What a party of a barrier does, or somebody beside it. A party is known by the mark of its operations, which is its own
-/// from its arrival until it leaves; each of its steps may be repeated.
+/// An operation on a barrier. Each may be retried.
+///
+/// A participant is identified by its idempotency key, which it keeps from its arrival until it leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BarrierAction {
-    /// Join the present round. Who comes last opens it, at once or, if it `acts`, when it says so.
+    /// Joins the current round. The last participant opens it: at once, or with `Open` if it `acts`.
     Arrive { parties: u64, lease: u64, acts: bool },
-    /// Tell how the party's round stands, and let it count as alive for so many milliseconds.
+    /// Renews the participant's lease (in milliseconds), and returns the state of its round.
     Attend { lease: u64 },
-    /// The action of the party that came last is done: open the round.
+    /// Opens the round after the last participant has run its action.
     Open,
-    /// Go away. A round that is not open yet is broken by that.
+    /// Leaves the round, which breaks it unless it has opened.
     Leave,
-    /// Break the present round if somebody waits in it, and begin a new one.
+    /// Breaks the current round if it has participants, and starts a new one.
     Reset { parties: u64 },
-    /// Tell how the barrier stands.
+    /// Returns the state of the barrier.
     Tell,
 }
 
-/// What a party is told of its round.
+/// The state of a round, as one participant sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ParticipantState {
-    /// It is not open yet; the next party that is not heard of ends in so many milliseconds.
-    Waiting { place: BarrierSeat, time_left: Option<u64> },
-    /// All have come, this one last: its action is awaited.
+    /// The round is not open yet. The next lease expires in `time_left` milliseconds.
+    Waiting { seat: BarrierSeat, time_left: Option<u64> },
+    /// This participant arrived last, and must run its action.
     Acting(BarrierSeat),
-    /// All have come, and its action is done.
+    /// All participants have arrived, and the action has run.
     Opened(BarrierSeat),
-    /// It was broken, or nothing is known of it any more.
+    /// The round is broken, or no longer on record.
     Broken,
-    /// It was broken by this very step.
+    /// This step broke the round.
     Left,
-    /// The barrier is one of another number of parties.
+    /// The barrier has this other number of participants.
     OtherParties(u64),
-    /// All have come before it, and one of them acts: it has no place yet, and comes again. The next of them that is not heard of
-    /// ends in so many milliseconds.
+    /// The round is full and its action is running, so the caller must arrive again. The next lease expires in
+    /// `time_left` milliseconds.
     Full { time_left: Option<u64> },
 }
 
-/// A party's round, and how many came before it.
+/// A participant's round, and its arrival index from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BarrierSeat {
     pub(crate) round: u64,
@@ -67,18 +66,5 @@ impl BarrierState {
             waiting: waiting.try_into().unwrap_or(u32::MAX),
             broken,
         }
-    }
-}
-
-/// How much longer than the lease of its parties a barrier is remembered, in milliseconds.
-pub(crate) const BARRIER_REST: u64 = 60 * 60 * 1000;
-
-/// How many broken rounds a barrier remembers. Of a round before those nobody can tell that it opened.
-pub(crate) const BROKEN_ROUNDS: usize = 32;
-
-impl Target {
-    /// Who waits in the present round of a barrier, each until when it counts as alive, in milliseconds of the server's time.
-    pub(crate) fn barrier_parties_key(&self) -> String {
-        self.name.prefixed("lockkeeper_barrier_parties")
     }
 }

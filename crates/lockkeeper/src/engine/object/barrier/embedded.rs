@@ -1,26 +1,19 @@
-//! The cyclic barrier: a hash with the present round, the leases of those who wait in it, and each party's own record of its
-//! round and place, by which it learns how that round ended however late it asks.
+//! The embedded steps of the barrier.
 //!
-//! A round is known to have opened if it is before the present one, not before the first that is remembered, and not among
-//! the broken ones. So nothing has to be written for each round that opens, and what is lost counts as broken.
+//! A barrier is a hash with the current round, a sorted set with the leases of its participants, and a *seat* for
+//! each participant. The seat records the round and the arrival index, so a late request still learns how it ended.
+//!
+//! A past round has opened if it is still on record and not listed as broken. So an opened round needs no entry, and
+//! a round whose data was lost counts as broken.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use super::BarrierSteps;
-use super::action::BARRIER_REST;
-use super::record::{Record, read};
-use crate::base::clock::Moment;
+use super::record::{BarrierRecord, read};
+use super::{BARRIER_IDLE_TTL, BarrierSteps, REVOKED_SEAT};
 use crate::engine::object::steps::Steps;
-use crate::engine::store::Store;
-use crate::engine::store::keyspace::Value;
+use crate::engine::store::{Store, Value, signed};
 use crate::engine::{
     Action, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, Operation, Outcome, ParticipantState, StepError,
     Target,
 };
-
-/// The record of a party that left before it arrived: a place in a round that nobody remembers.
-const LEFT: &str = "0 0";
 
 impl Steps for BarrierSteps {
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
@@ -28,127 +21,117 @@ impl Steps for BarrierSteps {
             return Err(StepError::not_offered(&step.target));
         };
         let target = &*step.target;
-        let mut party = Party {
+        let mut context = BarrierContext {
             barrier: read(store, target)?,
-            parties: target.barrier_parties_key(),
-            record: target.result_key(&step.mark),
-            party: step.mark.as_str(),
+            leases_key: target.barrier_parties_key(),
+            seat_key: target.result_key(&step.mark),
+            participant: step.mark.as_str(),
             target,
             store,
         };
-        Ok(match action {
-            BarrierAction::Arrive { parties, lease, acts } => {
-                Outcome::ParticipantState(party.arrive(parties, lease, acts))
-            }
-            BarrierAction::Attend { lease } => Outcome::ParticipantState(party.attend(lease)),
-            BarrierAction::Open => Outcome::ParticipantState(party.open()),
-            BarrierAction::Leave => Outcome::ParticipantState(party.leave()),
-            BarrierAction::Reset { parties } => {
-                party.reset(parties);
-                Outcome::Number(1)
-            }
-            BarrierAction::Tell => Outcome::Barrier(party.tell()),
-        })
+        Ok(Outcome::ParticipantState(match action {
+            BarrierAction::Arrive { parties, lease, acts } => context.arrive(parties, lease, acts),
+            BarrierAction::Attend { lease } => context.heartbeat(lease),
+            BarrierAction::Open => context.open(),
+            BarrierAction::Leave => context.leave(),
+            BarrierAction::Reset { parties } => return Ok(context.reset(parties)),
+            BarrierAction::Tell => return Ok(Outcome::Barrier(context.query())),
+        }))
     }
 }
 
-/// One step at work.
-struct Party<'a, 'b> {
-    barrier: Option<Record>,
-    parties: String,
-    record: String,
-    party: &'a str,
+/// The state and the keys on which one step works.
+struct BarrierContext<'a, 'b> {
+    barrier: Option<BarrierRecord>,
+    leases_key: String,
+    seat_key: String,
+    participant: &'a str,
     target: &'a Target,
     store: &'a mut Store<'b>,
 }
 
-impl Party<'_, '_> {
+impl BarrierContext<'_, '_> {
     fn arrive(&mut self, parties: u64, lease: u64, acts: bool) -> ParticipantState {
-        if self.place().is_some() {
-            return self.attend(lease);
+        if self.seat().is_some() {
+            return self.heartbeat(lease);
         }
         let mut barrier = match self.barrier.take() {
-            None => Record::new(parties, self.store.now.server_time),
+            None => BarrierRecord::new(parties, self.store.now.server_time),
             Some(barrier) if barrier.parties != parties => return ParticipantState::OtherParties(barrier.parties),
             Some(barrier) => barrier,
         };
-        self.sweep(&mut barrier);
-        if barrier.broken {
-            self.write(&barrier, lease);
-            return ParticipantState::Broken;
-        }
-        if let Some(acting) = &barrier.acting
-            && self.waiting().contains_key(acting)
-        {
-            self.write(&barrier, lease);
-            return ParticipantState::Full {
+        self.break_if_expired(&mut barrier);
+        let state = if barrier.broken {
+            ParticipantState::Broken
+        } else if barrier.acting.as_ref().is_some_and(|acting| self.is_waiting(acting)) {
+            ParticipantState::Full {
                 time_left: self.time_left(),
-            };
-        }
-        let place = BarrierSeat {
-            round: barrier.round,
-            index: self.waiting().len() as u64,
-        };
-        let text = format!("{} {}", place.round, place.index);
-        self.store
-            .put_for(&self.record, Value::Text(text), lease + IDEMPOTENCY_TTL);
-        let nearest = self.nearest_end();
-        self.live_for(lease);
-        let standing = if place.index + 1 < parties {
-            self.waits(place)
-        } else if acts {
-            barrier.acting = Some(self.party.to_owned());
-            ParticipantState::Acting(place)
+            }
         } else {
-            self.begin_next(&mut barrier);
-            ParticipantState::Opened(place)
+            self.take_seat(&mut barrier, lease, acts)
         };
-        if !matches!(standing, ParticipantState::Opened(_)) && self.nearest_end() < nearest {
-            // Those who wait would look too late for one with a shorter lease than theirs.
-            self.store.publish(&self.target.channel, 0);
-        }
         self.write(&barrier, lease);
-        standing
+        state
     }
 
-    fn attend(&mut self, lease: u64) -> ParticipantState {
-        let (mut barrier, place) = match self.standing() {
+    fn take_seat(&mut self, barrier: &mut BarrierRecord, lease: u64, acts: bool) -> ParticipantState {
+        let (round, index) = (barrier.round, self.waiting());
+        let (seat, stored) = (BarrierSeat { round, index }, format!("{round} {index}"));
+        self.store.put_text(&self.seat_key, &stored, lease + IDEMPOTENCY_TTL);
+        let is_last = index + 1 >= barrier.parties;
+        if is_last && !acts {
+            self.start_next_round(barrier);
+            return ParticipantState::Opened(seat);
+        }
+        let before = self.time_left();
+        self.extend_lease(lease);
+        if self.time_left() < before {
+            // This lease expires first, so the other participants must poll sooner than they planned.
+            self.store.publish(&self.target.channel, 0);
+        }
+        if !is_last {
+            return self.waiting_state(seat);
+        }
+        barrier.acting = Some(self.participant.to_owned());
+        ParticipantState::Acting(seat)
+    }
+
+    fn heartbeat(&mut self, lease: u64) -> ParticipantState {
+        let (mut barrier, seat) = match self.running_round() {
             Ok(live) => live,
             Err(ended) => return ended,
         };
-        self.live_for(lease);
-        self.store.live_for(&self.record, lease + IDEMPOTENCY_TTL);
+        self.extend_lease(lease);
+        self.store.extend(&self.seat_key, lease + IDEMPOTENCY_TTL);
         self.write(&barrier, lease);
-        if barrier.acting.take().is_some_and(|acting| acting == self.party) {
-            return ParticipantState::Acting(place);
+        if barrier.acting.take().is_some_and(|acting| acting == self.participant) {
+            return ParticipantState::Acting(seat);
         }
-        self.waits(place)
+        self.waiting_state(seat)
     }
 
     fn open(&mut self) -> ParticipantState {
-        let (mut barrier, place) = match self.standing() {
+        let (mut barrier, seat) = match self.running_round() {
             Ok(live) => live,
             Err(ended) => return ended,
         };
-        if barrier.acting.as_deref() != Some(self.party) {
-            return self.waits(place);
+        if barrier.acting.as_deref() != Some(self.participant) {
+            return self.waiting_state(seat);
         }
-        self.begin_next(&mut barrier);
+        self.start_next_round(&mut barrier);
         self.write(&barrier, 0);
-        ParticipantState::Opened(place)
+        ParticipantState::Opened(seat)
     }
 
     fn leave(&mut self) -> ParticipantState {
-        let Some(place) = self.place() else {
-            // An arrival that comes late finds that it is over.
-            let text = Value::Text(LEFT.to_owned());
-            self.store.put_for(&self.record, text, IDEMPOTENCY_TTL);
+        let Some(seat) = self.seat() else {
+            self.store.put_text(&self.seat_key, REVOKED_SEAT, IDEMPOTENCY_TTL);
             return ParticipantState::Left;
         };
         let Some(mut barrier) = self.barrier.take() else {
             return ParticipantState::Broken;
         };
-        if let Some(ended) = barrier.end_of(place) {
+        if let Some(ended) = barrier.end_of(seat) {
             return ended;
         }
         self.break_round(&mut barrier);
@@ -156,143 +139,115 @@ impl Party<'_, '_> {
         ParticipantState::Left
     }
 
-    fn reset(&mut self, parties: u64) {
+    fn reset(&mut self, parties: u64) -> Outcome {
         let mut barrier = match self.barrier.take() {
-            None => Record::new(parties, self.store.now.server_time),
+            None => BarrierRecord::new(parties, self.store.now.server_time),
             Some(mut barrier) => {
-                if !barrier.broken && !self.waiting().is_empty() {
-                    barrier.note_broken();
+                if !barrier.broken && self.waiting() > 0 {
+                    barrier.record_broken();
                 }
-                self.begin_next(&mut barrier);
+                self.start_next_round(&mut barrier);
                 barrier
             }
         };
         barrier.parties = parties;
         self.write(&barrier, 0);
+        Outcome::Number(1)
     }
 
-    fn tell(&mut self) -> BarrierState {
+    fn query(&mut self) -> BarrierState {
         let Some(barrier) = self.barrier.take() else {
             return BarrierState::default();
         };
-        let broken = barrier.broken || self.some_died();
-        let waiting = if broken { 0 } else { self.waiting().len() as u64 };
-        BarrierState::new(barrier.parties, waiting, broken)
+        let broken = barrier.broken || self.time_left() == Some(0);
+        BarrierState::new(barrier.parties, if broken { 0 } else { self.waiting() }, broken)
     }
 
-    /// The party's own round and place, if it arrived.
-    fn place(&mut self) -> Option<BarrierSeat> {
-        match &self.store.get(&self.record)?.value {
-            Value::Text(text) => {
-                let (round, index) = text.split_once(' ')?;
-                Some(BarrierSeat {
-                    round: round.parse().ok()?,
-                    index: index.parse().ok()?,
-                })
-            }
-            _ => None,
-        }
+    /// The participant's seat, if it has arrived.
+    fn seat(&mut self) -> Option<BarrierSeat> {
+        let (round, index) = self.store.text(&self.seat_key)?.split_once(' ')?;
+        Some(BarrierSeat {
+            round: round.parse().ok()?,
+            index: index.parse().ok()?,
+        })
     }
 
-    /// The party's round, if it is still waited for, or how it ended.
-    fn standing(&mut self) -> Result<(Record, BarrierSeat), ParticipantState> {
-        let place = self.place().ok_or(ParticipantState::Broken)?;
+    /// The barrier and the seat while the participant's round is running, or else how that round ended.
+    fn running_round(&mut self) -> Result<(BarrierRecord, BarrierSeat), ParticipantState> {
+        let seat = self.seat().ok_or(ParticipantState::Broken)?;
         let mut barrier = self.barrier.take().ok_or(ParticipantState::Broken)?;
-        if let Some(ended) = barrier.end_of(place) {
+        if let Some(ended) = barrier.end_of(seat) {
             return Err(ended);
         }
-        if self.sweep(&mut barrier) {
+        if self.break_if_expired(&mut barrier) {
             self.write(&barrier, 0);
         }
-        if barrier.broken || !self.waiting().contains_key(self.party) {
+        if barrier.broken || !self.is_waiting(self.participant) {
             return Err(ParticipantState::Broken);
         }
-        Ok((barrier, place))
+        Ok((barrier, seat))
     }
 
-    /// Breaks the round if one of its parties has not been heard of for its lease.
-    fn sweep(&mut self, barrier: &mut Record) -> bool {
-        let died = !barrier.broken && self.some_died();
-        if died {
+    /// Breaks the round if a participant's lease has expired. Returns whether it did.
+    fn break_if_expired(&mut self, barrier: &mut BarrierRecord) -> bool {
+        let expired = !barrier.broken && self.time_left() == Some(0);
+        if expired {
             self.break_round(barrier);
         }
-        died
+        expired
     }
 
-    fn some_died(&mut self) -> bool {
-        let now = self.store.now.milliseconds();
-        self.waiting().values().any(|end| *end <= now)
+    fn break_round(&mut self, barrier: &mut BarrierRecord) {
+        barrier.record_broken();
+        self.dismiss(barrier, true);
     }
 
-    fn break_round(&mut self, barrier: &mut Record) {
-        barrier.note_broken();
-        barrier.broken = true;
-        barrier.acting = None;
-        self.let_go();
-    }
-
-    fn begin_next(&mut self, barrier: &mut Record) {
+    fn start_next_round(&mut self, barrier: &mut BarrierRecord) {
         barrier.round = (barrier.round + 1).max(self.store.now.server_time);
-        barrier.broken = false;
-        barrier.acting = None;
-        self.let_go();
+        self.dismiss(barrier, false);
     }
 
-    /// Nobody waits in the round any more, and those who do not know yet are told.
-    fn let_go(&mut self) {
-        self.store.remove(&self.parties);
+    /// Removes all participants from the round and wakes them.
+    fn dismiss(&mut self, barrier: &mut BarrierRecord, broken: bool) {
+        barrier.broken = broken;
+        barrier.acting = None;
+        self.store.remove(&self.leases_key);
         self.store.publish(&self.target.channel, 0);
     }
 
-    /// Who waits in the round, each until when it counts as alive.
-    fn waiting(&mut self) -> BTreeMap<String, i64> {
-        ends_of(self.store, &self.parties)
+    /// The number of participants in the current round.
+    fn waiting(&mut self) -> u64 {
+        let leases = self.store.scores(&self.leases_key);
+        leases.map_or(0, |leases| leases.len() as u64)
     }
 
-    fn nearest_end(&mut self) -> Option<i64> {
-        self.waiting().into_values().min()
+    fn is_waiting(&mut self, participant: &str) -> bool {
+        let leases = self.store.scores(&self.leases_key);
+        leases.is_some_and(|leases| leases.contains_key(participant))
     }
 
-    /// Lets the party count as alive for so many milliseconds, never less than it did.
-    fn live_for(&mut self, lease: u64) {
-        let mut ends = self.waiting();
-        let wanted = self.store.now.milliseconds() + i64::try_from(lease).unwrap_or(i64::MAX);
-        let end = ends.entry(self.party.to_owned()).or_insert(wanted);
-        *end = wanted.max(*end);
-        let expiry = self.expiry_of(&self.parties.clone(), lease);
-        self.store.put(&self.parties, Value::Scores(ends), Some(expiry));
+    /// Extends the participant's lease to `lease` milliseconds. A longer one is kept.
+    fn extend_lease(&mut self, lease: u64) {
+        let (key, expiry) = (&self.leases_key, self.store.now.milliseconds() + signed(lease));
+        self.store.add_score(key, self.participant.to_owned(), expiry, i64::max);
+        self.store.extend(key, lease + BARRIER_IDLE_TTL);
     }
 
-    fn waits(&mut self, place: BarrierSeat) -> ParticipantState {
+    fn waiting_state(&mut self, seat: BarrierSeat) -> ParticipantState {
         ParticipantState::Waiting {
-            place,
+            seat,
             time_left: self.time_left(),
         }
     }
 
-    /// How long the nearest lease has left.
+    /// The time until the first lease expires; 0 if one has expired.
     fn time_left(&mut self) -> Option<u64> {
-        let now = self.store.now.milliseconds();
-        self.nearest_end().map(|end| u64::try_from(end - now).unwrap_or(0))
+        let first = *self.store.scores(&self.leases_key)?.values().min()?;
+        Some(self.store.now.until(first))
     }
 
-    fn write(&mut self, barrier: &Record, lease: u64) {
-        let key = self.target.name.as_str();
-        let expiry = self.expiry_of(key, lease);
-        self.store.put(key, Value::Hash(barrier.fields()), Some(expiry));
-    }
-
-    /// The end of a key that outlives a lease, and no sooner than it had.
-    fn expiry_of(&mut self, key: &str, lease: u64) -> Moment {
-        let wanted = self.store.now.at.plus(Duration::from_millis(lease + BARRIER_REST));
-        let present = self.store.get(key).and_then(|entry| entry.expiry);
-        present.map_or(wanted, |present| present.max(wanted))
-    }
-}
-
-fn ends_of(store: &mut Store<'_>, parties: &str) -> BTreeMap<String, i64> {
-    match store.get(parties).map(|entry| &entry.value) {
-        Some(Value::Scores(ends)) => ends.clone(),
-        _ => BTreeMap::new(),
+    fn write(&mut self, barrier: &BarrierRecord, lease: u64) {
+        self.store.update(self.target.key(), Value::Hash(barrier.fields()));
+        self.store.extend(self.target.key(), lease + BARRIER_IDLE_TTL);
     }
 }

@@ -1,36 +1,29 @@
--- barrier/leave: a party goes away. A round that is not open yet is broken by that.
+-- barrier/leave: removes a participant. This breaks a round that has not opened yet.
 --
--- KEYS[1]  the barrier: a hash with its kind, the number of parties, the present round, and which rounds were broken
--- KEYS[2]  who waits in the present round, with the ends of their leases in milliseconds of the server's time
+-- KEYS[1]  the barrier: a hash of `mode`, the number of participants, the current round and the broken rounds
+-- KEYS[2]  the participants of the barrier's current round, scored by lease expiry in milliseconds
 -- KEYS[3]  the signal channel
--- KEYS[4]  the record of this party: its round and its place
+-- KEYS[4]  this participant's seat: "round index"
 --
--- ARGV[1]  life of the barrier if nothing else happens to it, in milliseconds
--- ARGV[2]  life of the record of a party that leaves before it arrived, in milliseconds
---
--- Reply    {0, server time, 2, round, place}    all had come before
---          {0, server time, 3}                  the round was broken before, or nothing is known of it any more
---          {0, server time, 4}                  it is gone
---          {3, server time, kind}               the key is something else
+-- Reply    {0, server time, ${OPENED}, round, index}  the round has opened
+--          {0, server time, ${BROKEN}}                the round is broken or no longer on record
+--          {0, server time, ${LEFT}}                  the participant has left
+--          {3, server time, kind}                     a key holds another kind of object
 --
 -- Cost     10 commands, about 16 when it breaks the round, O(parties) and O(subscribers).
-local barrier, other = barrier_at(KEYS[1], KEYS[2])
+local barrier, other = read_barrier()
 if other then
   return {3, now, other}
 end
-local round, index = place_at(KEYS[4])
+local round, index = read_seat()
 if not round then
-  -- An arrival that comes late finds that it is over: nobody remembers such a round.
-  call('SET', KEYS[4], '0 0', 'PX', ARGV[2])
-  return {0, now, LEFT}
-end
-if not barrier then
-  return {0, now, BROKEN}
+  -- A late arrive request finds this seat, whose round counts as broken.
+  call('SET', KEYS[4], '${REVOKED_SEAT}', 'PX', '${IDEMPOTENCY_TTL}')
+  return {0, now, ${LEFT}}
 end
 local ended = end_of(barrier, round, index)
 if ended then
   return ended
 end
-break_round(KEYS[1], KEYS[2], KEYS[3], barrier)
-outlive(KEYS[1], ARGV[1])
-return {0, now, LEFT}
+break_round(barrier)
+return {0, now, ${LEFT}}

@@ -10,36 +10,40 @@ use std::collections::BTreeMap;
 pub use self::action::BarrierState;
 pub(crate) use self::action::{BarrierAction, BarrierSeat, ParticipantState};
 use crate::base::kind::ObjectKind;
-use crate::engine::Layout;
 use crate::engine::inspection::{Facts, Inspection};
-use crate::engine::spec::{LocalCallers, ObjectSpec, OwnerIds, ServerQueue};
+use crate::engine::spec::ObjectSpec;
 
 pub(crate) static BARRIER: ObjectSpec = ObjectSpec {
-    kind: ObjectKind::Barrier,
     inspect,
-    mode: "barrier",
-    layout: Layout::Redisson,
-    channel: |name| name.prefixed("lockkeeper_barrier_channel"),
-    owner_ids: OwnerIds::Plain,
-    local_callers: LocalCallers::Apart,
-    server_queue: ServerQueue::None,
-    member: None,
+    mode: MODE,
     not_on_quorum: Some(
-        "a node that was away would go on with an old round, and majorities of different rounds may differ; use one server",
+        "a node that was unreachable would keep an old round, so majorities could disagree; use one server",
     ),
+    ..ObjectSpec::new(ObjectKind::Barrier, |name| name.prefixed("lockkeeper_barrier_channel"))
 };
+
+const MODE: &str = "barrier";
+
+/// How long a barrier outlives the leases of its participants, in milliseconds.
+const BARRIER_IDLE_TTL: u64 = 60 * 60 * 1000;
+
+/// How many broken rounds a barrier records. Every round before those counts as broken.
+const MAX_BROKEN_ROUNDS: usize = 32;
+
+/// The seat of a participant that left before its arrive request ran. That request then finds a broken round.
+const REVOKED_SEAT: &str = "0 0";
 
 pub(super) struct BarrierSteps;
 
-/// How it stands, and who waits; `None` if what is stored cannot be read.
+/// Reports the state and the participants; `None` if the hash is malformed.
 fn inspect(facts: &Facts) -> Option<Inspection> {
     let parties = facts.field("parties")?.parse().ok()?;
-    // One that died has broken it, though nobody has come to see.
-    let some_died = facts
+    // An expired lease has broken the round, even if no step has recorded that yet.
+    let has_expired_lease = facts
         .parties
         .iter()
-        .any(|party| party.time_left.unwrap_or_default().is_zero());
-    let broken = some_died || facts.field("broken").is_some();
+        .any(|participant| participant.time_left.unwrap_or_default().is_zero());
+    let broken = has_expired_lease || facts.field("broken").is_some();
     let waiting = if broken { Vec::new() } else { facts.parties.clone() };
     let counts = [
         ("parties", parties),

@@ -1,47 +1,38 @@
-//! What is stored of a barrier.
+//! The hash of a barrier.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::BARRIER;
-use super::action::BROKEN_ROUNDS;
-use crate::engine::store::Store;
-use crate::engine::store::keyspace::Value;
-use crate::engine::{BarrierSeat, Cause, ParticipantState, StepError, Target};
+use super::{MAX_BROKEN_ROUNDS, MODE};
+use crate::engine::layout::NUMBER_LIMIT;
+use crate::engine::store::{Store, wrong_kind};
+use crate::engine::{BarrierSeat, ParticipantState, StepError, Target};
 
-#[derive(Clone)]
-pub(crate) struct Record {
+#[derive(Default)]
+pub(crate) struct BarrierRecord {
     pub(crate) parties: u64,
     pub(crate) round: u64,
     pub(crate) broken: bool,
-    /// The first round of which it is known how it ended.
+    /// The oldest round that is still on record.
     pub(crate) since: u64,
     pub(crate) broken_rounds: VecDeque<u64>,
-    /// The party that came last, while its action runs.
+    /// The participant that arrived last, while its action runs.
     pub(crate) acting: Option<String>,
 }
 
-/// What is stored; anything but a barrier is an error.
-pub(crate) fn read(store: &mut Store<'_>, target: &Target) -> Result<Option<Record>, StepError> {
-    let wrong = |kind: String| StepError::none(Cause::WrongKind(kind));
-    match store.get(&target.barrier_parties_key()).map(|entry| &entry.value) {
-        None | Some(Value::Scores(_)) => {}
-        Some(other) => return Err(wrong(other.kind())),
-    }
-    let Some(entry) = store.get(target.name.as_str()) else {
-        return Ok(None);
-    };
-    match &entry.value {
-        Value::Hash(fields) if fields.get("mode").is_some_and(|mode| mode == BARRIER.mode) => {
-            parse(fields).map(Some).ok_or_else(|| wrong("hash".to_owned()))
-        }
-        other => Err(wrong(other.kind())),
-    }
+/// Reads the barrier. Fails if a key holds another kind of object.
+pub(crate) fn read(store: &mut Store<'_>, target: &Target) -> Result<Option<BarrierRecord>, StepError> {
+    store.check_kind(&target.barrier_parties_key(), "zset")?;
+    store.check_kind(target.key(), &format!("hash {MODE}"))?;
+    let record = store.hash(target.key()).map(|fields| parse(fields));
+    record
+        .map(|record| record.ok_or_else(|| wrong_kind("hash")))
+        .transpose()
 }
 
-fn parse(fields: &BTreeMap<String, String>) -> Option<Record> {
-    let number = |field: &str| fields.get(field)?.parse().ok().filter(|number| *number < 1 << 53);
+fn parse(fields: &BTreeMap<String, String>) -> Option<BarrierRecord> {
+    let number = |field: &str| fields.get(field)?.parse().ok().filter(|number| *number < NUMBER_LIMIT);
     let rounds = fields.get("broken_rounds").map_or("", String::as_str);
-    Some(Record {
+    Some(BarrierRecord {
         parties: number("parties")?,
         round: number("round")?,
         since: number("since")?,
@@ -54,22 +45,20 @@ fn parse(fields: &BTreeMap<String, String>) -> Option<Record> {
     })
 }
 
-impl Record {
+impl BarrierRecord {
     pub(crate) fn new(parties: u64, round: u64) -> Self {
         Self {
             parties,
             round,
-            broken: false,
             since: round,
-            broken_rounds: VecDeque::new(),
-            acting: None,
+            ..Self::default()
         }
     }
 
     pub(crate) fn fields(&self) -> BTreeMap<String, String> {
         let rounds: Vec<String> = self.broken_rounds.iter().map(u64::to_string).collect();
         let mut fields = BTreeMap::from([
-            ("mode".to_owned(), BARRIER.mode.to_owned()),
+            ("mode".to_owned(), MODE.to_owned()),
             ("parties".to_owned(), self.parties.to_string()),
             ("round".to_owned(), self.round.to_string()),
             ("since".to_owned(), self.since.to_string()),
@@ -84,23 +73,23 @@ impl Record {
         fields
     }
 
-    /// How the round of this place ended; `None` while it has not.
-    pub(crate) fn end_of(&self, place: BarrierSeat) -> Option<ParticipantState> {
-        if place.round == self.round {
+    /// How the round of this seat ended; `None` if it is still running.
+    pub(crate) fn end_of(&self, seat: BarrierSeat) -> Option<ParticipantState> {
+        if seat.round == self.round {
             return self.broken.then_some(ParticipantState::Broken);
         }
-        let opened = (self.since..self.round).contains(&place.round) && !self.broken_rounds.contains(&place.round);
+        let opened = (self.since..self.round).contains(&seat.round) && !self.broken_rounds.contains(&seat.round);
         Some(if opened {
-            ParticipantState::Opened(place)
+            ParticipantState::Opened(seat)
         } else {
             ParticipantState::Broken
         })
     }
 
-    /// Remembers the present round as broken, and forgets the oldest of too many: nothing is known of rounds up to that.
-    pub(crate) fn note_broken(&mut self) {
+    /// Records the current round as broken. If the list is full, all rounds up to its oldest are forgotten.
+    pub(crate) fn record_broken(&mut self) {
         self.broken_rounds.push_back(self.round);
-        if self.broken_rounds.len() > BROKEN_ROUNDS
+        if self.broken_rounds.len() > MAX_BROKEN_ROUNDS
             && let Some(oldest) = self.broken_rounds.pop_front()
         {
             self.since = oldest + 1;

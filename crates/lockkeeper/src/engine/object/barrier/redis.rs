@@ -1,74 +1,68 @@
-use redis::{Cmd, Value};
+//! The script calls of the barrier.
 
-use super::BarrierSteps;
-use super::action::BARRIER_REST;
-use crate::engine::object::calls::{Call, Calls, Window};
-use crate::engine::script::{OPENING, Script, scripts};
+use redis::Value;
+
+use super::{BARRIER_IDLE_TTL, BarrierSteps, MAX_BROKEN_ROUNDS, MODE, REVOKED_SEAT};
+use crate::engine::object::calls::{Calls, Window};
+use crate::engine::script::{LuaLibrary, Script, ScriptCall, library, scripts};
 use crate::engine::{
-    Action, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, Operation, Outcome, ParticipantState, StepError,
+    Action, BarrierAction, BarrierSeat, BarrierState, Operation, Outcome, ParticipantState, StepError,
 };
 
-const SHARED: &str = include_str!("shared.lua");
+// How a reply encodes each `ParticipantState`.
+const WAITING: u64 = 0;
+const ACTING: u64 = 1;
+const OPENED: u64 = 2;
+const BROKEN: u64 = 3;
+const LEFT: u64 = 4;
+const OTHER_PARTIES: u64 = 5;
+const FULL: u64 = 6;
 
-scripts! { "barrier":
-    ARRIVE = "arrive" after (OPENING SHARED);
-    ATTEND = "attend" after (OPENING SHARED);
-    OPEN = "open" after (OPENING SHARED);
-    LEAVE = "leave" after (OPENING SHARED);
-    RESET = "reset" after (OPENING SHARED);
-    TELL = "tell" after (OPENING SHARED);
+const BARRIER_LUA: LuaLibrary = library!(
+    "shared.lua",
+    MODE,
+    BARRIER_IDLE_TTL,
+    MAX_BROKEN_ROUNDS,
+    REVOKED_SEAT,
+    WAITING,
+    ACTING,
+    OPENED,
+    BROKEN,
+    LEFT,
+    OTHER_PARTIES,
+    FULL
+);
+
+scripts! { "barrier" with [BARRIER_LUA];
+    ARRIVE = "arrive";
+    HEARTBEAT = "heartbeat";
+    OPEN = "open";
+    LEAVE = "leave";
+    RESET = "reset";
+    QUERY = "query";
 }
 
 impl Calls for BarrierSteps {
     fn scripts(&self) -> Vec<&'static Script> {
-        all()
+        SCRIPTS.to_vec()
     }
 
-    fn operate(&self, step: &Operation, window: Window) -> Result<Call, StepError> {
+    fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
         let Action::Barrier(action) = step.action else {
             return Err(StepError::not_offered(&step.target));
         };
-        let party = step.mark.as_str();
+        let (target, id) = (&*step.target, &step.mark);
+        let (participants, seat) = (target.barrier_parties_key(), target.result_key(id));
+        let keys = &[target.key(), &participants, &target.channel, &seat];
         Ok(match action {
             BarrierAction::Arrive { parties, lease, acts } => {
-                let mut command = call(&ARRIVE, step, 9);
-                command.arg(party).arg(parties);
-                add_lives(&mut command, lease, window);
-                command.arg(u8::from(acts));
-                (&ARRIVE, command)
+                ARRIVE.call(keys, &[id, &lease, &window, &parties, &acts])
             }
-            BarrierAction::Attend { lease } => {
-                let mut command = call(&ATTEND, step, 7);
-                command.arg(party);
-                add_lives(&mut command, lease, window);
-                (&ATTEND, command)
-            }
-            BarrierAction::Open => {
-                let mut command = call(&OPEN, step, 2);
-                command.arg(party).arg(BARRIER_REST);
-                (&OPEN, command)
-            }
-            BarrierAction::Leave => {
-                let mut command = call(&LEAVE, step, 2);
-                command.arg(BARRIER_REST).arg(IDEMPOTENCY_TTL);
-                (&LEAVE, command)
-            }
-            BarrierAction::Reset { parties } => {
-                let mut command = call(&RESET, step, 5);
-                command
-                    .arg(parties)
-                    .arg(BARRIER_REST)
-                    .arg(window.use_by)
-                    .arg(window.limit)
-                    .arg(IDEMPOTENCY_TTL);
-                (&RESET, command)
-            }
-            BarrierAction::Tell => {
-                let (name, parties) = (step.target.name.as_str(), step.target.barrier_parties_key());
-                let mut command = TELL.call(2, 0, name.len() + parties.len());
-                command.arg(name).arg(parties);
-                (&TELL, command)
-            }
+            BarrierAction::Attend { lease } => HEARTBEAT.call(keys, &[id, &lease, &window]),
+            BarrierAction::Open => OPEN.call(keys, &[id]),
+            BarrierAction::Leave => LEAVE.call(keys, &[]),
+            BarrierAction::Reset { parties } => RESET.call(keys, &[&window, &parties]),
+            BarrierAction::Tell => QUERY.call(&keys[..2], &[]),
         })
     }
 
@@ -80,17 +74,17 @@ impl Calls for BarrierSteps {
             (Action::Barrier(BarrierAction::Tell), &[parties, waiting, broken]) => {
                 Outcome::Barrier(BarrierState::new(parties, waiting, broken == 1))
             }
-            (_, told) => Outcome::ParticipantState(match *told {
-                [0, round, index, left] => ParticipantState::Waiting {
-                    place: BarrierSeat { round, index },
+            (_, state) => Outcome::ParticipantState(match *state {
+                [WAITING, round, index, left] => ParticipantState::Waiting {
+                    seat: BarrierSeat { round, index },
                     time_left: Some(left),
                 },
-                [1, round, index] => ParticipantState::Acting(BarrierSeat { round, index }),
-                [2, round, index] => ParticipantState::Opened(BarrierSeat { round, index }),
-                [3] => ParticipantState::Broken,
-                [4] => ParticipantState::Left,
-                [5, parties] => ParticipantState::OtherParties(parties),
-                [6, left] => ParticipantState::Full { time_left: Some(left) },
+                [ACTING, round, index] => ParticipantState::Acting(BarrierSeat { round, index }),
+                [OPENED, round, index] => ParticipantState::Opened(BarrierSeat { round, index }),
+                [BROKEN] => ParticipantState::Broken,
+                [LEFT] => ParticipantState::Left,
+                [OTHER_PARTIES, parties] => ParticipantState::OtherParties(parties),
+                [FULL, left] => ParticipantState::Full { time_left: Some(left) },
                 _ => return None,
             }),
         })
@@ -113,27 +107,4 @@ impl Calls for BarrierSteps {
         ];
         actions.map(Action::Barrier).to_vec()
     }
-}
-
-/// The beginning of a call that has all keys.
-fn call(script: &Script, operation: &Operation, arguments: usize) -> Cmd {
-    let target = &*operation.target;
-    let mut command = script.call(4, arguments, 4 * target.name.as_str().len() + 256);
-    command
-        .arg(target.name.as_str())
-        .arg(target.barrier_parties_key())
-        .arg(&*target.channel)
-        .arg(target.result_key(&operation.mark));
-    command
-}
-
-/// The lease, the lives that follow from it, and the window.
-fn add_lives(command: &mut Cmd, lease: u64, window: Window) {
-    command
-        .arg(lease)
-        .arg(lease.saturating_add(BARRIER_REST))
-        .arg(lease.saturating_add(IDEMPOTENCY_TTL))
-        .arg(BARRIER_REST)
-        .arg(window.use_by)
-        .arg(window.limit);
 }

@@ -1,41 +1,31 @@
--- barrier/shared: what is stored of a cyclic barrier. It stands between the opening and the body of a script.
---
--- A round is known to have opened if it is before the present one, not before the first that is remembered, and not among the
--- broken ones. So nothing is written for each round that opens, and what is lost counts as broken.
-local BROKEN_ROUNDS = 32
-local WAITING, ACTING, OPENED, BROKEN, LEFT, OTHER_PARTIES, FULL = 0, 1, 2, 3, 4, 5, 6
-local milliseconds = math.floor(now / 1000)
+-- Functions for the barrier, with the keys of barrier/arrive. embedded.rs explains what is stored.
 
-local function whole(number)
-  return string.format('%.0f', number)
-end
-
--- The number in a text, if it is a whole one that can be counted with.
-local function number_in(text)
+-- Parses a non-negative integer that Lua can represent exactly.
+local function parse_number(text)
   local number = text and string.find(text, '^%d+$') and tonumber(text)
-  return number and number < 9007199254740992 and number or nil
+  return number and number < ${NUMBER_LIMIT} and number or nil
 end
 
--- The barrier, if there is one; or a word for what is there instead.
-local function barrier_at(key, key_parties)
-  local kind = call('TYPE', key_parties).ok
+-- Returns the barrier, or nil if there is none. If a key holds something else, the second result is its kind.
+local function read_barrier()
+  local kind = call('TYPE', KEYS[2]).ok
   if kind ~= 'none' and kind ~= 'zset' then
     return nil, kind
   end
-  kind = kind_of(key)
+  kind = kind_of(KEYS[1])
   if kind == 'none' then
     return nil
   end
-  if kind ~= 'hash barrier' then
+  if kind ~= 'hash ${MODE}' then
     return nil, kind
   end
-  if not is_small(key, 16, 8192) then
+  if not is_small(KEYS[1], 16, 8192) then
     return nil, 'hash'
   end
-  local seen = call('HMGET', key, 'parties', 'round', 'since', 'broken', 'broken_rounds', 'acting')
+  local fields = call('HMGET', KEYS[1], 'parties', 'round', 'since', 'broken', 'broken_rounds', 'acting')
   local barrier = {
-    parties = number_in(seen[1]), round = number_in(seen[2]), since = number_in(seen[3]),
-    broken = seen[4] and true, broken_rounds = seen[5] or '', acting = seen[6],
+    parties = parse_number(fields[1]), round = parse_number(fields[2]), since = parse_number(fields[3]),
+    broken = fields[4] and true, broken_rounds = fields[5] or '', acting = fields[6],
   }
   if not (barrier.parties and barrier.round and barrier.since) then
     return nil, 'hash'
@@ -43,127 +33,117 @@ local function barrier_at(key, key_parties)
   return barrier
 end
 
--- Lets a key live for so long at least.
-local function outlive(key, life)
-  if call('PTTL', key) < life + 0 then
-    call('PEXPIRE', key, life)
-  end
+-- Creates the barrier and returns it. Its first round is numbered by the server time.
+local function create_barrier(parties)
+  local round = integer(now)
+  call('HSET', KEYS[1], 'mode', '${MODE}', 'parties', parties, 'round', round, 'since', round, 'broken_rounds', '')
+  return {parties = parties + 0, round = now, since = now, broken_rounds = ''}
 end
 
--- The round and the place that a party has on record.
-local function place_at(key)
-  local record = text_at(key)
-  if type(record) == 'string' then
-    local round, index = string.match(record, '^(%d+) (%d+)$')
-    return tonumber(round), tonumber(index)
-  end
+-- Returns the participant's round and arrival index, if it has arrived.
+local function read_seat()
+  local round, index = string.match(string_or_empty(KEYS[4]), '^(%d+) (%d+)$')
+  return tonumber(round), tonumber(index)
 end
 
--- How a round has ended, told as a reply; nothing while it has not.
+-- Returns the reply for a round that has ended, or nil if it has not.
 local function end_of(barrier, round, index)
+  if not barrier or not round then
+    return {0, now, ${BROKEN}}
+  end
   if round == barrier.round then
-    return barrier.broken and {0, now, BROKEN} or nil
+    return barrier.broken and {0, now, ${BROKEN}} or nil
   end
   local known = ' ' .. barrier.broken_rounds .. ' '
-  if round < barrier.since or round > barrier.round or string.find(known, ' ' .. whole(round) .. ' ', 1, true) then
-    return {0, now, BROKEN}
+  if round < barrier.since or round > barrier.round or string.find(known, ' ' .. integer(round) .. ' ', 1, true) then
+    return {0, now, ${BROKEN}}
   end
-  return {0, now, OPENED, round, index}
+  return {0, now, ${OPENED}, round, index}
 end
 
--- Remembers the present round as broken, and forgets the oldest of too many: nothing is known of rounds up to that.
-local function note_broken(key, barrier)
+-- Records the current round as broken. If the list is full, all rounds up to its oldest are forgotten.
+local function record_broken(barrier)
   local rounds = {}
   for round in string.gmatch(barrier.broken_rounds, '%d+') do
     rounds[#rounds + 1] = round
   end
-  rounds[#rounds + 1] = whole(barrier.round)
-  if #rounds > BROKEN_ROUNDS then
+  rounds[#rounds + 1] = integer(barrier.round)
+  if #rounds > ${MAX_BROKEN_ROUNDS} then
     barrier.since = tonumber(table.remove(rounds, 1)) + 1
-    call('HSET', key, 'since', whole(barrier.since))
+    call('HSET', KEYS[1], 'since', integer(barrier.since))
   end
   barrier.broken_rounds = table.concat(rounds, ' ')
-  call('HSET', key, 'broken_rounds', barrier.broken_rounds)
+  call('HSET', KEYS[1], 'broken_rounds', barrier.broken_rounds)
 end
 
--- Nobody waits in the round any more, and those who do not know yet are told.
-local function let_go(key_parties, key_channel)
-  call('UNLINK', key_parties)
-  publish(key_channel, '0')
+-- Removes all participants from the round and wakes them.
+local function dismiss()
+  call('UNLINK', KEYS[2])
+  publish(KEYS[3], '0')
 end
 
-local function break_round(key, key_parties, key_channel, barrier)
-  note_broken(key, barrier)
-  call('HSET', key, 'broken', '1')
-  call('HDEL', key, 'acting')
+local function break_round(barrier)
+  record_broken(barrier)
+  call('HSET', KEYS[1], 'broken', '1')
+  call('HDEL', KEYS[1], 'acting')
   barrier.broken = true
-  let_go(key_parties, key_channel)
+  dismiss()
+  extend(KEYS[1], '${BARRIER_IDLE_TTL}')
 end
 
-local function begin_next(key, key_parties, key_channel, barrier)
+local function start_next_round(barrier)
   barrier.round = math.max(barrier.round + 1, now)
-  call('HSET', key, 'round', whole(barrier.round))
-  call('HDEL', key, 'broken', 'acting')
-  let_go(key_parties, key_channel)
+  call('HSET', KEYS[1], 'round', integer(barrier.round))
+  call('HDEL', KEYS[1], 'broken', 'acting')
+  dismiss()
 end
 
--- The nearest end of a party's lease, in milliseconds of the server's time.
-local function nearest_end(key_parties)
-  local nearest = tonumber(call('ZRANGE', key_parties, 0, 0, 'WITHSCORES')[2])
-  return nearest and math.min(nearest, 9007199254740991)
+-- Returns the earliest expiry of a participant's lease, in milliseconds of server time.
+local function next_expiry()
+  local nearest = tonumber(call('ZRANGE', KEYS[2], 0, 0, 'WITHSCORES')[2])
+  return nearest and math.min(nearest, ${NUMBER_LIMIT} - 1)
 end
 
--- Breaks the round if one of its parties has not been heard of for its lease.
-local function sweep(key, key_parties, key_channel, barrier, rest)
-  local nearest = nearest_end(key_parties)
-  if not barrier.broken and nearest and nearest <= milliseconds then
-    break_round(key, key_parties, key_channel, barrier)
-    outlive(key, rest)
+-- Breaks the round if a participant's lease has expired.
+local function break_if_expired(barrier)
+  local nearest = next_expiry()
+  if not barrier.broken and nearest and nearest <= now_ms then
+    break_round(barrier)
   end
 end
 
--- How the round of a party stands, told as a reply if it has ended; else its round and place.
-local function standing(key, key_parties, key_channel, key_record, party, barrier, rest)
-  local round, index = place_at(key_record)
-  if not round or not barrier then
-    return {0, now, BROKEN}
-  end
+-- Returns the reply if the participant's round has ended; or nothing, its round and its arrival index.
+local function check_round(barrier, participant)
+  local round, index = read_seat()
   local ended = end_of(barrier, round, index)
   if ended then
     return ended
   end
-  sweep(key, key_parties, key_channel, barrier, rest)
-  if barrier.broken or not call('ZSCORE', key_parties, party) then
-    return {0, now, BROKEN}
+  break_if_expired(barrier)
+  if barrier.broken or not call('ZSCORE', KEYS[2], participant) then
+    return {0, now, ${BROKEN}}
   end
   return nil, round, index
 end
 
--- Lets a party count as alive for so many milliseconds, never less than it did.
-local function live_for(key_parties, party, lease, life)
-  local known = tonumber(call('ZSCORE', key_parties, party) or nil)
-  if not known or known < milliseconds + lease then
-    call('ZADD', key_parties, whole(milliseconds + lease), party)
-  end
-  outlive(key_parties, life)
+-- Extends a participant's lease to `lease` milliseconds. A longer one is kept.
+local function extend_lease(participant, lease)
+  call('ZADD', KEYS[2], 'GT', integer(now_ms + lease), participant)
+  extend(KEYS[2], integer(lease + ${BARRIER_IDLE_TTL}))
 end
 
-local function waits(key_parties, round, index)
-  return {0, now, WAITING, round, index, nearest_end(key_parties) - milliseconds}
+local function waiting_reply(round, index)
+  return {0, now, ${WAITING}, round, index, next_expiry() - now_ms}
 end
 
--- A party that has arrived: how its round stands, and its lease lengthened.
-local function attend(key, key_parties, key_channel, key_record, party, barrier, lease, life, life_of_record, rest)
-  local ended, round, index = standing(key, key_parties, key_channel, key_record, party, barrier, rest)
+-- Renews the lease of a participant that has arrived, and returns the reply with the state of its round.
+local function heartbeat(barrier, participant, lease)
+  local ended, round, index = check_round(barrier, participant)
   if ended then
     return ended
   end
-  live_for(key_parties, party, lease, life)
-  outlive(key_record, life_of_record)
-  outlive(key, life)
-  if barrier.acting == party then
-    return {0, now, ACTING, round, index}
-  end
-  return waits(key_parties, round, index)
+  extend_lease(participant, lease)
+  extend(KEYS[4], integer(lease + ${IDEMPOTENCY_TTL}))
+  extend(KEYS[1], integer(lease + ${BARRIER_IDLE_TTL}))
+  return barrier.acting == participant and {0, now, ${ACTING}, round, index} or waiting_reply(round, index)
 end
-

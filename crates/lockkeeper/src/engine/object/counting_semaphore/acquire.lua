@@ -1,36 +1,32 @@
--- counting_semaphore/acquire: takes permits of the plain semaphore, all of them or none.
+-- counting_semaphore/acquire: acquires permits of the counting semaphore, all or none.
 --
--- KEYS[1]  the semaphore: how many permits are available
--- KEYS[2]  what a semaphore with leased permits has beside it
--- KEYS[3]  our own record of what the number is
--- KEYS[4]  how many this owner was given, or 0 once it gave them back
+-- KEYS[1]  the counter of available permits
+-- KEYS[2]  the leased permits, which exist only if the name belongs to a semaphore that leases them
+-- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
+-- KEYS[4]  the number of permits granted to this owner id, or 0 once it is revoked
 --
--- ARGV[1]  how many
--- ARGV[2]  how long that is remembered, in milliseconds
--- ARGV[3]  use-by: the server time in microseconds after which this copy does nothing
--- ARGV[4]  response limit in microseconds: no honest use-by is further ahead than twice that
+-- ARGV[1]  the number of permits
+-- ARGV[2]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[3]  response limit in microseconds: a use-by more than twice this far ahead is refused
 --
--- Reply    {0, server time}          granted; the same owner asking again gets the same answer
---          {1, server time, -1}      too few are available
---          {2, server time}          too late, or the use-by is too far ahead
---          {3, server time, kind}    the key is something else
+-- Reply    {0, server time}        granted; so is a retry
+--          {1, server time, -1}    too few permits, or the owner id is revoked
+--          {2, server time}        the use-by has passed or is too far ahead
+--          {3, server time, kind}  a key holds another kind of object
 --
 -- Cost     9 commands when granted, 7 when busy, each O(1).
 local wanted = ARGV[1] + 0
 if wanted < 1 then
   return redis.error_reply('ERR bad arguments')
 end
-if is_late(ARGV[3], ARGV[4]) then
+if is_late(ARGV[2], ARGV[3]) then
   return {2, now}
 end
-local given = tonumber(text_at(KEYS[4]))
+local given = tonumber(get_string(KEYS[4]))
 if given then
-  if given == 0 then
-    return {1, now, -1}
-  end
-  return {0, now}
+  return given == 0 and {1, now, -1} or {0, now}
 end
-local available, other = available_at(KEYS[1], KEYS[2], KEYS[3], 'counting semaphore')
+local available, other = read_available('counting semaphore')
 if other then
   return {3, now, other}
 end
@@ -38,5 +34,5 @@ if (available or 0) < wanted then
   return {1, now, -1}
 end
 call('DECRBY', KEYS[1], wanted)
-call('SET', KEYS[4], ARGV[1], 'PX', ARGV[2])
+call('SET', KEYS[4], ARGV[1], 'PX', '${IDEMPOTENCY_TTL}')
 return {0, now}

@@ -1,70 +1,42 @@
-//! The plain semaphore, whose permits are nobody's: who takes some is only remembered until no copy of its request can come any more.
+//! The embedded steps of the counting semaphore.
+//!
+//! Its permits have no owner. A grant is recorded only for as long as a duplicate of its request may arrive.
 
 use super::CountingSemaphoreSteps;
-use crate::base::owner::Owner;
-use crate::engine::object::semaphore::{add, available, number, operate, tell};
+use crate::engine::object::number::read_counter;
+use crate::engine::object::semaphore::{SemaphoreSteps, add};
 use crate::engine::object::steps::Steps;
 use crate::engine::store::Store;
-use crate::engine::store::keyspace::Value;
-use crate::engine::{
-    Acquire, Acquired, Busy, IDEMPOTENCY_TTL, Operation, Outcome, Release, Released, StepError, Target,
-};
+use crate::engine::{Acquire, Acquired, Busy, IDEMPOTENCY_TTL, Operation, Outcome, Release, Released, StepError};
 
 impl Steps for CountingSemaphoreSteps {
-    /// Takes permits of the plain semaphore. The owner that has them already gets the same answer again, and one that has
-    /// given them up gets none.
+    /// Acquires permits, all or none. A retry gets the same reply, and a revoked owner id gets nothing.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
-        let target = &*step.target;
-        let granted = Acquired::Granted {
-            first_token: 0,
-            block: 1,
-        };
+        let (target, key) = (&*step.target, step.target.result_key(&step.owner));
         let busy = Acquired::Busy(Busy::until(None));
-        if let Some(taken) = taken(store, target, &step.owner) {
-            return Ok(if taken > 0 { granted } else { busy });
+        if let Some(granted) = store.number(&key) {
+            return Ok(if granted > 0 { Acquired::WITHOUT_TOKEN } else { busy });
         }
         let wanted = i64::from(step.permits);
-        if available(store, target)?.unwrap_or(0) < wanted {
+        if read_counter(store, target)?.unwrap_or(0) < wanted {
             return Ok(busy);
         }
         add(store, target, -wanted);
-        remember(store, target, &step.owner, wanted);
-        Ok(granted)
+        store.put_text(&key, &wanted.to_string(), IDEMPOTENCY_TTL);
+        Ok(Acquired::WITHOUT_TOKEN)
     }
 
-    /// Undoes an acquire of the plain semaphore whose caller does not want it any more, and lets no late copy of it take anything.
+    /// Undoes a cancelled acquire, and revokes its owner id so that a late request gets nothing.
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
-        let (target, owner) = (&*step.target, &step.owner);
-        let available = available(store, target)?;
-        let taken = taken(store, target, owner).unwrap_or(0);
-        remember(store, target, owner, 0);
-        if taken == 0 {
-            return Ok(Released::NotThere);
-        }
-        let receivers = match available {
-            // It was removed meanwhile.
-            None => 0,
-            Some(_) => {
-                let available = add(store, target, taken);
-                tell(store, target, available)
-            }
-        };
-        Ok(Released::Freed { receivers })
+        let (target, key) = (&*step.target, step.target.result_key(&step.owner));
+        let exists = read_counter(store, target)?.is_some();
+        let granted = store.number(&key).filter(|granted| *granted != 0);
+        store.put_text(&key, "0", IDEMPOTENCY_TTL);
+        let receivers = granted.map(|granted| if exists { add(store, target, granted) } else { 0 });
+        Ok(Released::of(receivers))
     }
 
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
-        operate(store, step)
+        SemaphoreSteps.operate(store, step)
     }
-}
-
-fn taken(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Option<i64> {
-    number(&store.get(&target.result_key(owner))?.value)
-}
-
-fn remember(store: &mut Store<'_>, target: &Target, owner: &Owner, taken: i64) {
-    store.put_for(
-        &target.result_key(owner),
-        Value::Text(taken.to_string()),
-        IDEMPOTENCY_TTL,
-    );
 }

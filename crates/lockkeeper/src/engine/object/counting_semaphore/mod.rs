@@ -1,4 +1,4 @@
-//! Redisson's plain semaphore: a number of permits and nothing else.
+//! Redisson's plain semaphore: only a counter of available permits.
 
 mod embedded;
 mod redis;

@@ -1,33 +1,32 @@
-//! The election: a hash of our own, of the leader with its candidate's text, and of its term.
+//! The election: a hash in our own layout, with the term, the leader's owner id and its candidate's description.
 
 mod embedded;
 mod redis;
 
 use crate::base::kind::ObjectKind;
 use crate::base::token::Token;
-use crate::engine::Layout;
 use crate::engine::inspection::{Content, Facts, Holder, Inspection};
-use crate::engine::spec::{LocalCallers, ObjectSpec, OwnerIds, ServerQueue};
+use crate::engine::spec::ObjectSpec;
 
 pub(crate) static ELECTION: ObjectSpec = ObjectSpec {
-    kind: ObjectKind::Election,
     inspect,
-    mode: "election",
-    layout: Layout::Redisson,
-    channel: |name| name.prefixed("lockkeeper_election"),
-    owner_ids: OwnerIds::Plain,
-    local_callers: LocalCallers::Queued,
-    server_queue: ServerQueue::None,
-    member: None,
-    not_on_quorum: Some("its terms would have to be numbered alike on all nodes; use a plain mutex, or one server"),
+    mode: MODE,
+    not_on_quorum: Some("its terms would have to be numbered alike on all nodes; use an ordinary mutex, or one server"),
+    ..ObjectSpec::new(ObjectKind::Election, |name| name.prefixed("lockkeeper_election"))
 };
+
+const MODE: &str = "election";
+
+/// The messages on the channel.
+const TERM_ENDED: i64 = 0;
+const TERM_STARTED: i64 = 1;
 
 /// The field with the term.
 const TERM: &str = "term";
 
 pub(super) struct ElectionSteps;
 
-/// The leader with its candidate's text, and the term as the token.
+/// Reports the leader, with the term as the token.
 fn inspect(facts: &Facts) -> Option<Inspection> {
     let Content::Fields(fields) = &facts.content else {
         return None;

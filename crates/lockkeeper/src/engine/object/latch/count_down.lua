@@ -1,29 +1,26 @@
--- latch/count_down: counts a latch down by one, and opens it when that reaches zero: only this step sends 0.
+-- latch/count_down: decrements a latch, and opens it at zero. No other script publishes that it is open.
 --
--- KEYS[1]  the latch: a number, there only while it is above zero
--- KEYS[2]  the ids of permits, if it is a semaphore
--- KEYS[3]  our own record of what the number is
+-- KEYS[1]  the latch: a counter that exists only while it is positive
+-- KEYS[2]  the leased permits, which exist only if the name belongs to a semaphore that leases them
+-- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
 -- KEYS[4]  the signal channel
--- KEYS[5]  where the answer is kept for a repeat
--- KEYS[6]  our own record of how it last ended, and when
+-- KEYS[5]  the stored result for this idempotency key
+-- KEYS[6]  the end record: how and when the latch last ended
 --
--- ARGV[1]  use-by: the server time in microseconds after which this copy does nothing
--- ARGV[2]  response limit in microseconds: no honest use-by is further ahead than twice that
--- ARGV[3]  how long the answer is kept, in milliseconds
--- ARGV[4]  how long the record of its end is kept, in milliseconds
--- ARGV[5]  how long the record of what the number is is kept, in milliseconds
+-- ARGV[1]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[2]  response limit in microseconds: a use-by more than twice this far ahead is refused
 --
--- Reply    {0, server time, answer}    the count that is left; the same mark again gets the same answer
---          {2, server time}            too late, or the use-by is too far ahead
---          {3, server time, kind}      the key is something else
+-- Reply    {0, server time, result}  the remaining count; a retry gets the same reply and changes nothing
+--          {2, server time}          the use-by has passed or is too far ahead
+--          {3, server time, kind}    a key holds another kind of object
 --
 -- Cost     12 commands, 11 when it opens, O(1) and O(subscribers).
-if count > 1 then
-  local left = call('DECR', KEYS[1])
-  refresh(KEYS[1], KEYS[3], 'latch', ARGV[5])
-  return answer(left)
-elseif count == 1 then
-  ended('open')
-  return answer(0, '0')
-end
-return answer(0)
+return change_count(function(count)
+  if count > 1 then
+    call('DECR', KEYS[1])
+    refresh_kind('latch')
+  elseif count == 1 then
+    end_latch('open', '${OPEN_MESSAGE}')
+  end
+  return math.max(count - 1, 0)
+end)

@@ -1,38 +1,48 @@
-//! Redisson's count-down latch: a number that is there only while it is above zero.
+//! Redisson's count-down latch: a counter that exists only while it is positive.
+//!
+//! Our *end record* beside it says how and when the latch last ended, for a waiter that missed the message.
 
 mod embedded;
 mod redis;
 
 use crate::base::kind::ObjectKind;
-use crate::engine::Layout;
-use crate::engine::spec::{LocalCallers, ObjectSpec, OwnerIds, ServerQueue};
+use crate::engine::ObjectSpec;
+use crate::engine::script::{LuaLibrary, library};
 
 pub(crate) static LATCH: ObjectSpec = ObjectSpec {
-    kind: ObjectKind::Latch,
-    mode: "",
-    layout: Layout::Redisson,
-    // Redisson adds braces whatever the name has.
-    channel: |name| format!("redisson_countdownlatch__channel__{{{}}}", name.as_str()),
-    owner_ids: OwnerIds::Plain,
-    local_callers: LocalCallers::Apart,
-    server_queue: ServerQueue::None,
-    member: None,
-    inspect: |_| None,
     not_on_quorum: Some(
-        "a node that was away would go on with an old count, and majorities of different counts may differ; use one server",
+        "a node that was unreachable would keep an old count, so majorities could disagree; use one server",
     ),
+    // Redisson adds braces even if the name has some.
+    ..ObjectSpec::new(ObjectKind::Latch, |name| {
+        format!("redisson_countdownlatch__channel__{{{}}}", name.as_str())
+    })
 };
 
-/// What who waits for a latch is told beside its count: it was opened.
+/// Replaces the count in the reply to a waiter: the latch was opened.
 pub(crate) const LATCH_OPENED: i64 = 0;
 
-/// It was removed.
+/// The latch was removed.
 pub(crate) const LATCH_REMOVED: i64 = -1;
 
-/// It is gone, and no step of ours ended it.
+/// The latch is gone, but not by one of our steps.
 pub(crate) const LATCH_GONE: i64 = -2;
 
-/// How long it is remembered how a latch ended, in milliseconds: longer than a waiter goes without looking.
-pub(crate) const LATCH_END_TTL: u64 = 10 * 60 * 1000;
+/// TTL of the end record in milliseconds. It is longer than the time between two polls of a waiter.
+const LATCH_END_TTL: u64 = 10 * 60 * 1000;
+
+/// Redisson's waiters trust this message, so only the step that reaches zero may publish it.
+const OPEN_MESSAGE: i64 = 0;
+const CLOSED_MESSAGE: i64 = 1;
+
+const LATCH_LUA: LuaLibrary = library!(
+    "shared.lua",
+    LATCH_OPENED,
+    LATCH_REMOVED,
+    LATCH_GONE,
+    LATCH_END_TTL,
+    OPEN_MESSAGE,
+    CLOSED_MESSAGE
+);
 
 pub(super) struct LatchSteps;

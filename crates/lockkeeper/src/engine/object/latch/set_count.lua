@@ -1,31 +1,30 @@
--- latch/set_count: sets the count of a latch that has none, and tells waiters that it is closed.
+-- latch/set_count: sets the count of a latch that has none, and publishes that it is closed.
 --
--- KEYS[1]  the latch: a number, there only while it is above zero
--- KEYS[2]  the ids of permits, if it is a semaphore
--- KEYS[3]  our own record of what the number is
+-- KEYS[1]  the latch: a counter that exists only while it is positive
+-- KEYS[2]  the leased permits, which exist only if the name belongs to a semaphore that leases them
+-- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
 -- KEYS[4]  the signal channel
--- KEYS[5]  where the answer is kept for a repeat
--- KEYS[6]  our own record of how it last ended, and when
+-- KEYS[5]  the stored result for this idempotency key
 --
--- ARGV[1]  use-by: the server time in microseconds after which this copy does nothing
--- ARGV[2]  response limit in microseconds: no honest use-by is further ahead than twice that
--- ARGV[3]  how long the answer is kept, in milliseconds
--- ARGV[4]  how long the record of its end is kept, in milliseconds
--- ARGV[5]  how long the record of what the number is is kept, in milliseconds
--- ARGV[6]  the count
+-- ARGV[1]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[2]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[3]  the count
 --
--- Reply    {0, server time, answer}    1 if it was set, else 0; the same mark again gets the same answer
---          {2, server time}            too late, or the use-by is too far ahead
---          {3, server time, kind}      the key is something else
+-- Reply    {0, server time, result}  1 if set, else 0; a retry gets the same reply and changes nothing
+--          {2, server time}          the use-by has passed or is too far ahead
+--          {3, server time, kind}    a key holds another kind of object
 --
 -- Cost     10 commands when set, O(1) and O(subscribers).
-local wanted = ARGV[6] + 0
+local wanted = ARGV[3] + 0
 if wanted < 0 then
   return redis.error_reply('ERR bad arguments')
 end
-if count == 0 and wanted > 0 then
-  call('SET', KEYS[1], ARGV[6])
-  note(KEYS[1], KEYS[3], 'latch', ARGV[5])
-  return answer(1, '1')
-end
-return answer(0)
+return change_count(function(count)
+  if count > 0 or wanted == 0 then
+    return 0
+  end
+  call('SET', KEYS[1], ARGV[3])
+  record_kind('latch')
+  publish(KEYS[4], '${CLOSED_MESSAGE}')
+  return 1
+end)

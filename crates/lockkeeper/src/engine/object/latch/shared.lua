@@ -1,14 +1,22 @@
--- latch/shared: what the steps of a latch begin with. It stands behind shared/number. KEYS[1] is the latch, KEYS[2] the ids of
--- permits that may be beside it, KEYS[3] our record of what the number is.
+-- Functions for the latch, with the keys of latch/count_down.
 
--- The count, 0 if there is none; and the word for what else is there.
-local function count_of_latch()
-  local text, other = number_at(KEYS[1], KEYS[2], KEYS[3], 'latch')
-  if not text then
-    return 0, other
-  end
-  if not string.find(text, '^[1-9]%d*$') or tonumber(text) >= 9007199254740992 then
-    return 0, 'string'
-  end
-  return tonumber(text)
+-- Returns the count, or 0 if there is no latch. If the keys hold something else, the second result is its kind.
+local function read_count()
+  local count, other = read_counter('latch')
+  return count or 0, other or count and count < 1 and 'string'
+end
+
+-- Runs `apply` once per idempotency key, with the count.
+local function change_count(apply)
+  return idempotent(KEYS[5], function()
+    local count, other = read_count()
+    return other and {3, now, other} or apply(count)
+  end)
+end
+
+-- Deletes the latch, records how it ended, and publishes a message.
+local function end_latch(how, message)
+  call('DEL', KEYS[1], KEYS[3])
+  call('SET', KEYS[6], how .. ' ' .. integer(now), 'PX', '${LATCH_END_TTL}')
+  publish(KEYS[4], message)
 end

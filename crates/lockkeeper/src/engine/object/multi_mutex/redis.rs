@@ -1,59 +1,40 @@
-//! All names are in one script; a cluster sends one for each slot.
-
-use redis::{Cmd, ToRedisArgs};
+//! The script calls of the multi mutex. One call covers all names; a cluster sends one per slot.
 
 use super::MultiMutexSteps;
-use crate::engine::object::calls::{Call, Calls, RENEW, Window, record_life};
-use crate::engine::object::mutex::OUTSIDE;
-use crate::engine::script::{DATA, OPENING, SIGNAL, Script, scripts};
+use crate::engine::object::calls::{Calls, RENEW, Window};
+use crate::engine::object::mutex::MUTEX_LUA;
+use crate::engine::script::{Script, ScriptCall, scripts};
+use crate::engine::store::token::record_ttl;
 use crate::engine::{Acquire, Release, StepError, Target};
 
-scripts! { "multi_mutex":
-    ACQUIRE = "acquire" after (OPENING DATA SIGNAL OUTSIDE);
-    RELEASE = "release" after (OPENING SIGNAL);
+scripts! { "multi_mutex" with [MUTEX_LUA];
+    ACQUIRE = "acquire";
+    RELEASE = "release";
 }
 
 impl Calls for MultiMutexSteps {
     fn scripts(&self) -> Vec<&'static Script> {
-        [all(), vec![&RENEW]].concat()
+        [SCRIPTS, &[&RENEW]].concat()
     }
 
-    fn acquire(&self, step: &Acquire, window: Window) -> Result<Call, StepError> {
+    fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let members = &step.target.members;
-        let mut command = ACQUIRE.call(6 * members.len(), 5, 2 * size(members) + 128);
-        add_each(&mut command, members, |member| member.name.as_str());
-        add_each(&mut command, members, |member| &member.token_key);
-        add_each(&mut command, members, |member| &member.peer_token_key);
-        add_each(&mut command, members, |member| &*member.channel);
-        add_each(&mut command, members, Target::fair_queue_key);
-        add_each(&mut command, members, |member| &*member.yield_key);
-        command
-            .arg(step.owner.as_str())
-            .arg(step.lease)
-            .arg(record_life(step.lease))
-            .arg(window.use_by)
-            .arg(window.limit);
-        Ok((&ACQUIRE, command))
+        let fair_queues: Vec<_> = members.iter().map(Target::fair_queue_key).collect();
+        let mut keys: Vec<_> = members.iter().map(Target::key).collect();
+        keys.extend(members.iter().map(|member| &*member.token_key));
+        keys.extend(members.iter().map(|member| &*member.peer_token_key));
+        keys.extend(members.iter().map(|member| &*member.channel));
+        keys.extend(fair_queues.iter().map(String::as_str));
+        keys.extend(members.iter().map(|member| &*member.yield_key));
+        Ok(ACQUIRE.call(&keys, &[&step.owner, &step.lease, &record_ttl(step.lease), &window]))
     }
 
-    fn release(&self, step: &Release) -> Result<Call, StepError> {
+    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let members = &step.target.members;
-        let mut command = RELEASE.call(3 * members.len(), 1, size(members));
-        add_each(&mut command, members, |member| member.name.as_str());
-        add_each(&mut command, members, |member| &*member.channel);
-        add_each(&mut command, members, Target::fair_queue_key);
-        command.arg(step.owner.as_str());
-        Ok((&RELEASE, command))
+        let fair_queues: Vec<_> = members.iter().map(Target::fair_queue_key).collect();
+        let mut keys: Vec<_> = members.iter().map(Target::key).collect();
+        keys.extend(members.iter().map(|member| &*member.channel));
+        keys.extend(fair_queues.iter().map(String::as_str));
+        Ok(RELEASE.call(&keys, &[&step.owner]))
     }
-}
-
-fn add_each<'a, T: ToRedisArgs>(command: &mut Cmd, members: &'a [Target], part: impl Fn(&'a Target) -> T) {
-    for member in members {
-        command.arg(part(member));
-    }
-}
-
-/// About how many bytes the keys have.
-fn size(members: &[Target]) -> usize {
-    members.iter().map(|member| 4 * member.name.as_str().len() + 96).sum()
 }

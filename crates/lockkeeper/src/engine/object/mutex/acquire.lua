@@ -1,44 +1,41 @@
--- mutex/acquire: takes the mutex for an owner, or tells how long the present hold has left (Redisson's layout).
+-- mutex/acquire: acquires the mutex, or returns the time left of the current hold (Redisson's layout).
 --
--- KEYS[1]  the lock: a hash of one field, the owner, whose value is 1
+-- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
 -- KEYS[2]  our token record: "last first size owner"
--- KEYS[3]  Redisson's token, an integer without expiry: a floor, raised where it exists, never made
--- KEYS[4]  when the lock is left free for waiters outside of its queue
+-- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
+-- KEYS[4]  the yield record for waiters outside the queue: "since until", in microseconds of server time
 --
--- ARGV[1]  owner
+-- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
--- ARGV[3]  life of the token record in milliseconds
--- ARGV[4]  how many tokens to set aside
--- ARGV[5]  use-by: the server time in microseconds after which this copy does nothing
--- ARGV[6]  response limit in microseconds: no honest use-by is further ahead than twice that
--- ARGV[7]  1 if a refused caller takes an entry in the queue with a later step, else 0
+-- ARGV[3]  TTL of the token record in milliseconds
+-- ARGV[4]  number of tokens to reserve
+-- ARGV[5]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[7]  1 if a refused caller will enqueue with a later request, else 0
 --
--- Reply    {0, server time, first token, tokens}     granted; the same owner asking again gets the same tokens
---          {1, server time, left}                    held by somebody else for so many milliseconds, or free for others for so many
---          {2, server time}                          too late, or the use-by is too far ahead
---          {3, server time, kind}                    the key is something else
---          TOKENEXHAUSTED                            no token is left, or a token's key holds none
+-- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
+--          {1, server time, left}                 held by another owner, or reserved for outside waiters, for `left`
+--                                                 milliseconds
+--          {2, server time}                       the use-by has passed or is too far ahead
+--          {3, server time, kind}                 a key holds another kind of object
+--          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     8 commands when granted (9 where KEYS[3] exists), 4 or 5 when busy (2 more where it never ends), each O(1).
---          Nothing is written before everything is checked, and the first write is one that is refused when the
---          server is out of memory.
-local call = redis.call
-
-local function look(owner, now)
-  local ours, other = look_at(KEYS[1], owner)
+-- Cost     8 commands when granted (10 if KEYS[3] exists), 4 or 5 when busy (2 more if the lock has no expiry), each
+--          O(1). All checks come before the first write, which a server that is out of memory refuses.
+local function check(owner)
+  local refusal, is_holder = check_mutex(owner)
   if ARGV[7] == '0' then
-    if other and other[1] then
-      note_outside(KEYS[4], now)
+    if refusal and refusal[1] == 1 then
+      record_outside_waiter(KEYS[4])
     end
-  elseif not ours and not other then
-    local left = left_to_outside(KEYS[4], now)
-    other = left and {left}
+  elseif not refusal and not is_holder then
+    local left = yield_left(KEYS[4])
+    refusal = left and {1, now, left}
   end
-  return ours, other
+  return refusal, is_holder
 end
 
-local function take(owner)
+return grant(check, function(owner)
   call('HSET', KEYS[1], owner, '1')
   call('PEXPIRE', KEYS[1], ARGV[2])
-end
-
+end)

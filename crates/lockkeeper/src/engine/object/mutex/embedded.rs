@@ -1,11 +1,9 @@
-//! The steps of a mutex, in both layouts.
+//! The embedded steps of a mutex, in both layouts.
 
-use super::hand_off::{self, Next};
-use super::hold::{Hold, end, force_release, hold, in_the_way, signal, take};
-use super::{MutexSteps, cooldown};
+use super::hold::{HeldBy, busy, end_hold, held_by, signal, start_cooldown, write_hold};
+use super::{MutexSteps, hand_off};
 use crate::engine::object::steps::Steps;
-use crate::engine::store::Store;
-use crate::engine::store::token::{self, Block};
+use crate::engine::store::{Store, signed, token};
 use crate::engine::{
     Acquire, Acquired, Action, Busy, Layout, Message, Operation, Outcome, Release, Released, Renew, Renewed, StepError,
     Target,
@@ -13,124 +11,93 @@ use crate::engine::{
 
 impl Steps for MutexSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
-        acquire(store, step, block)
+        acquire(store, step, token::grant)
     }
 
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
         renew(store, &step.target, step)
     }
 
+    /// Ends this owner's hold and removes its queue entry. The mutex is handed off to the queue, or becomes free.
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
-        release(store, step)
+        let (target, owner) = (&*step.target, &step.owner);
+        if let Some(cooldown) = step.cooldown {
+            return start_cooldown(store, step, cooldown);
+        }
+        if let Some(entry) = step.queue_entry {
+            store.remove_score(&target.queue_key, &entry.entry(owner));
+        }
+        if !end_hold(store, target, owner)? {
+            if step.queue_entry.is_some() {
+                hand_off::after_waiter_left(store, target);
+            }
+            return Ok(Released::NotThere);
+        }
+        let receivers = hand_off::hand_off(store, target).map_or(0, |message| signal(store, target, message));
+        Ok(Released::Freed { receivers })
     }
 
+    /// The token record stays, so tokens keep rising.
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
-        force_release(store, target)
+        let is_held = held_by(store, target, "")? != HeldBy::Nobody;
+        if is_held {
+            busy(store, target)?;
+            store.remove(target.key());
+            signal(store, target, Message::Number(0));
+        }
+        Ok(is_held)
     }
 
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
-        match step.action {
-            Action::RaiseToken { floor, lease } => token::raise(store, &step.target, &step.mark, floor, lease),
-            _ => Err(StepError::not_offered(&step.target)),
-        }
+        let Action::RaiseToken { floor, lease } = step.action else {
+            return Err(StepError::not_offered(&step.target));
+        };
+        let last = token::raise(store, &step.target, &step.mark, floor, lease)?;
+        Ok(Outcome::Number(signed(last)))
     }
 }
 
-/// The tokens of a hold: of a new one, or of the one that the owner has already.
-pub(crate) fn block(store: &mut Store<'_>, step: &Acquire, is_held: bool) -> Result<Block, StepError> {
-    let (target, owner) = (&*step.target, &step.owner);
-    if is_held {
-        token::same_block(store, target, owner, step.lease, step.block)
-    } else {
-        token::new_block(store, target, owner, step.lease, step.block)
-    }
-}
-
-/// Takes the mutex, or tells how long the present hold has left. The owner that already has it gets the same answer
-/// again, and a life that is never shortened: a lost reply costs nothing.
+/// Acquires the mutex with tokens from `grant`, or returns the time left of the current hold.
+///
+/// A retry by the holder gets the same reply and never shortens the lease, so a lost reply is harmless.
 pub(crate) fn acquire(
     store: &mut Store<'_>,
     step: &Acquire,
-    tokens: fn(&mut Store<'_>, &Acquire, bool) -> Result<Block, StepError>,
+    grant: fn(&mut Store<'_>, &Acquire, bool) -> Result<Acquired, StepError>,
 ) -> Result<Acquired, StepError> {
     let target = &*step.target;
-    let block = match hold(store, target, Some(&step.owner))? {
-        Hold::Theirs(_) => {
-            let busy = in_the_way(store, target)?;
-            if let Some(queue_entry) = step.queue_entry() {
-                hand_off::enqueue(store, target, &step.owner, queue_entry);
-            } else if !step.queues_later() && target.spec.layout == Layout::Redisson {
-                hand_off::note_outside(store, target);
-            }
-            return Ok(Acquired::Busy(busy));
-        }
-        Hold::Nobody => {
-            if (step.queues_later() || step.queue_entry().is_some())
-                && let Some(left) = hand_off::left_to_outside(store, target)
-            {
-                if let Some(queue_entry) = step.queue_entry() {
-                    hand_off::enqueue(store, target, &step.owner, queue_entry);
-                }
-                return Ok(Acquired::Busy(Busy::until(Some(left))));
-            }
-            let block = tokens(store, step, false)?;
-            take(store, target, &step.owner, step.lease);
-            if let Some(queue_entry) = step.queue_entry() {
-                hand_off::dequeue(store, target, &step.owner, queue_entry);
-            }
-            block
-        }
-        Hold::Ours(_) => {
-            let block = tokens(store, step, true)?;
-            take(store, target, &step.owner, step.lease);
-            block
-        }
+    let entry = step.queue_entry().map(|entry| entry.entry(&step.owner));
+    let uses_queue = step.queues_later() || entry.is_some();
+    let holder = held_by(store, target, step.owner.as_str())?;
+    let refusal = match holder {
+        HeldBy::Other => Some(busy(store, target)?),
+        HeldBy::Nobody if uses_queue => hand_off::yield_left(store, target).map(|left| Busy::until(Some(left))),
+        _ => None,
     };
-    Ok(Acquired::Granted {
-        first_token: block.first,
-        block: block.size,
-    })
+    if let Some(refusal) = refusal {
+        if let Some(entry) = entry {
+            hand_off::enqueue(store, target, entry);
+        } else if !uses_queue && target.spec.layout == Layout::Redisson {
+            hand_off::record_outside_waiter(store, target);
+        }
+        return Ok(Acquired::Busy(refusal));
+    }
+    let granted = grant(store, step, holder == HeldBy::Caller)?;
+    write_hold(store, target, &step.owner, step.lease);
+    if let Some(entry) = entry.filter(|_| holder == HeldBy::Nobody) {
+        store.remove_score(&target.queue_key, &entry);
+    }
+    Ok(granted)
 }
 
-/// Lengthens the hold of its owner: to the wanted life, never shorter than what is left, and never longer than the hold
-/// ever asked for (more than that is a clock that stepped back). It never takes a mutex again.
+/// Renews a lock that expires with its key: a mutex, a write hold or a leadership. It never acquires a lost one again.
 pub(crate) fn renew(store: &mut Store<'_>, target: &Target, entry: &Renew) -> Renewed {
-    let now = store.now;
-    let Ok(Hold::Ours(held)) = hold(store, target, Some(&entry.owner)) else {
+    if held_by(store, target, entry.owner.as_str()) != Ok(HeldBy::Caller) {
         return Renewed::Gone;
-    };
-    held.live_for(now, entry.lease);
-    held.live_no_longer_than(now, entry.longest);
+    }
+    store.clamp_ttl(target.key(), entry.lease, entry.longest);
     if entry.refresh_token {
         token::refresh(store, target, entry.lease);
     }
     Renewed::Held
-}
-
-/// Ends the hold of this owner, if it has one: the mutex is handed to the next owner in the queue, or becomes free. Also removes this owner
-/// from the queue.
-pub(crate) fn release(store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
-    let (target, owner, queue_entry) = (&*step.target, &step.owner, step.queue_entry);
-    if let Some(cooldown) = step.cooldown {
-        return cooldown::cooldown(store, target, owner, cooldown);
-    }
-    if let Some(queue_entry) = queue_entry {
-        hand_off::dequeue(store, target, owner, queue_entry);
-    }
-    let next = match end(store, target, owner)? {
-        None => {
-            if queue_entry.is_some() {
-                hand_off::left_by_one(store, target);
-            }
-            return Ok(Released::NotThere);
-        }
-        Some(true) if target.spec.layout == Layout::Redisson => hand_off::hand_off(store, target),
-        Some(_) => Next::Free,
-    };
-    let receivers = match next {
-        Next::Holds => 0,
-        Next::OutsideTurn => signal(store, target, Message::OutsideTurn),
-        Next::Free => signal(store, target, Message::Number(0)),
-    };
-    Ok(Released::Freed { receivers })
 }

@@ -1,22 +1,21 @@
--- mutex/force_release: frees the mutex whoever holds it, and signals (Redisson's layout).
+-- mutex/force_release: releases the mutex regardless of its owner, and wakes waiters (Redisson's layout).
 --
--- KEYS[1]  the lock
+-- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
 -- KEYS[2]  the signal channel
--- KEYS[3]  the queue of the fair waiters
+-- KEYS[3]  the fair queue: a list of owner ids, head first
 --
--- Reply    {0, server time, subscribers told}    freed
---          {1, server time}                      there was nothing to free
---          {3, server time, kind}                the key is something else
+-- Reply    {0, server time, receivers}  released
+--          {1, server time}             the lock was free
+--          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     7 commands, 2 more where it never ends, O(1) and O(subscribers). The token record stays, so tokens go on rising.
-local time = redis.call('TIME')
-local now = time[1] * 1000000 + time[2]
+-- Cost     7 commands, 2 more if the lock has no expiry, O(1) and O(subscribers). The token record stays, so tokens
+--          keep rising.
 local kind = kind_of(KEYS[1])
 if kind == 'none' then
   return {1, now}
 end
-if kind ~= 'hash' or redis.call('PTTL', KEYS[1]) == -1 and is_data(KEYS[1]) then
+if kind ~= 'hash' or call('PTTL', KEYS[1]) == -1 and is_data(KEYS[1]) then
   return {3, now, kind}
 end
-redis.call('UNLINK', KEYS[1])
+call('UNLINK', KEYS[1])
 return {0, now, signal(KEYS[2], KEYS[3], '0')}

@@ -1,134 +1,121 @@
-//! Who holds a mutex, and how a hold begins and ends.
-
-use std::collections::BTreeMap;
+//! Reads and writes the hold of a mutex, in both layouts.
 
 use crate::base::owner::Owner;
 use crate::engine::object::number;
-use crate::engine::store::Store;
-use crate::engine::store::keyspace::{Entry, Value};
-use crate::engine::{Busy, Cause, Layout, Message, Released, StepError, Target, is_data, is_number};
+use crate::engine::store::{Store, Value, wrong_kind};
+use crate::engine::{
+    Busy, Cooldown, Layout, Message, Release, Released, StepError, Target, cooldown_marker, is_data, is_number,
+};
 
-/// How many fair waiters are told at most, should none of them hear.
-const MOST_CALLED: usize = 64;
+/// How many fair waiters a release tries to wake before it gives up.
+pub(super) const MAX_FAIR_WAKE_UPS: usize = 64;
 
-/// Who has the mutex, as one owner sees it.
-pub(crate) enum Hold<'a> {
+/// The holder of a lock, as one owner sees it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HeldBy {
     Nobody,
-    Ours(&'a mut Entry),
-    Theirs(&'a mut Entry),
+    Caller,
+    Other,
 }
 
-/// Looks at the key; anything but a mutex of the target's layout is an error.
-pub(crate) fn hold<'a>(
-    store: &'a mut Store<'_>,
-    target: &Target,
-    owner: Option<&Owner>,
-) -> Result<Hold<'a>, StepError> {
-    let Some(entry) = store.get(target.name.as_str()) else {
-        return Ok(Hold::Nobody);
-    };
-    let ours = match (&entry.value, target.spec.layout) {
-        (Value::Hash(fields), Layout::Redisson) if !fields.contains_key("mode") => {
-            owner.is_some_and(|owner| fields.contains_key(owner.as_str()))
+/// Reads the holder. Fails if the key is not a lock of the target's layout and mode.
+pub(crate) fn held_by(store: &mut Store<'_>, target: &Target, owner: &str) -> Result<HeldBy, StepError> {
+    let mode = Some(target.spec.mode).filter(|mode| !mode.is_empty());
+    let is_caller = match (store.get(target.key()).map(|entry| &entry.value), target.spec.layout) {
+        (None, _) => return Ok(HeldBy::Nobody),
+        (Some(Value::Hash(fields)), Layout::Redisson) if fields.get("mode").map(String::as_str) == mode => {
+            fields.contains_key(owner)
         }
-        (Value::Text(text), Layout::Plain) => owner.is_some_and(|owner| text == owner.as_str()),
-        (other, _) => return Err(StepError::none(Cause::WrongKind(other.kind()))),
+        (Some(Value::Text(text)), Layout::Plain) => text == owner,
+        (Some(other), _) => return Err(wrong_kind(&other.kind())),
     };
-    Ok(if ours { Hold::Ours(entry) } else { Hold::Theirs(entry) })
+    Ok(if is_caller { HeldBy::Caller } else { HeldBy::Other })
 }
 
-/// How long somebody else is in the way; or that it is no mutex at all, for which nobody should wait, and which nobody should free.
-pub(crate) fn in_the_way(store: &mut Store<'_>, target: &Target) -> Result<Busy, StepError> {
-    let now = store.now;
-    let wrong = |found: String| Err(StepError::none(Cause::WrongKind(found)));
-    let Some(entry) = store.get(target.name.as_str()) else {
-        return Ok(Busy::until(Some(0)));
-    };
-    let left = entry.time_left(now);
-    match &entry.value {
-        Value::Hash(fields) if left.is_none() && is_data(fields.values().map(String::as_str)) => {
-            wrong("hash".to_owned())
+/// The refusal for a mutex that another owner holds.
+///
+/// Fails if the key is application data or a counter, which must be neither waited for nor released by force.
+pub(crate) fn busy(store: &mut Store<'_>, target: &Target) -> Result<Busy, StepError> {
+    let left = store.ttl(target.key());
+    let other = match store.get(target.key()).map(|entry| &entry.value) {
+        Some(Value::Hash(fields)) if left.is_none() && is_data(fields.values().map(String::as_str)) => {
+            Some("hash".to_owned())
         }
-        Value::Text(text) if is_number(text) => match number::kind_on_record(store, target) {
-            Some(word) => wrong(word),
-            None => Ok(Busy::until(left)),
-        },
-        _ => Ok(Busy::until(left)),
-    }
+        Some(Value::Text(text)) if is_number(text) => number::kind_on_record(store, target),
+        _ => None,
+    };
+    other.map_or(Ok(Busy::until(left)), |kind| Err(wrong_kind(&kind)))
 }
 
-/// Writes the hold of an owner that may have it: a new one, or at least the lease from now for one that is there.
-pub(crate) fn take(store: &mut Store<'_>, target: &Target, owner: &Owner, lease: u64) {
-    let now = store.now;
-    if let Some(entry) = store.get(target.name.as_str()) {
-        entry.live_for(now, lease);
-        return;
+/// Writes a new hold, or extends the existing one. The caller has checked that no other owner holds the mutex.
+pub(crate) fn write_hold(store: &mut Store<'_>, target: &Target, owner: &Owner, lease: u64) {
+    if store.get(target.key()).is_some() {
+        return store.extend(target.key(), lease);
     }
     let value = match target.spec.layout {
-        Layout::Redisson => Value::Hash(BTreeMap::from([(owner.as_str().to_owned(), "1".to_owned())])),
+        Layout::Redisson => Value::hash(&[(owner.as_str(), "1")]),
         Layout::Plain => Value::Text(owner.as_str().to_owned()),
     };
-    store.put_for(target.name.as_str(), value, lease);
+    store.put(target.key(), value, Some(lease));
 }
 
-/// Frees the mutex if this owner holds it, whoever waits in line.
-pub(crate) fn free(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<Released, StepError> {
-    Ok(match end(store, target, owner)? {
-        None => Released::NotThere,
-        Some(_) => Released::Freed {
-            receivers: signal(store, target, Message::Number(0)),
-        },
-    })
+/// Ends this owner's hold, and returns whether it had one. A hash stays if another client added a field.
+pub(crate) fn end_hold(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<bool, StepError> {
+    let is_holder = held_by(store, target, owner.as_str())? == HeldBy::Caller;
+    if is_holder && !store.remove_field(target.key(), owner.as_str()) {
+        store.remove(target.key());
+    }
+    Ok(is_holder)
 }
 
-/// Ends the hold of this owner, if it has one; tells whether nobody has the name now.
-pub(crate) fn end(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<Option<bool>, StepError> {
-    let Hold::Ours(entry) = hold(store, target, Some(owner))? else {
-        return Ok(None);
-    };
-    // A hash ends with its last field; only a stranger's hand puts a second one there.
-    let others = match &mut entry.value {
-        Value::Hash(fields) => {
-            fields.remove(owner.as_str());
-            !fields.is_empty()
+/// Releases this owner's hold and wakes the waiters, ignoring the queue.
+pub(crate) fn release_without_handoff(
+    store: &mut Store<'_>,
+    target: &Target,
+    owner: &Owner,
+) -> Result<Released, StepError> {
+    let was_held = end_hold(store, target, owner)?;
+    Ok(Released::of(
+        was_held.then(|| signal(store, target, Message::Number(0))),
+    ))
+}
+
+/// Replaces the owner id by a marker that expires with the cooldown, or releases the lock if that has expired.
+///
+/// A retry finds the marker and changes nothing. Waiters know the TTL, so the end of a cooldown needs no message.
+pub(super) fn start_cooldown(store: &mut Store<'_>, step: &Release, cooldown: Cooldown) -> Result<Released, StepError> {
+    let (target, owner, marker) = (&*step.target, &step.owner, cooldown_marker(&step.owner));
+    if held_by(store, target, owner.as_str())? == HeldBy::Caller {
+        let left = cooldown.until.saturating_sub(store.now.server_time / 1_000);
+        let left = left.min(cooldown.longest);
+        if left == 0 {
+            return release_without_handoff(store, target, owner);
         }
-        _ => false,
-    };
-    if !others {
-        store.remove(target.name.as_str());
+        if let Some(fields) = store.hash(target.key()) {
+            fields.remove(owner.as_str());
+            fields.insert(marker, "1".to_owned());
+            store.clamp_ttl(target.key(), left, left);
+        } else {
+            store.put_text(target.key(), &marker, left);
+        }
+    } else if held_by(store, target, &marker)? != HeldBy::Caller {
+        return Ok(Released::NotThere);
     }
-    Ok(Some(!others))
+    let time_left = store.ttl(target.key());
+    Ok(Released::Cooldown { time_left })
 }
 
-/// Frees the mutex whoever holds it; tells whether there was one. The token's record stays, so tokens go on rising.
-pub(crate) fn force_release(store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
-    let held = !matches!(hold(store, target, None)?, Hold::Nobody);
-    if held {
-        in_the_way(store, target)?;
-        store.remove(target.name.as_str());
-        signal(store, target, Message::Number(0));
-    }
-    Ok(held)
-}
-
-/// Tells that the lock is free to all who may take it: those who listen on its channel, and the first fair waiter. Tells how many
-/// heard.
+/// Announces a free lock on its channel and to the first subscribed fair waiter. Returns the number of receivers.
 pub(crate) fn signal(store: &mut Store<'_>, target: &Target, message: Message) -> u64 {
-    let heard = store.publish(&target.channel, message);
-    match target.spec.layout {
-        Layout::Redisson => heard + call_fair_waiter(store, target),
-        Layout::Plain => heard,
+    let receivers = store.publish(&target.channel, message);
+    if target.spec.layout == Layout::Plain {
+        return receivers;
     }
-}
-
-/// Tells the first fair waiter that hears that the lock is free. Tells how many heard.
-fn call_fair_waiter(store: &mut Store<'_>, target: &Target) -> u64 {
-    let Some(Value::List(waiters)) = store.get(&target.fair_queue_key()).map(|entry| &entry.value) else {
-        return 0;
-    };
-    let first: Vec<_> = waiters.iter().take(MOST_CALLED).cloned().collect();
-    let mut heard = first
-        .iter()
-        .map(|waiter| store.publish(&target.waiter_channel(waiter), 0));
-    heard.find(|heard| *heard > 0).unwrap_or(0)
+    let waiters = store.list(&target.fair_queue_key()).into_iter().flatten();
+    let channels: Vec<_> = waiters
+        .take(MAX_FAIR_WAKE_UPS)
+        .map(|waiter| target.waiter_channel(waiter))
+        .collect();
+    let mut woken = channels.iter().map(|channel| store.publish(channel, 0));
+    receivers + woken.find(|woken| *woken > 0).unwrap_or(0)
 }

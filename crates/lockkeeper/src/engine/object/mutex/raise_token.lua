@@ -1,59 +1,37 @@
--- mutex/raise_token: lets no token below a floor be the last one on record, for a hold that several servers granted.
+-- mutex/raise_token: raises the last recorded token to a floor, for a hold that several servers granted.
 --
 -- KEYS[1]  our token record: "last first size owner"
--- KEYS[2]  Redisson's token, an integer without expiry: raised where it exists, never made
+-- KEYS[2]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 --
 -- ARGV[1]  the floor
--- ARGV[2]  owner of the hold, for a record that is not there any more
--- ARGV[3]  life of the token record in milliseconds; a longer one is kept
+-- ARGV[2]  owner id, used if the record no longer exists
+-- ARGV[3]  TTL of the token record in milliseconds; a longer one is kept
 --
--- Reply    {0, server time, last token}
---          TOKENEXHAUSTED                  a token's key holds none
+-- Reply    {0, server time, last token}  done
+--          TOKENEXHAUSTED                a token key holds no valid token
 --
--- Cost     5 commands, 6 where KEYS[2] is raised, each O(1). A copy of it may come at any time: what is raised stays raised.
-local floor, life = ARGV[1] + 0, ARGV[3] + 0
-if floor < 1 or floor >= 9007199254740992 or life < 1 then
+-- Cost     5 commands, 6 if KEYS[2] is raised, each O(1). A late request is harmless, because tokens only rise.
+local floor = ARGV[1] + 0
+if floor < 1 or floor >= ${NUMBER_LIMIT} or ARGV[3] + 0 < 1 then
   return redis.error_reply('ERR bad arguments')
 end
-local exhausted = 'TOKENEXHAUSTED the tokens of this name have reached 2^53, or their key holds no token'
-local last, given = 0, false
-local record = text_at(KEYS[1])
-if record then
-  if type(record) ~= 'string' and not string.find(record.err, 'WRONGTYPE', 1, true) then
-    return record
-  end
-  local known
-  if type(record) == 'string' then
-    known, given = string.match(record, '^(%d+)( %d+ %d+ .*)$')
-  end
-  if not known then
-    return redis.error_reply(exhausted)
-  end
-  last = tonumber(known)
+local failure, last, first, size, owner = read_token(KEYS[1])
+if failure then
+  return failure
 end
-local peer = text_at(KEYS[2])
-if peer then
-  if type(peer) ~= 'string' and not string.find(peer.err, 'WRONGTYPE', 1, true) then
-    return peer
-  end
-  if type(peer) ~= 'string' or not string.find(peer, '^%d+$') or tonumber(peer) >= 9007199254740992 then
-    return redis.error_reply(exhausted)
-  end
+local failure, peer = read_token(KEYS[2], true)
+if failure or peer and peer >= ${NUMBER_LIMIT} then
+  return failure or redis.error_reply('TOKENEXHAUSTED ${TOKENS_EXHAUSTED}')
 end
-
-if last < floor then
-  last = floor
-  if given then
-    -- What the present owner was given stays its own.
-    call('SET', KEYS[1], ARGV[1] .. given, 'KEEPTTL')
-  else
-    call('SET', KEYS[1], ARGV[1] .. ' ' .. ARGV[1] .. ' 1 ' .. ARGV[2], 'PX', ARGV[3])
-  end
+if not last then
+  record_block(KEYS[1], nil, floor, '1', ARGV[2], ARGV[3])
+elseif last < floor then
+  -- The current owner keeps its block.
+  call('SET', KEYS[1], table.concat({ARGV[1], first, size, owner}, ' '), 'KEEPTTL')
 end
-if call('PTTL', KEYS[1]) < life then
-  call('PEXPIRE', KEYS[1], ARGV[3])
-end
-if peer and tonumber(peer) < last then
-  call('SET', KEYS[2], string.format('%.0f', last), 'KEEPTTL')
+extend(KEYS[1], ARGV[3])
+last = math.max(last or 0, floor)
+if peer and peer < last then
+  call('SET', KEYS[2], integer(last), 'KEEPTTL')
 end
 return {0, now, last}

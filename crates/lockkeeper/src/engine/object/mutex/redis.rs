@@ -1,93 +1,63 @@
+//! The script calls of the mutex in Redisson's layout.
+
 use super::MutexSteps;
-use crate::engine::object::calls::{Call, Calls, RENEW, Window, add_grant, record_life};
-use crate::engine::script::{DATA, GRANT, OPENING, SIGNAL, Script, scripts};
-use crate::engine::{Acquire, Action, Cooldown, Operation, QueueEntry, Release, StepError, Target, cooldown_marker};
+use super::hand_off::{HANDOFF_LUA, MUTEX_LUA};
+use crate::engine::object::calls::{Calls, RENEW, Window, grant_call};
+use crate::engine::script::{Script, ScriptCall, scripts};
+use crate::engine::store::token::record_ttl;
+use crate::engine::{Acquire, Action, Cooldown, Operation, Release, StepError, Target, cooldown_marker};
 
-const LOOK: &str = include_str!("shared_look.lua");
-const HAND_OFF: &str = include_str!("shared_hand_off.lua");
-
-/// The turns of those who wait outside of the queue.
-pub(crate) const OUTSIDE: &str = include_str!("shared_outside.lua");
-
-scripts! { "mutex":
-    ACQUIRE = "acquire" after (DATA LOOK OUTSIDE) then GRANT;
-    WAIT = "wait" after (DATA LOOK OUTSIDE) then GRANT;
-    RELEASE = "release" after (SIGNAL OUTSIDE HAND_OFF);
-    REST = "rest" after (OPENING SIGNAL);
-    FORCE_RELEASE = "force_release" after (DATA SIGNAL);
-    RAISE_TOKEN = "raise_token" after (OPENING);
-}
-
-/// The scripts that free a hash of one owner.
-pub(crate) fn freeing_scripts() -> Vec<&'static Script> {
-    vec![&RELEASE, &FORCE_RELEASE]
+scripts! { "mutex" with [MUTEX_LUA, HANDOFF_LUA];
+    ACQUIRE = "acquire";
+    WAIT = "wait";
+    RELEASE = "release";
+    COOLDOWN = "cooldown";
+    FORCE_RELEASE = "force_release";
+    RAISE_TOKEN = "raise_token";
 }
 
 impl Calls for MutexSteps {
     fn scripts(&self) -> Vec<&'static Script> {
-        [all(), vec![&RENEW]].concat()
+        [SCRIPTS, &[&RENEW]].concat()
     }
 
-    fn acquire(&self, step: &Acquire, window: Window) -> Result<Call, StepError> {
-        if let Some(queue_entry) = step.queue_entry() {
-            return Ok(wait_call(step, queue_entry, window));
-        }
-        let (target, owner) = (&*step.target, step.owner.as_str());
-        let mut command = ACQUIRE.call(4, 7, 4 * target.token_key.len() + owner.len() + 96);
-        command
-            .arg(target.name.as_str())
-            .arg(&target.token_key)
-            .arg(&target.peer_token_key)
-            .arg(&target.yield_key);
-        add_grant(&mut command, step, window);
-        command.arg(u8::from(step.queues_later()));
-        Ok((&ACQUIRE, command))
+    fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
+        let (queue_key, yield_key) = (&step.target.queue_key, &step.target.yield_key);
+        Ok(match step.queue_entry() {
+            Some(entry) => grant_call(&WAIT, step, window, &[queue_key, yield_key], &entry.entry(&step.owner)),
+            None => grant_call(&ACQUIRE, step, window, &[yield_key], &step.queues_later()),
+        })
     }
 
-    fn release(&self, step: &Release) -> Result<Call, StepError> {
+    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
+        let (target, fair_queue) = (&*step.target, step.target.fair_queue_key());
         if let Some(cooldown) = step.cooldown {
-            return Ok(rest_call(step, cooldown));
+            let keys = [target.key(), &target.channel, &fair_queue];
+            return Ok(cooldown_call(&COOLDOWN, &keys, step, cooldown));
         }
-        let (target, owner) = (&*step.target, &step.owner);
-        let name = target.name.as_str();
-        let mut command = RELEASE.call(7, 2, 7 * (name.len() + 24) + owner.as_str().len() + 16);
-        command
-            .arg(name)
-            .arg(&*target.channel)
-            .arg(&target.queue_key)
-            .arg(&target.token_key)
-            .arg(&target.peer_token_key)
-            .arg(&target.yield_key)
-            .arg(target.fair_queue_key())
-            .arg(owner.as_str())
-            .arg(
-                step.queue_entry
-                    .map(|queue_entry| queue_entry.entry(owner))
-                    .unwrap_or_default(),
-            );
-        Ok((&RELEASE, command))
+        let keys = [
+            target.key(),
+            &target.channel,
+            &target.queue_key,
+            &target.token_key,
+            &target.peer_token_key,
+            &target.yield_key,
+            &fair_queue,
+        ];
+        let entry = step.queue_entry.map(|entry| entry.entry(&step.owner));
+        Ok(RELEASE.call(&keys, &[&step.owner, &entry.unwrap_or_default()]))
     }
 
-    fn force_release(&self, target: &Target) -> Result<Call, StepError> {
-        let name = target.name.as_str();
-        let mut command = FORCE_RELEASE.call(3, 0, 2 * name.len() + target.channel.len() + 24);
-        command.arg(name).arg(&*target.channel).arg(target.fair_queue_key());
-        Ok((&FORCE_RELEASE, command))
+    fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
+        Ok(FORCE_RELEASE.call(&[target.key(), &target.channel, &target.fair_queue_key()], &[]))
     }
 
-    fn operate(&self, step: &Operation, _: Window) -> Result<Call, StepError> {
-        let (target, owner) = (&*step.target, step.mark.as_str());
+    fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
         let Action::RaiseToken { floor, lease } = step.action else {
-            return Err(StepError::not_offered(target));
+            return Err(StepError::not_offered(&step.target));
         };
-        let mut command = RAISE_TOKEN.call(2, 3, 2 * target.peer_token_key.len() + owner.len() + 48);
-        command
-            .arg(&target.token_key)
-            .arg(&target.peer_token_key)
-            .arg(floor)
-            .arg(owner)
-            .arg(record_life(lease));
-        Ok((&RAISE_TOKEN, command))
+        let keys = [&*step.target.token_key, &step.target.peer_token_key];
+        Ok(RAISE_TOKEN.call(&keys, &[&floor, &step.mark, &record_ttl(lease)]))
     }
 
     #[cfg(test)]
@@ -96,32 +66,8 @@ impl Calls for MutexSteps {
     }
 }
 
-/// The acquire of an owner that gets an entry in the queue if it is refused.
-fn wait_call(step: &Acquire, queue_entry: QueueEntry, window: Window) -> Call {
-    let (target, owner) = (&*step.target, step.owner.as_str());
-    let mut command = WAIT.call(5, 7, 5 * (target.name.as_str().len() + 24) + 2 * owner.len() + 112);
-    command
-        .arg(target.name.as_str())
-        .arg(&target.token_key)
-        .arg(&target.peer_token_key)
-        .arg(&target.queue_key)
-        .arg(&target.yield_key);
-    add_grant(&mut command, step, window);
-    command.arg(queue_entry.entry(&step.owner));
-    (&WAIT, command)
-}
-
-fn rest_call(step: &Release, cooldown: Cooldown) -> Call {
-    let (target, owner) = (&*step.target, step.owner.as_str());
-    let name = target.name.as_str();
-    let mut command = REST.call(3, 4, 2 * name.len() + target.channel.len() + 2 * owner.len() + 96);
-    command
-        .arg(name)
-        .arg(&*target.channel)
-        .arg(target.fair_queue_key())
-        .arg(owner)
-        .arg(cooldown_marker(&step.owner))
-        .arg(cooldown.until)
-        .arg(cooldown.longest);
-    (&REST, command)
+/// Calls the cooldown script of either layout.
+pub(crate) fn cooldown_call(script: &'static Script, keys: &[&str], step: &Release, cooldown: Cooldown) -> ScriptCall {
+    let marker = cooldown_marker(&step.owner);
+    script.call(keys, &[&step.owner, &marker, &cooldown.until, &cooldown.longest])
 }

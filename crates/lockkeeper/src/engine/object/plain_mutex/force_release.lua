@@ -1,16 +1,15 @@
--- plain_mutex/force_release: frees the mutex whoever holds it, and signals (plain layout).
+-- plain_mutex/force_release: releases the mutex regardless of its owner, and wakes waiters (plain layout).
 --
--- KEYS[1]  the lock
+-- KEYS[1]  the lock: a string, the owner id
 -- KEYS[2]  the signal channel
--- KEYS[3]  our own record of what a number is, if the name is a semaphore's or a latch's
+-- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
 --
--- Reply    {0, server time, subscribers told}    freed
---          {1, server time}                      there was nothing to free
---          {3, server time, kind}                the key is something else
+-- Reply    {0, server time, receivers}  released
+--          {1, server time}             the lock was free
+--          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     5 commands, 6 where a number is there, O(1) and O(subscribers). The token record stays, so tokens go on rising.
-local time = redis.call('TIME')
-local now = time[1] * 1000000 + time[2]
+-- Cost     5 commands, 6 if the value is a number, O(1) and O(subscribers). The token record stays, so tokens keep
+--          rising.
 local kind = kind_of(KEYS[1])
 if kind == 'none' then
   return {1, now}
@@ -18,9 +17,9 @@ end
 if kind ~= 'string' then
   return {3, now, kind}
 end
-kind = string.find(text_at(KEYS[1]), '^%-?%d+$') and kind_on_record(KEYS[3])
+kind = string.find(get_string(KEYS[1]), '^%-?%d+$') and kind_on_record(KEYS[3])
 if kind then
   return {3, now, kind}
 end
-redis.call('DEL', KEYS[1])
+call('DEL', KEYS[1])
 return {0, now, publish(KEYS[2], '0')}

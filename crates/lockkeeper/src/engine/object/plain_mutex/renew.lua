@@ -1,24 +1,21 @@
--- plain_mutex/renew: lengthens holds in one batch (plain layout). It never takes a lock again.
+-- plain_mutex/renew: renews a batch of mutexes (plain layout). It never acquires a lost lock again.
 --
 -- KEYS[1..n]      the locks
--- KEYS[n+1..n+m]  the token records of the first m locks, whose life is refreshed too
+-- KEYS[n+1..n+m]  the token records of the first m locks, which are refreshed too
 --
--- ARGV[1]         use-by: the server time in microseconds after which this copy does nothing
--- ARGV[2]         response limit in microseconds: no honest use-by is further ahead than twice that
--- ARGV[3]         lease in milliseconds: the life wanted from now on; a longer one is kept
--- ARGV[4]         the longest lease that these holds ever asked for: a longer life is cut to it
--- ARGV[5]         life of the token records in milliseconds; a longer one is kept
--- ARGV[6..n+5]    the owners
+-- ARGV[1]         use-by: the server time in microseconds after which this request has no effect
+-- ARGV[2]         response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[3]         lease in milliseconds: the new TTL; a longer one is kept
+-- ARGV[4]         the longest lease ever requested for these holds: a longer TTL is cut to it
+-- ARGV[5]         TTL of the token records in milliseconds; a longer one is kept
+-- ARGV[6..n+5]    the owner ids
 --
--- Reply           {0, server time, i, j, ..}    all are held but those with these numbers
---                 {2, server time}              too late, or the use-by is too far ahead
+-- Reply           {0, server time, i, j, ..}  renewed, except for the lost holds i, j, ..
+--                 {2, server time}            the use-by has passed or is too far ahead
 --
--- Cost            2 commands a lock (3 where the longest lease is not the present one), and 2 a refreshed record, each O(1).
---                 Only PEXPIRE and PEXPIREAT write, so it works when the server is out of memory.
-local FIRST_OWNER = 6
-
-local function holds(key, owner)
-  local holder = text_at(key)
+-- Cost            2 commands per lock (3 if the longest lease differs from this one) and 2 per refreshed record, each
+--                 O(1). Only PEXPIRE and PEXPIREAT write, so it works when the server is out of memory.
+return renew_locks(6, function(key, owner)
+  local holder = get_string(key)
   return holder == owner, holder
-end
-
+end)

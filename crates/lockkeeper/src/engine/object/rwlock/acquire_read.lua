@@ -1,22 +1,22 @@
--- rwlock/acquire_read: comes in beside other readers, or tells how long the writer has left (Redisson's layout). While a writer
--- waits no new reader comes in, but one that has waited for long, once the lock is free.
+-- rwlock/acquire_read: acquires a read hold, or returns the time that the writer has left (Redisson's layout). A
+-- waiting writer blocks new readers, but a reader that has waited long may enter once the lock is free.
 --
--- KEYS[1]  the lock: a hash of its mode and of each holder's number of holds
--- KEYS[2]  this owner's hold: a key that ends with it
--- KEYS[3]  the notices of writers that wait: each with the moment at which it falls
--- KEYS[4]  the mark of readers who have waited for long
+-- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
+-- KEYS[2]  the key of the read hold, which expires with it
+-- KEYS[3]  the write intents: a sorted set of waiting writers, scored by expiry
+-- KEYS[4]  the reader priority: while this key exists, readers that have waited long come first
 --
--- ARGV[1]  owner
+-- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
--- ARGV[3]  how long the caller has waited, in milliseconds; -1 for one that does not wait
--- ARGV[4]  use-by: the server time in microseconds after which this copy does nothing
--- ARGV[5]  response limit in microseconds: no honest use-by is further ahead than twice that
+-- ARGV[3]  how long the caller has waited, in milliseconds; -1 if it does not wait
+-- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
 --
--- Reply    {0, server time}                 granted; the same owner asking again gets the same
---          {1, server time, left}           a writer is in, or waits: so much is left of the hash or of the notice
---          {1, server time, left, again}    the same, and it must look again after so many milliseconds
---          {2, server time}                 too late, or the use-by is too far ahead
---          {3, server time, kind}           the key is something else
+-- Reply    {0, server time}               granted; so is a retry
+--          {1, server time, left}         a writer holds or waits; `left` is the TTL of the lock or of the intent
+--          {1, server time, left, retry}  the same; the caller must retry in `retry` milliseconds
+--          {2, server time}               the use-by has passed or is too far ahead
+--          {3, server time, kind}         a key holds another kind of object
 --
 -- Cost     12 commands when granted, 5 to 7 when busy, each O(1).
 local lease, waited = ARGV[2] + 0, ARGV[3] + 0
@@ -30,35 +30,36 @@ local mode, kind = mode_of(KEYS[1])
 if kind then
   return {3, now, kind}
 end
-local is_patient = waited > LONG_WAIT
+local has_priority = waited > ${READER_PRIORITY_AFTER}
 if mode == 'write' then
   local left = call('PTTL', KEYS[1])
-  if is_patient then
-    leave_mark(KEYS[4], math.max(0, left) + MARK_BEYOND)
+  local ttl = math.max(0, left) + ${PRIORITY_EXTRA_TTL}
+  if has_priority and call('PTTL', KEYS[4]) < ttl then
+    pcall('SET', KEYS[4], '1', 'PX', ttl)
   end
   return {1, now, left}
 end
-local is_in = mode and call('HEXISTS', KEYS[1], ARGV[1]) == 1
-local notice = is_in and 0 or notice_left(KEYS[3], math.floor(now / 1000))
-if notice > 0 and not (is_patient and (not mode or call('PTTL', KEYS[4]) > 0)) then
-  local left = mode and call('PTTL', KEYS[1]) or notice
+local is_holder = mode and call('HEXISTS', KEYS[1], ARGV[1]) == 1
+local intent = is_holder and 0 or intent_left(KEYS[3])
+if intent > 0 and not (has_priority and (not mode or call('PTTL', KEYS[4]) > 0)) then
+  local left = mode and call('PTTL', KEYS[1]) or intent
   if waited < 0 then
     return {1, now, left}
   end
-  local again = notice + 1
+  local retry = intent + 1
   if not mode then
-    again = math.min(again, math.max(0, LONG_WAIT + 1 - waited))
+    retry = math.min(retry, math.max(0, ${READER_PRIORITY_AFTER} + 1 - waited))
   end
-  return {1, now, left, again}
+  return {1, now, left, retry}
 end
 if not mode then
   call('HSET', KEYS[1], 'mode', 'read', ARGV[1], '1')
-elseif not is_in then
+elseif not is_holder then
   call('HSET', KEYS[1], ARGV[1], '1')
 end
-live_for(KEYS[1], lease)
+extend(KEYS[1], lease)
 if call('PTTL', KEYS[2]) < lease then
   call('SET', KEYS[2], '1', 'PX', ARGV[2])
 end
-cut_mark(KEYS[4])
+limit_priority(KEYS[4])
 return {0, now}

@@ -1,286 +1,224 @@
-//! The read-write lock: Redisson's hash of a mode and its holders, and a key beside it for each read hold, whose end is that
-//! hold's alone. The hash lives as long as the longest of them.
+//! The embedded steps of the read-write lock.
 
-use super::hash::{
-    Lock, Reading, fields_of, look, mode, put_fields, put_for, put_mode, put_writer, remove_field, set_life,
-};
-use super::turns::{self, LONG_WAIT, LOOK_AGAIN, MARK_BEYOND};
-use super::{READER, RwLockSteps, WRITER};
+use super::fairness::{self, PRIORITY_EXTRA_TTL, READER_PRIORITY_AFTER, WRITER_POLL_INTERVAL};
+use super::hash::{RwLockHash, read_lock};
+use super::{READER, RwLockSteps, WAKE_ALL, WAKE_ONE, WRITER};
 use crate::base::owner::Owner;
+use crate::engine::object::mutex::{self, HeldBy};
 use crate::engine::object::steps::Steps;
-use crate::engine::store::Store;
-use crate::engine::store::token;
+use crate::engine::store::{Store, Value, token};
 use crate::engine::{Acquire, Acquired, Busy, Cause, Release, Released, Renew, Renewed, StepError, Target};
-
-/// Message 0 wakes one waiter in each of Java's processes, 1 wakes all.
-const WAKE_ONE: i64 = 0;
-const WAKE_ALL: i64 = 1;
 
 impl Steps for RwLockSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
+        let lock = read_lock(store, &step.target)?;
+        let lock = lock.as_ref();
         match (step.target.spec == &READER, &step.from) {
-            (true, None) => read(store, step),
-            (true, Some(from)) => downgrade(store, step, from),
-            (false, None) => write(store, step),
-            (false, Some(from)) => upgrade(store, step, from),
+            (true, None) => Ok(read(store, step, lock)),
+            (true, Some(from)) => downgrade(store, step, from, lock.ok_or_else(not_held)?),
+            // A retry by the writer gets the same tokens.
+            (false, _) if lock.is_some_and(|lock| lock.writes && lock.holds(&step.owner)) => {
+                token::grant(store, step, true).inspect(|_| store.extend(step.target.key(), step.lease))
+            }
+            (false, None) => write(store, step, lock),
+            (false, Some(from)) => upgrade(store, step, from, lock.ok_or_else(not_held)?),
         }
     }
 
-    /// Lengthens a hold of its owner. A reader's own key is lengthened, and the hash as far as that needs it; the keys of others
-    /// are left alone.
+    /// A reader renews only its own key, and extends the hash to match.
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
-        let now = store.now;
         let target = &*step.target;
-        let reads = target.spec == &READER;
-        match look(store, target) {
-            Ok(Some(lock)) if lock.writes != reads && lock.holds(&step.owner) => {}
-            _ => return Renewed::Gone,
+        if target.spec == &WRITER {
+            return mutex::renew(store, target, step);
         }
-        let key = if reads {
-            target.hold_key(&step.owner)
-        } else {
-            target.name.as_str().to_owned()
-        };
-        let Some(held) = store.get(&key) else {
-            return Renewed::Gone;
-        };
-        held.live_for(now, step.lease);
-        held.live_no_longer_than(now, step.longest);
-        if reads {
-            let life = held.time_left(now).unwrap_or(step.lease);
-            store.live_for(target.name.as_str(), life);
-        } else if step.refresh_token {
-            token::refresh(store, target, step.lease);
+        if mutex::held_by(store, target, step.owner.as_str()) == Ok(HeldBy::Caller)
+            && let Some(ttl) = store.clamp_ttl(&target.hold_key(&step.owner), step.lease, step.longest)
+        {
+            store.extend(target.key(), ttl);
+            return Renewed::Held;
         }
-        Renewed::Held
+        Renewed::Gone
     }
 
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
-        let (target, owner) = (&*step.target, &step.owner);
-        let lock = look(store, target)?;
-        if target.spec == &READER {
-            Ok(release_read(store, target, owner, lock))
+        if step.target.spec == &READER {
+            release_read(store, &step.target, &step.owner)
         } else {
-            Ok(release_write(store, target, owner, lock))
+            release_write(store, &step.target, &step.owner)
         }
     }
 
-    /// Frees one side whoever holds it; the other is left alone.
+    /// A lock in the other mode is not changed.
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
         let writes = target.spec == &WRITER;
-        let held = look(store, target)?.is_some_and(|lock| lock.writes == writes);
+        let held = read_lock(store, target)?.is_some_and(|lock| lock.writes == writes);
         if held {
-            store.remove(target.name.as_str());
+            store.remove(target.key());
             store.publish(&target.channel, if writes { WAKE_ALL } else { WAKE_ONE });
         }
         Ok(held)
     }
 }
 
-const READING: Acquired = Acquired::Granted {
-    first_token: 0,
-    block: 1,
-};
-
-/// Comes in beside other readers. The owner that already reads gets the same answer again, and a life that is never shortened.
-fn read(store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
+/// Acquires a read hold. A retry gets the same reply and never shortens the lease.
+fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acquired {
     let target = &*step.target;
-    let lock = look(store, target)?;
     let waited = step.waiting.map(|waiting| waiting.waited);
-    let is_patient = waited.is_some_and(|waited| waited > LONG_WAIT);
-    if let Some(lock) = &lock
-        && lock.writes
-    {
-        if is_patient {
-            turns::leave_mark(store, target, lock.time_left.unwrap_or(0) + MARK_BEYOND);
+    let has_priority = waited.is_some_and(|waited| waited > READER_PRIORITY_AFTER);
+    if let Some(lock) = lock.filter(|lock| lock.writes) {
+        if has_priority {
+            let ttl = lock.time_left.unwrap_or(0) + PRIORITY_EXTRA_TTL;
+            set_flag(store, &target.readers_key(), ttl);
         }
-        return Ok(Acquired::Busy(Busy::until(lock.time_left)));
+        return Acquired::Busy(Busy::until(lock.time_left));
     }
-    let is_in = lock.as_ref().is_some_and(|lock| lock.holds(&step.owner));
-    if !is_in && let Some(notice) = turns::notice_left(store, target) {
-        let passes = is_patient && (lock.is_none() || turns::is_marked(store, target));
-        if !passes {
-            let retry_after = waited.map(|waited| match &lock {
-                Some(_) => notice + 1,
-                None => (notice + 1).min((LONG_WAIT + 1).saturating_sub(waited)),
-            });
-            return Ok(Acquired::Busy(Busy {
-                member: 0,
-                time_left: lock.map_or(Some(notice), |lock| lock.time_left),
-                retry_after,
-            }));
-        }
+    let ignores_intents = lock.is_some_and(|lock| lock.holds(&step.owner))
+        || has_priority && (lock.is_none() || store.ttl(&target.readers_key()).is_some());
+    if !ignores_intents && let Some(intent) = fairness::intent_left(store, target) {
+        let mut busy = Busy::until(lock.map_or(Some(intent), |lock| lock.time_left));
+        busy.retry_after = waited.map(|waited| match lock {
+            Some(_) => intent + 1,
+            None => (intent + 1).min((READER_PRIORITY_AFTER + 1).saturating_sub(waited)),
+        });
+        return Acquired::Busy(busy);
     }
-    let mut fields = lock.map_or_else(|| mode("read"), |_| fields_of(store, target));
-    fields.entry(step.owner.as_str().to_owned()).or_insert("1".to_owned());
-    put_fields(store, target, fields, step.lease);
-    let key = target.hold_key(&step.owner);
-    if store.left(&key).is_none_or(|left| left < step.lease) {
-        put_for(store, &key, step.lease);
+    if let Some(fields) = store.hash(target.key()) {
+        fields.entry(step.owner.as_str().to_owned()).or_insert("1".to_owned());
+    } else {
+        store.update(target.key(), new_hash(step));
     }
-    turns::cut_mark(store, target);
-    Ok(READING)
+    store.extend(target.key(), step.lease);
+    set_flag(store, &target.hold_key(&step.owner), step.lease);
+    fairness::limit_priority(store, target);
+    Acquired::WITHOUT_TOKEN
 }
 
-/// Comes in alone, or tells how long the present holds have left. A writer that goes on waiting leaves a notice.
-fn write(store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
-    let target = &*step.target;
-    let lock = look(store, target)?;
-    if lock.as_ref().is_some_and(|lock| lock.writes && lock.holds(&step.owner)) {
-        return write_again(store, step);
+/// Sets a key whose value does not matter, unless it already has a longer TTL.
+fn set_flag(store: &mut Store<'_>, key: &str, ttl: u64) {
+    if store.ttl(key).is_none_or(|left| left < ttl) {
+        store.put_text(key, "1", ttl);
     }
-    let is_held =
-        |store: &mut Store<'_>, lock: &Lock| lock.writes || lock.read_by_others(store, target, None) != Reading::Nobody;
-    let busy_for = match &lock {
-        Some(lock) if is_held(store, lock) => {
-            if !lock.writes {
-                turns::cut_mark(store, target);
-            }
-            Some(lock.time_left)
-        }
-        // It is the turn of others.
-        _ => turns::cut_mark(store, target).map(Some),
+}
+
+/// A hash in which the caller is the only holder.
+fn new_hash(step: &Acquire) -> Value {
+    Value::hash(&[("mode", step.target.spec.mode), (step.owner.as_str(), "1")])
+}
+
+/// Acquires the write hold, which also drops the fields of expired readers. A writer that will wait records an intent.
+fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Result<Acquired, StepError> {
+    let target = &*step.target;
+    let busy_for = if let Some(lock) = lock.filter(|lock| lock.writes) {
+        Some(lock.time_left)
+    } else {
+        let priority = fairness::limit_priority(store, target);
+        let read = lock.filter(|lock| lock.longest_hold(store, target, None) != Some(0));
+        read.map(|lock| lock.time_left).or(priority.map(Some))
     };
-    if let Some(time_left) = busy_for {
+    if let Some(mut busy) = busy_for.map(Busy::until) {
         if step.waiting.is_some() {
-            turns::leave_notice(store, target, &step.owner);
+            fairness::record_intent(store, target, &step.owner);
+            busy.retry_after = Some(WRITER_POLL_INTERVAL);
         }
-        return Ok(Acquired::Busy(Busy {
-            member: 0,
-            time_left,
-            retry_after: step.waiting.map(|_| LOOK_AGAIN),
-        }));
+        return Ok(Acquired::Busy(busy));
     }
-    let block = token::new_block(store, target, &step.owner, step.lease, step.block)?;
-    put_writer(store, target, &step.owner, step.lease);
-    turns::take_notice(store, target, &step.owner);
-    Ok(Acquired::Granted {
-        first_token: block.first,
-        block: block.size,
-    })
+    let granted = token::grant(store, step, false)?;
+    store.put(target.key(), new_hash(step), Some(step.lease));
+    store.remove_score(&target.writers_key(), step.owner.as_str());
+    Ok(granted)
 }
 
-/// The writer that already has it gets the same tokens again.
-fn write_again(store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
+/// Turns the read hold `from` into the write hold, if there is no other reader.
+fn upgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHash) -> Result<Acquired, StepError> {
     let target = &*step.target;
-    let block = token::same_block(store, target, &step.owner, step.lease, step.block)?;
-    store.live_for(target.name.as_str(), step.lease);
-    Ok(Acquired::Granted {
-        first_token: block.first,
-        block: block.size,
-    })
-}
-
-/// Acquires the write side in place of the read hold, if nobody else reads.
-fn upgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner) -> Result<Acquired, StepError> {
-    let target = &*step.target;
-    let Some(lock) = look(store, target)? else {
-        return Err(not_held());
-    };
-    if lock.writes && lock.holds(&step.owner) {
-        return write_again(store, step);
-    }
     let key = target.hold_key(from);
-    if lock.writes || !lock.holds(from) || store.left(&key).is_none() {
+    if lock.writes || !lock.holds(from) || store.ttl(&key).is_none() {
         return Err(not_held());
     }
-    if lock.read_by_others(store, target, Some(from)) != Reading::Nobody {
+    if lock.longest_hold(store, target, Some(from)) != Some(0) {
         return Ok(Acquired::Busy(Busy::until(lock.time_left)));
     }
-    let block = token::new_block(store, target, &step.owner, step.lease, step.block)?;
-    put_writer(store, target, &step.owner, step.lease);
+    let granted = token::grant(store, step, false)?;
+    store.put(target.key(), new_hash(step), Some(step.lease));
     store.remove(&key);
-    Ok(Acquired::Granted {
-        first_token: block.first,
-        block: block.size,
-    })
+    Ok(granted)
 }
 
-/// The read hold lasts as long as the write hold would have, or its own lease if that is longer. Everybody is woken: other
-/// readers may come in now.
-fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner) -> Result<Acquired, StepError> {
+/// Turns the write hold `from` into a read hold, and wakes all waiters. A longer TTL of the write hold is kept.
+fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHash) -> Result<Acquired, StepError> {
     let target = &*step.target;
     let key = target.hold_key(&step.owner);
-    let lock = look(store, target)?;
-    match lock {
-        Some(lock) if lock.writes && lock.holds(from) => {
-            let mut fields = fields_of(store, target);
-            fields.remove(from.as_str());
-            fields.extend(mode("read"));
-            fields.insert(step.owner.as_str().to_owned(), "1".to_owned());
-            put_fields(store, target, fields, step.lease);
-            let life = lock.time_left.unwrap_or(0).max(step.lease);
-            put_for(store, &key, life);
-            turns::cut_mark(store, target);
-            store.publish(&target.channel, WAKE_ALL);
-        }
-        Some(lock) if !lock.writes && lock.holds(&step.owner) && store.left(&key).is_some() => {
-            for key in [target.name.as_str(), &key] {
-                store.live_for(key, step.lease);
-            }
-        }
-        _ => return Err(not_held()),
+    if lock.writes && lock.holds(from) {
+        store.remove_field(target.key(), from.as_str());
+        set_field(store, target, "mode", READER.mode);
+        set_field(store, target, step.owner.as_str(), "1");
+        store.put_text(&key, "1", lock.time_left.unwrap_or(0).max(step.lease));
+        fairness::limit_priority(store, target);
+        store.publish(&target.channel, WAKE_ALL);
+    } else if !lock.writes && lock.holds(&step.owner) && store.ttl(&key).is_some() {
+        store.extend(&key, step.lease);
+    } else {
+        return Err(not_held());
     }
-    Ok(READING)
+    store.extend(target.key(), step.lease);
+    Ok(Acquired::WITHOUT_TOKEN)
+}
+
+fn set_field(store: &mut Store<'_>, target: &Target, field: &str, value: &str) {
+    if let Some(fields) = store.hash(target.key()) {
+        fields.insert(field.to_owned(), value.to_owned());
+    }
 }
 
 fn not_held() -> StepError {
     StepError::none(Cause::NotHeld)
 }
 
-/// Ends a read hold. The hash lives on for the longest one that is left, and ends if none lives, whatever dead readers left
-/// in it.
-fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner, lock: Option<Lock>) -> Released {
-    let Some(mut lock) = lock.filter(|lock| lock.holds(owner)) else {
-        return Released::NotThere;
+/// Releases a read hold. The hash then expires with the longest remaining hold, or is deleted if all have expired.
+fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<Released, StepError> {
+    let Some(mut lock) = read_lock(store, target)?.filter(|lock| lock.holds(owner)) else {
+        return Ok(Released::NotThere);
     };
     let key = target.hold_key(owner);
-    let lived = store.left(&key).is_some();
+    let was_held = store.ttl(&key).is_some();
     store.remove(&key);
     lock.holders.remove(owner.as_str());
-    let receivers = if lock.writes && !lock.holders.is_empty() {
-        remove_field(store, target, owner);
-        0
-    } else {
-        match lock.read_by_others(store, target, None) {
-            Reading::Nobody => {
-                store.remove(target.name.as_str());
-                store.publish(&target.channel, WAKE_ONE)
-            }
-            reading => {
-                remove_field(store, target, owner);
-                set_life(store, target, reading);
-                0
-            }
+    store.remove_field(target.key(), owner.as_str());
+    let mut receivers = 0;
+    if !lock.writes || lock.holders.is_empty() {
+        let longest = lock.longest_hold(store, target, None);
+        expire_with(store, target, longest);
+        if longest == Some(0) {
+            receivers = store.publish(&target.channel, WAKE_ONE);
         }
-    };
-    if lived {
-        Released::Freed { receivers }
-    } else {
-        Released::NotThere
     }
+    Ok(Released::of(was_held.then_some(receivers)))
 }
 
-/// Ends a write hold, and takes back the notice of a writer that waits no more: readers may come in then.
-fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner, lock: Option<Lock>) -> Released {
-    let had_notice = turns::take_notice(store, target, owner);
-    let Some(held) = lock.as_ref().filter(|lock| lock.writes && lock.holds(owner)) else {
-        let may_read = !lock.is_some_and(|lock| lock.writes) && turns::notice_left(store, target).is_none();
-        if had_notice && may_read {
+/// Releases the write hold or withdraws a write intent, and wakes the waiters that can proceed.
+fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<Released, StepError> {
+    let written = read_lock(store, target)?.filter(|lock| lock.writes);
+    let had_intent = store.remove_score(&target.writers_key(), owner.as_str()).is_some();
+    let Some(lock) = written.as_ref().filter(|lock| lock.holds(owner)) else {
+        if had_intent && written.is_none() && fairness::intent_left(store, target).is_none() {
             store.publish(&target.channel, WAKE_ALL);
         }
-        return Released::NotThere;
+        return Ok(Released::NotThere);
     };
-    // Only a peer reads beside its own write hold.
-    match held.read_by_others(store, target, Some(owner)) {
-        Reading::Nobody => store.remove(target.name.as_str()),
-        reading => {
-            remove_field(store, target, owner);
-            put_mode(store, target, "read");
-            set_life(store, target, reading);
-        }
-    }
-    Released::Freed {
-        receivers: store.publish(&target.channel, WAKE_ALL),
+    // Only a Redisson writer can have read holds as well. They keep the hash alive, in read mode.
+    let longest = lock.longest_hold(store, target, Some(owner));
+    expire_with(store, target, longest);
+    store.remove_field(target.key(), owner.as_str());
+    set_field(store, target, "mode", READER.mode);
+    let receivers = store.publish(&target.channel, WAKE_ALL);
+    Ok(Released::Freed { receivers })
+}
+
+/// Sets the TTL of the hash to that of the longest read hold, if it is known.
+fn expire_with(store: &mut Store<'_>, target: &Target, longest: Option<u64>) {
+    match longest {
+        Some(0) => store.remove(target.key()),
+        Some(ttl) => _ = store.clamp_ttl(target.key(), ttl, ttl),
+        None => {}
     }
 }

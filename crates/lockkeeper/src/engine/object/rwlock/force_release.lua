@@ -1,16 +1,17 @@
--- rwlock/force_release: frees one side of the lock whoever holds it, and signals (Redisson's layout). The other side is left alone.
+-- rwlock/force_release: releases all read holds or the write hold regardless of owner, and wakes waiters (Redisson's
+-- layout). A lock in the other mode is not changed.
 --
--- KEYS[1]  the lock: a hash of its mode and of each holder's number of holds
+-- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
 -- KEYS[2]  the signal channel
 --
--- ARGV[1]  the side: read or write
--- ARGV[2]  the message: 0 wakes one waiter in each process, 1 wakes all
+-- ARGV[1]  the mode: read or write
+-- ARGV[2]  the message: ${WAKE_ONE} wakes one waiter per process, ${WAKE_ALL} wakes all
 --
--- Reply    {0, server time, subscribers told}    freed
---          {1, server time}                      nobody holds that side
---          {3, server time, kind}                the key is something else
+-- Reply    {0, server time, receivers}  released
+--          {1, server time}             not held in that mode
+--          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     6 commands, O(readers) and O(subscribers). The keys of read holds stay until they end.
+-- Cost     6 commands, O(readers) and O(subscribers). The keys of read holds stay until they expire.
 local mode, kind = mode_of(KEYS[1])
 if kind then
   return {3, now, kind}

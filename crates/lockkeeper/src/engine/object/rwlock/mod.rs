@@ -1,13 +1,12 @@
 //! Redisson's read-write lock.
 
 mod embedded;
+mod fairness;
 mod hash;
 mod redis;
-mod turns;
 
-pub(crate) use self::hash::{are_too_many, hold_left};
-pub(crate) use self::redis::READ_HOLDS;
-pub(crate) use self::turns::waiting_writers;
+pub(crate) use self::fairness::{RWLOCK_LUA, waiting_writers};
+pub(crate) use self::hash::read_hold_ttls;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::is_writing;
 use crate::engine::Layout;
@@ -15,35 +14,35 @@ use crate::engine::inspection::{Content, Facts, Holder, Inspection};
 use crate::engine::spec::{LocalCallers, ObjectSpec, OwnerIds, ServerQueue};
 
 /// One reader of many.
-pub(crate) static READER: ObjectSpec = ObjectSpec { mode: "read", ..SIDE };
+pub(crate) static READER: ObjectSpec = ObjectSpec {
+    mode: "read",
+    local_callers: LocalCallers::Apart,
+    ..SIDE
+};
 
 /// The writer.
 pub(crate) static WRITER: ObjectSpec = ObjectSpec {
     mode: "write",
     owner_ids: OwnerIds::Writer,
-    local_callers: LocalCallers::Queued,
-    server_queue: ServerQueue::Notices,
+    server_queue: ServerQueue::Intents,
     ..SIDE
 };
 
 const SIDE: ObjectSpec = ObjectSpec {
-    kind: ObjectKind::RwLock,
     inspect,
-    mode: "",
-    layout: Layout::Redisson,
-    channel: |name| name.prefixed("redisson_rwlock"),
-    owner_ids: OwnerIds::Plain,
-    local_callers: LocalCallers::Apart,
-    server_queue: ServerQueue::None,
-    member: None,
     not_on_quorum: Some(
-        "the turns of its readers and writers would have to be the same on all nodes; use a plain mutex, or one server",
+        "the turns of its readers and writers would have to match on all nodes; use an ordinary mutex, or one server",
     ),
+    ..ObjectSpec::new(ObjectKind::RwLock, |name| name.prefixed("redisson_rwlock"))
 };
+
+/// Redisson's messages: the first wakes one waiter in each process, the second wakes all.
+const WAKE_ONE: i64 = 0;
+const WAKE_ALL: i64 = 1;
 
 pub(super) struct RwLockSteps;
 
-/// Its readers or its writer, and the writers that wait.
+/// Reports the readers or the writer, and the waiting writers.
 fn inspect(facts: &Facts) -> Option<Inspection> {
     let Content::Fields(fields) = &facts.content else {
         return None;

@@ -1,48 +1,32 @@
--- rwlock/renew_read: lengthens read holds in one batch (Redisson's layout), each by its own key alone, and the hashes as far as that
--- needs it. It never comes in again.
+-- rwlock/renew_read: renews a batch of read holds (Redisson's layout). Each hold's own key is renewed, and the hash is
+-- extended to match. It never acquires a lost hold again.
 --
--- KEYS[1..n]      the locks
--- KEYS[n+1..2n]   the owners' holds: keys that end with them
+-- KEYS[1..n]     the locks
+-- KEYS[n+1..2n]  the keys of the read holds
 --
--- ARGV[1]         use-by: the server time in microseconds after which this copy does nothing
--- ARGV[2]         response limit in microseconds: no honest use-by is further ahead than twice that
--- ARGV[3]         lease in milliseconds: the life wanted from now on; a longer one is kept
--- ARGV[4]         the longest lease that these holds ever asked for: a longer life is cut to it
--- ARGV[5..n+4]    the owners
+-- ARGV[1]        use-by: the server time in microseconds after which this request has no effect
+-- ARGV[2]        response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[3]        lease in milliseconds: the new TTL; a longer one is kept
+-- ARGV[4]        the longest lease ever requested for these holds: a longer TTL is cut to it
+-- ARGV[5..n+4]   the owner ids
 --
--- Reply           {0, server time, i, j, ..}    all are held but those with these numbers
---                 {2, server time}              too late, or the use-by is too far ahead
+-- Reply          {0, server time, i, j, ..}  renewed, except for the lost holds i, j, ..
+--                {2, server time}            the use-by has passed or is too far ahead
 --
--- Cost            7 commands a hold, each O(1). Only PEXPIRE writes, so it works when the server is out of memory.
-local lease, longest = ARGV[3] + 0, ARGV[4] + 0
-if lease < 1 or longest < lease then
-  return redis.error_reply('ERR bad arguments')
-end
-if is_late(ARGV[1], ARGV[2]) then
-  return {2, now}
-end
-
-local reply = {0, now}
-local count = #ARGV - 4
-for i = 1, count do
-  local key, key_hold = KEYS[i], KEYS[count + i]
+-- Cost           7 commands per hold, each O(1). Only PEXPIRE writes, so it works when the server is out of memory.
+return renew_each(5, function(i, owner, lease, longest)
+  local key, key_hold = KEYS[i], KEYS[#KEYS / 2 + i]
   local length = pcall('HSTRLEN', key, 'mode')
-  if type(length) == 'table' and not string.find(length.err, 'WRONGTYPE', 1, true) then
-    return length
-  end
-  local is_held = length == 4 and call('HGET', key, 'mode') == 'read' and call('HEXISTS', key, ARGV[i + 4]) == 1
-  -- A key that stays has no life to lengthen, but one to be given.
+  local is_held = length == 4 and call('HGET', key, 'mode') == 'read' and call('HEXISTS', key, owner) == 1
+  -- A key without expiry (-1) is held, and gets an expiry.
   local left = is_held and call('PTTL', key_hold) or -2
   if left == -2 then
-    reply[#reply + 1] = i
-  else
-    local life = math.min(math.max(left, lease), longest)
-    if life ~= left then
-      call('PEXPIRE', key_hold, life)
-    end
-    if call('PTTL', key) < life then
-      call('PEXPIRE', key, life)
-    end
+    return false, length
   end
-end
-return reply
+  local ttl = math.min(math.max(left, lease), longest)
+  if ttl ~= left then
+    call('PEXPIRE', key_hold, ttl)
+  end
+  extend(key, ttl)
+  return true
+end)

@@ -1,37 +1,37 @@
--- semaphore/acquire: takes leased permits, all of them or none, or tells how long the first that is held has left.
+-- semaphore/acquire: acquires leased permits, all or none, or returns the time until a held permit expires.
 --
--- KEYS[1]  the semaphore: how many permits are available
--- KEYS[2]  the ids of those that are held, with their ends in milliseconds
--- KEYS[3]  the signal channel
--- KEYS[4]  our own record of what the number is
+-- KEYS[1]  the counter of available permits
+-- KEYS[2]  the leased permits: a sorted set of ids, scored by expiry in milliseconds
+-- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
+-- KEYS[4]  the signal channel
 --
--- ARGV[1]  the ids wanted: 32 hex digits each
+-- ARGV[1]  the permit ids, 32 hex digits each
 -- ARGV[2]  lease in milliseconds
--- ARGV[3]  use-by: the server time in microseconds after which this copy does nothing
--- ARGV[4]  response limit in microseconds: no honest use-by is further ahead than twice that
+-- ARGV[3]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[4]  response limit in microseconds: a use-by more than twice this far ahead is refused
 --
--- Reply    {0, server time}                  granted; the same ids asked for again are granted again
---          {1, server time, milliseconds}    too few are available; the first end of one that is held, or -1 if none ends
---          {2, server time}                  too late, or the use-by is too far ahead
---          {3, server time, kind}            the key is something else
+-- Reply    {0, server time}        granted; so is a retry
+--          {1, server time, left}  too few permits; the next expires in `left` milliseconds, or never (-1)
+--          {2, server time}        the use-by has passed or is too far ahead
+--          {3, server time, kind}  a key holds another kind of object
 --
--- Cost     8 commands and 2 an id when granted, 8 and 1 an id when busy, 3 more if some have ended; each O(log(held)), but
---          for those that have ended.
-local lease, ids = ARGV[2] + 0, ids_in(ARGV[1])
+-- Cost     8 commands plus 2 per id when granted, or 1 per id when busy; 3 more if permits have expired. Each is
+--          O(log(held)), apart from removing the expired ones.
+local lease, ids = ARGV[2] + 0, decode_ids(ARGV[1])
 if lease < 1 or not ids then
   return redis.error_reply('ERR bad arguments')
 end
 if is_late(ARGV[3], ARGV[4]) then
   return {2, now}
 end
-local available, other = available_at(KEYS[1], KEYS[2], KEYS[4], 'semaphore')
+local available, other = read_available('semaphore')
 if other then
   return {3, now, other}
 end
 if not available then
   return {1, now, -1}
 end
-available = reclaim(KEYS[1], KEYS[2], KEYS[3], available)
+available = reclaim(available)
 local missing = 0
 for _, id in ipairs(ids) do
   if not call('ZSCORE', KEYS[2], id) then
@@ -39,16 +39,16 @@ for _, id in ipairs(ids) do
   end
 end
 if missing > 0 and available < missing then
-  local first = call('ZRANGEBYSCORE', KEYS[2], string.format('(%.0f', ms), '(922337203685477', 'WITHSCORES', 'LIMIT', 0, 1)
-  return {1, now, first[2] and first[2] - ms or -1}
+  local first = call('ZRANGEBYSCORE', KEYS[2], '(' .. integer(now_ms), '(${NEVER}', 'WITHSCORES', 'LIMIT', 0, 1)
+  return {1, now, first[2] and first[2] - now_ms or -1}
 end
 if missing > 0 then
   call('DECRBY', KEYS[1], missing)
 end
 for _, id in ipairs(ids) do
-  call('ZADD', KEYS[2], 'GT', ms + lease, id)
+  call('ZADD', KEYS[2], 'GT', now_ms + lease, id)
 end
--- Both keys end together.
+-- Both keys expire together.
 local left = call('PTTL', KEYS[1])
 if left >= 0 then
   call('PEXPIRE', KEYS[2], left)

@@ -1,35 +1,35 @@
--- semaphore/add: adds permits, or takes some away; the number may fall below zero. A missing semaphore counts as none.
+-- semaphore/add: adds or removes permits. The count may become negative. A missing semaphore counts as 0.
 --
--- KEYS[1]  the semaphore: how many permits are available
--- KEYS[2]  the ids of those that are held, with their ends in milliseconds
--- KEYS[3]  the signal channel
--- KEYS[4]  where the answer is kept for a repeat
--- KEYS[5]  our own record of what the number is
+-- KEYS[1]  the counter of available permits
+-- KEYS[2]  the leased permits: a sorted set of ids, scored by expiry in milliseconds
+-- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
+-- KEYS[4]  the signal channel
+-- KEYS[5]  the stored result for this idempotency key
 --
--- ARGV[1]  use-by: the server time in microseconds after which this copy does nothing
--- ARGV[2]  response limit in microseconds: no honest use-by is further ahead than twice that
--- ARGV[3]  how long the answer is kept, in milliseconds
--- ARGV[4]  the name of this kind of semaphore
--- ARGV[5]  how long the record is kept, in milliseconds
--- ARGV[6]  how many, negative to take away
--- ARGV[7]  1 if the semaphore must be there
+-- ARGV[1]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[2]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[3]  the kind of semaphore
+-- ARGV[4]  the number of permits to add; negative to remove
+-- ARGV[5]  1 if the semaphore must exist
 --
--- Reply    {0, server time, answer}    1 if that was done, 0 if it is not there; the same mark again gets the same answer
---          {2, server time}            too late, or the use-by is too far ahead
---          {3, server time, kind}      the key is something else
---          PERMITSRANGE                the sum would leave the range of exact numbers; nothing is changed
+-- Reply    {0, server time, result}  1 if done, 0 if it does not exist; a retry gets the same reply and changes nothing
+--          {2, server time}          the use-by has passed or is too far ahead
+--          {3, server time, kind}    a key holds another kind of object
+--          PERMITSRANGE              the sum would be out of range; nothing is changed
 --
--- Cost     11 commands, 3 more if some have ended, each O(log(held)), and O(subscribers).
-local more = ARGV[6] + 0
-if not available and ARGV[7] == '1' then
-  return answer(0)
-end
-if math.abs((available or 0) + more) >= 9007199254740992 then
-  return redis.error_reply('PERMITSRANGE the number of permits would leave the range of exact numbers')
-end
-available = call('INCRBY', KEYS[1], ARGV[6])
-note(KEYS[1], KEYS[5], ARGV[4], ARGV[5])
-if more > 0 then
-  tell(KEYS[3], available)
-end
-return answer(1)
+-- Cost     11 commands, 3 more if permits have expired, each O(log(held)), and O(subscribers).
+local more = ARGV[4] + 0
+return change_permits(function(available)
+  if not available and ARGV[5] == '1' then
+    return 0
+  end
+  if math.abs((available or 0) + more) >= ${NUMBER_LIMIT} then
+    return redis.error_reply('PERMITSRANGE ${OUT_OF_RANGE}')
+  end
+  available = call('INCRBY', KEYS[1], ARGV[4])
+  record_kind(ARGV[3])
+  if more > 0 then
+    announce(available)
+  end
+  return 1
+end)

@@ -1,25 +1,25 @@
--- semaphore/drain: takes away all permits that are available.
+-- semaphore/drain: removes all available permits.
 --
--- KEYS[1]  the semaphore: how many permits are available
--- KEYS[2]  the ids of those that are held, with their ends in milliseconds
--- KEYS[3]  the signal channel
--- KEYS[4]  where the answer is kept for a repeat
--- KEYS[5]  our own record of what the number is
+-- KEYS[1]  the counter of available permits
+-- KEYS[2]  the leased permits: a sorted set of ids, scored by expiry in milliseconds
+-- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
+-- KEYS[4]  the signal channel
+-- KEYS[5]  the stored result for this idempotency key
 --
--- ARGV[1]  use-by: the server time in microseconds after which this copy does nothing
--- ARGV[2]  response limit in microseconds: no honest use-by is further ahead than twice that
--- ARGV[3]  how long the answer is kept, in milliseconds
--- ARGV[4]  the name of this kind of semaphore
--- ARGV[5]  how long the record is kept, in milliseconds
+-- ARGV[1]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[2]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[3]  the kind of semaphore
 --
--- Reply    {0, server time, answer}    how many; the same mark again gets the same answer
---          {2, server time}            too late, or the use-by is too far ahead
---          {3, server time, kind}      the key is something else
+-- Reply    {0, server time, result}  the number removed; a retry gets the same reply and changes nothing
+--          {2, server time}          the use-by has passed or is too far ahead
+--          {3, server time, kind}    a key holds another kind of object
 --
--- Cost     12 commands, 3 more if some have ended, each O(log(held)).
-local taken = math.max(available or 0, 0)
-if taken > 0 then
-  call('DECRBY', KEYS[1], taken)
-  refresh(KEYS[1], KEYS[5], ARGV[4], ARGV[5])
-end
-return answer(taken)
+-- Cost     12 commands, 3 more if permits have expired, each O(log(held)).
+return change_permits(function(available)
+  local taken = math.max(available or 0, 0)
+  if taken > 0 then
+    call('DECRBY', KEYS[1], taken)
+    refresh_kind(ARGV[3])
+  end
+  return taken
+end)

@@ -1,101 +1,72 @@
-//! The semaphore whose permits are leased: each has an id, and an end after which it is available again.
+//! The embedded steps of the semaphore with leased permits. A permit is available again when its lease expires.
 //!
-//! The owner text of a hold is its ids, one behind the other. Java keeps them as bytes; here they are hex digits.
+//! The owner id of a hold is its permit ids, concatenated. Redis stores them as bytes, this engine as hex digits.
 
 use super::SemaphoreSteps;
-use super::permits::{add, available, has_ended, ids, operate, put_ids, reclaim, tell};
+use super::permits::{add, leased, operate, reclaim, remove_expired};
+use crate::engine::object::number::read_counter;
 use crate::engine::object::steps::Steps;
-use crate::engine::store::Store;
+use crate::engine::store::{Store, Value, signed};
 use crate::engine::{Acquire, Acquired, Busy, NEVER, Operation, Outcome, Release, Released, Renew, Renewed, StepError};
 
 impl Steps for SemaphoreSteps {
-    /// Takes a permit for each id, all of them or none. The owner that has them already gets the same answer again, and a life that
-    /// is never shortened.
+    /// Acquires one permit per id, all or none. A retry gets the same reply and never shortens the lease.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
-        let now = store.now;
-        let target = &*step.target;
-        let Some(available) = available(store, target)? else {
+        let (target, key, now) = (&*step.target, step.target.permits_key(), store.now.milliseconds());
+        let Some(available) = reclaim(store, target)? else {
             return Ok(Acquired::Busy(Busy::until(None)));
         };
-        let available = reclaim(store, target, available);
-        let mut held = ids(store, target);
-        let missing = step.owner.permits().filter(|id| !held.contains_key(*id)).count();
-        let missing = i64::try_from(missing).unwrap_or(i64::MAX);
+        let held = leased(store, target);
+        let missing = signed(step.owner.permits().filter(|id| !held.contains_key(*id)).count());
         if missing > 0 && available < missing {
-            let ends = held.values().filter(|end| **end > now.milliseconds() && **end < NEVER);
-            let left = ends.min().map(|end| (end - now.milliseconds()).unsigned_abs());
-            return Ok(Acquired::Busy(Busy::until(left)));
+            let next = held.into_values().filter(|at| *at > now && *at < NEVER).min();
+            return Ok(Acquired::Busy(Busy::until(next.map(|at| store.now.until(at)))));
         }
-        if missing > 0 {
-            add(store, target, -missing);
-        }
-        let due = now.milliseconds().saturating_add_unsigned(step.lease);
+        add(store, target, -missing);
         for id in step.owner.permits() {
-            let end = held.entry(id.to_owned()).or_insert(due);
-            *end = due.max(*end);
+            store.add_score(&key, id.to_owned(), now.saturating_add_unsigned(step.lease), i64::max);
         }
-        put_ids(store, target, held);
-        // Both keys end together.
-        let expiry = store.get(target.name.as_str()).and_then(|entry| entry.expiry);
-        if let Some(entry) = store.get(&target.permits_key()) {
+        // Both keys expire together.
+        let expiry = store.get(target.key()).and_then(|entry| entry.expiry);
+        if let Some(entry) = store.get(&key) {
             entry.expiry = expiry;
         }
-        Ok(Acquired::Granted {
-            first_token: 0,
-            block: 1,
-        })
+        Ok(Acquired::WITHOUT_TOKEN)
     }
 
-    /// Moves the ends of permits on, if all of them are there and none has ended. What has ended is never taken again.
+    /// Renews the permits if all are still held. It never acquires an expired permit again.
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
-        let now = store.now;
-        let target = &*step.target;
-        let mut held = ids(store, target);
-        let is_held = |id: &str| held.get(id).is_some_and(|end| *end > now.milliseconds());
-        if !step.owner.permits().all(is_held) {
-            return Renewed::Gone;
-        }
-        let after = |life: u64| now.milliseconds().saturating_add_unsigned(life);
-        let (due, last) = (after(step.lease), after(step.longest.max(step.lease)));
+        let now = store.now.milliseconds();
+        let earliest = now.saturating_add_unsigned(step.lease);
+        let latest = now.saturating_add_unsigned(step.longest.max(step.lease));
+        let mut held = leased(store, &step.target);
         for id in step.owner.permits() {
-            if let Some(end) = held.get_mut(id) {
-                *end = (*end).clamp(due, last);
+            match held.get_mut(id) {
+                Some(expiry) if *expiry > now => *expiry = (*expiry).clamp(earliest, latest),
+                _ => return Renewed::Gone,
             }
         }
-        put_ids(store, target, held);
+        store.update(&step.target.permits_key(), Value::Scores(held));
         Renewed::Held
     }
 
-    /// Gives permits back. What had ended is given back too, and yet counts as not held.
+    /// Releases the permits. An expired one becomes available too, but the hold is then reported as lost.
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
-        let (target, owner) = (&*step.target, &step.owner);
-        let now = store.now;
-        let available = available(store, target)?;
-        let mut held = ids(store, target);
+        let (target, key) = (&*step.target, step.target.permits_key());
+        let available = read_counter(store, target)?;
         let (mut all_held, mut removed) = (true, 0);
-        for id in owner.permits() {
-            let end = held.remove(id);
-            removed += i64::from(end.is_some());
-            all_held &= end.is_some_and(|end| end > now.milliseconds());
+        for id in step.owner.permits() {
+            let expiry = store.remove_score(&key, id);
+            removed += i64::from(expiry.is_some());
+            all_held &= expiry.is_some_and(|expiry| expiry > store.now.milliseconds());
         }
         if removed == 0 {
             return Ok(Released::NotThere);
         }
-        let before = held.len();
-        held.retain(|_, end| !has_ended(*end, now));
-        removed += i64::try_from(before - held.len()).unwrap_or(0);
-        put_ids(store, target, held);
-        if available.is_none() {
-            // The semaphore was removed, and its permits with it.
-            return Ok(Released::NotThere);
-        }
-        let available = add(store, target, removed);
-        let receivers = tell(store, target, available);
-        Ok(if all_held {
-            Released::Freed { receivers }
-        } else {
-            Released::NotThere
-        })
+        removed += remove_expired(store, target);
+        // The permits of a removed semaphore are gone with it.
+        let receivers = available.map(|_| add(store, target, removed));
+        Ok(Released::of(receivers.filter(|_| all_held)))
     }
 
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {

@@ -1,22 +1,21 @@
--- semaphore/remove: removes a semaphore with all that is held of it. It sends no message, as Redisson's own delete.
+-- semaphore/remove: deletes a semaphore and its held permits. Like Redisson's delete, it does not publish that.
 --
--- KEYS[1]  the semaphore: how many permits are available
--- KEYS[2]  the ids of those that are held, with their ends in milliseconds
--- KEYS[3]  the signal channel
--- KEYS[4]  where the answer is kept for a repeat
--- KEYS[5]  our own record of what the number is
+-- KEYS[1]  the counter of available permits
+-- KEYS[2]  the leased permits: a sorted set of ids, scored by expiry in milliseconds
+-- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
+-- KEYS[4]  the signal channel
+-- KEYS[5]  the stored result for this idempotency key
 --
--- ARGV[1]  use-by: the server time in microseconds after which this copy does nothing
--- ARGV[2]  response limit in microseconds: no honest use-by is further ahead than twice that
--- ARGV[3]  how long the answer is kept, in milliseconds
--- ARGV[4]  the name of this kind of semaphore
+-- ARGV[1]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[2]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[3]  the kind of semaphore
 --
--- Reply    {0, server time, answer}    1 if there was one, else 0; the same mark again gets the same answer
---          {2, server time}            too late, or the use-by is too far ahead
---          {3, server time, kind}      the key is something else
+-- Reply    {0, server time, result}  1 if it existed, else 0; a retry gets the same reply and changes nothing
+--          {2, server time}          the use-by has passed or is too far ahead
+--          {3, server time, kind}    a key holds another kind of object
 --
--- Cost     11 commands, each O(1) but for what is removed.
-call('UNLINK', KEYS[1])
-call('UNLINK', KEYS[2])
-call('UNLINK', KEYS[5])
-return answer(available and 1 or 0)
+-- Cost     9 commands, each O(1) apart from the deletion.
+return change_permits(function(available)
+  call('UNLINK', KEYS[1], KEYS[2], KEYS[3])
+  return available and 1 or 0
+end)

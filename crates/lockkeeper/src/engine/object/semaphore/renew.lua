@@ -1,52 +1,36 @@
--- semaphore/renew: moves the ends of leased permits on, in one batch. It never takes a permit again.
+-- semaphore/renew: renews a batch of leased permits. It never acquires an expired permit again.
 --
--- KEYS[1..n]    the ids that are held, with their ends in milliseconds
+-- KEYS[1..n]    the leased permits: a sorted set of ids, scored by expiry in milliseconds
 --
--- ARGV[1]       use-by: the server time in microseconds after which this copy does nothing
--- ARGV[2]       response limit in microseconds: no honest use-by is further ahead than twice that
--- ARGV[3]       lease in milliseconds: the life wanted from now on; a longer one is kept
--- ARGV[4]       the longest lease that these holds ever asked for: a longer life is cut to it
--- ARGV[5..n+4]  the ids of each hold: 32 hex digits each
+-- ARGV[1]       use-by: the server time in microseconds after which this request has no effect
+-- ARGV[2]       response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[3]       lease in milliseconds: the new TTL; a longer one is kept
+-- ARGV[4]       the longest lease ever requested for these holds: a longer TTL is cut to it
+-- ARGV[5..n+4]  the permit ids of each hold, 32 hex digits each
 --
--- Reply         {0, server time, i, j, ..}    all are held but those with these numbers
---               {2, server time}              too late, or the use-by is too far ahead
+-- Reply         {0, server time, i, j, ..}  renewed, except for the lost holds i, j, ..
+--               {2, server time}            the use-by has passed or is too far ahead
 --
--- Cost          1 command a hold and 2 an id, each O(log(held)). It works when the server is out of memory.
-local lease, longest = ARGV[3] + 0, ARGV[4] + 0
-if lease < 1 or longest < lease then
-  return redis.error_reply('ERR bad arguments')
-end
-if is_late(ARGV[1], ARGV[2]) then
-  return {2, now}
-end
-local reply = {0, now}
-for i, key in ipairs(KEYS) do
-  local ids = ids_in(ARGV[i + 4]) or {}
-  local ends = {}
-  for place, id in ipairs(ids) do
-    local due = pcall('ZSCORE', key, id)
-    if type(due) == 'table' and due.err then
-      if not string.find(due.err, 'WRONGTYPE', 1, true) then
-        return due
-      end
-      due = nil
-    end
-    if not due or tonumber(due) <= ms then
-      break
-    end
-    ends[place] = tonumber(due)
+-- Cost          1 command per hold plus 2 per id, each O(log(held)). Works when the server is out of memory.
+return renew_each(5, function(i, owner, lease, longest)
+  local key, ids, expiries = KEYS[i], decode_ids(owner), {}
+  if not ids then
+    return false
   end
-  if #ids == 0 or #ends < #ids then
-    reply[#reply + 1] = i
-  else
-    -- It removes nothing. A script that has begun to write goes on when the server is out of memory, and a new end takes none.
-    call('ZREM', key, '')
-    for place, id in ipairs(ids) do
-      local due = math.min(math.max(ends[place], ms + lease), ms + longest)
-      if due ~= ends[place] then
-        call('ZADD', key, 'XX', due, id)
-      end
+  for j, id in ipairs(ids) do
+    local found = pcall('ZSCORE', key, id)
+    expiries[j] = tonumber(found) or 0
+    if expiries[j] <= now_ms then
+      return false, found
     end
   end
-end
-return reply
+  -- This removes nothing. After one write, a server that is out of memory allows ZADD, and a new score takes no memory.
+  call('ZREM', key, '')
+  for j, id in ipairs(ids) do
+    local expiry = math.min(math.max(expiries[j], now_ms + lease), now_ms + longest)
+    if expiry ~= expiries[j] then
+      call('ZADD', key, 'XX', expiry, id)
+    end
+  end
+  return true
+end)

@@ -1,34 +1,28 @@
--- semaphore/set: sets the permits of a semaphore whose permits are leased, those that are held counted in.
+-- semaphore/set: sets the total of a semaphore with leased permits, including the held ones.
 --
--- KEYS[1]  the semaphore: how many permits are available
--- KEYS[2]  the ids of those that are held, with their ends in milliseconds
--- KEYS[3]  the signal channel
--- KEYS[4]  where the answer is kept for a repeat
--- KEYS[5]  our own record of what the number is
+-- KEYS[1]  the counter of available permits
+-- KEYS[2]  the leased permits: a sorted set of ids, scored by expiry in milliseconds
+-- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
+-- KEYS[4]  the signal channel
+-- KEYS[5]  the stored result for this idempotency key
 --
--- ARGV[1]  use-by: the server time in microseconds after which this copy does nothing
--- ARGV[2]  response limit in microseconds: no honest use-by is further ahead than twice that
--- ARGV[3]  how long the answer is kept, in milliseconds
--- ARGV[4]  the name of this kind of semaphore
--- ARGV[5]  how long the record is kept, in milliseconds
--- ARGV[6]  the permits
+-- ARGV[1]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[2]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[3]  the kind of semaphore
+-- ARGV[4]  the total
 --
--- Reply    {0, server time, 1}         set; the same mark again changes nothing
---          {2, server time}            too late, or the use-by is too far ahead
---          {3, server time, kind}      the key is something else
+-- Reply    {0, server time, 1}     set; a retry gets the same reply and changes nothing
+--          {2, server time}        the use-by has passed or is too far ahead
+--          {3, server time, kind}  a key holds another kind of object
 --
--- Cost     14 commands, 3 more if some have ended, each O(log(held)), and O(subscribers).
-local wanted = ARGV[6] + 0
-if available then
-  local difference = wanted - available - call('ZCOUNT', KEYS[2], 0, '+inf')
-  available = call('INCRBY', KEYS[1], difference)
-  note(KEYS[1], KEYS[5], ARGV[4], ARGV[5])
-  if difference > 0 then
-    tell(KEYS[3], available)
+-- Cost     14 commands, 3 more if permits have expired, each O(log(held)), and O(subscribers).
+local total = ARGV[4] + 0
+return change_permits(function(available)
+  local more = available and total - available - call('ZCOUNT', KEYS[2], 0, '+inf') or total
+  available = call('INCRBY', KEYS[1], integer(more))
+  record_kind(ARGV[3])
+  if more > 0 then
+    announce(available)
   end
-else
-  call('SET', KEYS[1], ARGV[6])
-  note(KEYS[1], KEYS[5], ARGV[4], ARGV[5])
-  tell(KEYS[3], wanted)
-end
-return answer(1)
+  return 1
+end)

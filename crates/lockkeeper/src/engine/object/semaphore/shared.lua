@@ -1,52 +1,42 @@
--- semaphore/shared: what the steps of both semaphores begin with. It stands behind shared/number.
+-- Functions for both semaphores. KEYS[1] is the counter, KEYS[2] the leased permits and KEYS[4] the signal channel.
 
--- What has an end up to this moment has ended.
-local ms = math.floor(now / 1000)
-
--- How many permits are available, those that have ended not counted; nil if there is no semaphore. Then the word for what
--- else is there.
-local function available_at(key, key_of_ids, key_of_record, name)
-  local text, other = number_at(key, key_of_ids, key_of_record, name, name == 'semaphore')
-  if not text then
-    return nil, other
-  end
-  if text ~= '0' and not string.find(text, '^%-?[1-9]%d*$') or math.abs(tonumber(text)) >= 9007199254740992 then
-    return nil, 'string'
-  end
-  return tonumber(text)
+-- Returns the available permits without the expired ones, as `read_counter` does.
+local function read_available(name)
+  return read_counter(name, name == 'semaphore')
 end
 
--- Tells how many permits are available, if there are any; answers how many subscribers heard it.
-local function tell(key_of_channel, available)
-  if available <= 0 then
-    return 0
-  end
-  return publish(key_of_channel, available)
+-- Publishes the number of available permits if it is positive. Returns the number of receivers.
+local function announce(available)
+  return available > 0 and publish(KEYS[4], available) or 0
 end
 
--- Makes available again what has ended, and tells how many are available then. Its first write is one that is refused when
--- the server is out of memory.
-local function reclaim(key, key_of_ids, key_of_channel, available)
-  local ended = call('ZCOUNT', key_of_ids, 0, ms)
-  if ended == 0 then
-    return available
+-- Makes expired permits available again, and returns the new count. A server that is out of memory refuses the
+-- first write.
+local function reclaim(available)
+  local expired = call('ZCOUNT', KEYS[2], 0, now_ms)
+  if expired > 0 then
+    available = call('INCRBY', KEYS[1], expired)
+    call('ZREMRANGEBYSCORE', KEYS[2], 0, now_ms)
+    announce(available)
   end
-  available = call('INCRBY', key, ended)
-  call('ZREMRANGEBYSCORE', key_of_ids, 0, ms)
-  tell(key_of_channel, available)
   return available
 end
 
--- The ids in a text of 32 hex digits each, as the bytes that are stored.
-local function ids_in(text)
+-- Decodes permit ids of 32 hex digits each into the stored bytes. Returns nil if the string is malformed.
+local function decode_ids(text)
   local ids = {}
   for digits in string.gmatch(text, string.rep('%x', 32)) do
     ids[#ids + 1] = string.gsub(digits, '%x%x', function(pair)
       return string.char(tonumber(pair, 16))
     end)
   end
-  if #ids == 0 or #text ~= 32 * #ids then
-    return nil
-  end
-  return ids
+  return #ids > 0 and #text == 32 * #ids and ids or nil
+end
+
+-- Runs `apply` once per idempotency key, with the available permits, or nil if the semaphore does not exist.
+local function change_permits(apply)
+  return idempotent(KEYS[5], function()
+    local available, other = read_available(ARGV[3])
+    return other and {3, now, other} or apply(available and reclaim(available))
+  end)
 end

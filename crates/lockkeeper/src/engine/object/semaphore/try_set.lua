@@ -1,34 +1,35 @@
--- semaphore/try_set: sets the permits of a semaphore that has none.
+-- semaphore/try_set: creates a semaphore unless it exists.
 --
--- KEYS[1]  the semaphore: how many permits are available
--- KEYS[2]  the ids of those that are held, with their ends in milliseconds
--- KEYS[3]  the signal channel
--- KEYS[4]  where the answer is kept for a repeat
--- KEYS[5]  our own record of what the number is
+-- KEYS[1]  the counter of available permits
+-- KEYS[2]  the leased permits: a sorted set of ids, scored by expiry in milliseconds
+-- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
+-- KEYS[4]  the signal channel
+-- KEYS[5]  the stored result for this idempotency key
 --
--- ARGV[1]  use-by: the server time in microseconds after which this copy does nothing
--- ARGV[2]  response limit in microseconds: no honest use-by is further ahead than twice that
--- ARGV[3]  how long the answer is kept, in milliseconds
--- ARGV[4]  the name of this kind of semaphore
--- ARGV[5]  how long the record is kept, in milliseconds
--- ARGV[6]  the permits
--- ARGV[7]  the life of the semaphore in milliseconds, or nothing if it stays
+-- ARGV[1]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[2]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[3]  the kind of semaphore
+-- ARGV[4]  the number of permits
+-- ARGV[5]  TTL of the semaphore in milliseconds, or empty for no expiry
 --
--- Reply    {0, server time, answer}    1 if they were set, else 0; the same mark again gets the same answer
---          {2, server time}            too late, or the use-by is too far ahead
---          {3, server time, kind}      the key is something else
+-- Reply    {0, server time, result}  1 if created, else 0; a retry gets the same reply and changes nothing
+--          {2, server time}          the use-by has passed or is too far ahead
+--          {3, server time, kind}    a key holds another kind of object
 --
--- Cost     11 commands when set, each O(1), and O(subscribers).
-if available then
-  -- Whoever begins asks for it, which keeps the record alive.
-  refresh(KEYS[1], KEYS[5], ARGV[4], ARGV[5])
-  return answer(0)
-end
-if ARGV[7] == '' then
-  call('SET', KEYS[1], ARGV[6])
-else
-  call('SET', KEYS[1], ARGV[6], 'PX', ARGV[7])
-end
-note(KEYS[1], KEYS[5], ARGV[4], ARGV[5])
-tell(KEYS[3], ARGV[6] + 0)
-return answer(1)
+-- Cost     11 commands when created, each O(1), and O(subscribers).
+local permits = ARGV[4] + 0
+return change_permits(function(available)
+  if available then
+    -- Clients call this when they start, which keeps the kind record alive.
+    refresh_kind(ARGV[3])
+    return 0
+  end
+  if ARGV[5] == '' then
+    call('SET', KEYS[1], ARGV[4])
+  else
+    call('SET', KEYS[1], ARGV[4], 'PX', ARGV[5])
+  end
+  record_kind(ARGV[3])
+  announce(permits)
+  return 1
+end)

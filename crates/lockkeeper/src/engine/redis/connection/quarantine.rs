@@ -4,7 +4,6 @@
 //! run id, writes a new record. Nothing is then granted until every lease that may have been lost has expired. The
 //! client also reads the record after each grant, so it notices a flush on a connection that stays open.
 
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -15,11 +14,10 @@ use super::Connection;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::redis::refusal::server_refused;
 use crate::engine::redis::reply::{ScriptReply, Status, info_field, not_understood, number, text, time_reply};
-use crate::engine::script::{OPENING, Script};
+use crate::engine::script::{Script, ScriptCall};
 use crate::engine::{Cause, StepError};
 
-pub(crate) static QUARANTINE_SCRIPT: LazyLock<Script> =
-    LazyLock::new(|| Script::new("quarantine", &[OPENING], &[include_str!("quarantine.lua")]));
+pub(crate) static QUARANTINE_SCRIPT: Script = Script::new("quarantine", &[], include_str!("quarantine.lua"));
 
 /// The key of the record. There is one for the whole database.
 const RECORD: &str = "lockkeeper_quarantine";
@@ -135,12 +133,7 @@ fn length(longest_lease: Duration) -> Duration {
     longest_lease.saturating_add(HANDOFF_ALLOWANCE)
 }
 
-pub(crate) fn quarantine_call(run: &str, length: Duration) -> (&'static Script, Cmd) {
-    let mut command = QUARANTINE_SCRIPT.call(1, 3, RECORD.len() + run.len() + 48);
-    command
-        .arg(RECORD)
-        .arg(run)
-        .arg(whole_milliseconds(length))
-        .arg(whole_milliseconds(RECORD_TTL.max(length.saturating_mul(10))));
-    (&QUARANTINE_SCRIPT, command)
+pub(crate) fn quarantine_call(run: &str, length: Duration) -> ScriptCall {
+    let ttl = whole_milliseconds(RECORD_TTL.max(length.saturating_mul(10)));
+    QUARANTINE_SCRIPT.call(&[RECORD], &[&run, &whole_milliseconds(length), &ttl])
 }

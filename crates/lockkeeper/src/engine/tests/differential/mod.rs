@@ -1,7 +1,7 @@
-//! The embedded engine is the specification: the same random steps run on it and on a real Redis, and every reply and at
-//! times the whole state is compared.
+//! Runs the same random steps on the embedded engine, which is the specification, and on a real Redis.
 //!
-//! `LOCKKEEPER_SEED` repeats a run, `LOCKKEEPER_STEPS` sets its length.
+//! Every reply is compared, and sometimes the whole state. `LOCKKEEPER_SEED` repeats a run, and `LOCKKEEPER_STEPS` sets
+//! its length.
 
 mod moves;
 mod sides;
@@ -27,10 +27,10 @@ const STEPS: u64 = 100_000;
 
 const WALKS: u32 = 4;
 
-/// What is done to a step before the embedded engine is given it.
+/// A change to a step before the embedded engine runs it.
 type Alteration = fn(&mut Step);
 
-/// Within so many steps each planted difference must show.
+/// Each planted difference must show within this number of steps.
 const STEPS_TO_FIND: u64 = 20_000;
 
 fn setting<T: FromStr<Err: Debug>>(variable: &str) -> Option<T> {
@@ -50,8 +50,7 @@ fn seed() -> u64 {
     seed
 }
 
-/// Walks so many steps; the embedded engine is given each step as `altered` leaves it. Walks with different numbers share
-/// a server without meeting.
+/// Runs one walk. `altered` changes each step for the embedded engine. Walks with different numbers can share a server.
 async fn walk(
     server: &RedisServer,
     number: u32,
@@ -72,7 +71,7 @@ async fn walk(
 async fn both_engines_answer_alike() {
     let (seed, steps) = (seed(), setting("LOCKKEEPER_STEPS").unwrap_or(STEPS));
     let server = RedisServer::start();
-    // Several at once, so that the server need not wait for us nor we for it.
+    // Concurrent walks keep both the server and this process busy.
     let walks = (0..WALKS).map(|number| walk(&server, number, seed, steps.div_ceil(WALKS.into()), |_| ()));
     let outcomes = futures_util::future::try_join_all(walks).await;
     let tallies = outcomes.unwrap_or_else(|disagreement| panic!("LOCKKEEPER_SEED={seed}\n{disagreement}"));
@@ -81,7 +80,7 @@ async fn both_engines_answer_alike() {
     tally.assert_it_saw_everything(steps);
 }
 
-/// What a step does at a barrier.
+/// The barrier action of a step, if it has one.
 fn at_barrier(step: &mut Step) -> Option<&mut BarrierAction> {
     match step {
         Step::Operate(Operation {
@@ -92,7 +91,7 @@ fn at_barrier(step: &mut Step) -> Option<&mut BarrierAction> {
     }
 }
 
-/// The same set of several without its last member; any other target as it is.
+/// Removes the last member of a multi mutex. Other targets are unchanged.
 fn without_last(target: &Arc<Target>) -> Arc<Target> {
     match &*target.members {
         [cooldown @ .., _] => {
@@ -103,21 +102,21 @@ fn without_last(target: &Arc<Target>) -> Arc<Target> {
     }
 }
 
-/// What a script might do wrong, done to the embedded engine instead.
+/// Faults that a script could have, planted in the embedded engine's steps instead.
 const PLANTED: &[(&str, Alteration)] = &[
     ("a lease of a second more", |step| {
         if let Step::Acquire(acquire) = step {
             acquire.lease += 1000;
         }
     }),
-    ("a place in line kept for longer", |step| {
+    ("a queue position with a longer timeout", |step| {
         if let Step::Acquire(acquire) = step
             && let Some(waiting) = &mut acquire.waiting
         {
             waiting.grace += 1_000;
         }
     }),
-    ("a place in line for those who do not wait", |step| {
+    ("a queue position for a caller that does not wait", |step| {
         if let Step::Acquire(acquire) = step {
             acquire.waiting.get_or_insert(Waiting {
                 waited: 0,
@@ -126,14 +125,14 @@ const PLANTED: &[(&str, Alteration)] = &[
             });
         }
     }),
-    ("a waiter that polls and is told", |step| {
+    ("a polling waiter that gets a message", |step| {
         if let Step::Acquire(acquire) = step
             && let Some(waiting) = &mut acquire.waiting
         {
             waiting.pause = 0;
         }
     }),
-    ("no place in line", |step| {
+    ("not enqueued", |step| {
         if let Step::Acquire(acquire) = step {
             acquire.waiting = None;
         }
@@ -155,22 +154,22 @@ const PLANTED: &[(&str, Alteration)] = &[
                 .for_each(|entry| entry.target = without_last(&entry.target));
         }
     }),
-    ("a party that is heard of later", |step| {
+    ("a participant with a longer lease", |step| {
         if let Some(BarrierAction::Arrive { lease, .. } | BarrierAction::Attend { lease }) = at_barrier(step) {
             *lease += 1_000;
         }
     }),
-    ("a party whose action is forgotten", |step| {
+    ("a participant whose action is skipped", |step| {
         if let Some(BarrierAction::Arrive { acts, .. }) = at_barrier(step) {
             *acts = false;
         }
     }),
-    ("a party that leaves without a word", |step| {
+    ("a leave that does not break the round", |step| {
         if let Some(action @ BarrierAction::Leave) = at_barrier(step) {
             *action = BarrierAction::Attend { lease: 1 };
         }
     }),
-    ("a reader who is patient at once", |step| {
+    ("a reader that gets priority at once", |step| {
         if let Step::Acquire(acquire) = step
             && acquire.target.spec == &READER
             && let Some(waiting) = &mut acquire.waiting
@@ -178,7 +177,7 @@ const PLANTED: &[(&str, Alteration)] = &[
             waiting.waited = 5_000;
         }
     }),
-    ("a reader who is never patient", |step| {
+    ("a reader that never gets priority", |step| {
         if let Step::Acquire(acquire) = step
             && acquire.target.spec == &READER
             && let Some(waiting) = &mut acquire.waiting
@@ -194,7 +193,7 @@ const PLANTED: &[(&str, Alteration)] = &[
             *step = Step::Inspect(Inspect(name));
         }
     }),
-    ("a permit that ends later", |step| {
+    ("a permit that expires later", |step| {
         if let Step::Acquire(acquire) = step
             && acquire.target.spec == &SEMAPHORE
         {
@@ -231,7 +230,7 @@ const PLANTED: &[(&str, Alteration)] = &[
             acquire.lease /= 2;
         }
     }),
-    ("a conversion of nobody's hold", |step| {
+    ("a conversion of a missing hold", |step| {
         if let Step::Acquire(acquire) = step {
             acquire.from = None;
         }
@@ -257,7 +256,7 @@ const PLANTED: &[(&str, Alteration)] = &[
             *count += 1;
         }
     }),
-    ("a waiter that forgets when it looked", |step| {
+    ("a latch waiter without its last poll time", |step| {
         if let Step::Operate(operation) = step
             && let Action::AwaitLatch { since } = &mut operation.action
         {
@@ -289,7 +288,7 @@ const PLANTED: &[(&str, Alteration)] = &[
             entries.pop();
         }
     }),
-    ("a candidate without its text", |step| {
+    ("a candidate without its description", |step| {
         if let Step::Acquire(acquire) = step {
             acquire.candidate = None;
         }
@@ -314,12 +313,12 @@ const PLANTED: &[(&str, Alteration)] = &[
             *step = Step::ForceRelease(ForceRelease(target));
         }
     }),
-    ("a waiter that leaves and keeps its place", |step| {
+    ("a waiter that leaves and keeps its entry", |step| {
         if let Step::Release(Release { queue_entry, .. }) = step {
             *queue_entry = None;
         }
     }),
-    ("a rest of half the time", |step| {
+    ("a cooldown of half the time", |step| {
         if let Step::Release(Release {
             cooldown: Some(cooldown),
             ..
@@ -328,7 +327,7 @@ const PLANTED: &[(&str, Alteration)] = &[
             cooldown.longest /= 2;
         }
     }),
-    ("a rest that frees", |step| {
+    ("a cooldown that releases", |step| {
         if let Step::Release(release) = step {
             release.cooldown = None;
         }

@@ -1,3 +1,5 @@
+//! The two engines of the differential test.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +13,7 @@ use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::embedded::tests::{Foreign, HandClock};
 use crate::engine::redis::{RedisConfig, RedisEngine};
 
-/// Each of these answers with the server's time behind its own reply, to set the embedded engine's clock by.
+/// Each helper script also returns the server time, which sets the embedded engine's clock.
 const TIME: &str = "local time = redis.call('TIME') local now = time[1] * 1000000 + time[2] ";
 const LAPSE: &str = "for _, key in ipairs(redis.call('KEYS', '*')) do
     local left = redis.call('PTTL', key)
@@ -31,14 +33,14 @@ redis.call(ARGV[2], KEYS[1], unpack(ARGV, 3))
 if ARGV[1] ~= '' then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
 return {now}";
 const REMOVE: &str = "redis.call('DEL', KEYS[1]) return {now}";
-const LIVES: &str = "local reply = {now}
+const TTLS: &str = "local reply = {now}
 for _, key in ipairs(redis.call('KEYS', '*')) do
     reply[#reply + 1] = key
     reply[#reply + 1] = redis.call('PTTL', key)
 end
 return reply";
 
-/// The two engines, the embedded one on the server's time, and what a test does to both beside the steps.
+/// The two engines, with direct access to their keys. The embedded one runs on the server's time.
 pub(super) struct Sides {
     pub(super) redis: Arc<RedisEngine>,
     pub(super) embedded: EmbeddedEngine,
@@ -67,7 +69,7 @@ impl Sides {
         }
     }
 
-    /// Moves the embedded engine on to this time of the server's.
+    /// Advances the embedded engine to this server time.
     pub(super) fn set_time(&self, server_time: u64) {
         self.clock.set(server_time.saturating_sub(self.epoch));
     }
@@ -82,17 +84,16 @@ impl Sides {
         call.invoke_async(&mut self.connection).await.unwrap()
     }
 
-    /// Lets time pass on both sides: a little more than `span` where else some key would end too close to now for both
-    /// sides to be sure.
+    /// Lets `span` pass on both engines, or a little more if a key would then expire within `unsure`.
     pub(super) async fn lapse(&mut self, mut span: Duration, unsure: Duration) {
-        let lives: Vec<_> = self
+        let ttls: Vec<_> = self
             .embedded
-            .lives()
+            .ttls()
             .into_values()
             .flatten()
             .map(Duration::from_millis)
             .collect();
-        while lives
+        while ttls
             .iter()
             .any(|&left| left + unsure > span && left < span + unsure * 2)
         {
@@ -153,9 +154,9 @@ impl Sides {
         self.embedded.clear();
     }
 
-    /// How many milliseconds every key of the server's has left, and the moment is set to that look.
-    pub(super) async fn lives_on_redis(&mut self) -> BTreeMap<String, Option<u64>> {
-        let reply: Vec<redis::Value> = self.script(LIVES, "", &[]).await;
+    /// Reads the TTL of each key on Redis in milliseconds, and advances the embedded engine to that time.
+    pub(super) async fn ttls_on_redis(&mut self) -> BTreeMap<String, Option<u64>> {
+        let reply: Vec<redis::Value> = self.script(TTLS, "", &[]).await;
         self.set_time(redis::from_redis_value(reply[0].clone()).unwrap());
         let pairs = reply[1..].chunks(2).map(|pair| {
             let key = redis::from_redis_value(pair[0].clone()).unwrap();
@@ -172,7 +173,7 @@ impl Sides {
     }
 }
 
-/// The bytes that an id in hex digits stands for, which are a text here.
+/// Decodes a permit id from hex digits. The ids in this test are valid UTF-8.
 fn as_bytes(id: &str) -> String {
     let byte = |place: usize| u8::from_str_radix(&id[place..place + 2], 16).expect("hex digits");
     (0..id.len()).step_by(2).map(|place| char::from(byte(place))).collect()

@@ -1,3 +1,5 @@
+//! Counts the cases that a walk covered.
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -6,10 +8,10 @@ use crate::engine::{
     StepError, WRITER,
 };
 
-/// Times left mostly agree up to this: milliseconds are rounded down here and up there.
+/// Most times agree within this many milliseconds: one engine rounds down, the other up.
 const ROUNDING: u64 = 2;
 
-/// What a walk met, since one that met too little proves nothing.
+/// The coverage of a walk. A walk that met too few cases proves nothing.
 #[derive(Default)]
 pub(super) struct Tally {
     /// How often which reply was seen.
@@ -35,13 +37,13 @@ impl Tally {
         sum
     }
 
-    /// Two times left were compared, and differ by so many milliseconds.
+    /// Records the difference between two compared times, in milliseconds.
     pub(super) fn note_time(&mut self, difference: u64) {
         self.times += 1;
         self.inexact_times += u64::from(difference > ROUNDING);
     }
 
-    /// A lock was handed off, or the next process was told when to retry.
+    /// Counts a hand-off message by its type.
     pub(super) fn count_handoff(&mut self, message: &HandoffMessage) {
         let what = match message {
             HandoffMessage::Granted(..) => "handed off",

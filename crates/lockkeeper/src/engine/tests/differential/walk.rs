@@ -1,3 +1,5 @@
+//! Applies moves to both engines and compares the results.
+
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
@@ -15,14 +17,14 @@ use crate::engine::{
     StepError, Subscription, Target, Topic,
 };
 
-/// Times left may differ by this, and by as long as the call was held up: the server counts each expiry from the moment
-/// of its command, which may come later than the moment that the script tells.
+/// Times may differ by this plus the delay of the call. Redis counts an expiry from its command, which may run later
+/// than the time that the script returns.
 const TOLERANCE: Duration = Duration::from_millis(25);
 
-/// When a key ends so close to a step, or within the time that the step was held up, either answer is right.
+/// If a key expires within this time of a step, plus the step's delay, either reply is right.
 const UNSURE: Duration = Duration::from_millis(40);
 
-/// After a call that took longer the embedded engine takes over the lives that the server has counted.
+/// After a slower call, the embedded engine adopts the server's TTLs.
 const QUICK: Duration = Duration::from_millis(10);
 
 const HISTORY: usize = 40;
@@ -116,7 +118,7 @@ impl Walk {
             Move::Lapse(span) => self.sides.lapse(*span, UNSURE).await,
             Move::Write { key, value, life } => self.sides.write(key, value, *life).await,
             Move::Remove(key) => self.sides.remove(key).await,
-            Move::LookAtAll => self.look_at_all(moves).await?,
+            Move::CompareAll => self.compare_all(moves).await?,
         }
         if began.elapsed() > QUICK {
             self.catch_up(began.elapsed()).await;
@@ -124,41 +126,41 @@ impl Walk {
         Ok(())
     }
 
-    /// After something was held up for `held_up`: takes over the server's expiries where that explains the difference.
+    /// Adopts the server's expiries where the delay `held_up` explains the difference.
     async fn catch_up(&mut self, held_up: Duration) {
         self.tally.caught_up += 1;
         for _ in 0..100 {
             let began = Instant::now();
-            let lives = self.sides.lives_on_redis().await;
+            let ttls = self.sides.ttls_on_redis().await;
             if began.elapsed() < QUICK {
                 if self.sides.embedded.is_near_an_expiry(UNSURE + held_up) {
                     self.start_over().await;
                 }
-                self.sides.embedded.adopt_lives(&lives, TOLERANCE + held_up);
+                self.sides.embedded.adopt_ttls(&ttls, TOLERANCE + held_up);
                 return;
             }
         }
         self.start_over().await;
     }
 
-    /// This machine was held up, and nobody can tell when something ended or a step was performed.
+    /// Clears both engines after a delay has made the order of an expiry and a step unknown.
     async fn start_over(&mut self) {
         self.tally.started_over += 1;
-        // The server reads a late repeat before the second of these.
+        // The server reads any late duplicate request before the second clear.
         self.sides.clear().await;
         self.sides.clear().await;
     }
 
     async fn step(&mut self, step: &Step, moves: &mut Moves) -> Result<(), Disagreement> {
-        // What is compared is the answer, however long a busy machine takes for it.
+        // Only the reply is compared, however long a busy machine takes for it.
         let limit = Duration::from_secs(60);
         let (began, requests) = (Instant::now(), self.sides.redis.round_trips());
-        let told = self.sides.redis.perform(Lane::Foreground, step.clone(), limit).await;
-        if let Ok(answer) = &told {
+        let reported = self.sides.redis.perform(Lane::Foreground, step.clone(), limit).await;
+        if let Ok(answer) = &reported {
             self.sides.set_time(answer.server_time);
         }
         let held_up = began.elapsed();
-        // A request without a reply is sent again on another connection: the first one may have run at a moment that is not known.
+        // If the request was hedged, the first one may have run at an unknown time.
         let is_repeated = held_up > QUICK && self.sides.redis.round_trips() > requests + 1;
         if is_repeated || self.sides.embedded.is_near_an_expiry(UNSURE + held_up) {
             self.start_over().await;
@@ -173,34 +175,34 @@ impl Walk {
                 handoffs.push(message);
             }
         }
-        let told = told.map(|answer| answer.reply);
+        let reported = reported.map(|answer| answer.reply);
         let expected = expected.map(|answer| answer.reply);
         if let Step::Acquire(acquire) = step
-            && let Ok(Reply::Acquired(Acquired::Granted { .. } | Acquired::GrantedAll { .. })) = &told
+            && let Ok(Reply::Acquired(Acquired::Granted { .. } | Acquired::GrantedAll { .. })) = &reported
         {
             moves.note_granted(&acquire.target, &acquire.owner);
         }
-        self.tally.count(step, &told);
+        self.tally.count(step, &reported);
         if let Some(line) = self.history.back_mut() {
-            *line += &format!(": {told:?}");
+            *line += &format!(": {reported:?}");
         }
-        let (told, expected) = (self.without_times(told), self.without_times(expected));
-        let (times, expected_times) = (told.1, expected.1);
-        if told.0 != expected.0 || !self.times_agree(&times, &expected_times, held_up) {
+        let (reported, expected) = (self.without_times(reported), self.without_times(expected));
+        let (times, expected_times) = (reported.1, expected.1);
+        if reported.0 != expected.0 || !self.times_agree(&times, &expected_times, held_up) {
             return Err(self.disagree(format!(
                 "redis    {:?} {times:?}\nembedded {:?} {expected_times:?}",
-                told.0, expected.0
+                reported.0, expected.0
             )));
         }
         Ok(())
     }
 
-    /// Compares every key's life and every name's inspection, and by their text Redisson's tokens and the turns outside of queues.
-    async fn look_at_all(&mut self, moves: &mut Moves) -> Result<(), Disagreement> {
+    /// Compares every key's TTL, every name's inspection, Redisson's tokens and the yield records.
+    async fn compare_all(&mut self, moves: &mut Moves) -> Result<(), Disagreement> {
         let began = Instant::now();
-        let on_redis = self.sides.lives_on_redis().await;
+        let on_redis = self.sides.ttls_on_redis().await;
         let held_up = began.elapsed();
-        let embedded = self.sides.embedded.lives();
+        let embedded = self.sides.embedded.ttls();
         if self.sides.embedded.is_near_an_expiry(UNSURE + held_up) {
             self.start_over().await;
             return Ok(());
@@ -217,20 +219,20 @@ impl Walk {
             let name = target.name.clone();
             self.step(&Step::Inspect(Inspect(name)), moves).await?;
             for key in [&target.peer_token_key, &target.yield_key] {
-                let told = self.sides.text_on_redis(key).await;
+                let reported = self.sides.text_on_redis(key).await;
                 let expected = self.sides.embedded.text(key);
-                if told != expected && !self.sides.embedded.is_near_an_expiry(UNSURE * 4) {
-                    return Err(self.disagree(format!("{key}\nredis    {told:?}\nembedded {expected:?}")));
+                if reported != expected && !self.sides.embedded.is_near_an_expiry(UNSURE * 4) {
+                    return Err(self.disagree(format!("{key}\nredis    {reported:?}\nembedded {expected:?}")));
                 }
             }
         }
         Ok(())
     }
 
-    /// Every signal that the embedded engine gave must have come from the server too, and no other.
+    /// Checks that both engines published the same signals.
     pub(super) async fn end(self) -> Result<Tally, Disagreement> {
         if self.tally.started_over > 0 {
-            // What was skipped may have signalled on one side.
+            // A skipped step may have published on one engine only.
             return Ok(self.tally);
         }
         for ((pair, counts), handoffs) in self.heard.iter().zip(&self.counts).zip(&self.handoffs) {
@@ -245,27 +247,27 @@ impl Walk {
                 return Err(self.disagree(format!("redis sent {} instead of {what}", since(0))));
             }
             // Only the last ones are kept.
-            let told: Vec<_> = std::iter::from_fn(|| pair[0].channel().next_handoff()).collect();
-            if !handoffs.ends_with(&told) || told.is_empty() != handoffs.is_empty() {
-                return Err(self.disagree(format!("redis    {told:?}\nembedded {handoffs:?}")));
+            let reported: Vec<_> = std::iter::from_fn(|| pair[0].channel().next_handoff()).collect();
+            if !handoffs.ends_with(&reported) || reported.is_empty() != handoffs.is_empty() {
+                return Err(self.disagree(format!("redis    {reported:?}\nembedded {handoffs:?}")));
             }
         }
         Ok(self.tally)
     }
 
-    fn times_agree(&mut self, told: &[Option<u64>], expected: &[Option<u64>], held_up: Duration) -> bool {
-        told.len() == expected.len()
-            && told.iter().zip(expected).all(|pair| match pair {
-                (Some(told), Some(expected)) => {
-                    let difference = told.abs_diff(*expected);
+    fn times_agree(&mut self, reported: &[Option<u64>], expected: &[Option<u64>], held_up: Duration) -> bool {
+        reported.len() == expected.len()
+            && reported.iter().zip(expected).all(|pair| match pair {
+                (Some(reported), Some(expected)) => {
+                    let difference = reported.abs_diff(*expected);
                     self.tally.note_time(difference);
                     Duration::from_millis(difference) <= TOLERANCE + held_up
                 }
-                (told, expected) => told == expected,
+                (reported, expected) => reported == expected,
             })
     }
 
-    /// Takes the times left out of a reply, since those are compared with a tolerance; and what errors say to people.
+    /// Removes the times from a reply, which are compared with a tolerance, and the messages of errors.
     fn without_times(&self, mut outcome: Result<Reply, StepError>) -> (Result<Reply, StepError>, Vec<Option<u64>>) {
         let mut times = Vec::new();
         match &mut outcome {

@@ -19,7 +19,7 @@ pub(super) fn keys(object: &str) -> BTreeSet<String> {
     let name = Name::new(NAME).unwrap();
     let specs = specs(object);
     if specs.is_empty() {
-        return starts(samples::keys_of(&inspect_call(name)));
+        return starts(samples::keys_of(&inspect_call(name).1));
     }
     let keys = |spec| samples::keys(&samples::target(spec, name.clone()));
     starts(specs.into_iter().flat_map(keys))

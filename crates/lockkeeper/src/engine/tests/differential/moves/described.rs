@@ -1,4 +1,4 @@
-//! Moves as they are shown when the engines differ.
+//! Formats moves for the report of a difference.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ impl fmt::Display for Move {
             Self::Lapse(span) => write!(f, "lapse of {span:?}"),
             Self::Write { key, value, life } => write!(f, "write {key:?} {value:?} life {life:?}"),
             Self::Remove(key) => write!(f, "remove {key:?}"),
-            Self::LookAtAll => f.write_str("look at all"),
+            Self::CompareAll => f.write_str("compare all"),
         }
     }
 }

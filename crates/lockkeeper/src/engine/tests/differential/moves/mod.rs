@@ -1,4 +1,4 @@
-//! Moves that are made up: steps of ours, and what somebody else writes in between.
+//! Generates random moves: our steps, and writes by other clients in between.
 
 mod described;
 mod peers;
@@ -19,24 +19,24 @@ use crate::engine::{
     MUTEX, ObjectSpec, PLAIN_JOB_LOCK, PLAIN_MUTEX, QueueEntry, READER, SEMAPHORE, Step, Target, WRITER,
 };
 
-/// What happens next on both sides.
+/// The next event on both engines.
 pub(super) enum Move {
     Step(Step),
-    /// So much time passes.
+    /// Time passes.
     Lapse(Duration),
-    /// Somebody else writes a key, for so many milliseconds or for ever.
+    /// Another client writes a key, with an optional TTL in milliseconds.
     Write {
         key: String,
         value: Foreign,
         life: Option<u64>,
     },
-    /// Somebody else removes a key.
+    /// Another client deletes a key.
     Remove(String),
-    /// Nothing happens, and everything stored is compared.
-    LookAtAll,
+    /// All stored state is compared.
+    CompareAll,
 }
 
-/// What may meet under one name.
+/// The objects that share each name.
 const KINDS: [&ObjectSpec; 7] = [
     &MUTEX,
     &PLAIN_MUTEX,
@@ -47,31 +47,31 @@ const KINDS: [&ObjectSpec; 7] = [
     &PLAIN_JOB_LOCK,
 ];
 
-/// What may meet under the names of read-write locks.
+/// The objects that share the names of read-write locks.
 const RWLOCK_KINDS: [&ObjectSpec; 3] = [&READER, &WRITER, &MUTEX];
-/// What is a number under its name, on names of their own, so that locks are not always there first.
+/// The semaphores. They have their own names, or a lock would nearly always occupy the key.
 const NUMBERS: [&ObjectSpec; 2] = [&SEMAPHORE, &COUNTING_SEMAPHORE];
 const NUMBER_NAMES: [&str; 3] = ["slots", "{slots}:2", "pörmits\r\n"];
 
-/// Names under which nothing but mutexes is waited for, so that a line forms and moves on.
-const LINE_NAMES: [&str; 2] = ["line", "{line}:1"];
+/// Names used only by waiting mutex callers, so that a queue forms and advances.
+const QUEUE_NAMES: [&str; 2] = ["line", "{line}:1"];
 
-/// What is taken together, by the places of the names below.
+/// The members of each multi mutex, as indices into the names.
 const SETS: [&[usize]; 4] = [&[0, 1], &[1, 2, 4], &[0, 2, 3, 4], &[3]];
 
-/// How many barriers there are: the first is one of a single party, and so on.
+/// The number of barriers. The first has one participant, the second two, and so on.
 const BARRIERS: u64 = 3;
 
-/// Few names and few owners, so that they meet.
+/// Few names and few owners, so that steps collide.
 const RWLOCK_NAMES: [&str; 4] = ["rw", "{rw}:1", "{rw}:2", "{rw}:3"];
 const NAMES: [&str; 5] = ["a", "order:1", "{orders}:42", "{orders}:43", "zwölf\r\n"];
-/// What all owners begin with.
+/// The prefix of all owner ids.
 pub(super) const PROCESS: &str = "3f1b2c4d-0000-4000-8000-00000000beef";
 const OWNERS: u64 = 5;
 const LONGEST_LEASE: u64 = 60_000;
 const LARGEST_BLOCK: u32 = 4_000;
 
-/// Makes up moves, those that hit something more often than chance would.
+/// Generates moves, biased towards those that find existing state.
 pub(super) struct Moves {
     random: Rng,
     targets: Vec<Arc<Target>>,
@@ -80,21 +80,21 @@ pub(super) struct Moves {
     barriers: Vec<Arc<Target>>,
     /// A name that every object uses.
     shared: Name,
-    /// Who came to a barrier lately.
+    /// Recent participants of barriers.
     parties: VecDeque<Owner>,
     owners: Vec<Owner>,
-    /// Owner texts that are ids of permits.
+    /// Owner ids made of permit ids.
     permits: Vec<Owner>,
-    /// Who was last granted which target, the sets counted behind the others.
+    /// The last owner of each target, by index. The sets follow the single targets.
     granted: HashMap<usize, Owner>,
-    /// Who last stood in the line of each name, and with what.
-    claims: HashMap<Name, (Owner, QueueEntry)>,
-    /// What comes next, whatever chance says.
+    /// The last queue entry of each name.
+    queue_entries: HashMap<Name, (Owner, QueueEntry)>,
+    /// A step that must come next.
     planned: Option<Step>,
 }
 
 impl Moves {
-    /// The names are those of the walk with this number alone.
+    /// Each walk number has its own names.
     pub(super) fn new(walk: u32, seed: u64) -> Self {
         let target = |name: &str, kind| {
             let name = Name::new(&format!("{name}/{walk}")).expect("these are good names");
@@ -104,7 +104,7 @@ impl Moves {
         let rwlocks = RWLOCK_NAMES
             .iter()
             .flat_map(|name| RWLOCK_KINDS.map(|kind| target(name, kind)));
-        let lines = LINE_NAMES.iter().map(|name| target(name, &MUTEX));
+        let lines = QUEUE_NAMES.iter().map(|name| target(name, &MUTEX));
         let numbers = NUMBER_NAMES
             .iter()
             .flat_map(|name| NUMBERS.map(|kind| target(name, kind)));
@@ -130,7 +130,7 @@ impl Moves {
                 .collect(),
             permits: (0..OWNERS).map(permits).collect(),
             granted: HashMap::new(),
-            claims: HashMap::new(),
+            queue_entries: HashMap::new(),
             planned: None,
         }
     }
@@ -139,7 +139,7 @@ impl Moves {
         &self.targets
     }
 
-    /// Remembers who was granted what, to come back to it.
+    /// Records a grant, so that later steps can use its owner.
     pub(super) fn note_granted(&mut self, target: &Arc<Target>, owner: &Owner) {
         let mut known = self.targets.iter().chain(&self.sets);
         let index = known.position(|known| known == target);
@@ -153,7 +153,7 @@ impl Moves {
         }
         match self.random.u32(0..1000) {
             0..240 => Move::Step(self.acquire()),
-            240..320 => Move::Step(self.in_line()),
+            240..320 => Move::Step(self.queue_step()),
             320..370 => self.barrier(),
             370..420 => Move::Step(self.convert()),
             420..570 => Move::Step(self.release()),
@@ -164,7 +164,7 @@ impl Moves {
             830..860 => Move::Step(Step::Inspect(Inspect(self.target().1.name.clone()))),
             860..910 => Move::Lapse(self.lapse()),
             910..935 => self.write_name(),
-            935..940 => self.write_line(),
+            935..940 => self.write_fair_queue(),
             940..945 => self.write_rwlock(),
             945..949 => self.write_permits(),
             949..955 => self.write_tokens(),
@@ -186,7 +186,7 @@ impl Moves {
                     target.peer_token_key.clone()
                 })
             }
-            _ => Move::LookAtAll,
+            _ => Move::CompareAll,
         }
     }
 
@@ -199,7 +199,7 @@ impl Moves {
         (index, Arc::clone(&self.targets[index]))
     }
 
-    /// One that can be freed by force.
+    /// A target that supports a forced release.
     fn lock(&mut self) -> (usize, Arc<Target>) {
         loop {
             let (index, target) = self.target();
@@ -213,7 +213,7 @@ impl Moves {
         self.owners[self.random.usize(0..self.owners.len())].clone()
     }
 
-    /// An owner text serves one object: where a mutex would find its own among the fields of an election, there is no election.
+    /// Elections have their own owner ids, because a mutex that found its id in an election's hash would corrupt it.
     fn owner_for(&mut self, kind: &'static ObjectSpec) -> Owner {
         let owner = self.owner();
         match kind {
@@ -234,7 +234,7 @@ impl Moves {
         };
         let likely = self.granted.get(&index).filter(|_| self.random.u32(0..3) > 0).cloned();
         let owner = likely.unwrap_or_else(|| match target.spec {
-            // No two kinds of holders have one text in one hash.
+            // Two kinds of holders must not share an owner id in one hash.
             spec if spec.kind == ObjectKind::Mutex && self.is_rwlock(index) => {
                 Owner::from_text(&format!("{}0", self.owner().as_str()))
             }
@@ -248,14 +248,14 @@ impl Moves {
         index >= NAMES.len() * KINDS.len()
     }
 
-    /// One side of a read-write lock, the readers' more often, and its place.
+    /// A reader or, less often, a writer, with its index.
     fn side(&mut self) -> (usize, Arc<Target>) {
         let name = self.random.usize(0..RWLOCK_NAMES.len());
         let index = NAMES.len() * KINDS.len() + name * RWLOCK_KINDS.len() + self.random.usize(0..3) % 2;
         (index, Arc::clone(&self.targets[index]))
     }
 
-    /// Mostly within a lease, at times beyond the life of the token records.
+    /// Usually shorter than a lease, sometimes longer than the TTL of the token records.
     fn lapse(&mut self) -> Duration {
         let longest = [2_000, 20_000, 100_000, 800_000][self.random.usize(0..4)];
         Duration::from_millis(self.random.u64(1..=longest))
@@ -277,7 +277,7 @@ fn overlap(one: &Target, other: &Target) -> bool {
         .any(|part| other.parts().iter().any(|other| part.name == other.name))
 }
 
-/// One to three ids, as bytes that are texts too.
+/// One to three permit ids whose bytes are valid UTF-8.
 fn permits(number: u64) -> Owner {
     let letter = |place: u64| char::from(b'a' + u8::try_from(number * 3 + place).unwrap_or(0));
     let id = |place| format!("{:02x}", u32::from(letter(place))).repeat(16);

@@ -1,4 +1,4 @@
-//! What somebody else writes.
+//! Generates writes by other clients.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -6,7 +6,7 @@ use super::{Foreign, LARGEST_BLOCK, Move, Moves, NUMBER_NAMES, NUMBERS};
 use crate::engine::NEVER;
 
 impl Moves {
-    /// Somebody else's permits, held, ended, or for ever; or something else there; or a number.
+    /// Writes held, expired or unlimited permits, a value of a wrong type, or a counter.
     pub(super) fn write_permits(&mut self) -> Move {
         let target =
             self.targets[self.targets.len() - 1 - self.random.usize(0..NUMBER_NAMES.len() * NUMBERS.len())].clone();
@@ -48,7 +48,7 @@ impl Moves {
         }
     }
 
-    /// Somebody else's lock, or something else altogether, or a plain lock of ours without its record.
+    /// Writes another client's lock, unrelated data, or one of our plain locks without its token record.
     pub(super) fn write_name(&mut self) -> Move {
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let election = |term: &str| {
@@ -76,8 +76,8 @@ impl Moves {
         }
     }
 
-    /// Somebody else's waiters in the line of a fair mutex, with or without moments, dead or alive; or something else there.
-    pub(super) fn write_line(&mut self) -> Move {
+    /// Writes fair waiters with future, past or missing timeouts, or a value of a wrong type.
+    pub(super) fn write_fair_queue(&mut self) -> Move {
         let target = self.target().1;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = i64::try_from(now.as_millis()).unwrap_or(0);
@@ -103,12 +103,12 @@ impl Moves {
         Move::Write { key, value, life: None }
     }
 
-    /// Holders of Java's, with more than one hold each and some of them dead, or what turns are kept by.
+    /// Writes Redisson holders with several holds each, some expired, or the fairness keys.
     pub(super) fn write_rwlock(&mut self) -> Move {
         let target = self.side().1;
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let (java, ours) = ("a-java-service:17", self.owner());
-        // The last are more than one step looks at.
+        // The last two exceed what one step examines.
         let holds = ["2", "3", "1001", "99999999999999999999"][self.random.usize(0..4)];
         let hold = |number: u32| format!("{}{java}:rwlock_timeout:{number}", target.hold_key_base());
         let (key, value) = match self.random.u32(0..10) {
@@ -118,7 +118,7 @@ impl Moves {
             ),
             1 => {
                 let writer = ours.writing();
-                // A writer's field among readers makes nobody a writer.
+                // A writer's field does not count in read mode.
                 let mode = if self.random.bool() { "write" } else { "read" };
                 let fields = vec![pair("mode", mode), pair(writer.as_str(), "1"), pair(java, holds)];
                 (target.name.as_str().to_owned(), Foreign::Hash(fields))
@@ -141,7 +141,7 @@ impl Moves {
         }
     }
 
-    /// Redisson's token: below ours, far ahead, at the end, or none at all; or a record that is none.
+    /// Writes Redisson's token (low, far ahead, at the limit or invalid), or an invalid token record.
     pub(super) fn write_tokens(&mut self) -> Move {
         let target = self.target().1;
         if self.random.u32(0..8) == 0 {

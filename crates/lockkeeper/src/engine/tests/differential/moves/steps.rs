@@ -1,9 +1,9 @@
-//! Steps of ours.
+//! Generates our steps.
 
 use std::sync::Arc;
 
 use super::{
-    BARRIER, COUNTING_SEMAPHORE, KINDS, LARGEST_BLOCK, LINE_NAMES, LONGEST_LEASE, Move, Moves, NAMES, Owner, READER,
+    BARRIER, COUNTING_SEMAPHORE, KINDS, LARGEST_BLOCK, LONGEST_LEASE, Move, Moves, NAMES, Owner, QUEUE_NAMES, READER,
     RWLOCK_KINDS, RWLOCK_NAMES, SEMAPHORE, Step, overlap,
 };
 use crate::engine::object::all_specs;
@@ -14,7 +14,7 @@ use crate::engine::{
 };
 
 impl Moves {
-    /// Probably whoever holds the other side, the first of the two being the readers'.
+    /// An upgrade or downgrade, usually by the current holder.
     pub(super) fn convert(&mut self) -> Step {
         let (index, target) = self.side();
         let other = if target.spec == &READER { index + 1 } else { index - 1 };
@@ -38,7 +38,7 @@ impl Moves {
         if target.spec == &READER || self.random.u32(0..3) > 0 {
             return conversion;
         }
-        // Chance alone seldom has a second reader there when the first one asks to write.
+        // By chance alone, an upgrade would seldom meet a second reader.
         self.planned = Some(conversion);
         let (readers, reader) = (Arc::clone(&self.targets[other]), self.owner());
         Step::Acquire(Acquire::new(&readers, &reader, self.lease()))
@@ -72,13 +72,13 @@ impl Moves {
         self.waits(acquire)
     }
 
-    /// One of a few who wait for a mutex, give it up, or wait no longer.
-    pub(super) fn in_line(&mut self) -> Step {
+    /// A step of one of a few owners that enqueue for a mutex, release it, or leave its queue.
+    pub(super) fn queue_step(&mut self) -> Step {
         let place = NAMES.len() * KINDS.len() + RWLOCK_NAMES.len() * RWLOCK_KINDS.len();
-        let target = Arc::clone(&self.targets[place + self.random.usize(0..LINE_NAMES.len())]);
+        let target = Arc::clone(&self.targets[place + self.random.usize(0..QUEUE_NAMES.len())]);
         let owner = self.owners[self.random.usize(0..3)].clone();
         let what = self.random.u32(0..12);
-        let leaving = self.claims.get(&target.name).filter(|_| what == 0).cloned();
+        let leaving = self.queue_entries.get(&target.name).filter(|_| what == 0).cloned();
         if let Some((owner, queue_entry)) = leaving {
             return Step::Release(Release {
                 queue_entry: Some(queue_entry),
@@ -101,18 +101,23 @@ impl Moves {
         self.waits(acquire)
     }
 
-    /// Remembers with what the owner stands in line, if it comes to that.
+    /// Records the queue entry that this step may create.
     fn waits(&mut self, acquire: Acquire) -> Step {
         if let Some(queue_entry) = acquire.queue_entry() {
             let name = acquire.target.name.clone();
-            self.claims.insert(name, (acquire.owner.clone(), queue_entry));
+            self.queue_entries.insert(name, (acquire.owner.clone(), queue_entry));
         }
         Step::Acquire(acquire)
     }
 
     pub(super) fn release(&mut self) -> Step {
         let (target, owner) = self.target_and_owner();
-        match self.claims.get(&target.name).filter(|_| self.random.bool()).cloned() {
+        match self
+            .queue_entries
+            .get(&target.name)
+            .filter(|_| self.random.bool())
+            .cloned()
+        {
             Some((owner, queue_entry)) if target.spec.hands_off_remotely() => Step::Release(Release {
                 queue_entry: Some(queue_entry),
                 ..Release::new(&target, &owner)
@@ -121,7 +126,7 @@ impl Moves {
         }
     }
 
-    /// A rest that is over already, or that goes on for its longest time.
+    /// A cooldown that has already expired, or that lasts for its maximum.
     pub(super) fn cooldown(&mut self) -> Step {
         let (target, owner) = self.target_and_owner();
         let kind = job_lock_in(target.spec.layout);
@@ -141,7 +146,7 @@ impl Moves {
         })
     }
 
-    /// Something beside holding. Marks are few, so that some are repeats.
+    /// An operation. There are few idempotency keys, so that some operations are retries.
     pub(super) fn operate(&mut self) -> Step {
         if self.random.u32(0..3) > 0 {
             return self.change_permits();
@@ -166,7 +171,7 @@ impl Moves {
         Step::Operate(Operation::new(&Arc::new(Target::new(&LATCH, name)), action, &mark))
     }
 
-    /// One of the operations that an object tells for tests, at a name where they all meet.
+    /// One of an object's sample operations, on the name that all objects share.
     fn sample(&mut self) -> Step {
         let specs: Vec<_> = all_specs()
             .filter(|spec| !calls_of(spec).operations().is_empty())
@@ -179,7 +184,7 @@ impl Moves {
         Step::Operate(Operation::new(&target, action, &mark))
     }
 
-    /// Something at a barrier, mostly by those who came lately, and at times at a name that is something else.
+    /// A barrier operation, usually by a recent participant, and sometimes on another object's name.
     pub(super) fn barrier(&mut self) -> Move {
         let number = self.random.usize(0..self.barriers.len());
         let mut target = Arc::clone(&self.barriers[number]);
@@ -194,7 +199,7 @@ impl Moves {
         }
         let others = if self.random.u32(0..20) == 0 { 2 } else { 1 };
         let parties = number as u64 + others;
-        // A party whose lease ends breaks the barrier, and a broken one is never full: most live long.
+        // Most leases are long. An expired one breaks the barrier, which then never fills.
         let lease = if self.random.u32(0..10) == 0 {
             [1, 200][self.random.usize(0..2)]
         } else {
@@ -218,7 +223,7 @@ impl Moves {
         }
         let comes = matches!(action, BarrierAction::Arrive { .. }) && self.random.u32(0..4) > 0;
         let mark = if matches!(action, BarrierAction::Reset { .. }) {
-            // Nobody's party; some are repeats.
+            // Not a participant's id. Some resets are retries.
             Owner::from_text(&format!("reset:{}", self.random.u64(0..1_000)))
         } else if comes || self.parties.is_empty() {
             let mark = Owner::from_text(&format!("party:{}", self.random.u64(..)));
@@ -233,7 +238,7 @@ impl Moves {
         Move::Step(Step::Operate(Operation::new(&target, Action::Barrier(action), &mark)))
     }
 
-    /// Something beside holding permits.
+    /// An operation on a semaphore.
     pub(super) fn change_permits(&mut self) -> Step {
         let target = loop {
             let target = self.target().1;
@@ -262,7 +267,7 @@ impl Moves {
         Step::Operate(Operation::new(&target, action, &mark))
     }
 
-    /// A batch that names no hold twice: what belongs together may be done in any order.
+    /// A batch without duplicate holds, because the engines may renew in different orders.
     pub(super) fn renewals(&mut self) -> Vec<Renew> {
         let mut entries: Vec<Renew> = Vec::new();
         for _ in 0..self.random.usize(1..=6) {
