@@ -128,15 +128,15 @@ impl Holder {
 
 /// The raw contents of a name's key and helper keys, for any kind of object.
 #[derive(Debug, Default)]
-pub(crate) struct Facts {
-    pub(crate) content: Content,
+pub(crate) struct StoredKeys {
+    pub(crate) content: KeyContent,
     /// The key's time to live in milliseconds.
     pub(crate) time_left: Option<u64>,
     /// The last token on record.
     pub(crate) token: Option<u64>,
     /// The kind that Lockkeeper recorded for an integer key.
     pub(crate) number_kind: Option<String>,
-    pub(crate) permits: Option<Permits>,
+    pub(crate) permits: Option<LeasedPermits>,
     /// For each holder of a read-write lock, the milliseconds until its last read hold expires.
     pub(crate) read_holds: BTreeMap<String, Option<u64>>,
     /// The processes in the queue of a mutex.
@@ -150,7 +150,7 @@ pub(crate) struct Facts {
 
 /// The leased permits of a semaphore.
 #[derive(Debug, Default)]
-pub(crate) struct Permits {
+pub(crate) struct LeasedPermits {
     pub(crate) held: i64,
     /// Expired permits. They are available, although the stored counter does not include them yet.
     pub(crate) ended: i64,
@@ -159,7 +159,7 @@ pub(crate) struct Permits {
 
 /// The value of a name's key.
 #[derive(Debug, Default)]
-pub(crate) enum Content {
+pub(crate) enum KeyContent {
     #[default]
     Nothing,
     Text(String),
@@ -168,11 +168,11 @@ pub(crate) enum Content {
     Other(&'static str),
 }
 
-impl Facts {
+impl StoredKeys {
     /// A field's value, if the key is a hash.
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
         match &self.content {
-            Content::Fields(fields) => fields.get(name).map(String::as_str),
+            KeyContent::Fields(fields) => fields.get(name).map(String::as_str),
             _ => None,
         }
     }

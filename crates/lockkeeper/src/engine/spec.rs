@@ -4,7 +4,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 
 use super::Layout;
-use super::inspection::{Facts, Inspection};
+use super::inspection::{Inspection, StoredKeys};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 
@@ -23,7 +23,7 @@ pub(crate) struct ObjectSpec {
     /// The spec of each member, if the object is several objects held together.
     pub(crate) member: Option<&'static Self>,
     /// Builds the inspection of an object with a `mode`. Returns `None` if its keys are malformed.
-    pub(crate) inspect: fn(&Facts) -> Option<Inspection>,
+    pub(crate) inspect: fn(&StoredKeys) -> Option<Inspection>,
     /// Why a quorum does not support the object; `None` if it does.
     pub(crate) not_on_quorum: Option<&'static str>,
 }

@@ -68,8 +68,12 @@ impl Target {
     }
 
     /// The stored result for an idempotency key.
-    pub(crate) fn result_key(&self, mark: &Owner) -> String {
-        format!("{}:{}", self.name.prefixed("lockkeeper_result"), mark.as_str())
+    pub(crate) fn result_key(&self, idempotency_key: &Owner) -> String {
+        format!(
+            "{}:{}",
+            self.name.prefixed("lockkeeper_result"),
+            idempotency_key.as_str()
+        )
     }
 
     /// The leased permits: ids of 16 bytes, scored by expiry in milliseconds of server time.
@@ -78,7 +82,7 @@ impl Target {
     }
 
     /// The kind record, which says whether the counter belongs to a latch or to which semaphore.
-    pub(crate) fn number_record_key(&self) -> String {
+    pub(crate) fn kind_record_key(&self) -> String {
         self.name.prefixed("lockkeeper_number")
     }
 
@@ -132,7 +136,7 @@ impl Target {
     }
 
     /// The prefix of the keys of all read holds. The owner id follows it.
-    pub(crate) fn hold_key_base(&self) -> String {
+    pub(crate) fn hold_key_prefix(&self) -> String {
         self.name.suffixed("")
     }
 

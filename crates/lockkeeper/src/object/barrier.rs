@@ -248,7 +248,7 @@ impl Barrier {
     /// Nothing changes.
     pub async fn state(&self) -> Result<BarrierState, Error> {
         match self
-            .operate(BarrierAction::Tell, "reading the state of a barrier")
+            .operate(BarrierAction::Query, "reading the state of a barrier")
             .await?
         {
             Outcome::Barrier(found) => Ok(found),

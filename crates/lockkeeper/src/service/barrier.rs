@@ -189,7 +189,7 @@ impl BarrierHeartbeat {
             let (seen, sent) = (watch.signal_counts(), core.clock_now());
             let until = sent.plus(core.settings.unreachable_after);
             let state = match operate_until(core, Lane::Background, operation.clone(), until).await {
-                Ok(answer) => answer.reply.standing(),
+                Ok(answer) => answer.reply.participant_state(),
                 Err(error) if error.is_transient() && self.has_limit => continue,
                 Err(error) => return Err(error.into_error("waiting", target)),
             };
@@ -208,7 +208,7 @@ impl BarrierHeartbeat {
             report.send_replace(progress);
             // A full round did not admit the participant, which must then arrive again.
             if !matches!(state, ParticipantState::Full { .. }) {
-                operation.action = Action::Barrier(BarrierAction::Attend { lease });
+                operation.action = Action::Barrier(BarrierAction::Heartbeat { lease });
             }
             // The next request is due when this lease needs renewal, or when that of another participant expires.
             let expiry = time_left.map_or(Duration::MAX, |ms| Duration::from_millis(ms.saturating_add(1)));
@@ -229,10 +229,14 @@ impl BarrierHeartbeat {
     async fn leave(&self) -> Option<RoundProgress> {
         let (core, target) = (&self.core, &self.arrival.target);
         let _running = core.revocations.begin();
-        let leave = Operation::new(target, Action::Barrier(BarrierAction::Leave), &self.arrival.mark);
+        let leave = Operation::new(
+            target,
+            Action::Barrier(BarrierAction::Leave),
+            &self.arrival.idempotency_key,
+        );
         let until = core.latest_expiry(self.lease.milliseconds);
         match operate_until(core, Lane::Background, leave.clone(), until).await {
-            Ok(answer) => Some(match answer.reply.standing() {
+            Ok(answer) => Some(match answer.reply.participant_state() {
                 ParticipantState::Opened(seat) => RoundProgress::Ended(Ok(seat)),
                 // After an unanswered request, this participant may have broken the round itself.
                 ParticipantState::Broken if !leave.requests.is_open() => RoundProgress::Ended(Err(self.broken())),

@@ -112,9 +112,11 @@ impl Scenario {
 
 fn give_one_permit(server: &EmbeddedEngine, name: &Name) {
     let target = Arc::new(crate::engine::Target::new(&SEMAPHORE, name.clone()));
-    let mark = crate::base::owner::OwnerSource::new().next();
+    let idempotency_key = crate::base::owner::OwnerSource::new().next();
     let permits = Action::TrySetPermits { permits: 1, life: None };
-    server.perform_now(Operation::new(&target, permits, &mark)).unwrap();
+    server
+        .perform_now(Operation::new(&target, permits, &idempotency_key))
+        .unwrap();
 }
 
 fn is_held(server: &EmbeddedEngine, name: &Name) -> bool {

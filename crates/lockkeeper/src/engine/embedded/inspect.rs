@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::name::Name;
-use crate::engine::inspection::{Content, Facts, Permits};
+use crate::engine::inspection::{KeyContent, LeasedPermits, StoredKeys};
 use crate::engine::object::{self, MUTEX};
 use crate::engine::store::{Store, Value, signed, token};
 use crate::engine::{Holder, Inspection, NEVER, QueuedWaiter, Target};
@@ -12,19 +12,19 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
     let now = store.now;
     let target = Target::new(&MUTEX, name.clone());
     let (content, time_left) = match store.get(name.as_str()) {
-        None => (Content::Nothing, None),
+        None => (KeyContent::Nothing, None),
         Some(entry) => {
             let content = match &entry.value {
-                Value::Text(text) => Content::Text(text.clone()),
-                Value::Hash(fields) => Content::Fields(fields.clone()),
-                Value::List(_) => Content::Other("list"),
-                Value::Scores(_) => Content::Other("zset"),
-                Value::Token(_) => Content::Other("string"),
+                Value::Text(text) => KeyContent::Text(text.clone()),
+                Value::Hash(fields) => KeyContent::Fields(fields.clone()),
+                Value::List(_) => KeyContent::Other("list"),
+                Value::Scores(_) => KeyContent::Other("zset"),
+                Value::Token(_) => KeyContent::Other("string"),
             };
             (content, entry.time_left(now))
         }
     };
-    let facts = Facts {
+    let stored = StoredKeys {
         time_left,
         token: token::last_known(store, &target),
         number_kind: object::kind_on_record(store, &target),
@@ -36,7 +36,7 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
         parties: participants(store, &target),
         content,
     };
-    object::inspect(name, facts)
+    object::inspect(name, stored)
 }
 
 fn participants(store: &mut Store<'_>, target: &Target) -> Vec<QueuedWaiter> {
@@ -47,13 +47,13 @@ fn participants(store: &mut Store<'_>, target: &Target) -> Vec<QueuedWaiter> {
         .collect()
 }
 
-fn permits(store: &mut Store<'_>, target: &Target) -> Option<Permits> {
+fn permits(store: &mut Store<'_>, target: &Target) -> Option<LeasedPermits> {
     let now = store.now;
     let ids: &BTreeMap<_, _> = store.scores(&target.permits_key())?;
     let expired = ids.values().filter(|expiry| object::has_expired(**expiry, now)).count();
     let held = ids.iter().filter(|(_, expiry)| **expiry > now.milliseconds());
     let holders = held.map(|(id, expiry)| Holder::new(id.clone(), (*expiry < NEVER).then(|| now.until(*expiry))));
-    Some(Permits {
+    Some(LeasedPermits {
         held: signed(ids.len() - expired),
         ended: signed(expired),
         holders: holders.collect(),

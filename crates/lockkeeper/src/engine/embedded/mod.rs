@@ -180,7 +180,10 @@ fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
 
 /// Runs an operation. A change runs only once per idempotency key.
 fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
-    let key = step.action.is_change().then(|| step.target.result_key(&step.mark));
+    let key = step
+        .action
+        .is_change()
+        .then(|| step.target.result_key(&step.idempotency_key));
     if let Some(result) = key.as_ref().and_then(|key| store.number(key)) {
         return Ok(Outcome::Number(result));
     }

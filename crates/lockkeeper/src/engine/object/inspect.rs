@@ -7,29 +7,29 @@ use super::all_specs;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::token::Token;
-use crate::engine::inspection::{Content, Facts, Permits};
+use crate::engine::inspection::{KeyContent, LeasedPermits, StoredKeys};
 use crate::engine::layout::parse_counter;
 use crate::engine::{Holder, Inspection, Layout, UNLOCK_LATCH, is_cooldown_marker, is_data, is_unlock_latch};
 
-pub(crate) fn inspect(name: &Name, facts: Facts) -> Inspection {
-    let token = facts.token.map(Token::new);
-    let found = match &facts.content {
-        Content::Nothing => waited_for(facts),
-        Content::Other(kind) => ObjectKind::Other(kind).into(),
-        Content::Text(text) if is_unlock_latch(name.as_str(), text) => ObjectKind::Other(UNLOCK_LATCH).into(),
-        Content::Text(text) => match number(text, &facts) {
+pub(crate) fn inspect(name: &Name, stored: StoredKeys) -> Inspection {
+    let token = stored.token.map(Token::new);
+    let found = match &stored.content {
+        KeyContent::Nothing => waited_for(stored),
+        KeyContent::Other(kind) => ObjectKind::Other(kind).into(),
+        KeyContent::Text(text) if is_unlock_latch(name.as_str(), text) => ObjectKind::Other(UNLOCK_LATCH).into(),
+        KeyContent::Text(text) => match number(text, &stored) {
             Some(found) => found,
-            None => lock(Layout::Plain, vec![Holder::new(text.clone(), facts.time_left)], facts),
+            None => lock(Layout::Plain, vec![Holder::new(text.clone(), stored.time_left)], stored),
         },
-        Content::Fields(fields) => match fields.get("mode") {
+        KeyContent::Fields(fields) => match fields.get("mode") {
             Some(mode) => {
                 let spec = all_specs().find(|spec| !mode.is_empty() && spec.mode == mode);
                 // Another program may have such a field too.
-                spec.and_then(|spec| (spec.inspect)(&facts))
+                spec.and_then(|spec| (spec.inspect)(&stored))
                     .unwrap_or_else(|| ObjectKind::Other("hash").into())
             }
-            None => match holders(fields, facts.time_left) {
-                Some(holders) => lock(Layout::Redisson, holders, facts),
+            None => match holders(fields, stored.time_left) {
+                Some(holders) => lock(Layout::Redisson, holders, stored),
                 None => ObjectKind::Other("hash").into(),
             },
         },
@@ -41,8 +41,8 @@ pub(crate) fn inspect(name: &Name, facts: Facts) -> Inspection {
 }
 
 /// Inspects a name whose key does not exist. It may still have waiters.
-fn waited_for(facts: Facts) -> Inspection {
-    let (kind, waiting) = match (facts.fair_queue, facts.writers) {
+fn waited_for(stored: StoredKeys) -> Inspection {
+    let (kind, waiting) = match (stored.fair_queue, stored.writers) {
         (waiting, _) if !waiting.is_empty() => (Some(ObjectKind::FairMutex), waiting),
         (_, writers) if !writers.is_empty() => (Some(ObjectKind::RwLock), writers),
         _ => (None, Vec::new()),
@@ -68,14 +68,14 @@ fn holders(fields: &BTreeMap<String, String>, time_left: Option<u64>) -> Option<
     fields.iter().map(holder).collect()
 }
 
-fn lock(layout: Layout, mut holders: Vec<Holder>, facts: Facts) -> Inspection {
+fn lock(layout: Layout, mut holders: Vec<Holder>, stored: StoredKeys) -> Inspection {
     let all = holders.len();
-    let time_left = facts.time_left.map(Duration::from_millis);
+    let time_left = stored.time_left.map(Duration::from_millis);
     holders.retain(|holder| !is_cooldown_marker(&holder.owner));
     // A fair mutex can be recognised only by its waiters.
-    let (kind, waiting) = match (layout, facts.fair_queue) {
+    let (kind, waiting) = match (layout, stored.fair_queue) {
         (_, waiting) if !waiting.is_empty() => (ObjectKind::FairMutex, waiting),
-        (Layout::Redisson, _) => (ObjectKind::Mutex, facts.queue),
+        (Layout::Redisson, _) => (ObjectKind::Mutex, stored.queue),
         (Layout::Plain, _) => (ObjectKind::Mutex, Vec::new()),
     };
     Inspection {
@@ -88,20 +88,20 @@ fn lock(layout: Layout, mut holders: Vec<Holder>, facts: Facts) -> Inspection {
 }
 
 /// Inspects a number as a semaphore or latch. One with an expiry and no record is a hand-written lock's owner id.
-fn number(text: &str, facts: &Facts) -> Option<Inspection> {
-    let is_known = facts.permits.is_some() || facts.number_kind.is_some();
-    if text.parse::<i64>().is_err() || !is_known && facts.time_left.is_some() {
+fn number(text: &str, stored: &StoredKeys) -> Option<Inspection> {
+    let is_known = stored.permits.is_some() || stored.number_kind.is_some();
+    if text.parse::<i64>().is_err() || !is_known && stored.time_left.is_some() {
         return None;
     }
     let mut kinds = all_specs().map(|spec| spec.kind);
-    let kind = match &facts.permits {
+    let kind = match &stored.permits {
         Some(_) => ObjectKind::Semaphore,
         None => kinds
-            .find(|kind| facts.number_kind.as_deref() == Some(kind.name()))
+            .find(|kind| stored.number_kind.as_deref() == Some(kind.name()))
             .unwrap_or(ObjectKind::Number),
     };
-    let none = Permits::default();
-    let permits = facts.permits.as_ref().unwrap_or(&none);
+    let none = LeasedPermits::default();
+    let permits = stored.permits.as_ref().unwrap_or(&none);
     let counts = parse_counter(text).map(|number| match kind {
         ObjectKind::Semaphore => vec![("available", number + permits.ended), ("acquired", permits.held)],
         ObjectKind::CountingSemaphore => vec![("available", number)],

@@ -97,16 +97,16 @@ impl Action {
 pub(crate) struct Operation {
     pub(crate) target: Arc<Target>,
     pub(crate) action: Action,
-    pub(crate) mark: Owner,
+    pub(crate) idempotency_key: Owner,
     pub(crate) requests: Arc<InFlightRequests>,
 }
 
 impl Operation {
-    pub(crate) fn new(target: &Arc<Target>, action: Action, mark: &Owner) -> Self {
+    pub(crate) fn new(target: &Arc<Target>, action: Action, idempotency_key: &Owner) -> Self {
         Self {
             target: Arc::clone(target),
             action,
-            mark: mark.clone(),
+            idempotency_key: idempotency_key.clone(),
             requests: Arc::new(InFlightRequests::new()),
         }
     }
@@ -132,9 +132,9 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     /// The state of a barrier's participant.
-    pub(crate) const fn standing(&self) -> ParticipantState {
+    pub(crate) const fn participant_state(&self) -> ParticipantState {
         match self {
-            Self::ParticipantState(standing) => *standing,
+            Self::ParticipantState(state) => *state,
             _ => ParticipantState::Left,
         }
     }

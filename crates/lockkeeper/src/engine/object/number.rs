@@ -20,7 +20,7 @@ pub(super) fn counter_call(
     keys: &[&str],
     arguments: &[&dyn ScriptArg],
 ) -> ScriptCall {
-    let common = [target.key(), &target.permits_key(), &target.number_record_key()];
+    let common = [target.key(), &target.permits_key(), &target.kind_record_key()];
     script.call_joined(&common, keys, arguments)
 }
 
@@ -41,14 +41,14 @@ pub(super) fn read_counter(store: &mut Store<'_>, target: &Target) -> Result<Opt
 
 /// The kind of object in the kind record, if the record exists.
 pub(crate) fn kind_on_record(store: &mut Store<'_>, target: &Target) -> Option<String> {
-    let name = store.text(&target.number_record_key())?;
+    let name = store.text(&target.kind_record_key())?;
     is_name(name).then(|| name.clone())
 }
 
 /// Writes the kind record. It expires no later than the counter.
 pub(super) fn record_kind(store: &mut Store<'_>, target: &Target) {
     let ttl = store.ttl(target.key()).unwrap_or(u64::MAX).min(KIND_RECORD_TTL);
-    store.put_text(&target.number_record_key(), target.spec.kind.name(), ttl);
+    store.put_text(&target.kind_record_key(), target.spec.kind.name(), ttl);
 }
 
 /// Renews the kind record if it exists.

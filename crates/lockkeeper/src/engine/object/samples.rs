@@ -86,13 +86,13 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     let mut changes = 0;
     for action in calls.operations() {
         // Each change needs a new idempotency key, or it would count as a retry.
-        let mark = match changes {
+        let idempotency_key = match changes {
             0 => owner.clone(),
             _ if action.is_change() => Owner::from_text(&format!("{}:{changes}", owner.as_str())),
             _ => owner.clone(),
         };
         changes += u32::from(action.is_change());
-        steps.push(Step::Operate(Operation::new(target, action, &mark)));
+        steps.push(Step::Operate(Operation::new(target, action, &idempotency_key)));
     }
     if calls.force_release(target).is_ok() {
         steps.push(Step::ForceRelease(ForceRelease(Arc::clone(target))));

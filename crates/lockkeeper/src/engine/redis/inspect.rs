@@ -8,7 +8,7 @@ use super::connection::Connection;
 use super::hold::run;
 use super::reply::{Status, any_text, text, time_left};
 use crate::base::name::Name;
-use crate::engine::inspection::{Content, Facts, Permits};
+use crate::engine::inspection::{KeyContent, LeasedPermits, StoredKeys};
 use crate::engine::layout::NUMBER_LIMIT;
 use crate::engine::object::{self, MUTEX};
 use crate::engine::script::{Script, ScriptCall};
@@ -24,8 +24,8 @@ pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answ
     let sent = connection.server.now();
     run(connection, &call, sent, &|reply| {
         (reply.status == Status::Done).then_some(())?;
-        let facts = read(reply.rest, reply.server_time / 1000)?;
-        Some(Reply::Inspected(object::inspect(name, facts)))
+        let stored = read(reply.rest, reply.server_time / 1000)?;
+        Some(Reply::Inspected(object::inspect(name, stored)))
     })
     .await
 }
@@ -39,9 +39,9 @@ pub(super) fn inspect_call(name: Name) -> ScriptCall {
         &target.fair_queue_key(),
         &target.timeout_key(),
         &target.writers_key(),
-        &target.hold_key_base(),
+        &target.hold_key_prefix(),
         &target.permits_key(),
-        &target.number_record_key(),
+        &target.kind_record_key(),
         &target.barrier_parties_key(),
         &target.queue_key,
     ];
@@ -49,7 +49,7 @@ pub(super) fn inspect_call(name: Name) -> ScriptCall {
 }
 
 /// Parses the script's reply. `now` is the server time in milliseconds.
-fn read(rest: &[Value], now: u64) -> Option<Facts> {
+fn read(rest: &[Value], now: u64) -> Option<StoredKeys> {
     let [
         kind,
         left,
@@ -71,14 +71,14 @@ fn read(rest: &[Value], now: u64) -> Option<Facts> {
     };
     let mut holders = timed(permits, now, hex)?;
     holders.sort_unstable();
-    let permits = Permits {
+    let permits = LeasedPermits {
         held: *held,
         ended: *ended,
         holders: holders.into_iter().map(|(id, left)| Holder::new(id, left)).collect(),
     };
     let mut parties = timed(parties, now, any_text)?;
     parties.sort_unstable();
-    Some(Facts {
+    Some(StoredKeys {
         time_left: time_left(left),
         token: last_token(record).max(last_token(peer)),
         number_kind: Some(any_text(number_kind)).filter(|kind| !kind.is_empty()),
@@ -92,22 +92,22 @@ fn read(rest: &[Value], now: u64) -> Option<Facts> {
     })
 }
 
-fn content_of(kind: &str, content: &Value) -> Content {
+fn content_of(kind: &str, content: &Value) -> KeyContent {
     match (kind, content.as_map_iter()) {
-        ("none", _) => Content::Nothing,
-        ("string", _) => Content::Text(any_text(content)),
-        ("hash", Some(fields)) => Content::Fields(
+        ("none", _) => KeyContent::Nothing,
+        ("string", _) => KeyContent::Text(any_text(content)),
+        ("hash", Some(fields)) => KeyContent::Fields(
             fields
                 .map(|(field, value)| (any_text(field), any_text(value)))
                 .collect(),
         ),
         // A hash that is too large for a lock comes without its fields.
-        ("hash", None) => Content::Other("hash"),
+        ("hash", None) => KeyContent::Other("hash"),
         (kind, _) => {
             let known = ["list", "set", "zset", "stream"]
                 .into_iter()
                 .find(|known| *known == kind);
-            Content::Other(known.unwrap_or("value of a module"))
+            KeyContent::Other(known.unwrap_or("value of a module"))
         }
     }
 }

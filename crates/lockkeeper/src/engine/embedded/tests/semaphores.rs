@@ -87,8 +87,8 @@ impl Stage {
         self.reply(step).unwrap()
     }
 
-    fn operate_as(&self, action: Action, mark: &Owner) -> Result<i64, StepError> {
-        let step = Operation::new(&self.target, action, mark);
+    fn operate_as(&self, action: Action, idempotency_key: &Owner) -> Result<i64, StepError> {
+        let step = Operation::new(&self.target, action, idempotency_key);
         self.reply(step).map(|outcome| outcome.number())
     }
 
@@ -237,13 +237,13 @@ fn both_keys_of_a_semaphore_with_a_ttl_expire_together() {
 #[test]
 fn a_repeated_change_is_answered_and_not_made_again() {
     let stage = Stage::new(&SEMAPHORE);
-    let mark = stage.owners.next();
+    let idempotency_key = stage.owners.next();
     for _ in 0..3 {
-        assert_eq!(stage.operate_as(add(5), &mark), Ok(1));
+        assert_eq!(stage.operate_as(add(5), &idempotency_key), Ok(1));
     }
-    let mark = stage.owners.next();
+    let idempotency_key = stage.owners.next();
     for _ in 0..3 {
-        assert_eq!(stage.operate_as(Action::DrainPermits, &mark), Ok(5));
+        assert_eq!(stage.operate_as(Action::DrainPermits, &idempotency_key), Ok(5));
     }
     assert_eq!(stage.counts(), (0, 0));
 }

@@ -8,7 +8,7 @@ pub(crate) enum BarrierAction {
     /// Joins the current round. The last participant opens it: at once, or with `Open` if it `acts`.
     Arrive { parties: u64, lease: u64, acts: bool },
     /// Renews the participant's lease (in milliseconds), and returns the state of its round.
-    Attend { lease: u64 },
+    Heartbeat { lease: u64 },
     /// Opens the round after the last participant has run its action.
     Open,
     /// Leaves the round, which breaks it unless it has opened.
@@ -16,7 +16,7 @@ pub(crate) enum BarrierAction {
     /// Breaks the current round if it has participants, and starts a new one.
     Reset { parties: u64 },
     /// Returns the state of the barrier.
-    Tell,
+    Query,
 }
 
 /// The state of a round, as one participant sees it.

@@ -24,18 +24,18 @@ impl Steps for BarrierSteps {
         let mut context = BarrierContext {
             barrier: read(store, target)?,
             leases_key: target.barrier_parties_key(),
-            seat_key: target.result_key(&step.mark),
-            participant: step.mark.as_str(),
+            seat_key: target.result_key(&step.idempotency_key),
+            participant: step.idempotency_key.as_str(),
             target,
             store,
         };
         Ok(Outcome::ParticipantState(match action {
             BarrierAction::Arrive { parties, lease, acts } => context.arrive(parties, lease, acts),
-            BarrierAction::Attend { lease } => context.heartbeat(lease),
+            BarrierAction::Heartbeat { lease } => context.heartbeat(lease),
             BarrierAction::Open => context.open(),
             BarrierAction::Leave => context.leave(),
             BarrierAction::Reset { parties } => return Ok(context.reset(parties)),
-            BarrierAction::Tell => return Ok(Outcome::Barrier(context.query())),
+            BarrierAction::Query => return Ok(Outcome::Barrier(context.query())),
         }))
     }
 }

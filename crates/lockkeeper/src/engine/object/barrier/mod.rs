@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub use self::action::BarrierState;
 pub(crate) use self::action::{BarrierAction, BarrierSeat, ParticipantState};
 use crate::base::kind::ObjectKind;
-use crate::engine::inspection::{Facts, Inspection};
+use crate::engine::inspection::{Inspection, StoredKeys};
 use crate::engine::spec::ObjectSpec;
 
 pub(crate) static BARRIER: ObjectSpec = ObjectSpec {
@@ -36,15 +36,15 @@ const REVOKED_SEAT: &str = "0 0";
 pub(super) struct BarrierSteps;
 
 /// Reports the state and the participants; `None` if the hash is malformed.
-fn inspect(facts: &Facts) -> Option<Inspection> {
-    let parties = facts.field("parties")?.parse().ok()?;
+fn inspect(stored: &StoredKeys) -> Option<Inspection> {
+    let parties = stored.field("parties")?.parse().ok()?;
     // An expired lease has broken the round, even if no step has recorded that yet.
-    let has_expired_lease = facts
+    let has_expired_lease = stored
         .parties
         .iter()
         .any(|participant| participant.time_left.unwrap_or_default().is_zero());
-    let broken = has_expired_lease || facts.field("broken").is_some();
-    let waiting = if broken { Vec::new() } else { facts.parties.clone() };
+    let broken = has_expired_lease || stored.field("broken").is_some();
+    let waiting = if broken { Vec::new() } else { stored.parties.clone() };
     let counts = [
         ("parties", parties),
         ("waiting", i64::try_from(waiting.len()).unwrap_or(i64::MAX)),

@@ -51,18 +51,18 @@ impl Calls for BarrierSteps {
         let Action::Barrier(action) = step.action else {
             return Err(StepError::not_offered(&step.target));
         };
-        let (target, id) = (&*step.target, &step.mark);
+        let (target, id) = (&*step.target, &step.idempotency_key);
         let (participants, seat) = (target.barrier_parties_key(), target.result_key(id));
         let keys = &[target.key(), &participants, &target.channel, &seat];
         Ok(match action {
             BarrierAction::Arrive { parties, lease, acts } => {
                 ARRIVE.call(keys, &[id, &lease, &window, &parties, &acts])
             }
-            BarrierAction::Attend { lease } => HEARTBEAT.call(keys, &[id, &lease, &window]),
+            BarrierAction::Heartbeat { lease } => HEARTBEAT.call(keys, &[id, &lease, &window]),
             BarrierAction::Open => OPEN.call(keys, &[id]),
             BarrierAction::Leave => LEAVE.call(keys, &[]),
             BarrierAction::Reset { parties } => RESET.call(keys, &[&window, &parties]),
-            BarrierAction::Tell => QUERY.call(&keys[..2], &[]),
+            BarrierAction::Query => QUERY.call(&keys[..2], &[]),
         })
     }
 
@@ -71,7 +71,7 @@ impl Calls for BarrierSteps {
         let numbers: Vec<u64> = reply.iter().map(number).collect::<Option<_>>()?;
         Some(match (action, &*numbers) {
             (Action::Barrier(BarrierAction::Reset { .. }), [1]) => Outcome::Number(1),
-            (Action::Barrier(BarrierAction::Tell), &[parties, waiting, broken]) => {
+            (Action::Barrier(BarrierAction::Query), &[parties, waiting, broken]) => {
                 Outcome::Barrier(BarrierState::new(parties, waiting, broken == 1))
             }
             (_, state) => Outcome::ParticipantState(match *state {
@@ -94,13 +94,13 @@ impl Calls for BarrierSteps {
     fn operations(&self) -> Vec<Action> {
         let (parties, lease) = (2, 5_000);
         let actions = [
-            BarrierAction::Tell,
+            BarrierAction::Query,
             BarrierAction::Arrive {
                 parties,
                 lease,
                 acts: true,
             },
-            BarrierAction::Attend { lease },
+            BarrierAction::Heartbeat { lease },
             BarrierAction::Open,
             BarrierAction::Leave,
             BarrierAction::Reset { parties },

@@ -5,7 +5,7 @@ mod redis;
 
 use crate::base::kind::ObjectKind;
 use crate::base::token::Token;
-use crate::engine::inspection::{Content, Facts, Holder, Inspection};
+use crate::engine::inspection::{Holder, Inspection, KeyContent, StoredKeys};
 use crate::engine::spec::ObjectSpec;
 
 pub(crate) static ELECTION: ObjectSpec = ObjectSpec {
@@ -27,15 +27,15 @@ const TERM: &str = "term";
 pub(super) struct ElectionSteps;
 
 /// Reports the leader, with the term as the token.
-fn inspect(facts: &Facts) -> Option<Inspection> {
-    let Content::Fields(fields) = &facts.content else {
+fn inspect(stored: &StoredKeys) -> Option<Inspection> {
+    let KeyContent::Fields(fields) = &stored.content else {
         return None;
     };
     let mut leaders = fields.iter().filter(|(field, _)| *field != "mode" && *field != TERM);
     let (owner, candidate) = leaders.next()?;
     Some(Inspection {
         token: Some(Token::new(fields.get(TERM)?.parse().ok()?)),
-        holders: vec![Holder::new(owner.clone(), facts.time_left)],
+        holders: vec![Holder::new(owner.clone(), stored.time_left)],
         candidate: Some(candidate.clone()),
         ..ObjectKind::Election.into()
     })

@@ -63,7 +63,7 @@ fn end_since(store: &mut Store<'_>, target: &Target, since: u64) -> Option<i64> 
 /// Deletes the latch, records how it ended, and publishes a message.
 fn end_latch(store: &mut Store<'_>, target: &Target, how: &str, message: i64) {
     store.remove(target.key());
-    store.remove(&target.number_record_key());
+    store.remove(&target.kind_record_key());
     let record = format!("{how} {}", store.now.server_time);
     store.put_text(&target.latch_record_key(), &record, LATCH_END_TTL);
     store.publish(&target.channel, message);

@@ -57,7 +57,7 @@ impl Calls for MutexSteps {
             return Err(StepError::not_offered(&step.target));
         };
         let keys = [&*step.target.token_key, &step.target.peer_token_key];
-        Ok(RAISE_TOKEN.call(&keys, &[&floor, &step.mark, &record_ttl(lease)]))
+        Ok(RAISE_TOKEN.call(&keys, &[&floor, &step.idempotency_key, &record_ttl(lease)]))
     }
 
     #[cfg(test)]

@@ -42,7 +42,7 @@ impl Calls for PlainMutexSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let kind_record = step.target.number_record_key();
+        let kind_record = step.target.kind_record_key();
         Ok(grant_call(&ACQUIRE, step, window, &[&kind_record], &None::<&str>))
     }
 
@@ -63,7 +63,7 @@ impl Calls for PlainMutexSteps {
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
-        Ok(FORCE_RELEASE.call(&[target.key(), &target.channel, &target.number_record_key()], &[]))
+        Ok(FORCE_RELEASE.call(&[target.key(), &target.channel, &target.kind_record_key()], &[]))
     }
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {

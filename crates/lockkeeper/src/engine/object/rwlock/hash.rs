@@ -45,7 +45,7 @@ fn are_too_many(holds: impl Iterator<Item = u64>) -> bool {
 
 /// The longest TTL of one owner's read holds, or 0 if all have expired.
 fn reader_ttl(store: &mut Store<'_>, target: &Target, owner: &str, holds: u64) -> u64 {
-    let base = target.hold_key_base();
+    let base = target.hold_key_prefix();
     let keys = (1..=holds).map(|number| format!("{base}{owner}:rwlock_timeout:{number}"));
     keys.filter_map(|key| store.ttl(&key)).max().unwrap_or(0)
 }

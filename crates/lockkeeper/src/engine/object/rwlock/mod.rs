@@ -10,7 +10,7 @@ pub(crate) use self::hash::read_hold_ttls;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::is_writing;
 use crate::engine::Layout;
-use crate::engine::inspection::{Content, Facts, Holder, Inspection};
+use crate::engine::inspection::{Holder, Inspection, KeyContent, StoredKeys};
 use crate::engine::spec::{LocalCallers, ObjectSpec, OwnerIds, ServerQueue};
 
 /// One reader of many.
@@ -43,26 +43,26 @@ const WAKE_ALL: i64 = 1;
 pub(super) struct RwLockSteps;
 
 /// Reports the readers or the writer, and the waiting writers.
-fn inspect(facts: &Facts) -> Option<Inspection> {
-    let Content::Fields(fields) = &facts.content else {
+fn inspect(stored: &StoredKeys) -> Option<Inspection> {
+    let KeyContent::Fields(fields) = &stored.content else {
         return None;
     };
-    let is_written = facts.field("mode") == Some(WRITER.mode);
+    let is_written = stored.field("mode") == Some(WRITER.mode);
     let holders = fields.iter().filter(|(field, _)| *field != "mode");
     let holder = |(owner, holds): (&String, &String)| {
         let writes = is_written && is_writing(owner);
-        let reads_for = facts.read_holds.get(owner).filter(|_| !writes).copied();
+        let reads_for = stored.read_holds.get(owner).filter(|_| !writes).copied();
         Some(Holder {
             holds: holds.parse().ok()?,
             writes,
             // Each read hold expires on its own.
-            ..Holder::new(owner.clone(), reads_for.unwrap_or(facts.time_left))
+            ..Holder::new(owner.clone(), reads_for.unwrap_or(stored.time_left))
         })
     };
     Some(Inspection {
         layout: Some(Layout::Redisson),
         holders: holders.map(holder).collect::<Option<_>>()?,
-        waiting: facts.writers.clone(),
+        waiting: stored.writers.clone(),
         ..ObjectKind::RwLock.into()
     })
 }

@@ -36,11 +36,11 @@ impl Calls for RwLockSteps {
                 DOWNGRADE.call(&keys, &[owner, &step.lease, from, &window])
             }
             (false, None) => {
-                let keys = [&*target.hold_key_base(), &intents, &priority];
+                let keys = [&*target.hold_key_prefix(), &intents, &priority];
                 grant_call(&ACQUIRE_WRITE, step, window, &keys, &step.waiting.is_some())
             }
             (false, Some(from)) => {
-                let keys = [&*target.hold_key_base(), &target.hold_key(from)];
+                let keys = [&*target.hold_key_prefix(), &target.hold_key(from)];
                 grant_call(&UPGRADE, step, window, &keys, from)
             }
         })
@@ -63,7 +63,7 @@ impl Calls for RwLockSteps {
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let (target, owner) = (&*step.target, &step.owner);
-        let (key, prefix, channel) = (target.key(), target.hold_key_base(), &target.channel);
+        let (key, prefix, channel) = (target.key(), target.hold_key_prefix(), &target.channel);
         Ok(if target.spec == &READER {
             RELEASE_READ.call(&[key, &target.hold_key(owner), &prefix, channel], &[owner])
         } else {

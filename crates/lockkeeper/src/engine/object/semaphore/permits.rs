@@ -92,7 +92,7 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
         Action::RemovePermits => {
             store.remove(target.key());
             store.remove(&target.permits_key());
-            store.remove(&target.number_record_key());
+            store.remove(&target.kind_record_key());
             return Ok(Outcome::Number(available.is_some().into()));
         }
         _ => return Ok(Outcome::Number(0)),

@@ -54,7 +54,7 @@ impl Calls for SemaphoreSteps {
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
         let (target, kind) = (&*step.target, step.target.spec.kind.name());
         let change = |script, arguments: &dyn ScriptArg| {
-            let keys = [&*target.channel, &target.result_key(&step.mark)];
+            let keys = [&*target.channel, &target.result_key(&step.idempotency_key)];
             counter_call(script, target, &keys, &[&window, &kind, arguments])
         };
         Ok(match step.action {

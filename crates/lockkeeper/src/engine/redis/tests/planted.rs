@@ -128,7 +128,7 @@ fn texts(target: &Target) -> Vec<String> {
         target.token_key.clone(),
         target.peer_token_key.clone(),
         target.yield_key.clone(),
-        target.number_record_key(),
+        target.kind_record_key(),
         target.latch_record_key(),
         target.result_key(&samples::owner(target.spec)),
     ]

@@ -46,8 +46,8 @@ async fn operate(stage: &Stage, target: &Arc<Target>, action: Action) -> Outcome
     operate_as(stage, target, action, owner()).await
 }
 
-async fn operate_as(stage: &Stage, target: &Arc<Target>, action: Action, mark: Owner) -> Outcome {
-    let operation = Operation::new(target, action, &mark);
+async fn operate_as(stage: &Stage, target: &Arc<Target>, action: Action, idempotency_key: Owner) -> Outcome {
+    let operation = Operation::new(target, action, &idempotency_key);
     stage.perform(operation).await.unwrap().reply
 }
 
@@ -150,9 +150,9 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
             "a repeat takes nothing more"
         );
     }
-    let mark = owner();
+    let idempotency_key = owner();
     for _ in 0..2 {
-        operate_as(&stage, &target, add(1), mark.clone()).await;
+        operate_as(&stage, &target, add(1), idempotency_key.clone()).await;
     }
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "4");
     assert_eq!(messages_seen.received(&stage).await, [published(channel, "4")]);

@@ -155,7 +155,7 @@ const PLANTED: &[(&str, Alteration)] = &[
         }
     }),
     ("a participant with a longer lease", |step| {
-        if let Some(BarrierAction::Arrive { lease, .. } | BarrierAction::Attend { lease }) = at_barrier(step) {
+        if let Some(BarrierAction::Arrive { lease, .. } | BarrierAction::Heartbeat { lease }) = at_barrier(step) {
             *lease += 1_000;
         }
     }),
@@ -166,7 +166,7 @@ const PLANTED: &[(&str, Alteration)] = &[
     }),
     ("a leave that does not break the round", |step| {
         if let Some(action @ BarrierAction::Leave) = at_barrier(step) {
-            *action = BarrierAction::Attend { lease: 1 };
+            *action = BarrierAction::Heartbeat { lease: 1 };
         }
     }),
     ("a reader that gets priority at once", |step| {

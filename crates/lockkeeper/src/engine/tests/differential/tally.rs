@@ -95,7 +95,7 @@ impl Tally {
             Ok(Reply::Released(Released::Unclear)) => count("unclear"),
             Ok(Reply::ForceReleased(true)) => count("forced"),
             Ok(Reply::ForceReleased(false)) => count("nothing to force"),
-            Ok(Reply::Operated(Outcome::ParticipantState(standing))) => count(match standing {
+            Ok(Reply::Operated(Outcome::ParticipantState(state))) => count(match state {
                 ParticipantState::Waiting { .. } => "waiting",
                 ParticipantState::Acting(_) => "acting",
                 ParticipantState::Opened(_) => "opened",

@@ -307,8 +307,8 @@ impl Trial {
 
     async fn barrier(&self) {
         let target = self.target(&BARRIER, "barrier");
-        let act = async |action, mark: &Owner| {
-            let operation = Operation::new(&target, Action::Barrier(action), mark);
+        let act = async |action, idempotency_key: &Owner| {
+            let operation = Operation::new(&target, Action::Barrier(action), idempotency_key);
             self.step(Step::Operate(operation)).await
         };
         let parties = 2;
@@ -316,17 +316,17 @@ impl Trial {
             let (first, second) = (owner(), owner());
             for (lease, acts, party) in [(5_000, false, &first), (9_000, true, &second)] {
                 act(BarrierAction::Arrive { parties, lease, acts }, party).await;
-                act(BarrierAction::Attend { lease: 60_000 }, party).await;
+                act(BarrierAction::Heartbeat { lease: 60_000 }, party).await;
             }
-            act(BarrierAction::Tell, &owner()).await;
+            act(BarrierAction::Query, &owner()).await;
             act(last, &second).await;
-            act(BarrierAction::Attend { lease: 60_000 }, &first).await;
+            act(BarrierAction::Heartbeat { lease: 60_000 }, &first).await;
         }
         act(BarrierAction::Leave, &owner()).await;
         act(BarrierAction::Reset { parties }, &owner()).await;
         self.admin(&["DEL", target.name.as_str()]).await;
         self.admin(&["HSET", target.name.as_str(), "mode", "read"]).await;
-        act(BarrierAction::Tell, &owner()).await;
+        act(BarrierAction::Query, &owner()).await;
         self.admin(&["DEL", target.name.as_str()]).await;
     }
 

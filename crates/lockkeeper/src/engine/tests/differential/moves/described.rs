@@ -59,7 +59,7 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             step.cooldown
         ),
         Step::ForceRelease(ForceRelease(target)) => write!(f, "force {:?} {}", target.spec, target.name),
-        Step::Operate(step) => write!(f, "{:?} of {}", step.action, of(&step.target, &step.mark)),
+        Step::Operate(step) => write!(f, "{:?} of {}", step.action, of(&step.target, &step.idempotency_key)),
         Step::Inspect(Inspect(name)) => write!(f, "inspect {name}"),
     }
 }

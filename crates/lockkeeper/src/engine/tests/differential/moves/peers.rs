@@ -24,7 +24,7 @@ impl Moves {
                 Foreign::Text(["7", "-2", "0", "007", "+1", "9007199254740992"][self.random.usize(0..6)].to_owned()),
             ),
             3 => (
-                target.number_record_key(),
+                target.kind_record_key(),
                 Foreign::Text(["permits", "semaphore", "latch", "neither"][self.random.usize(0..4)].to_owned()),
             ),
             _ => (
@@ -110,7 +110,7 @@ impl Moves {
         let (java, ours) = ("a-java-service:17", self.owner());
         // The last two exceed what one step examines.
         let holds = ["2", "3", "1001", "99999999999999999999"][self.random.usize(0..4)];
-        let hold = |number: u32| format!("{}{java}:rwlock_timeout:{number}", target.hold_key_base());
+        let hold = |number: u32| format!("{}{java}:rwlock_timeout:{number}", target.hold_key_prefix());
         let (key, value) = match self.random.u32(0..10) {
             0 => (
                 target.name.as_str().to_owned(),

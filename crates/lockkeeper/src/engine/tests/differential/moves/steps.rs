@@ -164,11 +164,15 @@ impl Moves {
             },
             _ => Action::RemoveLatch,
         };
-        let mark = match self.random.u32(0..4) {
+        let idempotency_key = match self.random.u32(0..4) {
             0 => self.owner(),
             _ => Owner::from_text(&format!("mark:{}", self.random.u64(..))),
         };
-        Step::Operate(Operation::new(&Arc::new(Target::new(&LATCH, name)), action, &mark))
+        Step::Operate(Operation::new(
+            &Arc::new(Target::new(&LATCH, name)),
+            action,
+            &idempotency_key,
+        ))
     }
 
     /// One of an object's sample operations, on the name that all objects share.
@@ -179,9 +183,9 @@ impl Moves {
         let spec = specs[self.random.usize(0..specs.len())];
         let operations = calls_of(spec).operations();
         let action = operations[self.random.usize(0..operations.len())];
-        let mark = Owner::from_text(&format!("mark:{}", self.random.u64(0..1_000)));
+        let idempotency_key = Owner::from_text(&format!("mark:{}", self.random.u64(0..1_000)));
         let target = Arc::new(Target::new(spec, self.shared.clone()));
-        Step::Operate(Operation::new(&target, action, &mark))
+        Step::Operate(Operation::new(&target, action, &idempotency_key))
     }
 
     /// A barrier operation, usually by a recent participant, and sometimes on another object's name.
@@ -211,31 +215,35 @@ impl Moves {
                 lease,
                 acts: self.random.bool(),
             },
-            22..27 => BarrierAction::Attend { lease },
+            22..27 => BarrierAction::Heartbeat { lease },
             27..32 => BarrierAction::Open,
             32..34 => BarrierAction::Leave,
             34..38 => BarrierAction::Reset { parties },
-            _ => BarrierAction::Tell,
+            _ => BarrierAction::Query,
         };
         if !matches!(action, BarrierAction::Arrive { .. } | BarrierAction::Reset { .. }) && self.random.u32(0..10) == 0
         {
             target = Arc::new(Target::new(&BARRIER, self.target().1.name.clone()));
         }
         let comes = matches!(action, BarrierAction::Arrive { .. }) && self.random.u32(0..4) > 0;
-        let mark = if matches!(action, BarrierAction::Reset { .. }) {
+        let idempotency_key = if matches!(action, BarrierAction::Reset { .. }) {
             // Not a participant's id. Some resets are retries.
             Owner::from_text(&format!("reset:{}", self.random.u64(0..1_000)))
         } else if comes || self.parties.is_empty() {
-            let mark = Owner::from_text(&format!("party:{}", self.random.u64(..)));
-            self.parties.push_back(mark.clone());
+            let idempotency_key = Owner::from_text(&format!("party:{}", self.random.u64(..)));
+            self.parties.push_back(idempotency_key.clone());
             if self.parties.len() > 8 {
                 self.parties.pop_front();
             }
-            mark
+            idempotency_key
         } else {
             self.parties[self.random.usize(0..self.parties.len())].clone()
         };
-        Move::Step(Step::Operate(Operation::new(&target, Action::Barrier(action), &mark)))
+        Move::Step(Step::Operate(Operation::new(
+            &target,
+            Action::Barrier(action),
+            &idempotency_key,
+        )))
     }
 
     /// An operation on a semaphore.
@@ -260,11 +268,11 @@ impl Moves {
             8 => Action::RemovePermits,
             _ => Action::CountPermits,
         };
-        let mark = match self.random.u32(0..4) {
+        let idempotency_key = match self.random.u32(0..4) {
             0 => self.owner(),
             _ => Owner::from_text(&format!("mark:{}", self.random.u64(..))),
         };
-        Step::Operate(Operation::new(&target, action, &mark))
+        Step::Operate(Operation::new(&target, action, &idempotency_key))
     }
 
     /// A batch without duplicate holds, because the engines may renew in different orders.
