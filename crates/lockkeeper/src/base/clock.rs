@@ -32,7 +32,8 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
 pub(crate) struct Moment(u64);
 
 impl Moment {
-    pub(crate) const FAR: Self = Self(u64::MAX);
+    /// A moment that is never reached.
+    pub(crate) const MAX: Self = Self(u64::MAX);
 
     pub(crate) const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
@@ -92,7 +93,7 @@ mod tests {
 
     #[test]
     fn arithmetic_saturates() {
-        assert_eq!(Moment::FAR.plus(Duration::MAX), Moment::FAR);
-        assert_eq!(Moment::from_nanos(1).since(Moment::FAR), Duration::ZERO);
+        assert_eq!(Moment::MAX.plus(Duration::MAX), Moment::MAX);
+        assert_eq!(Moment::from_nanos(1).since(Moment::MAX), Duration::ZERO);
     }
 }

@@ -66,11 +66,11 @@ pub(crate) fn has_owner_shape(text: &str) -> bool {
 }
 
 /// The longest string value that is taken for a plain lock, in bytes. Longer values are unrelated data.
-pub(crate) const LONGEST_PLAIN: usize = 128;
+pub(crate) const MAX_PLAIN_BYTES: usize = 128;
 
 /// Whether a string value could be a lock in the plain layout.
 pub(crate) fn may_be_plain(text: &str, has_expiry: bool) -> bool {
-    has_owner_shape(text) || (has_expiry && text.len() <= LONGEST_PLAIN && !text.contains(char::is_whitespace))
+    has_owner_shape(text) || (has_expiry && text.len() <= MAX_PLAIN_BYTES && !text.contains(char::is_whitespace))
 }
 
 /// The suffix that Redisson appends to a writer's owner id.
@@ -135,11 +135,11 @@ impl OwnerSource {
 
     /// A new owner id for a semaphore hold: one random id per permit, concatenated.
     pub(crate) fn next_permits(&self, permits: u32) -> Owner {
-        let mut text = String::with_capacity(PERMIT_DIGITS * permits as usize);
+        let mut ids = String::with_capacity(PERMIT_DIGITS * permits as usize);
         for _ in 0..permits {
-            text.push_str(&format!("{:032x}", u128::from_le_bytes(random_bytes())));
+            ids.push_str(&format!("{:032x}", u128::from_le_bytes(random_bytes())));
         }
-        Owner(text.into())
+        Owner(ids.into())
     }
 }
 

@@ -62,12 +62,12 @@ impl Request {
         self
     }
 
-    /// When a call that began at `started` times out; [`Moment::FAR`] without a limit.
+    /// When a call that began at `started` times out; [`Moment::MAX`] without a limit.
     pub(super) fn deadline(&self, settings: &Settings, started: Moment) -> Moment {
         match self.budget {
             Budget::Try => started.plus(settings.response_limit),
             Budget::Within(limit) => started.plus(limit),
-            Budget::Unlimited => Moment::FAR,
+            Budget::Unlimited => Moment::MAX,
         }
     }
 

@@ -94,7 +94,7 @@ impl BarrierParticipant {
             let end = self.started.plus(core.settings.response_limit);
             core.timeout_at(end, self.reaches(|now| !matches!(now, Arriving))).await;
         }
-        let end = limit.map_or(Moment::FAR, |limit| self.started.plus(limit));
+        let end = limit.map_or(Moment::MAX, |limit| self.started.plus(limit));
         let decided = self.reaches(|now| matches!(now, Acting(_) | Ended(_)));
         match core.timeout_at(end, decided).await {
             Some(Acting(seat)) => return Ok(BarrierEvent::Acting(seat)),

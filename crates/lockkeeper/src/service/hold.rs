@@ -53,7 +53,7 @@ pub(crate) struct Hold {
     /// For a renewed lease this is the arrival of the grant, so that a slow network does not use the budget up. For a
     /// fixed lease it is the request, so that each local holder gets the full lease.
     pub(super) handoffs_since: Moment,
-    /// When `max_hold` is reached; [`Moment::FAR`] without that limit.
+    /// When `max_hold` is reached; [`Moment::MAX`] without that limit.
     pub(super) max_deadline: Moment,
     /// Whether the hold began with the short lease of a remote hand-off, and needs an early first renewal.
     pub(super) is_provisional: bool,
@@ -82,7 +82,7 @@ impl Hold {
         let (spec, since) = (&grant.attempt.spec, grant.since);
         let is_renewed = spec.terms.lease.is_renewed();
         let is_provisional = is_renewed && grant.trusted < spec.terms.trusted();
-        let max_deadline = spec.max_hold.map_or(Moment::FAR, |span| since.plus(span));
+        let max_deadline = spec.max_hold.map_or(Moment::MAX, |span| since.plus(span));
         let (doubtful_from, token_refreshed) = if is_provisional {
             // After a remote hand-off the token record is short-lived too.
             (since.plus(grant.trusted / 2), Moment::from_nanos(0))
@@ -258,7 +258,7 @@ fn renewal_overdue(spec: &HoldSpec, sent: Moment) -> Moment {
     if spec.terms.lease.is_renewed() {
         sent.plus(spec.terms.lease.duration() / 2)
     } else {
-        Moment::FAR
+        Moment::MAX
     }
 }
 

@@ -191,7 +191,7 @@ impl Renewal {
                 self.failed_over();
             }
             let (next, now) = (self.next_due(), self.clock_now());
-            let wakes_at = next.unwrap_or(Moment::FAR);
+            let wakes_at = next.unwrap_or(Moment::MAX);
             self.wakes_at.set(wakes_at);
             if wakes_at <= now {
                 self.renew_due(now);

@@ -40,7 +40,7 @@ impl Watch {
             core: Arc::clone(core),
             target: Arc::clone(target),
             started,
-            deadline: limit.map_or(Moment::FAR, |limit| started.plus(limit)),
+            deadline: limit.map_or(Moment::MAX, |limit| started.plus(limit)),
             subscription: None,
         }
     }

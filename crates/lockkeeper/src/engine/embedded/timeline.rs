@@ -60,7 +60,7 @@ impl Timeline {
     pub(super) fn enroll(&self, work: Weak<dyn ScheduledWork>) {
         let due = work.upgrade().and_then(|work| work.next_due());
         self.scheduled.lock().unwrap_or_else(PoisonError::into_inner).push(work);
-        self.expect(due.unwrap_or(Moment::FAR));
+        self.expect(due.unwrap_or(Moment::MAX));
     }
 
     pub(super) fn expect(&self, due: Moment) {
@@ -117,7 +117,7 @@ impl Timeline {
         loop {
             let before = self.expectations.load(Ordering::Acquire);
             let due = self.live_work().iter().filter_map(|work| work.next_due()).min();
-            let due = due.unwrap_or(Moment::FAR);
+            let due = due.unwrap_or(Moment::MAX);
             self.next_due.store(due.as_nanos(), Ordering::Release);
             // The store may have overwritten a concurrent `expect`. If so, retry.
             if self.expectations.load(Ordering::Acquire) == before {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::connection::Connection;
 use super::reconnecting::ReconnectingConnection;
 use super::reply::{any_text, not_understood, text, time_left};
-use crate::base::owner::{LONGEST_PLAIN, may_be_plain};
+use crate::base::owner::{MAX_PLAIN_BYTES, may_be_plain};
 use crate::engine::{Cause, Cursor, KEYS_PER_STEP, Page, StepError};
 use crate::error::Refusal;
 
@@ -48,7 +48,7 @@ async fn possible_objects(connection: &Connection, keys: Vec<&str>, until: Insta
         match text(&key_type) {
             Some("string") => {
                 values.cmd("PTTL").arg(key);
-                values.cmd("GETRANGE").arg(key).arg(0).arg(LONGEST_PLAIN);
+                values.cmd("GETRANGE").arg(key).arg(0).arg(MAX_PLAIN_BYTES);
                 strings.push(key);
             }
             // A list may be the queue of a fair mutex.

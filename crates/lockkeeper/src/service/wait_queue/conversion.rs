@@ -102,7 +102,7 @@ impl<'a> Conversion<'a> {
             _ => hold.owner().reading(),
         };
         let mut spec = hold.spec().clone();
-        spec.max_hold = (hold.max_deadline < Moment::FAR).then(|| hold.max_deadline.since(to.core.clock_now()));
+        spec.max_hold = (hold.max_deadline < Moment::MAX).then(|| hold.max_deadline.since(to.core.clock_now()));
         let mut step = Acquire::new(&to.target, &owner, spec.terms.milliseconds);
         step.from = Some(hold.owner().clone());
         lock(&to.state).begin_direct(false);

@@ -155,7 +155,7 @@ impl WaitQueue {
         });
         // `cooperative` makes a task yield now and then even if its guard is always ready.
         let ready = poll_fn(|context| waiter.poll_ready(context));
-        if deadline == Moment::FAR {
+        if deadline == Moment::MAX {
             cooperative(ready).await;
         } else {
             cooperative(self.core.timeout_at(deadline, ready)).await;

@@ -67,7 +67,7 @@ impl QueueState {
         self.dispatcher.last_refusal = Some(LastRefusal {
             member: busy.member,
             expires,
-            fresh_until: expires.unwrap_or(Moment::FAR).min(now.plus(settings.recheck_plain)),
+            fresh_until: expires.unwrap_or(Moment::MAX).min(now.plus(settings.recheck_plain)),
         });
         let Some(head) = self.waiters.front() else { return };
         // The waiter may have left, and the refusal may not apply to its successor.

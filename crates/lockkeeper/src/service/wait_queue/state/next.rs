@@ -84,7 +84,7 @@ impl QueueState {
         self.forget_lost(now);
         self.not_picked_up.retain(|(waiter, _)| !waiter.has_left());
         let oldest = self.not_picked_up.front();
-        let pickup = oldest.map_or(Moment::FAR, |(_, since)| since.plus(settings.pickup_timeout));
+        let pickup = oldest.map_or(Moment::MAX, |(_, since)| since.plus(settings.pickup_timeout));
         if now >= pickup
             && let Some((waiter, _)) = self.not_picked_up.pop_front()
         {
@@ -92,7 +92,7 @@ impl QueueState {
         }
         if self.waiters.is_empty() {
             return match pickup {
-                Moment::FAR => self.stop(now),
+                Moment::MAX => self.stop(now),
                 until => DispatcherStep::Pause(DispatcherPause::until(until), self.shared_hold().cloned()),
             };
         }
