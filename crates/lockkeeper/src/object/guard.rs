@@ -33,9 +33,7 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
         let answer = answer.map_err(|error| error.into_error("extending the hold", hold.target()))?;
         match answer.reply {
             Renewed::Held => hold.confirm(answer.sent, terms.trusted(), core.now()),
-            Renewed::Gone => {
-                hold.lose(LossReason::GoneOnServer);
-            }
+            Renewed::Gone => hold.lose(LossReason::GoneOnServer),
         }
         match inner.state() {
             HoldState::Lost(reason) => Err(Error::Lost(reason)),

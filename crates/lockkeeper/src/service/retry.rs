@@ -22,19 +22,8 @@ pub(crate) async fn ask_until<S: TypedStep>(
     lane: Lane,
     name: &Name,
     until: Moment,
-    step: impl Fn() -> S + Sync,
+    step: impl Fn() -> S,
 ) -> Result<Answer<S::Reply>, StepError> {
-    retry(core, lane, name, until, &|| step().into()).await?.of::<S>()
-}
-
-/// The loop of [`ask_until`], compiled once for all types of step.
-async fn retry(
-    core: &Core,
-    lane: Lane,
-    name: &Name,
-    until: Moment,
-    step: &(dyn Fn() -> Step + Sync),
-) -> Result<Answer, StepError> {
     let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
     let mut late_retries = 0;
     let mut failures = None;
@@ -42,9 +31,10 @@ async fn retry(
         let sent = core.clock_now();
         let left = until.since(sent).max(Duration::from_millis(1));
         let limit = left.min(core.settings.response_limit);
-        let step = step();
+        let step = step().into();
         let is_acquire = matches!(step, Step::Acquire(_));
-        let error = match core.engine.perform(lane, step, limit).await {
+        // The error of a single renewal is inside the reply, so the reply is unpacked before deciding to retry.
+        let error = match core.engine.perform(lane, step, limit).await.and_then(Answer::of::<S>) {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };

@@ -290,7 +290,9 @@ async fn a_wait_that_ends_or_is_dropped_holds_nothing(stage: Stage) {
         matches!(&error, Error::TimedOut { waited, name } if *waited >= wait && name == "a, b, c"),
         "{error:?}"
     );
-    let dropped = waiting(&second, &NAMES).await;
+    // `second` may still be subscribed, and would then be refused only once.
+    let third = stage.keeper().await;
+    let dropped = waiting(&third, &NAMES).await;
     dropped.abort();
     assert!(dropped.await.unwrap_err().is_cancelled());
     guard.unlock().await.unwrap();
