@@ -14,7 +14,7 @@ pub(super) struct CsrfToken(String);
 
 impl std::fmt::Debug for CsrfToken {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("PageToken").finish_non_exhaustive()
+        formatter.debug_struct("CsrfToken").finish_non_exhaustive()
     }
 }
 

@@ -43,7 +43,7 @@ struct UnloggedAttempts {
 
 impl std::fmt::Debug for Unlocker {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Freeing").finish_non_exhaustive()
+        formatter.debug_struct("Unlocker").finish_non_exhaustive()
     }
 }
 

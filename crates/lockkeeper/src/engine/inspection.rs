@@ -1,6 +1,6 @@
 //! The result of inspecting a name, and the raw key contents from which it is derived.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use super::Layout;
@@ -138,7 +138,7 @@ pub(crate) struct StoredKeys {
     pub(crate) number_kind: Option<String>,
     pub(crate) permits: Option<LeasedPermits>,
     /// For each holder of a read-write lock, the milliseconds until its last read hold expires.
-    pub(crate) read_holds: BTreeMap<String, Option<u64>>,
+    pub(crate) read_holds: HashMap<String, Option<u64>>,
     /// The processes in the queue of a mutex.
     pub(crate) queue: Vec<QueuedWaiter>,
     pub(crate) fair_queue: Vec<QueuedWaiter>,

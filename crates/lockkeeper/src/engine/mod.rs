@@ -105,6 +105,9 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         Moment::of(&**self.clock())
     }
 
+    /// Announces a renewal that is due at this time, for engines that run renewals in [`settle`](Self::settle).
+    fn expect(&self, _due: Moment) {}
+
     /// Whether every step completes in its first poll, and so needs no runtime.
     fn is_immediate(&self) -> bool {
         false

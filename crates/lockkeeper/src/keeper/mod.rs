@@ -123,7 +123,8 @@ impl Keeper {
             Err(_) => Executor::thread_or_panic(),
         };
         let core = Core::new(Arc::<EmbeddedEngine>::clone(&engine), executor, settings);
-        core.renewal.join(&engine);
+        let renewal = Arc::downgrade(&core.renewal);
+        engine.enroll(renewal);
         Self::new(core, Some(engine), None, flush)
     }
 

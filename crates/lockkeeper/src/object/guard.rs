@@ -90,11 +90,13 @@ pub(crate) async fn run_under<F: Future>(
 
 /// The `Debug` output of a guard. It omits the owner id, which is a secret.
 pub(super) fn debug(inner: &GuardInner, type_name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    f.debug_struct(type_name)
-        .field("name", &inner.hold.target().name)
-        .field("token", &inner.token)
-        .field("state", &inner.state())
-        .finish_non_exhaustive()
+    let mut output = f.debug_struct(type_name);
+    output.field("name", &inner.hold.target().name);
+    // Readers and permits have no token, and a multi mutex has one per name.
+    if inner.token.get() != 0 {
+        output.field("token", &inner.token);
+    }
+    output.field("state", &inner.state()).finish_non_exhaustive()
 }
 
 /// Implements `Debug` and the common methods for a guard that wraps an `Arc<GuardInner>`.

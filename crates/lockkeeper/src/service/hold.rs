@@ -48,6 +48,8 @@ pub enum Unlocked {
 #[derive(Debug)]
 pub(crate) struct Hold {
     pub(super) grant: Grant,
+    /// Orders holds that are due at the same time, so that runs in virtual time repeat exactly.
+    pub(super) serial: u64,
     /// When the hand-off budget starts to count.
     ///
     /// For a renewed lease this is the arrival of the grant, so that a slow network does not use the budget up. For a
@@ -79,6 +81,7 @@ pub(crate) struct Hold {
 
 impl Hold {
     pub(super) fn new(grant: Grant, now: Moment, meters: Arc<Meters>) -> Self {
+        static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
         let (spec, since) = (&grant.attempt.spec, grant.since);
         let is_renewed = spec.terms.lease.is_renewed();
         let is_provisional = is_renewed && grant.trusted < spec.terms.trusted();
@@ -90,6 +93,7 @@ impl Hold {
             (renewal_overdue(spec, since), since)
         };
         Self {
+            serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
             handoffs_since: if is_renewed { now } else { since },
             max_deadline,
             is_provisional,

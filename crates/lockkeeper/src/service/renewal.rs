@@ -1,8 +1,8 @@
 //! Renews the leases of a keeper's holds, and confirms them after a failover.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -36,15 +36,13 @@ pub(crate) struct Renewal {
     engine: Arc<dyn Engine>,
     response_limit: Duration,
     /// The holds in order of their due time; see [`key_of`].
-    holds: Mutex<BTreeMap<(Moment, usize), Arc<Hold>>>,
+    holds: Mutex<BTreeMap<(Moment, u64), Arc<Hold>>>,
     can_fail_over: bool,
     failovers: AtomicU64,
     last_failover: AtomicMoment,
     /// The due time that the driver sleeps for. Scheduling an earlier one must notify `wake`.
     wakes_at: AtomicMoment,
     wake: Notify,
-    /// Set if the embedded engine is the driver.
-    embedded: OnceLock<Weak<EmbeddedEngine>>,
 }
 
 impl Renewal {
@@ -58,7 +56,6 @@ impl Renewal {
             last_failover: AtomicMoment::default(),
             wakes_at: AtomicMoment::default(),
             wake: Notify::new(),
-            embedded: OnceLock::new(),
         })
     }
 
@@ -124,9 +121,8 @@ impl Renewal {
         hold.renewal_due.set(due);
         holds.insert(key_of(hold), Arc::clone(hold));
         drop(holds);
-        if let Some(engine) = self.embedded.get().and_then(Weak::upgrade) {
-            engine.expect(due);
-        } else if due < self.wakes_at.get() {
+        self.engine.expect(due);
+        if due < self.wakes_at.get() {
             self.wake.notify_one();
         }
     }
@@ -208,7 +204,7 @@ impl Renewal {
 
     /// Starts one task per renewal group, so that a slow request or shard delays no other.
     fn renew_due(self: &Arc<Self>, now: Moment) {
-        let mut groups: BTreeMap<u16, Vec<Arc<Hold>>> = BTreeMap::new();
+        let mut groups: HashMap<u16, Vec<Arc<Hold>>> = HashMap::new();
         for hold in self.take_due(now.plus(BATCH_WINDOW), now) {
             let group = self.engine.renewal_group(hold.target());
             groups.entry(group).or_default().push(hold);
@@ -233,13 +229,6 @@ impl Renewal {
         }
     }
 
-    /// Makes the embedded engine the driver.
-    pub(crate) fn join(self: &Arc<Self>, engine: &Arc<EmbeddedEngine>) {
-        if self.embedded.set(Arc::downgrade(engine)).is_ok() {
-            engine.enroll(Arc::<Self>::downgrade(self));
-        }
-    }
-
     fn clock_now(&self) -> Moment {
         Moment::of(&**self.engine.clock())
     }
@@ -258,9 +247,9 @@ impl ScheduledWork for Renewal {
     }
 }
 
-/// The key of a hold in the schedule: its due time, and its address to break ties.
-fn key_of(hold: &Arc<Hold>) -> (Moment, usize) {
-    (hold.renewal_due.get(), Arc::as_ptr(hold).addr())
+/// The key of a hold in the schedule: its due time, and its serial number to break ties.
+fn key_of(hold: &Hold) -> (Moment, u64) {
+    (hold.renewal_due.get(), hold.serial)
 }
 
 /// Builds the renewal of each hold in a batch.

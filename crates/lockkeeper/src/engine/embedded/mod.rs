@@ -93,11 +93,6 @@ impl EmbeddedEngine {
         self.timeline.enroll(work);
     }
 
-    /// Notes that scheduled work is now due at `due`, earlier than before.
-    pub(crate) fn expect(&self, due: Moment) {
-        self.timeline.expect(due);
-    }
-
     /// Performs a step at its due time. Only [`ScheduledWork::run_due`] calls this.
     pub(crate) fn perform_at<S: TypedStep>(&self, at: Moment, step: S) -> Result<Answer<S::Reply>, StepError> {
         self.run(step.into(), |reached| reached.max(at))?.of::<S>()
@@ -225,6 +220,10 @@ impl Engine for EmbeddedEngine {
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
         self.signals.subscribe(&target.channel_of(topic))
+    }
+
+    fn expect(&self, due: Moment) {
+        self.timeline.expect(due);
     }
 
     fn is_immediate(&self) -> bool {

@@ -35,8 +35,10 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
     let is_tracked = tracked.is_some();
     let state = tracked.unwrap_or_else(|| OwnerState::new(quorum.nodes.len(), Weak::new()));
     state.revoke();
-    let earlier_releases = state.wait_until(|state| !state.is_releasing()).boxed();
-    let _ = timeout_at(call.until.min(Instant::now() + EARLIER_RELEASE_WAIT), earlier_releases).await;
+    if state.is_releasing() {
+        let earlier_releases = state.wait_until(|state| !state.is_releasing()).boxed();
+        let _ = timeout_at(call.until.min(Instant::now() + EARLIER_RELEASE_WAIT), earlier_releases).await;
+    }
 
     let was_refused = || state.refused.load(Ordering::Acquire);
     let mut step = Release::new(&step.target, &step.owner);

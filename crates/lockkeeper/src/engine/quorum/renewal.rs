@@ -19,6 +19,9 @@ const RENEWAL_GRACE: Duration = Duration::from_millis(10);
 /// Time limit for restoring a hold on one node.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How many holds one task restores in sequence. A burst of restores would delay the node's next renewals.
+const RESTORES_PER_TASK: usize = 32;
+
 /// The entries of one renewal, each with the state of its owner id.
 type TrackedRenewals = Arc<[(Renew, Arc<OwnerState>)]>;
 
@@ -59,11 +62,13 @@ pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<
     let confirmed: Vec<_> = tallies.iter().map(NodeTally::has_majority).collect();
     let call = call.clone();
     let restore_missing = move |(node, reply)| {
-        for (index, (entry, state)) in batch.iter().enumerate() {
-            if confirmed[index] && matches!(entry_result(&reply, index), Some(Ok(Renewed::Gone))) {
-                let restoring = restore(call.clone(), node, entry.clone(), Arc::clone(state));
-                task::spawn(&call.quorum.keeper, restoring);
-            }
+        let is_missing = |index: &usize| confirmed[*index] && entry_result(&reply, *index) == Some(Ok(&Renewed::Gone));
+        let missing: Vec<_> = (0..batch.len()).filter(is_missing).collect();
+        for indices in missing.chunks(RESTORES_PER_TASK) {
+            task::spawn(
+                &call.quorum.keeper,
+                restore(call.clone(), node, Arc::clone(&batch), indices.to_vec()),
+            );
         }
     };
     replies.into_iter().for_each(&restore_missing);
@@ -102,13 +107,16 @@ async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) ->
     Ok(Reply::Renewed(answer.reply))
 }
 
-/// Recreates the record of a confirmed hold on a node that lacks it.
-async fn restore(mut call: QuorumCall, node: usize, entry: Renew, state: Arc<OwnerState>) {
-    call.until = Instant::now() + RESTORE_TIMEOUT;
-    let step = Acquire::new(&entry.target, &entry.owner, entry.lease);
-    let acquired = acquire_on_node(&call, node, step, &state).await;
-    if let Ok(Acquired::Granted { .. } | Acquired::GrantedAll { .. }) = acquired {
-        let (name, node) = (&entry.target.name, &call.quorum.nodes[node].name);
-        tracing::info!(%name, node, "restored a hold on a quorum node");
+/// Recreates the records of confirmed holds on a node that lacks them.
+async fn restore(mut call: QuorumCall, node: usize, batch: TrackedRenewals, indices: Vec<usize>) {
+    for index in indices {
+        let (entry, state) = &batch[index];
+        call.until = Instant::now() + RESTORE_TIMEOUT;
+        let step = Acquire::new(&entry.target, &entry.owner, entry.lease);
+        let acquired = acquire_on_node(&call, node, step, state).await;
+        if let Ok(Acquired::Granted { .. } | Acquired::GrantedAll { .. }) = acquired {
+            let (name, node) = (&entry.target.name, &call.quorum.nodes[node].name);
+            tracing::info!(%name, node, "restored a hold on a quorum node");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Runs `inspect.lua` and parses its reply.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use redis::Value;
 
@@ -113,7 +113,7 @@ fn content_of(kind: &str, content: &Value) -> KeyContent {
 }
 
 /// How long the longest read hold of each holder has left. There is a number for each field of the hash.
-fn read_holds_of(fields: &Value, left: &Value) -> Option<BTreeMap<String, Option<u64>>> {
+fn read_holds_of(fields: &Value, left: &Value) -> Option<HashMap<String, Option<u64>>> {
     let left = left.as_sequence()?.iter().map(time_left);
     let owners = fields
         .as_map_iter()

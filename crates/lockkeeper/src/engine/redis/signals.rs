@@ -242,7 +242,7 @@ impl PushState {
             PushKind::Unsubscribe | PushKind::SUnsubscribe | PushKind::PUnsubscribe
                 if self.expected_unsubscribes.fetch_sub(1, Ordering::AcqRel) <= 0 =>
             {
-                self.broken.notify_one()
+                self.broken.notify_one();
             }
             PushKind::Disconnection => self.broken.notify_one(),
             _ => {}

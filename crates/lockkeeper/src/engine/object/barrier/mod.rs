@@ -5,8 +5,6 @@ mod embedded;
 mod record;
 mod redis;
 
-use std::collections::BTreeMap;
-
 pub use self::action::BarrierState;
 pub(crate) use self::action::{BarrierAction, BarrierSeat, ParticipantState};
 use crate::base::kind::ObjectKind;
@@ -50,9 +48,8 @@ fn inspect(stored: &StoredKeys) -> Option<Inspection> {
         ("waiting", i64::try_from(waiting.len()).unwrap_or(i64::MAX)),
         ("broken", i64::from(broken)),
     ];
-    Some(Inspection {
-        waiting,
-        counts: BTreeMap::from(counts),
-        ..ObjectKind::Barrier.into()
-    })
+    let mut found = Inspection::from(ObjectKind::Barrier);
+    found.waiting = waiting;
+    found.counts.extend(counts);
+    Some(found)
 }

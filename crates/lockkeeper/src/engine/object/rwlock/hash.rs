@@ -2,7 +2,7 @@
 //!
 //! Each read hold expires with its own key. The hash expires with the longest of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use crate::base::owner::Owner;
 use crate::engine::layout::is_digits;
@@ -51,8 +51,8 @@ fn reader_ttl(store: &mut Store<'_>, target: &Target, owner: &str, holds: u64) -
 }
 
 /// Each holder's longest read hold, for an inspection. Empty if there are too many holds to examine.
-pub(crate) fn read_hold_ttls(store: &mut Store<'_>, target: &Target) -> BTreeMap<String, Option<u64>> {
-    let mut ttls = BTreeMap::new();
+pub(crate) fn read_hold_ttls(store: &mut Store<'_>, target: &Target) -> HashMap<String, Option<u64>> {
+    let mut ttls = HashMap::new();
     if let Ok(Some(lock)) = read_lock(store, target)
         && !are_too_many(lock.holders.values().copied())
     {

@@ -132,9 +132,13 @@ pub(super) fn check_security(facts: &ServerFacts, out: &mut Findings) {
 /// Reports the checks that the user's permissions prevented.
 pub(super) fn check_visibility(facts: &ServerFacts, out: &mut Findings) {
     if facts.settings.is_empty() {
-        out.add(Note, "settings-hidden", "this user may not run CONFIG GET")
-            .why("The fsync policy, snapshots and min-replicas settings could not be checked.")
-            .remedy("Run the diagnosis as a user with +config|get, or ask the server's administrator.");
+        out.add(
+            Note,
+            "settings-hidden",
+            "this user may not run CONFIG GET, or it returned no settings",
+        )
+        .why("The fsync policy, snapshots and min-replicas settings could not be checked.")
+        .remedy("Run the diagnosis as a user with +config|get, or ask the server's administrator.");
     }
     if facts.info.is_empty() {
         out.add(Note, "state-hidden", "this user may not run INFO")

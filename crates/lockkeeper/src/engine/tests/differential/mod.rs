@@ -94,8 +94,8 @@ fn at_barrier(step: &mut Step) -> Option<&mut BarrierAction> {
 /// Removes the last member of a multi mutex. Other targets are unchanged.
 fn without_last(target: &Arc<Target>) -> Arc<Target> {
     match &*target.members {
-        [cooldown @ .., _] => {
-            let names = cooldown.iter().map(|member| member.name.clone()).collect();
+        [others @ .., _] => {
+            let names = others.iter().map(|member| member.name.clone()).collect();
             Arc::new(Target::of_members(&MULTI_MUTEX, target.name.clone(), names))
         }
         [] => Arc::clone(target),

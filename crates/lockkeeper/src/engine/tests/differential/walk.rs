@@ -278,7 +278,7 @@ impl Walk {
             Ok(Reply::Operated(Outcome::Latch { time_left, .. })) => times.push(time_left.take()),
             Ok(Reply::Released(Released::Cooldown { time_left })) => times.push(time_left.take()),
             Ok(Reply::Operated(Outcome::ParticipantState(ParticipantState::Waiting { time_left, .. }))) => {
-                times.push(time_left.take())
+                times.push(time_left.take());
             }
             Ok(Reply::Inspected(inspection)) => {
                 times.push(inspection.cooldown.take().map(whole_milliseconds));
