@@ -45,6 +45,7 @@ impl Owner {
     }
 
     /// The reader's id that corresponds to this writer's id.
+    #[cfg(test)]
     pub(crate) fn reading(&self) -> Self {
         Self(self.0.strip_suffix(WRITER_SUFFIX).unwrap_or(&self.0).into())
     }

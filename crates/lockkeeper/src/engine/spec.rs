@@ -7,6 +7,7 @@ use super::Layout;
 use super::inspection::{Inspection, StoredKeys};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
+use crate::base::owner::{Owner, OwnerSource};
 
 /// The properties of an object. Code that depends on the kind of object reads them from here.
 pub(crate) struct ObjectSpec {
@@ -36,6 +37,17 @@ pub(crate) enum OwnerIds {
     Writer,
     /// One id per permit, concatenated.
     Permits,
+}
+
+impl OwnerIds {
+    /// Creates an owner id of this form that was never used before.
+    pub(crate) fn next(self, source: &OwnerSource, permits: u32) -> Owner {
+        match self {
+            Self::Plain => source.next(),
+            Self::Writer => source.next().writing(),
+            Self::Permits => source.next_permits(permits),
+        }
+    }
 }
 
 /// How the callers of one process share an object.

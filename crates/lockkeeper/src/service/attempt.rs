@@ -10,8 +10,7 @@ use super::{Core, Settings};
 use crate::base::clock::Moment;
 use crate::base::lease::{Terms, whole_milliseconds};
 use crate::engine::{
-    Acquire, Acquired, Busy, Lane, NO_REPLY_AFTER, OwnerIds, QUEUE_POLL_INTERVAL, RemoteGrant, StepError, Target,
-    Waiting,
+    Acquire, Acquired, Busy, Lane, NO_REPLY_AFTER, QUEUE_POLL_INTERVAL, RemoteGrant, StepError, Target, Waiting,
 };
 
 /// The time allowed for the first renewal after a remote hand-off, including its delay.
@@ -130,11 +129,7 @@ impl Attempt {
             Duration::ZERO
         };
         let extra_ms = whole_milliseconds(handoff_time.saturating_add(handoff_time / 99));
-        let owner = match target.spec.owner_ids {
-            OwnerIds::Plain => core.owners.next(),
-            OwnerIds::Writer => core.owners.next().writing(),
-            OwnerIds::Permits => core.owners.next_permits(spec.permits),
-        };
+        let owner = target.spec.owner_ids.next(&core.owners, spec.permits);
         let step = Acquire {
             block,
             permits: spec.permits,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
-use crate::engine::{Acquire, Cause, Lane, OwnerIds, StepError};
+use crate::engine::{Acquire, Cause, Lane, StepError};
 use crate::error::{Effect, Error, LossReason};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant};
 use crate::service::hold::HoldState;
@@ -97,10 +97,8 @@ impl<'a> Conversion<'a> {
     /// Prepares an attempt with the lease of the old hold and the rest of its `max_hold`.
     fn new(from: &'a GuardInner, to: &'a Arc<WaitQueue>) -> Self {
         let hold = &from.hold;
-        let owner = match to.target.spec.owner_ids {
-            OwnerIds::Writer => hold.owner().writing(),
-            _ => hold.owner().reading(),
-        };
+        // Never derived from the old id: a conversion back would reuse an id whose revocation may still be running.
+        let owner = to.target.spec.owner_ids.next(&to.core.owners, 1);
         let mut spec = hold.spec().clone();
         spec.max_hold = (hold.max_deadline < Moment::MAX).then(|| hold.max_deadline.since(to.core.clock_now()));
         let mut step = Acquire::new(&to.target, &owner, spec.terms.milliseconds);

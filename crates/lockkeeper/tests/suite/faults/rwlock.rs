@@ -88,6 +88,32 @@ async fn a_lost_reply_of_a_conversion_costs_nothing() {
     free(&bed, "lost").await;
 }
 
+/// A lost reply makes the client revoke the old owner id after the next conversion, repeatedly and for one response
+/// limit. Converting back meanwhile must not reuse that id.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecessor() {
+    let bed = bed();
+    let limit = Duration::from_secs(2);
+    let keeper = warm(&bed, Keeper::builder().response_limit(limit)).await;
+    let other = bed.direct().await.rwlock("back");
+    let reader = keeper.rwlock("back").read().await.unwrap();
+    let lost = bed.proxy.on(conversions(is_upgrade)).nth(1).swallow_reply_then_reset();
+    let writer = soon("the upgrade", reader.try_upgrade()).await.unwrap();
+    lost.fired().await;
+    let writer = writer.downgrade().await.unwrap().try_upgrade().await.unwrap();
+    let started = std::time::Instant::now();
+    while started.elapsed() < limit {
+        let second = other.try_write().await;
+        assert!(
+            matches!(second, Err(Error::Busy { .. })),
+            "{second:?} beside {writer:?}"
+        );
+        tokio::time::sleep(ms(50)).await;
+    }
+    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    free(&bed, "back").await;
+}
+
 /// Without a reply the client cannot know which hold it has. It relies on neither and releases both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unanswered_conversion_leaves_nothing() {
