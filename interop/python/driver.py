@@ -21,7 +21,7 @@ class Locks:
     def perform(self, method, name, arguments):
         numbers = [int(argument) / 1000 for argument in arguments]
         if method == "acquire":
-            # LIFETIME [WAIT]: without a wait it waits for ever, with one of 0 it tries once.
+            # LIFETIME [WAIT]: waits indefinitely without WAIT, and tries once if WAIT is 0.
             lock = self.client.lock(name, timeout=numbers[0])
             self.locks[name] = lock
             wait = numbers[1] if len(numbers) > 1 else None

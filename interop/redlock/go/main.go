@@ -2,7 +2,7 @@
 // HOST:PORT.
 //
 // A request is `NUMBER THREAD lock METHOD NAME ARGUMENT...`, with times in milliseconds. Its reply is `NUMBER ok VALUE` or
-// `NUMBER error TEXT`. Requests run side by side; the owner of a lock is its thread.
+// `NUMBER error TEXT`. Requests run concurrently; the owner of a lock is its thread.
 package main
 
 import (

@@ -311,7 +311,7 @@ async fn nobody_is_starved_by_the_other_side() {
             .unwrap();
     }
     for java in java {
-        // A reader that misses the message of Java's own writer sleeps for the rest of that one's lease.
+        // A reader that misses the Java writer's message sleeps until that writer's lease expires.
         let ended = tokio::time::timeout(LONG, java).await;
         ended.expect("an end of Java's rounds").unwrap();
     }

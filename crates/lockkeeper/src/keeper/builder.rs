@@ -82,6 +82,8 @@ impl KeeperBuilder {
     /// After `time` or after `handoffs` local hand-offs, other processes get their turn. The defaults are 1.5 ms and
     /// 4000. A larger budget is faster on a contended name, but less fair. `time` is capped at one second, because more
     /// would only starve other processes.
+    ///
+    /// One grant allows at most one hand-off per microsecond of `time`, so about 1500 by default.
     pub fn handoff_budget(mut self, time: Duration, handoffs: u32) -> Self {
         self.settings.handoff = HandoffBudget {
             count: handoffs,

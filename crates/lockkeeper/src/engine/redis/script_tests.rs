@@ -230,7 +230,7 @@ fn no_key_is_built_inside_a_script() {
 fn hashes_are_those_of_the_text() {
     let hashes: BTreeSet<_> = all().iter().map(|script| script.variant(false).1.to_owned()).collect();
     assert_eq!(hashes.len(), all().len());
-    // The hash that every server gives this text.
+    // The hash that every server computes for this script.
     assert_eq!(
         redis::Script::new("return 1").get_hash(),
         "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"

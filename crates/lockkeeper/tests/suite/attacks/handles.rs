@@ -137,7 +137,7 @@ async fn a_keeper_ends_after_its_waiters_were_cancelled() {
     held.unlock().await.unwrap();
 }
 
-/// Only the task that unlocks could finish the release: a try in the same task must not wait for it for ever.
+/// Only the unlocking task can finish the release, so `try_lock` in that task must not wait for it forever.
 #[tokio::test]
 async fn a_try_ends_although_an_unlock_is_not_polled() {
     let server = RedisServer::start();

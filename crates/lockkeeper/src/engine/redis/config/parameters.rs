@@ -108,7 +108,7 @@ impl UrlParameters {
                 "scripts" if value == "preloaded" => config.preloaded_scripts(true),
                 "scripts" if value == "loaded" => config.preloaded_scripts(false),
                 "scripts" => return Err(expected("preloaded or loaded")),
-                // The rest belongs to the driver, or is applied together with its partner above.
+                // Other parameters belong to the driver, or are applied above as half of a pair.
                 _ => config,
             };
         }

@@ -16,7 +16,7 @@ use crate::engine::task::spawn;
 /// The channel on which a sentinel announces a failover.
 const FAILOVER_CHANNEL: &str = "+switch-master";
 
-/// How often the client looks up the master to verify one announcement.
+/// The maximum number of master lookups to verify one announcement.
 const MAX_LOOKUPS: u32 = 30;
 
 impl Sentinels {
