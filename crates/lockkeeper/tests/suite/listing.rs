@@ -117,12 +117,11 @@ async fn unrelated_keys_are_not_inspected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_larger_than_a_lock_are_not_read() {
     let server = RedisServer::start();
-    for (key, fields, size) in [
-        ("pages", 200, 1 << 20),
-        ("session", 1, 1 << 26),
-        ("settings", 2_000, 10),
-    ] {
-        let fill = "for i = 1, ARGV[1] do redis.call('HSET', KEYS[1], 'field:' .. i, string.rep('1', ARGV[2])) end";
+    for (key, fields, size) in [("pages", 200, 1 << 20), ("session", 1, 1 << 26), ("settings", 2_000, 8)] {
+        // Lua's `string.rep` copies byte by byte, and would take seconds.
+        let fill = "local value = '1'
+            while #value < tonumber(ARGV[2]) do value = value .. value end
+            for i = 1, ARGV[1] do redis.call('HSET', KEYS[1], 'field:' .. i, value) end";
         let mut command = cmd("EVAL");
         command.arg(fill).arg(1).arg(key).arg(fields).arg(size);
         let _: redis::Value = server.query(&command).await;

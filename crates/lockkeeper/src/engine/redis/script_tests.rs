@@ -236,3 +236,11 @@ fn hashes_are_those_of_the_text() {
         "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"
     );
 }
+
+/// A quoted placeholder is valid Lua, so the script would fail only when it runs, perhaps after a write.
+#[test]
+fn every_constant_is_filled_in() {
+    for script in all() {
+        assert!(!script.variant(false).0.contains("${"), "{}", script.name());
+    }
+}

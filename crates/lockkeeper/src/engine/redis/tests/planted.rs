@@ -24,6 +24,10 @@ local function is_smaller(size, command, ...)
   redis.call('DEL', key)
   return true
 end
+local function huge(text)
+  while #text < 2^27 do text = text .. text end
+  return text
+end
 local function fill(count, command, member)
   for first = 1, count, 1000 do
     local members = {}
@@ -76,19 +80,19 @@ const PLANTED: [Planted; 10] = [
     },
     Planted {
         what: "a mode of 128 MB",
-        make: "if is_smaller(2^27, 'HSTRLEN', 'mode') then redis.call('HSET', key, 'mode', string.rep('x', 2^27)) end
+        make: "if is_smaller(2^27, 'HSTRLEN', 'mode') then redis.call('HSET', key, 'mode', huge('x')) end
             redis.call('HSET', key, asker, '1')",
         under: name,
     },
     Planted {
         what: "a page of 128 MB",
-        make: "if is_smaller(2^27, 'HSTRLEN', 'page') then redis.call('HSET', key, 'page', string.rep('x', 2^27)) end",
+        make: "if is_smaller(2^27, 'HSTRLEN', 'page') then redis.call('HSET', key, 'page', huge('x')) end",
         under: name,
     },
     Planted {
         what: "a barrier with a long memory",
         make: "if is_smaller(2^27, 'HSTRLEN', 'broken_rounds') then
-              redis.call('HSET', key, 'broken_rounds', string.rep('1 ', 2^26))
+              redis.call('HSET', key, 'broken_rounds', huge('1 '))
             end
             redis.call('HSET', key, 'mode', 'barrier', 'parties', '2', 'round', '9', 'since', '1')
             redis.call('HDEL', key, 'broken')",
