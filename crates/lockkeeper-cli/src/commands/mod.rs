@@ -14,7 +14,7 @@ mod scripts;
 pub(crate) mod server;
 pub(crate) mod show;
 mod timeouts;
-pub(crate) mod unlock;
+mod unlock;
 mod watch;
 
 use crate::arguments::Command;

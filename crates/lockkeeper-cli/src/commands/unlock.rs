@@ -2,7 +2,7 @@
 
 use std::io;
 
-use lockkeeper::{Error, Inspection, Keeper, Mutex, ObjectKind};
+use lockkeeper::{Inspection, ObjectKind};
 
 use super::server::{connect, resolve, run_request};
 use super::show::{report, warn_of_another_kind};
@@ -21,7 +21,7 @@ pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
         let found = keeper.inspect(&arguments.name).await?;
         let freed = match advice_for(&found) {
             Some(_) => None,
-            None => Some(force_unlock(&keeper, &found).await?),
+            None => Some(keeper.force_unlock(&found).await?),
         };
         Ok((found, freed))
     });
@@ -64,29 +64,4 @@ fn advice_for(found: &Inspection) -> Option<String> {
         _ => "it has no holder",
     };
     Some(format!("cannot unlock the {kind} \"{}\": {advice}", found.name))
-}
-
-/// Force-unlocks the inspected object. A key that is not a lock stays unchanged and gives an error.
-pub(crate) async fn force_unlock(keeper: &Keeper, found: &Inspection) -> Result<bool, Error> {
-    let name = &found.name;
-    match found.kind {
-        Some(ObjectKind::Election) => keeper.election(name).depose().await,
-        Some(ObjectKind::Semaphore) => Ok(keeper.semaphore(name).force_release_all().await? > 0),
-        Some(ObjectKind::RwLock) => {
-            // The mode may have changed since the inspection, so unlock both the writer and the readers.
-            let lock = keeper.rwlock(name);
-            let written = lock.force_unlock_write().await?;
-            Ok(lock.force_unlock_read().await? || written)
-        }
-        _ => mutex(keeper, found).force_unlock().await,
-    }
-}
-
-/// A mutex handle with the kind and layout of the inspected lock.
-pub(crate) fn mutex(keeper: &Keeper, found: &Inspection) -> Mutex {
-    match (found.kind, found.layout) {
-        (Some(ObjectKind::FairMutex), _) => keeper.fair_mutex(&found.name),
-        (_, Some(layout)) => keeper.mutex(&found.name).layout(layout),
-        _ => keeper.mutex(&found.name),
-    }
 }

@@ -7,7 +7,6 @@ use super::api::with_abbreviated_owners;
 use super::csrf::constant_time_eq;
 use super::problem::Problem;
 use crate::commands::show::report;
-use crate::commands::unlock::{force_unlock, mutex};
 use crate::output::{LockReport, write_json};
 use axum::http::StatusCode;
 use lockkeeper::{Error, Inspection, Keeper, ObjectKind};
@@ -210,6 +209,15 @@ fn check(request: &UnlockRequest) -> Result<(), Problem> {
     Ok(())
 }
 
+/// A mutex handle with the kind and layout of the inspected lock.
+fn mutex(keeper: &Keeper, found: &Inspection) -> lockkeeper::Mutex {
+    match (found.kind, found.layout) {
+        (Some(ObjectKind::FairMutex), _) => keeper.fair_mutex(&found.name),
+        (_, Some(layout)) => keeper.mutex(&found.name).layout(layout),
+        _ => keeper.mutex(&found.name),
+    }
+}
+
 /// Force-unlocks the inspected object. For a mutex, returns `None` and changes nothing if its holder has changed.
 async fn unlock_inspected_holder(keeper: &Keeper, found: &Inspection) -> Result<Option<bool>, Error> {
     match (found.kind, &*found.holders) {
@@ -217,7 +225,7 @@ async fn unlock_inspected_holder(keeper: &Keeper, found: &Inspection) -> Result<
             let was_held = mutex(keeper, found).force_unlock_from(&holder.owner).await?;
             Ok(was_held.then_some(true))
         }
-        _ => force_unlock(keeper, found).await.map(Some),
+        _ => keeper.force_unlock(found).await.map(Some),
     }
 }
 

@@ -88,7 +88,7 @@ impl ObjectSpec {
             server_queue: ServerQueue::None,
             member: None,
             inspect: |_| None,
-            not_on_quorum: None,
+            not_on_quorum: Some("it needs a single master; use an ordinary mutex, or one server"),
         }
     }
 

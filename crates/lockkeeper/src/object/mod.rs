@@ -2,6 +2,7 @@
 
 mod barrier;
 mod election;
+mod force_unlock;
 mod guard;
 mod hold_handle;
 mod job_lock;

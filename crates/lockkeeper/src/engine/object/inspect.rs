@@ -107,9 +107,8 @@ fn number(text: &str, stored: &StoredKeys) -> Option<Inspection> {
         ObjectKind::CountingSemaphore => vec![("available", number)],
         _ => vec![("count", number)],
     });
-    Some(Inspection {
-        holders: permits.holders.clone(),
-        counts: counts.into_iter().flatten().collect(),
-        ..kind.into()
-    })
+    let mut found = Inspection::from(kind);
+    found.holders.clone_from(&permits.holders);
+    found.counts.extend(counts.unwrap_or_default());
+    Some(found)
 }

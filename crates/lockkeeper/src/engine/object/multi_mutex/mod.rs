@@ -10,6 +10,7 @@ use crate::engine::spec::ObjectSpec;
 pub(crate) static MULTI_MUTEX: ObjectSpec = ObjectSpec {
     kind: ObjectKind::MultiMutex,
     member: Some(&MUTEX),
+    not_on_quorum: None,
     ..HASH
 };
 

@@ -15,6 +15,7 @@ use crate::engine::spec::{LocalCallers, ObjectSpec, ServerQueue};
 pub(crate) static MUTEX: ObjectSpec = ObjectSpec {
     local_callers: LocalCallers::HandOff,
     server_queue: ServerQueue::HandOff,
+    not_on_quorum: None,
     ..HASH
 };
 

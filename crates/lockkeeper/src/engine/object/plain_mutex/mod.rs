@@ -12,6 +12,7 @@ use crate::engine::{Acquire, Layout, Operation, Release, StepError, Target};
 
 pub(crate) static PLAIN_MUTEX: ObjectSpec = ObjectSpec {
     local_callers: LocalCallers::HandOff,
+    not_on_quorum: None,
     ..PLAIN
 };
 

@@ -34,7 +34,7 @@ local function check(owner)
     return nil, true
   end
   local left
-  if mode == 'write' or mode and longest_hold(KEYS[1], KEYS[4], nil, true) ~= 0 then
+  if mode == 'write' or mode and longest_read_ttl(KEYS[1], KEYS[4], nil, true) ~= 0 then
     left = call('PTTL', KEYS[1])
     if mode == 'read' then
       limit_priority(KEYS[6])

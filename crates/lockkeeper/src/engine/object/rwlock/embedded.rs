@@ -112,7 +112,7 @@ fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Re
         Some(lock.time_left)
     } else {
         let priority = fairness::limit_priority(store, target);
-        let read = lock.filter(|lock| lock.longest_hold(store, target, None) != Some(0));
+        let read = lock.filter(|lock| lock.longest_read_ttl(store, target, None) != Some(0));
         read.map(|lock| lock.time_left).or(priority.map(Some))
     };
     if let Some(mut busy) = busy_for.map(Busy::until) {
@@ -135,7 +135,7 @@ fn upgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHas
     if lock.writes || !lock.holds(from) || store.ttl(&key).is_none() {
         return Err(not_held());
     }
-    if lock.longest_hold(store, target, Some(from)) != Some(0) {
+    if lock.longest_read_ttl(store, target, Some(from)) != Some(0) {
         return Ok(Acquired::Busy(Busy::until(lock.time_left)));
     }
     let granted = token::grant(store, step, false)?;
@@ -186,7 +186,7 @@ fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result
     store.remove_field(target.key(), owner.as_str());
     let mut receivers = 0;
     if !lock.writes || lock.holders.is_empty() {
-        let longest = lock.longest_hold(store, target, None);
+        let longest = lock.longest_read_ttl(store, target, None);
         expire_with(store, target, longest);
         if longest == Some(0) {
             receivers = store.publish(&target.channel, WAKE_ONE);
@@ -206,7 +206,7 @@ fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Resul
         return Ok(Released::NotThere);
     };
     // Only a Redisson writer can have read holds as well. They keep the hash alive, in read mode.
-    let longest = lock.longest_hold(store, target, Some(owner));
+    let longest = lock.longest_read_ttl(store, target, Some(owner));
     expire_with(store, target, longest);
     store.remove_field(target.key(), owner.as_str());
     set_field(store, target, "mode", READER.mode);

@@ -28,7 +28,12 @@ impl RwLockHash {
     /// The longest TTL of the read holds of other owners, or 0 if all have expired.
     ///
     /// Returns `None` if there are too many holds to examine. They then count as live until the hash expires.
-    pub(super) fn longest_hold(&self, store: &mut Store<'_>, target: &Target, except: Option<&Owner>) -> Option<u64> {
+    pub(super) fn longest_read_ttl(
+        &self,
+        store: &mut Store<'_>,
+        target: &Target,
+        except: Option<&Owner>,
+    ) -> Option<u64> {
         let except = except.map(Owner::as_str);
         let others = self.holders.iter().filter(|(owner, _)| Some(owner.as_str()) != except);
         if self.holders.len() as u64 > MAX_READ_HOLDS || are_too_many(others.clone().map(|(_, holds)| *holds)) {

@@ -25,7 +25,7 @@ local was_held = call('PTTL', KEYS[2]) > 0
 call('UNLINK', KEYS[2])
 local receivers = 0
 if mode == 'read' or call('HLEN', KEYS[1]) == 1 then
-  local left = longest_hold(KEYS[1], KEYS[3])
+  local left = longest_read_ttl(KEYS[1], KEYS[3])
   if left == 0 then
     call('UNLINK', KEYS[1])
     receivers = publish(KEYS[4], '${WAKE_ONE}')

@@ -28,7 +28,7 @@ end
 -- Only a Redisson writer can have read holds as well.
 local left = 0
 if call('HLEN', KEYS[1]) > 2 then
-  left = longest_hold(KEYS[1], KEYS[2], ARGV[1])
+  left = longest_read_ttl(KEYS[1], KEYS[2], ARGV[1])
 end
 if left == 0 then
   call('UNLINK', KEYS[1])

@@ -39,7 +39,7 @@ end
 
 -- Returns the same over all owners other than `except`. Returns nil if there are too many holds to read; they then
 -- count as live until the hash expires.
-local function longest_hold(key, key_prefix, except, first)
+local function longest_read_ttl(key, key_prefix, except, first)
   local fields = is_small(key, ${MAX_READ_HOLDS} + 1, 1048576) and call('HGETALL', key)
   if not fields or has_too_many_holds(fields, except) then
     return nil

@@ -35,7 +35,7 @@ local function check(owner)
   if mode ~= 'read' or call('HEXISTS', KEYS[1], reader) == 0 or call('PTTL', KEYS[5]) <= 0 then
     return {4, now}
   end
-  return longest_hold(KEYS[1], KEYS[4], reader, true) ~= 0 and {1, now, call('PTTL', KEYS[1])}
+  return longest_read_ttl(KEYS[1], KEYS[4], reader, true) ~= 0 and {1, now, call('PTTL', KEYS[1])}
 end
 
 return grant(check, function(owner)

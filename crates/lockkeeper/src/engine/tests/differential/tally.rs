@@ -47,7 +47,7 @@ impl Tally {
     pub(super) fn count_handoff(&mut self, message: &HandoffMessage) {
         let what = match message {
             HandoffMessage::Granted(..) => "handed off",
-            HandoffMessage::RetryAfter(_) => "told to retry",
+            HandoffMessage::RetryAfter(_) => "asked to retry",
         };
         *self.replies.entry(what).or_default() += 1;
     }
@@ -162,7 +162,7 @@ impl Tally {
         for reply in ["waiting", "acting", "opened", "broken", "left", "other parties"] {
             assert!(self.seen(reply) * 2_000 >= steps, "too few of {reply}: {self}");
         }
-        for message in ["handed off", "told to retry"] {
+        for message in ["handed off", "asked to retry"] {
             assert!(
                 self.seen(message) * 10_000 >= steps,
                 "too few that were {message}: {self}"

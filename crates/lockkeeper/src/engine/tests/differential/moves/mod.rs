@@ -5,7 +5,7 @@ mod peers;
 mod steps;
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -14,9 +14,10 @@ use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::embedded::tests::Foreign;
+use crate::engine::object::all_specs;
 use crate::engine::{
-    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, ForceRelease, Inspect, JOB_LOCK, MULTI_MUTEX,
-    MUTEX, ObjectSpec, PLAIN_JOB_LOCK, PLAIN_MUTEX, QueueEntry, READER, SEMAPHORE, Step, Target, WRITER,
+    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, ForceRelease, Inspect, MULTI_MUTEX, MUTEX, ObjectSpec,
+    QueueEntry, READER, SEMAPHORE, Step, Target, WRITER,
 };
 
 /// The next event on both engines.
@@ -36,16 +37,13 @@ pub(super) enum Move {
     CompareAll,
 }
 
-/// The objects that share each name.
-const KINDS: [&ObjectSpec; 7] = [
-    &MUTEX,
-    &PLAIN_MUTEX,
-    &FENCED_MUTEX,
-    &FAIR_MUTEX,
-    &ELECTION,
-    &JOB_LOCK,
-    &PLAIN_JOB_LOCK,
-];
+/// The objects that share each name: all held objects that have no names of their own below.
+static KINDS: LazyLock<Vec<&ObjectSpec>> = LazyLock::new(|| {
+    let apart = [&READER, &WRITER, &SEMAPHORE, &MULTI_MUTEX];
+    all_specs()
+        .filter(|spec| spec.kind.has_holders() && !apart.contains(spec))
+        .collect()
+});
 
 /// The objects that share the names of read-write locks.
 const RWLOCK_KINDS: [&ObjectSpec; 3] = [&READER, &WRITER, &MUTEX];
@@ -100,7 +98,9 @@ impl Moves {
             let name = Name::new(&format!("{name}/{walk}")).expect("these are good names");
             Arc::new(Target::new(kind, name))
         };
-        let targets = NAMES.iter().flat_map(|name| KINDS.map(|kind| target(name, kind)));
+        let targets = NAMES
+            .iter()
+            .flat_map(|name| KINDS.iter().map(move |&kind| target(name, kind)));
         let rwlocks = RWLOCK_NAMES
             .iter()
             .flat_map(|name| RWLOCK_KINDS.map(|kind| target(name, kind)));

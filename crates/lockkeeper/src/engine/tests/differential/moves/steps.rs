@@ -20,8 +20,8 @@ impl Moves {
         let other = if target.spec == &READER { index + 1 } else { index - 1 };
         let likely = self.granted.get(&other).filter(|_| self.random.u32(0..4) > 0).cloned();
         let (from, owner) = match (likely, target.spec) {
-            (Some(from), spec) if spec == &READER => (from.clone(), from.reading()),
-            (Some(from), _) => (from.clone(), from.writing()),
+            (Some(from), spec) if spec == &READER => (from, self.owner()),
+            (Some(from), _) => (from, self.owner().writing()),
             (None, spec) if spec == &READER => {
                 let owner = self.owner();
                 (owner.writing(), owner)
