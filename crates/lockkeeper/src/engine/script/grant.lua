@@ -33,7 +33,8 @@ end
 
 -- Records a block, and raises Redisson's token if `key_peer` is given. `size` and the returned first token are strings.
 local function record_block(key_record, key_peer, first, size, owner, ttl)
-  local token = string.format('%.0f', first)
+  -- Formatting a number is slow. Usually the token is the time, whose digits are at hand.
+  local token = first == now and #time[2] == 6 and time[1] .. time[2] or string.format('%.0f', first)
   local last = size == '1' and token or string.format('%.0f', first + (size - 1))
   call('SET', key_record, last .. ' ' .. token .. ' ' .. size .. ' ' .. owner, 'PX', ttl)
   if key_peer then
