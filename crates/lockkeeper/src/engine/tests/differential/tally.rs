@@ -88,9 +88,9 @@ impl Tally {
                 Ok(Renewed::Gone) => count("gone"),
                 Err(_) => count("renewal failed"),
             }),
-            Ok(Reply::Released(Released::Freed { receivers: 0 })) => count("freed unheard"),
-            Ok(Reply::Released(Released::Freed { .. })) => count("freed heard"),
-            Ok(Reply::Released(Released::Cooldown { .. })) => count("resting"),
+            Ok(Reply::Released(Released::Freed { receivers: 0 })) => count("freed without subscribers"),
+            Ok(Reply::Released(Released::Freed { .. })) => count("freed with subscribers"),
+            Ok(Reply::Released(Released::Cooldown { .. })) => count("cooldown"),
             Ok(Reply::Released(Released::NotThere)) => count("not there"),
             Ok(Reply::Released(Released::Unclear)) => count("unclear"),
             Ok(Reply::ForceReleased(true)) => count("forced"),
@@ -144,15 +144,15 @@ impl Tally {
             "not held",
             "read",
             "written",
-            "resting",
+            "cooldown",
         ] {
             assert!(self.seen(reply) * 10_000 >= steps, "too few of {reply}: {self}");
         }
         for reply in [
             "all granted",
-            "freed heard",
-            "freed unheard",
-            "resting",
+            "freed with subscribers",
+            "freed without subscribers",
+            "cooldown",
             "forced",
             "nothing to force",
             "refused",
