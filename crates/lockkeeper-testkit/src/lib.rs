@@ -16,6 +16,7 @@
 //! | [`browser`] | open pages in a real headless browser |
 //! | [`history`] | record which process held which lock when, and check the record |
 //! | [`register`] | the resource that a lock protects, with or without fencing |
+//! | [`port`] | choose a port that no other test gets |
 //! | [`wait`] | wait for an observable state instead of sleeping |
 //! | [`real_time`] | time limits that hold while tokio's clock is paused |
 //! | [`clock`] | the clock that timestamps histories |
@@ -29,6 +30,7 @@ pub mod clock;
 pub mod cluster;
 pub mod history;
 pub mod independent;
+pub mod port;
 pub mod process;
 pub mod proxy;
 pub mod real_time;
@@ -45,6 +47,7 @@ pub use certificates::{Authority, Identity};
 pub use clock::boot_time_ns;
 pub use cluster::RedisCluster;
 pub use independent::independent_masters;
+pub use port::free_address;
 pub use process::Process;
 pub use proxy::{Matcher, Proxy, Rule};
 pub use replicated::ReplicatedGroup;

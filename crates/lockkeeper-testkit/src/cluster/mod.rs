@@ -2,7 +2,6 @@
 //!
 //! Needs version 7.0 or later, where the cluster bus port is configurable.
 
-use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 
 use redis::{FromRedisValue, Value, cmd};
@@ -266,10 +265,7 @@ impl RedisCluster {
 }
 
 fn node() -> ServerBuilder {
-    let bus = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-        .and_then(|listener| listener.local_addr())
-        .expect("a free port")
-        .port();
+    let bus = crate::free_address().port();
     RedisServer::builder()
         .config("cluster-enabled", "yes")
         .config("cluster-port", &bus.to_string())

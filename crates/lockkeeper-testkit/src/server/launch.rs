@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -13,8 +13,8 @@ use tempfile::TempDir;
 
 use super::builder::{BINARY_VARIABLE, ServerBuilder};
 use super::{RedisServer, Running, ServerVersion, wall_clock};
-use crate::signal;
 use crate::watchdog::Watchdog;
+use crate::{free_address, signal};
 
 /// How many ports to try before giving up.
 const PORTS: usize = 10;
@@ -50,8 +50,8 @@ pub(super) fn first_start(builder: ServerBuilder) -> io::Result<RedisServer> {
         wall_clock::prepare(folder.path())?;
     }
     for _ in 0..PORTS {
-        let address = free_address()?;
-        let tls_address = builder.tls.is_some().then(free_address).transpose()?;
+        let address = free_address();
+        let tls_address = builder.tls.is_some().then(free_address);
         write_configuration(&builder, version, folder.path(), address, tls_address)?;
         match launch(&builder, folder.path()) {
             Ok(running) => {
@@ -85,7 +85,7 @@ fn parent_folder(builder: &ServerBuilder) -> PathBuf {
     }
 }
 
-/// Restarts on the same port. Retries, because an outgoing connection may be using the port briefly.
+/// Restarts on the same port. Retries, because another process may be using the port briefly.
 pub(super) fn start_again(builder: &ServerBuilder, folder: &TempDir) -> io::Result<Running> {
     for _ in 0..SAME_PORT {
         match launch(builder, folder.path()) {
@@ -112,11 +112,6 @@ fn missing(binary: &Path, error: io::Error) -> io::Error {
             binary.display()
         ),
     )
-}
-
-/// A loopback address that is free now. The server may still find it taken: then another one is tried.
-fn free_address() -> io::Result<SocketAddr> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()
 }
 
 pub(super) fn socket_path(folder: &Path) -> PathBuf {

@@ -5,8 +5,7 @@ use flash_sale::sale::TICKET;
 use flash_sale::stock::{Condition, Dialect, Sale, Stock};
 #[cfg(feature = "tls")]
 use lockkeeper_testkit::Authority;
-use lockkeeper_testkit::{Identity, wait_until};
-use std::net::TcpListener;
+use lockkeeper_testkit::{Identity, free_address, wait_until};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -35,13 +34,14 @@ fn present(program: &str) -> bool {
     found.is_ok_and(|status| status.success())
 }
 
-fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    listener.local_addr().expect("an address").port()
-}
-
 fn quiet(command: &mut Command) -> &mut Command {
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null())
+}
+
+/// Runs a program to its end, and shows its output if it fails.
+fn run(command: &mut Command) {
+    let output = command.output().expect("the program starts");
+    assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
 async fn opened(url: &str) -> Stock {
@@ -195,20 +195,21 @@ fn start_mariadb(certificate: Option<&Identity>) -> Option<(Server, u16)> {
     } else {
         "--skip-name-resolve"
     };
-    let made = quiet(Command::new("mariadb-install-db").args([
-        "--no-defaults",
-        "--auth-root-authentication-method=normal",
-        user,
-    ]))
-    .arg(format!("--datadir={}", data.display()))
-    .status();
-    assert!(made.expect("it runs").success(), "mariadb-install-db");
-    let port = free_port();
-    let mut server = Command::new("mariadbd");
+    let mariadb = |program| {
+        let mut command = Command::new(program);
+        command
+            .args(["--no-defaults", user])
+            .arg(format!("--datadir={}", data.display()))
+            // A starting server deletes all temporary tables in this folder, including those of other servers.
+            .arg(format!("--tmpdir={}", folder.path().display()));
+        command
+    };
+    run(mariadb("mariadb-install-db").arg("--auth-root-authentication-method=normal"));
+    let port = free_address().port();
+    let mut server = mariadb("mariadbd");
     server
-        .args(["--no-defaults", "--bind-address=127.0.0.1", "--skip-log-bin", user])
+        .args(["--bind-address=127.0.0.1", "--skip-log-bin"])
         .arg(format!("--port={port}"))
-        .arg(format!("--datadir={}", data.display()))
         .arg(format!("--socket={}", folder.path().join("s").display()))
         .arg(format!("--pid-file={}", folder.path().join("pid").display()));
     if let Some(identity) = certificate {
@@ -254,8 +255,8 @@ fn start_postgres(certificate: Option<&Identity>) -> Option<(Server, u16)> {
     init.args(["--auth=trust", "--username=shop", "--no-sync", "-D"])
         .arg(&data);
     as_user(&mut init);
-    assert!(quiet(&mut init).status().expect("it runs").success(), "initdb");
-    let port = free_port();
+    run(&mut init);
+    let port = free_address().port();
     let mut server = Command::new(postgres);
     server.args(["-F", "-h", "127.0.0.1", "-p"]).arg(port.to_string());
     server.arg("-D").arg(&data).arg("-k").arg(folder.path() as &Path);

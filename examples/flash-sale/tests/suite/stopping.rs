@@ -76,9 +76,7 @@ async fn a_second_signal_ends_the_grace() {
 
 #[test]
 fn invalid_settings_fail_at_startup() {
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let database = format!("postgres://shop@{}/shop", closed.local_addr().expect("an address"));
-    drop(closed);
+    let database = format!("postgres://shop@{}/shop", lockkeeper_testkit::free_address());
     for (option, value, reason) in [
         ("--lease", "1ms", "lease"),
         ("--database", database.as_str(), "refused"),

@@ -25,17 +25,4 @@ mod renewal;
 mod stage;
 mod worker;
 
-/// Runs each named case in both layouts on a server of its own.
-macro_rules! in_both_layouts {
-    ($($case:ident),* $(,)?) => {
-        mod redisson { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() { super::$case(lockkeeper::Layout::Redisson).await; }
-        )* }
-        mod plain { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() { super::$case(lockkeeper::Layout::Plain).await; }
-        )* }
-    };
-}
-use in_both_layouts;
+use crate::in_both_layouts;

@@ -1,7 +1,5 @@
 //! Finding the master through a majority of the sentinels.
 
-use std::net::TcpListener;
-
 use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Error, HoldState, Keeper, Lease};
 use lockkeeper_testkit::replicated::MASTER_NAME;
@@ -77,7 +75,7 @@ async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
         "{error}"
     );
     // Bind and drop a listener to get a closed port.
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = lockkeeper_testkit::free_address().port();
     let nowhere = format!("redis+sentinel://127.0.0.1:{port}/{MASTER_NAME}");
     let error = soon("an answer", Keeper::connect(&nowhere)).await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
