@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockkeeper::{HoldState, Keeper, Lease, MutexGuard};
-use lockkeeper_testkit::boot_time_ns;
 use lockkeeper_testkit::history::{History, Recorder, Sharing};
+use lockkeeper_testkit::{boot_time_ns, wait_until};
 use tokio::task::JoinSet;
 
 /// How many callers each process has.
@@ -52,6 +52,7 @@ impl Resource {
 
 pub(crate) struct Callers {
     over: Arc<AtomicBool>,
+    names: Vec<String>,
     files: Vec<PathBuf>,
     callers: JoinSet<()>,
     resource: Arc<Resource>,
@@ -79,9 +80,25 @@ impl Callers {
         }
         Self {
             over,
+            names: names.to_vec(),
             files,
             callers,
             resource,
+        }
+    }
+
+    /// Waits until each name is acquired again and its holder's write is accepted.
+    ///
+    /// After a failover all callers are waiting for the name on the failed server. They then pick names at random, so
+    /// no fixed pause is enough.
+    pub(crate) async fn all_names_served(&self) {
+        let before = self.resource.next_turn();
+        for name in &self.names {
+            wait_until(&format!("a new holder of {name}"), 5 * LEASE, async || {
+                let seen = self.resource.seen.lock().unwrap();
+                seen.get(name).is_some_and(|(_, turn)| *turn > before)
+            })
+            .await;
         }
     }
 

@@ -53,8 +53,8 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
     cluster.master(0).kill();
     cluster.takes_over(0).await;
     losses.push((began, boot_time_ns()));
-    let whole = boot_time_ns();
-    tokio::time::sleep(LEASE + HEALTHY).await;
+    // The pause exposes overlaps with holds of the dead master.
+    tokio::join!(callers.all_names_served(), tokio::time::sleep(LEASE + HEALTHY));
 
     let history = callers.end().await;
     let lease = u64::try_from(LEASE.as_nanos()).unwrap();
@@ -72,14 +72,4 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
     let unexplained: Vec<_> = faults.iter().filter(|fault| !is_explained(fault)).collect();
     assert!(unexplained.is_empty(), "{unexplained:?}\nlosses: {losses:?}");
     assert!(history.grants() > 50, "{} grants prove little", history.grants());
-    let entries = history.entries().iter();
-    let grants = || {
-        entries
-            .clone()
-            .filter_map(|entry| Some((&entry.object, entry.grant()?.returned)))
-    };
-    for name in &names {
-        let again = grants().any(|(object, returned)| object == name && returned > whole);
-        assert!(again, "nobody got {name} after all that");
-    }
 }

@@ -87,7 +87,8 @@ async fn accepted_leases_reach_the_server_whole(layout: Layout) {
         assert_eq!(numbers[0], expected.to_string(), "{duration:?}");
         let left = stage.left("whole").await;
         assert!(left <= i64::try_from(expected).unwrap(), "{left} for {duration:?}");
-        drop(guard);
+        // A call during an unanswered release would count as contended, and ask for the hand-off budget on top.
+        guard.unlock().await.unwrap();
         stage.nothing_left().await;
     }
 }

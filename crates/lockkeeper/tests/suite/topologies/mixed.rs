@@ -69,10 +69,13 @@ impl Run {
         for _ in 0..rounds {
             tokio::time::sleep(HEALTHY).await;
             run.force().await;
+            callers.all_names_served().await;
             tokio::time::sleep(HEALTHY).await;
             run.kill().await;
+            callers.all_names_served().await;
             tokio::time::sleep(HEALTHY).await;
             run.freeze().await;
+            callers.all_names_served().await;
         }
         tokio::time::sleep(LEASE).await;
         (run, callers.end().await)

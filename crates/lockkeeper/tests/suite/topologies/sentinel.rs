@@ -74,7 +74,6 @@ async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
         !error.is_retryable() && error.to_string().contains("redis+sentinel://"),
         "{error}"
     );
-    // Bind and drop a listener to get a closed port.
     let port = lockkeeper_testkit::free_address().port();
     let nowhere = format!("redis+sentinel://127.0.0.1:{port}/{MASTER_NAME}");
     let error = soon("an answer", Keeper::connect(&nowhere)).await.unwrap_err();

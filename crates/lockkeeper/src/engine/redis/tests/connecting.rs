@@ -12,7 +12,6 @@ fn shown(error: &Error) -> String {
 #[tokio::test]
 async fn a_server_that_is_down_is_unreachable_at_once() {
     let keeper = Keeper::start();
-    // Bind and drop a listener to get a closed port.
     let port = lockkeeper_testkit::free_address().port();
     let error = connecting(&format!("redis://:hunter2@127.0.0.1:{port}"), &keeper)
         .await
