@@ -117,7 +117,8 @@ async fn unrelated_keys_are_not_inspected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_larger_than_a_lock_are_not_read() {
     let server = RedisServer::start();
-    for (key, fields, size) in [("pages", 200, 1 << 20), ("session", 1, 1 << 26), ("settings", 2_000, 8)] {
+    // An inspection reads at most 2 MiB of any hash.
+    for (key, fields, size) in [("pages", 200, 1 << 15), ("session", 1, 1 << 22), ("settings", 2_000, 8)] {
         // Lua's `string.rep` copies byte by byte, and would take seconds.
         let fill = "local value = '1'
             while #value < tonumber(ARGV[2]) do value = value .. value end
