@@ -44,7 +44,12 @@ impl Listener {
             (Self::Open(listener), false) => {
                 let shut = listener.local_addr().and_then(|address| Self::shut(address.port()));
                 match shut {
-                    Ok(socket) => (Some(Self::Shut(socket)), Ok(())),
+                    Ok(socket) => {
+                        // Closing is not enough while another thread starts a process, which has a copy of the
+                        // descriptor until its `exec`. Only Linux can shut a listener down.
+                        let _ = rustix::net::shutdown(&listener, rustix::net::Shutdown::Both);
+                        (Some(Self::Shut(socket)), Ok(()))
+                    }
                     Err(error) => (Some(Self::Open(listener)), Err(error)),
                 }
             }
@@ -95,5 +100,23 @@ pub(super) async fn run(
                 }
             }
         }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::os::fd::AsFd;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connections_are_refused_while_a_copy_of_the_listener_exists() {
+        let listener = Listener::shut(0).unwrap().listen(BACKLOG).unwrap();
+        let address = listener.local_addr().unwrap();
+        let _inherited = listener.as_fd().try_clone_to_owned().unwrap();
+        let (_shut, result) = Listener::Open(listener).turn(false);
+        result.unwrap();
+        let error = TcpStream::connect(address).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }
 }
