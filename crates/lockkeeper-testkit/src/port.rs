@@ -1,7 +1,6 @@
 //! Loopback ports that parallel tests cannot take from each other.
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher, RandomState};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::ops::Range;
 use std::sync::Mutex;
@@ -17,12 +16,12 @@ const PORTS: Range<u16> = 10_000..32_768;
 /// # Panics
 ///
 /// If it finds no free port.
+#[must_use]
 pub fn free_address() -> SocketAddr {
     static USED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     // Random, so that two test processes seldom choose the same port.
-    let random = RandomState::new();
-    (0..PORTS.len())
-        .map(|attempt| PORTS.start + random.hash_one(attempt) as u16 % (PORTS.end - PORTS.start))
+    std::iter::repeat_with(|| fastrand::u16(PORTS))
+        .take(PORTS.len())
         .filter(|port| USED.lock().expect("no panic under this lock").insert(*port))
         .map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
         // A trial listener could outlive its drop, in a child process that another thread is just starting.
