@@ -1,20 +1,26 @@
 //! The command line.
 
+use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand};
 
-use crate::work::{Role, Work};
+use crate::contender::Contender;
+use crate::work::{self, Role};
 
 /// Compares Lockkeeper with the bare Redis driver and with other locks.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 pub(crate) struct Arguments {
-    /// Take about a minute: fewer rounds, shorter ones, and fewer holds to renew.
+    /// Take about two minutes: fewer rounds, shorter ones, and fewer holds to renew.
     #[arg(long)]
     pub(crate) quick: bool,
 
     /// Run only this benchmark; may be repeated.
-    #[arg(long, value_name = "NAME", value_parser = Work::ALL.map(Work::name))]
+    #[arg(long, value_name = "NAME", value_parser = PossibleValuesParser::new(work::ALL.iter().map(|work| work.0)))]
     pub(crate) only: Vec<String>,
+
+    /// Run only these contenders, separated by commas.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub(crate) contenders: Vec<Contender>,
 
     /// Number of rounds; each result is their median.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]

@@ -23,7 +23,12 @@ pub(crate) enum Contender {
     RedissonNoHandoff,
     /// Lockkeeper in the plain layout, without local hand-off.
     PlainNoHandoff,
+    /// Lockkeeper's fair mutex.
+    Fair,
 }
+
+/// Lockkeeper with its defaults, in both layouts.
+pub(crate) const LAYOUTS: &[Contender] = &[Contender::Redisson, Contender::Plain];
 
 impl Contender {
     /// The name on the command line.
@@ -44,6 +49,18 @@ impl Contender {
             Self::Plain => "Lockkeeper (plain)",
             Self::RedissonNoHandoff => "Lockkeeper (Redisson), no local hand-off",
             Self::PlainNoHandoff => "Lockkeeper (plain), no local hand-off",
+            Self::Fair => "Lockkeeper, fair mutex",
+        }
+    }
+
+    /// The name as the baseline of a ratio.
+    pub(crate) const fn short_title(self) -> &'static str {
+        match self {
+            Self::BareRedisson | Self::BarePlain => "same scripts",
+            Self::BareSet => "bare pair",
+            Self::Rslock => "rslock",
+            Self::Tokio => "tokio",
+            _ => self.title(),
         }
     }
 }
@@ -84,6 +101,12 @@ macro_rules! with_client {
             }
             Contender::RedissonNoHandoff => {
                 let $client = client::Lockkeeper::connect($url, lockkeeper::Layout::Redisson, false).await;
+                $body
+            }
+            Contender::Fair => {
+                let $client = client::Lockkeeper::connect($url, lockkeeper::Layout::Redisson, true)
+                    .await
+                    .fair();
                 $body
             }
             Contender::PlainNoHandoff => {

@@ -1,50 +1,65 @@
 //! Runs tasks that lock and unlock in a loop, and measures them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
+use redis::AsyncCommands;
+use redis::aio::MultiplexedConnection;
 use tokio::task::{JoinSet, yield_now};
 
-use crate::client::Lock;
+use crate::client::{Client, Lock, connection};
 use crate::processor::processor_time;
 
-/// Limit on the critical sections per task, in case the stop flag is never set.
-const MAX_SECTIONS: u64 = 200_000_000;
+/// Limit on the pairs per task, in case the stop flag is never set.
+const MAX_PAIRS: u64 = 200_000_000;
 
-/// How long the last sections may take to end once time is up.
+/// How long the last pairs may take to end once time is up.
 const WIND_DOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The parameters of a load.
+/// Which names the tasks lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Names {
+    /// All tasks contend for one name.
+    One,
+    /// Each task has a name of its own and keeps its handle.
+    PerTask,
+    /// Each pair has a new name and a new handle.
+    Fresh,
+}
+
+/// What a task does while it holds the lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Section {
+    Empty,
+    /// Yields to the scheduler once.
+    Yield,
+    /// Reads and writes a counter on the server, over a separate connection.
+    TwoRoundTrips,
+}
+
+/// The parameters of a load. Each task completes at least one pair of lock and unlock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
+    pub(crate) tasks: usize,
+    pub(crate) names: Names,
+    pub(crate) section: Section,
     pub(crate) time: Duration,
-    /// Whether each critical section yields to the runtime once.
-    pub(crate) yields: bool,
+    /// Whether waits are timed, which costs two clock reads per pair.
+    pub(crate) timed: bool,
 }
 
 /// The measurements of a load.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Outcome {
-    /// Critical sections completed before the time was up.
-    pub(crate) sections: u64,
-    pub(crate) elapsed: Duration,
-    /// Processor time that this process used, in seconds.
-    pub(crate) processor: f64,
-    /// Wait times in nanoseconds. Only [`Load::waits`] records them.
-    pub(crate) waits: Histogram<u64>,
-}
-
-impl Outcome {
-    pub(crate) fn rate(&self) -> f64 {
-        count(self.sections) / self.elapsed.as_secs_f64()
-    }
-
-    /// Microseconds of processor time for each section.
-    pub(crate) fn processor_each(&self) -> f64 {
-        self.processor * 1e6 / count(self.sections.max(1))
-    }
+    /// Pairs per second until the time was up.
+    pub(crate) rate: f64,
+    /// All pairs, including those that ended after the time was up.
+    pub(crate) pairs: f64,
+    /// The client's processor time per pair.
+    pub(crate) processor_us: f64,
+    /// The longest wait of a timed load.
+    pub(crate) worst_ms: f64,
 }
 
 /// Converts a count to `f64`. All counts here are far below 2^53, so this is exact.
@@ -53,70 +68,93 @@ pub(crate) fn count(number: u64) -> f64 {
     number as f64
 }
 
+/// Returns a name that this process has not used before.
+pub(crate) fn unused_name() -> String {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    format!("bench:{}", NEXT.fetch_add(1, Ordering::Relaxed))
+}
+
 impl Load {
-    /// Measures throughput with one task per lock. The tasks do nothing but lock and unlock.
-    pub(crate) async fn rate<L: Lock>(self, locks: Vec<L>) -> Outcome {
-        self.run::<L, false>(locks).await
+    pub(crate) const fn new(tasks: usize, names: Names, section: Section, milliseconds: u64) -> Self {
+        Self {
+            tasks,
+            names,
+            section,
+            time: Duration::from_millis(milliseconds),
+            timed: false,
+        }
     }
 
-    /// Like [`rate`](Self::rate), but also records wait times, which costs two clock reads per section.
-    pub(crate) async fn waits<L: Lock>(self, locks: Vec<L>) -> Outcome {
-        self.run::<L, true>(locks).await
+    pub(crate) const fn timed(self) -> Self {
+        Self { timed: true, ..self }
     }
 
-    async fn run<L: Lock, const TIMED: bool>(self, locks: Vec<L>) -> Outcome {
+    /// Runs the load on `name`, or on names that start with it.
+    pub(crate) async fn run<C: Client>(self, client: &Arc<C>, url: &str, name: &str) -> Outcome {
+        let data = match self.section {
+            Section::TwoRoundTrips => Some(connection(url).await),
+            Section::Empty | Section::Yield => None,
+        };
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
         let (start, processor) = (Instant::now(), processor_time());
-        for lock in locks {
-            tasks.spawn(sections::<L, TIMED>(lock, self.yields, Arc::clone(&stop)));
+        for task in 0..self.tasks {
+            let name = match self.names {
+                Names::One => name.to_owned(),
+                Names::PerTask | Names::Fresh => format!("{name}:{task}"),
+            };
+            tasks.spawn(self.task(Arc::clone(client), name, data.clone(), Arc::clone(&stop)));
         }
         tokio::time::sleep(self.time).await;
         stop.store(true, Ordering::Relaxed);
         let elapsed = start.elapsed();
-        let processor = processor_time() - processor;
 
-        let mut outcome = Outcome {
-            sections: 0,
-            elapsed,
-            processor,
-            waits: waits(),
-        };
-        let wind_down = async {
-            while let Some(ended) = tasks.join_next().await {
-                let (sections, waits) = ended.expect("no task fails");
-                outcome.sections += sections;
-                outcome.waits.add(&waits).expect("the histograms are alike");
-            }
-        };
-        tokio::time::timeout(WIND_DOWN_TIMEOUT, wind_down)
+        let ended = tokio::time::timeout(WIND_DOWN_TIMEOUT, tasks.join_all())
             .await
             .expect("every caller eventually gets the lock");
-        outcome
-    }
-}
-
-fn waits() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, 120_000_000_000, 3).expect("the bounds are valid")
-}
-
-async fn sections<L: Lock, const TIMED: bool>(lock: L, yields: bool, stop: Arc<AtomicBool>) -> (u64, Histogram<u64>) {
-    let mut waits = waits();
-    let mut sections = 0;
-    while sections < MAX_SECTIONS && !stop.load(Ordering::Relaxed) {
-        let asked = TIMED.then(Instant::now);
-        let held = lock.acquire().await;
-        if let Some(asked) = asked {
-            let waited = u64::try_from(asked.elapsed().as_nanos()).unwrap_or(u64::MAX);
-            waits.saturating_record(waited.max(1));
-        }
-        if yields {
-            yield_now().await;
-        }
-        lock.release(held).await;
-        if !stop.load(Ordering::Relaxed) {
-            sections += 1;
+        let in_time: u64 = ended.iter().map(|(pairs, _)| pairs).sum();
+        let worst = ended.iter().map(|(_, worst)| *worst).max().unwrap_or_default();
+        let pairs = count(in_time + self.tasks as u64);
+        Outcome {
+            rate: count(in_time) / elapsed.as_secs_f64(),
+            pairs,
+            processor_us: (processor_time() - processor) * 1e6 / pairs,
+            worst_ms: worst.as_secs_f64() * 1e3,
         }
     }
-    (sections, waits)
+
+    /// Returns the number of pairs that ended in time, which is all but the last, and the longest wait.
+    async fn task<C: Client>(
+        self,
+        client: Arc<C>,
+        name: String,
+        mut data: Option<MultiplexedConnection>,
+        stop: Arc<AtomicBool>,
+    ) -> (u64, Duration) {
+        let counter = format!("{name}:counter");
+        let mut lock = client.lock_named(&name);
+        let mut worst = Duration::ZERO;
+        for pair in 0..MAX_PAIRS {
+            if self.names == Names::Fresh {
+                lock = client.lock_named(&format!("{name}:{pair}"));
+            }
+            let asked = self.timed.then(Instant::now);
+            let held = lock.acquire().await;
+            if let Some(asked) = asked {
+                worst = worst.max(asked.elapsed());
+            }
+            if let Some(data) = &mut data {
+                let value: Option<u64> = data.get(&counter).await.expect("the server answers");
+                let next = value.unwrap_or(0) + 1;
+                let () = data.set(&counter, next).await.expect("the server answers");
+            } else if self.section == Section::Yield {
+                yield_now().await;
+            }
+            lock.release(held).await;
+            if stop.load(Ordering::Relaxed) {
+                return (pair, worst);
+            }
+        }
+        (MAX_PAIRS, worst)
+    }
 }

@@ -9,7 +9,10 @@ mod load;
 mod processor;
 mod race;
 mod report;
+mod runner;
 mod samples;
+mod server_cost;
+mod shared_core;
 mod stage;
 mod work;
 
@@ -18,7 +21,6 @@ use lockkeeper_testkit::RedisServer;
 
 use arguments::{Arguments, Command};
 use stage::Stage;
-use work::Work;
 
 fn main() {
     let arguments = Arguments::parse();
@@ -26,14 +28,14 @@ fn main() {
         work::run_child(role);
         return;
     }
-    let stage = Stage::new(RedisServer::start(), arguments.quick, arguments.rounds);
+    let stage = Stage::new(RedisServer::start(), &arguments);
     let mut tables = Vec::new();
-    for work in Work::ALL {
-        if !arguments.includes(work.name()) {
+    for (name, measure) in work::ALL {
+        if !arguments.includes(name) {
             continue;
         }
-        eprintln!("measuring: {}", work.name());
-        let table = work.measure(&stage);
+        eprintln!("measuring: {name}");
+        let table = measure(&stage);
         if !arguments.markdown {
             println!("{}", report::terminal::render(&table));
         }

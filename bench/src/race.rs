@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::contender::Contender;
+use crate::report::{Figure, Unit};
 use crate::samples::Samples;
 
 /// The result of each contender in each round.
@@ -25,6 +26,15 @@ impl<T> Race<T> {
             }
         }
         Self(results)
+    }
+
+    /// Extracts one figure for all contenders that ran.
+    pub(crate) fn figure(&self, what: &str, unit: Unit, figure: impl Fn(&T) -> f64) -> Figure {
+        let results = self
+            .0
+            .keys()
+            .map(|contender| (*contender, self.samples(*contender, &figure)));
+        Figure::new(what, unit, results)
     }
 
     /// Extracts one value per round from a contender's results.

@@ -5,6 +5,8 @@ use std::time::Duration;
 use lockkeeper_testkit::{Process, RedisServer};
 use tokio::runtime::{Builder, Runtime};
 
+use crate::arguments::Arguments;
+use crate::contender::Contender;
 use crate::work::Role;
 
 /// Timeout for each reply from a child process.
@@ -15,11 +17,23 @@ pub(crate) struct Stage {
     pub(crate) server: RedisServer,
     pub(crate) quick: bool,
     rounds: Option<u16>,
+    contenders: Vec<Contender>,
 }
 
 impl Stage {
-    pub(crate) fn new(server: RedisServer, quick: bool, rounds: Option<u16>) -> Self {
-        Self { server, quick, rounds }
+    pub(crate) fn new(server: RedisServer, arguments: &Arguments) -> Self {
+        Self {
+            server,
+            quick: arguments.quick,
+            rounds: arguments.rounds,
+            contenders: arguments.contenders.clone(),
+        }
+    }
+
+    /// Those of `contenders` that `--contenders` allows.
+    pub(crate) fn select(&self, contenders: &[Contender]) -> Vec<Contender> {
+        let allowed = |contender: &Contender| self.contenders.is_empty() || self.contenders.contains(contender);
+        contenders.iter().copied().filter(allowed).collect()
     }
 
     /// The number of rounds: `--rounds` if given, otherwise `full`, capped at 3 in a quick run.

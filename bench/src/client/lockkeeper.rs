@@ -8,6 +8,7 @@ use super::{Client, Lock};
 pub(crate) struct Lockkeeper {
     keeper: Keeper,
     layout: Layout,
+    fair: bool,
 }
 
 impl Lockkeeper {
@@ -22,7 +23,12 @@ impl Lockkeeper {
         Self {
             keeper: builder.connect(url).await.expect("the server answers"),
             layout,
+            fair: false,
         }
+    }
+
+    pub(crate) fn fair(self) -> Self {
+        Self { fair: true, ..self }
     }
 }
 
@@ -30,7 +36,11 @@ impl Client for Lockkeeper {
     type Lock = Mutex;
 
     fn lock_named(&self, name: &str) -> Mutex {
-        self.keeper.mutex(name).layout(self.layout)
+        match self.layout {
+            _ if self.fair => self.keeper.fair_mutex(name),
+            Layout::Redisson => self.keeper.mutex(name),
+            layout => self.keeper.mutex(name).layout(layout),
+        }
     }
 }
 

@@ -1,8 +1,10 @@
 //! Result tables and the formatting of their values.
 
+mod figure;
 pub(crate) mod markdown;
 pub(crate) mod terminal;
 
+pub(crate) use self::figure::Figure;
 use crate::samples::Samples;
 
 /// How a figure is shown.
@@ -71,6 +73,37 @@ impl Goal {
     }
 }
 
+/// A goal and how a result compares with it.
+#[derive(Clone, Debug)]
+struct Verdict {
+    goal: String,
+    /// `None` if the result or its baseline was not measured.
+    met: Option<bool>,
+}
+
+impl Verdict {
+    fn new(goal: Goal, value: f64, show: impl Fn(f64) -> String) -> Self {
+        let (sign, bound) = goal.sign();
+        Self {
+            goal: format!("{sign} {}", show(bound)),
+            met: (!value.is_nan()).then(|| goal.is_met(value)),
+        }
+    }
+
+    fn word(&self) -> &'static str {
+        match self.met {
+            Some(true) => "yes",
+            Some(false) => "**no**",
+            None => "not measured",
+        }
+    }
+}
+
+fn show_ratio(ratio: f64, to: &str) -> String {
+    let digits = if ratio < 0.1 { 4 } else { 2 };
+    format!("{ratio:.digits$} × {to}")
+}
+
 /// One row of a table.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
@@ -78,8 +111,8 @@ pub(crate) struct Row {
     value: f64,
     range: Option<(f64, f64)>,
     unit: Unit,
-    ratio: Option<(f64, &'static str)>,
-    goal: Option<(String, bool)>,
+    ratios: Vec<(f64, &'static str)>,
+    verdicts: Vec<Verdict>,
 }
 
 impl Row {
@@ -89,8 +122,8 @@ impl Row {
             value: samples.median(),
             range: Some((samples.smallest(), samples.largest())).filter(|(low, high)| low < high),
             unit,
-            ratio: None,
-            goal: None,
+            ratios: Vec::new(),
+            verdicts: Vec::new(),
         }
     }
 
@@ -99,25 +132,26 @@ impl Row {
         Self::new(what, Unit::Count, &Samples::default())
     }
 
-    /// Sets the ratio and the name of its baseline.
+    /// Adds a ratio with the name of its baseline.
     pub(crate) fn ratio(mut self, ratio: f64, to: &'static str) -> Self {
-        self.ratio = Some((ratio, to));
+        self.ratios.retain(|(_, other)| *other != to);
+        self.ratios.push((ratio, to));
         self
     }
 
-    /// Checks the ratio against a goal.
+    /// Checks the last ratio against a goal.
     pub(crate) fn ratio_goal(mut self, goal: Goal) -> Self {
-        if let Some((ratio, _)) = self.ratio {
-            let (sign, bound) = goal.sign();
-            self.goal = Some((format!("ratio {sign} {bound:.2}"), goal.is_met(ratio)));
+        if let Some((ratio, to)) = self.ratios.last() {
+            self.verdicts
+                .push(Verdict::new(goal, *ratio, |ratio| show_ratio(ratio, to)));
         }
         self
     }
 
     /// Checks the value against a goal.
     pub(crate) fn goal(mut self, goal: Goal) -> Self {
-        let (sign, bound) = goal.sign();
-        self.goal = Some((format!("{sign} {}", self.unit.show(bound)), goal.is_met(self.value)));
+        self.verdicts
+            .push(Verdict::new(goal, self.value, |value| self.unit.show(value)));
         self
     }
 
@@ -126,21 +160,20 @@ impl Row {
         let range = self.range.map_or_else(String::new, |(low, high)| {
             format!("{} to {}", self.unit.show(low), self.unit.show(high))
         });
-        let ratio = self.ratio.map_or_else(String::new, |(ratio, to)| {
-            let digits = if ratio < 0.1 { 4 } else { 2 };
-            format!("{ratio:.digits$} × {to}")
-        });
-        let (goal, met) = match &self.goal {
-            Some((goal, met)) => (goal.clone(), if *met { "yes" } else { "**no**" }),
-            None => (String::new(), ""),
-        };
+        let measured = self.ratios.iter().filter(|(ratio, _)| !ratio.is_nan());
+        let ratios: Vec<_> = measured.map(|(ratio, to)| show_ratio(*ratio, to)).collect();
+        let (goals, met): (Vec<_>, Vec<_>) = self
+            .verdicts
+            .iter()
+            .map(|verdict| (&*verdict.goal, verdict.word()))
+            .unzip();
         [
             self.what.clone(),
             self.unit.show(self.value),
             range,
-            ratio,
-            goal,
-            met.to_owned(),
+            ratios.join("; "),
+            goals.join("; "),
+            met.join("; "),
         ]
     }
 }
@@ -154,6 +187,20 @@ pub(crate) struct Table {
     /// How it was measured, in a sentence or two.
     pub(crate) note: String,
     pub(crate) rows: Vec<Row>,
+}
+
+impl Table {
+    pub(crate) fn of_figures(
+        title: impl Into<String>,
+        note: impl Into<String>,
+        figures: impl IntoIterator<Item = Figure>,
+    ) -> Self {
+        Self {
+            title: title.into(),
+            note: note.into(),
+            rows: figures.into_iter().flat_map(Figure::rows).collect(),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,12 +1,10 @@
 //! Four processes with eight tasks each contend for one lock.
 
-use std::time::Duration;
-
-use crate::client::Client;
-use crate::contender::{Contender, with_client};
-use crate::load::{Load, count};
+use crate::contender::Contender;
+use crate::load::{Load, Names, Section};
 use crate::race::Race;
 use crate::report::{Goal, Row, Table, Unit};
+use crate::runner::in_process;
 use crate::stage::{CHILD_TIMEOUT, Stage, two_workers};
 use crate::work::{Role, ready_and_wait, report_to_parent};
 
@@ -36,11 +34,13 @@ struct RoundResult {
 }
 
 pub(crate) fn measure(stage: &Stage) -> Table {
-    let race = two_workers().block_on(Race::run(&CONTENDERS, stage.rounds(5), async |contender, round| {
-        run_round(stage, contender, round).await
-    }));
+    let race = two_workers().block_on(Race::run(
+        &stage.select(&CONTENDERS),
+        stage.rounds(5),
+        async |contender, round| run_round(stage, contender, round).await,
+    ));
     let mut rows = Vec::new();
-    for contender in CONTENDERS {
+    for contender in stage.select(&CONTENDERS) {
         let rates = race.samples(contender, |result: &RoundResult| result.rate);
         let row = Row::new(contender.title(), Unit::PerSecond, &rates)
             .ratio(rates.median() / BEST_PEER, "rueidislock's best");
@@ -50,7 +50,7 @@ pub(crate) fn measure(stage: &Stage) -> Table {
             _ => row,
         });
     }
-    for contender in CONTENDERS {
+    for contender in stage.select(&CONTENDERS) {
         let worst = race.samples(contender, |result| result.worst);
         let row = Row::new(format!("{}: worst wait", contender.title()), Unit::Milliseconds, &worst);
         rows.push(match contender {
@@ -58,7 +58,7 @@ pub(crate) fn measure(stage: &Stage) -> Table {
             _ => row,
         });
     }
-    for contender in CONTENDERS {
+    for contender in stage.select(&CONTENDERS) {
         let share = race.samples(contender, |result| result.least_share * 100.0);
         rows.push(Row::new(
             format!("{}: least share of a process", contender.title()),
@@ -114,16 +114,11 @@ async fn run_round(stage: &Stage, contender: Contender, round: u16) -> RoundResu
 /// Runs in a child: contends for the lock, then reports the rate and the longest wait.
 pub(crate) fn contend(url: &str, contender: Contender, name: &str, tasks: usize, milliseconds: u64) {
     two_workers().block_on(async {
-        let load = Load {
-            time: Duration::from_millis(milliseconds),
-            yields: true,
-        };
-        let outcome = with_client!(contender, url, client => {
-            let locks = vec![client.lock_named(name); tasks];
-            ready_and_wait();
-            load.waits(locks).await
-        });
-        let worst = count(outcome.waits.max()) / 1e6;
-        report_to_parent(&format!("done {} {worst}", outcome.rate()));
+        let mut runner = in_process(contender, url).await;
+        ready_and_wait();
+        let outcome = runner
+            .run(Load::new(tasks, Names::One, Section::Yield, milliseconds).timed(), name)
+            .await;
+        report_to_parent(&format!("done {} {}", outcome.rate, outcome.worst_ms));
     });
 }

@@ -23,10 +23,12 @@ const CONTENDERS: [Contender; 3] = [Contender::Rslock, Contender::Redisson, Cont
 pub(crate) fn measure(stage: &Stage) -> Table {
     let mut rows = Vec::new();
     for (processes, waiters, goal) in SHAPES {
-        let race = two_workers().block_on(Race::run(&CONTENDERS, stage.rounds(3), async |contender, round| {
-            scripts(stage, contender, round, processes, waiters).await
-        }));
-        for contender in CONTENDERS {
+        let race = two_workers().block_on(Race::run(
+            &stage.select(&CONTENDERS),
+            stage.rounds(3),
+            async |contender, round| scripts(stage, contender, round, processes, waiters).await,
+        ));
+        for contender in stage.select(&CONTENDERS) {
             let row = Row::new(
                 format!("{processes} × {waiters}: {}", contender.title()),
                 Unit::Count,

@@ -1,120 +1,129 @@
-//! Measures the server load of 50 tasks that wait for a lock that stays held.
+//! Measures the server load of tasks that wait for a lock that stays held.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lockkeeper_testkit::{RedisServer, wait_until};
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::client::{BareScripts, Client, Lock};
-use crate::contender::{Contender, with_client};
-use crate::load::count;
+use crate::contender::Contender::{self, Fair, Plain, Redisson, Rslock};
+use crate::contender::LAYOUTS;
+use crate::load::{Load, Names, Section, count, unused_name};
 use crate::race::Race;
-use crate::report::{Goal, Row, Table, Unit};
+use crate::report::Goal::AtMost;
+use crate::report::{Figure, Table, Unit};
+use crate::runner::in_process;
+use crate::server_cost::{DirectCommands, ServerCost};
 use crate::stage::{CHILD_TIMEOUT, Stage, two_workers};
 
-const WAITERS: usize = 50;
-
-const CONTENDERS: [Contender; 3] = [Contender::Rslock, Contender::Redisson, Contender::Plain];
-
-/// Commands that the benchmark sends to monitor the server. They are not counted.
-const MONITORING_COMMANDS: [&str; 5] = ["info", "hello", "client|setinfo", "client|list", "pubsub|numsub"];
+/// Time for the waiters to subscribe and retry. Some contenders poll, so silence cannot be awaited.
+const SETTLING_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 struct Cost {
-    commands: f64,
+    per_second: ServerCost,
+    heartbeats_per_second: f64,
+    core_percent: f64,
     connections: f64,
 }
 
-pub(crate) fn measure(stage: &Stage) -> Table {
-    let seconds = stage.choose(10, 3);
-    // One round is enough, because the counts do not depend on the machine's load.
-    let race = two_workers().block_on(Race::run(&CONTENDERS, 1, async |contender, _| {
-        cost(stage, contender, Duration::from_secs(seconds)).await
-    }));
-    let mut rows = Vec::new();
-    for contender in CONTENDERS {
-        let commands = race.samples(contender, |cost: &Cost| cost.commands);
-        let row = Row::new(
-            format!("{}: commands in {seconds} s", contender.title()),
-            Unit::Count,
-            &commands,
-        );
-        rows.push(if contender == Contender::Redisson {
-            row.goal(Goal::AtMost(0.0))
-        } else {
-            row
-        });
-    }
-    for contender in CONTENDERS {
-        let connections = race.samples(contender, |cost| cost.connections);
-        let row = Row::new(format!("{}: connections", contender.title()), Unit::Count, &connections);
-        rows.push(if contender == Contender::Rslock {
-            row
-        } else {
-            row.goal(Goal::AtMost(3.0))
-        });
-    }
-    Table {
-        title: "50 idle waiters".to_owned(),
-        note: "Fifty tasks in one process wait for a lock that another client holds. The count includes heartbeats \
-               and commands inside scripts. In the plain layout a waiter also polls every 100 ms, because other \
-               libraries do not announce a release."
-            .to_owned(),
-        rows,
-    }
+pub(crate) fn mutex(stage: &Stage) -> Table {
+    let [requests, heartbeats, _, connections] = figures(stage, &[Redisson, Plain, Rslock], 50);
+    Table::of_figures(
+        "50 idle waiters",
+        "Tasks of one process wait for a lock that another client holds. In the plain layout the process polls, \
+         because other libraries do not announce a release.",
+        [
+            requests.goal(&[Redisson], AtMost(0.0)),
+            heartbeats,
+            connections.goal(LAYOUTS, AtMost(3.0)),
+        ],
+    )
 }
 
-async fn cost(stage: &Stage, contender: Contender, span: Duration) -> Cost {
-    let server = &stage.server;
-    let url = server.url();
-    let name = format!("bench:idle:{}", contender.argument());
-    let holder = holder(&url, contender).await.lock_named(&name);
-    let owner = holder.acquire().await;
+pub(crate) fn fair(stage: &Stage) -> Table {
+    let [requests, heartbeats, core, _] = figures(stage, &[Fair, Redisson], 1_000);
+    Table::of_figures(
+        "1,000 idle fair waiters",
+        "Tasks of one process wait for a fair mutex that another client holds. The ordinary mutex is shown for \
+         comparison. The share of a core is that of the whole server process.",
+        [requests.goal(&[Fair], AtMost(1.0)), heartbeats, core],
+    )
+}
 
-    let before = server.client_list().await.len();
-    with_client!(contender, &url, client => {
-        let mut waiters = JoinSet::new();
-        for _ in 0..WAITERS {
-            let lock = client.lock_named(&name);
-            waiters.spawn(async move {
-                let held = lock.acquire().await;
-                lock.release(held).await;
-            });
+fn figures(stage: &Stage, contenders: &[Contender], waiters: usize) -> [Figure; 4] {
+    // One round is enough, because the counts do not depend on the machine's load.
+    let race = two_workers().block_on(Race::run(&stage.select(contenders), 1, async |contender, _| {
+        cost(stage, contender, waiters).await
+    }));
+    [
+        race.figure("requests", Unit::PerSecond, |cost| cost.per_second.requests),
+        race.figure("heartbeats", Unit::PerSecond, |cost| cost.heartbeats_per_second),
+        race.figure("share of a server core", Unit::Percent, |cost| cost.core_percent),
+        race.figure("connections", Unit::Count, |cost| cost.connections),
+    ]
+}
+
+async fn cost(stage: &Stage, contender: Contender, waiters: usize) -> Cost {
+    let (server, name) = (&stage.server, unused_name());
+    let holder = holder(&server.url(), contender).await.lock_named(&name);
+    let owner = holder.acquire().await;
+    let newest = connection_ids(server).await.max();
+    let mut runner = in_process(contender, &server.url()).await;
+    let observe = async {
+        if contender == Fair {
+            enqueued(server, &name, waiters).await;
         }
-        quiet(server, contender, holder.channel()).await;
-        let begin = commands(server).await;
-        sleep(span).await;
+        let direct = DirectCommands::sample(server, sleep(SETTLING_TIME)).await;
+        let seconds = stage.choose(6.0, 2.0);
+        let before = processor_seconds(server).await;
+        let ((), cost) = direct.cost_of(server, sleep(Duration::from_secs_f64(seconds))).await;
         let cost = Cost {
-            commands: count(commands(server).await - begin),
-            connections: count((server.client_list().await.len() - before) as u64),
+            per_second: cost.per(seconds),
+            core_percent: (processor_seconds(server).await - before) / seconds * 100.0,
+            heartbeats_per_second: count(server.calls("ping").await) / seconds,
+            connections: count(connection_ids(server).await.filter(|id| Some(*id) > newest).count() as u64),
         };
         holder.release(owner).await;
-        let all = async { while waiters.join_next().await.is_some() {} };
-        tokio::time::timeout(CHILD_TIMEOUT, all).await.expect("every waiter gets the lock");
         cost
+    };
+    let once_each = Load::new(waiters, Names::One, Section::Empty, 0);
+    tokio::join!(observe, runner.run(once_each, &name)).0
+}
+
+/// The ids of the server's connections, except those that observe it. Newer connections have higher ids.
+async fn connection_ids(server: &RedisServer) -> impl Iterator<Item = u64> {
+    let clients = server.client_list().await.into_iter();
+    clients
+        .filter(|client| !["client", "client|list", "info"].contains(&client.command()))
+        .filter_map(|client| client.field("id").parse().ok())
+}
+
+async fn processor_seconds(server: &RedisServer) -> f64 {
+    let info: redis::InfoDict = server.query(redis::cmd("INFO").arg("cpu")).await;
+    let seconds = |field| info.get::<f64>(field).expect("the server reports its processor time");
+    seconds("used_cpu_sys") + seconds("used_cpu_user")
+}
+
+/// Waits until all waiters are in the queue of the fair mutex.
+async fn enqueued(server: &RedisServer, name: &str, waiters: usize) {
+    let queue = format!("redisson_lock_queue:{{{name}}}");
+    wait_until("the waiters' queue entries", CHILD_TIMEOUT, async || {
+        let length: usize = server.query(redis::cmd("LLEN").arg(&queue)).await;
+        if length >= waiters { Ok(()) } else { Err(length) }
     })
+    .await;
 }
 
 /// Connects the client that blocks the waiters: the bare driver, in the contender's layout.
 pub(crate) async fn holder(url: &str, contender: Contender) -> BareScripts {
     let layout = match contender {
-        Contender::Redisson | Contender::RedissonNoHandoff => lockkeeper::Layout::Redisson,
+        Redisson | Fair => lockkeeper::Layout::Redisson,
         // rslock reads the same key as the plain layout.
         _ => lockkeeper::Layout::Plain,
     };
     BareScripts::connect(url, layout).await
-}
-
-/// Waits until the waiters are idle.
-async fn quiet(server: &RedisServer, contender: Contender, channel: &str) {
-    if contender == Contender::Rslock {
-        // rslock polls, so it is never idle.
-        sleep(Duration::from_millis(500)).await;
-        return;
-    }
-    settled(server, channel, 1).await;
 }
 
 /// Waits until `channel` has `listeners` subscribers and scripts have stopped running.
@@ -135,13 +144,4 @@ pub(crate) async fn settled(server: &RedisServer, channel: &str, listeners: u64)
         }
         calls = now;
     }
-}
-
-async fn commands(server: &RedisServer) -> u64 {
-    let statistics = server.command_stats().await;
-    statistics
-        .iter()
-        .filter(|(name, _)| !MONITORING_COMMANDS.contains(&name.as_str()))
-        .map(|(_, statistics)| statistics.calls)
-        .sum()
 }

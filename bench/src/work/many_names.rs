@@ -1,86 +1,61 @@
-//! 64 tasks, each with a name of its own, over one connection.
+//! 64 tasks lock different names, so none of them waits.
 
-use std::time::Duration;
-
-use crate::client::Client;
-use crate::contender::{Contender, with_client};
-use crate::load::{Load, Outcome};
-use crate::race::Race;
-use crate::report::{Goal, Row, Table, Unit};
+use crate::contender::Contender::{self, BarePlain, BareRedisson, BareSet, Plain, Redisson, Rslock};
+use crate::contender::LAYOUTS;
+use crate::load::{Load, Names, Section};
+use crate::report::Goal::{AtLeast, AtMost};
+use crate::report::{Figure, Table, Unit};
+use crate::runner::race;
 use crate::stage::{Stage, two_workers};
 
 const TASKS: usize = 64;
 
-const CONTENDERS: [Contender; 6] = [
-    Contender::BareSet,
-    Contender::BareRedisson,
-    Contender::BarePlain,
-    Contender::Rslock,
-    Contender::Redisson,
-    Contender::Plain,
-];
+const CONTENDERS: &[Contender] = &[Redisson, Plain, Rslock, BareSet];
 
-pub(crate) fn measure(stage: &Stage) -> Table {
-    let race = two_workers().block_on(Race::run(&CONTENDERS, stage.rounds(9), async |contender, _| {
-        outcome(stage, contender).await
-    }));
-    let samples = |contender| race.samples(contender, Outcome::rate);
-    let row = |contender: Contender, against: Contender, to| {
-        Row::new(contender.title(), Unit::PerSecond, &samples(contender))
-            .ratio(samples(contender).relative_to(&samples(against)), to)
-    };
-    let mut rows: Vec<Row> = [
-        Contender::BareSet,
-        Contender::BareRedisson,
-        Contender::BarePlain,
-        Contender::Rslock,
-    ]
-    .into_iter()
-    .map(|contender| row(contender, Contender::BareSet, "SET NX PX"))
-    .collect();
-    for (contender, bare) in [
-        (Contender::Redisson, Contender::BareRedisson),
-        (Contender::Plain, Contender::BarePlain),
-    ] {
-        rows.push(row(contender, bare, "same scripts bare").ratio_goal(Goal::AtLeast(0.85)));
-    }
-    for contender in CONTENDERS {
-        let processor = |contender| race.samples(contender, Outcome::processor_each);
-        let row = Row::new(
-            format!("{}: client processor time per pair", contender.title()),
-            Unit::Microseconds,
-            &processor(contender),
-        );
-        rows.push(match contender {
-            Contender::Redisson => row.ratio(
-                processor(contender).relative_to(&processor(Contender::BareRedisson)),
-                "same scripts bare",
-            ),
-            Contender::Plain => row.ratio(
-                processor(contender).relative_to(&processor(Contender::BarePlain)),
-                "same scripts bare",
-            ),
-            _ => row,
-        });
-    }
-    Table {
-        title: "64 tasks on 64 names, one connection".to_owned(),
-        note: "Lock and unlock pairs per second across all tasks, on a runtime with two workers.".to_owned(),
-        rows,
-    }
+pub(crate) fn kept_handles(stage: &Stage) -> Table {
+    let contenders = [CONTENDERS, &[BareRedisson, BarePlain]].concat();
+    let [rate, client, server] = figures(stage, &contenders, 9, Names::PerTask, Section::Empty);
+    Table::of_figures(
+        "64 tasks on 64 names",
+        "Each task locks and unlocks a name of its own, with nothing inside the lock.",
+        [
+            rate.ratio_goal(&[Redisson], AtLeast(0.75), Rslock)
+                .ratio_goal(&[Plain], AtLeast(1.0), Rslock)
+                .ratio_goal(&[Redisson], AtLeast(0.85), BareRedisson)
+                .ratio_goal(&[Plain], AtLeast(0.85), BarePlain),
+            client.ratio_goal(LAYOUTS, AtMost(1.3), BareSet),
+            server,
+        ],
+    )
 }
 
-async fn outcome(stage: &Stage, contender: Contender) -> Outcome {
-    let url = stage.server.url();
-    let load = |milliseconds| Load {
-        time: Duration::from_millis(milliseconds),
-        yields: false,
-    };
-    with_client!(contender, &url, client => {
-        let locks: Vec<_> = (0..TASKS)
-            .map(|number| client.lock_named(&format!("bench:many:{}:{number}", contender.argument())))
-            .collect();
-        load(stage.choose(60, 30)).rate(locks.clone()).await;
-        load(stage.choose(700, 250)).rate(locks).await
-    })
+pub(crate) fn fresh_names(stage: &Stage) -> Table {
+    Table::of_figures(
+        "64 tasks, a new name for every lock",
+        "Each pair makes a handle for a name that was never locked before, as a service does that locks order ids.",
+        figures(stage, CONTENDERS, 5, Names::Fresh, Section::Empty),
+    )
+}
+
+pub(crate) fn with_work(stage: &Stage) -> Table {
+    let [rate, ..] = figures(stage, CONTENDERS, 5, Names::PerTask, Section::TwoRoundTrips);
+    Table::of_figures(
+        "64 tasks on 64 names, two round trips inside",
+        "Each task reads and writes a counter on the same server while it holds its lock.",
+        [rate],
+    )
+}
+
+/// Returns the rate, the client's time and the server's time.
+fn figures(stage: &Stage, contenders: &[Contender], rounds: u16, names: Names, section: Section) -> [Figure; 3] {
+    let load = Load::new(TASKS, names, section, stage.choose(400, 200));
+    let race = two_workers().block_on(race(stage, contenders, rounds, load));
+    [
+        race.figure("pairs", Unit::PerSecond, |round| round.client.rate)
+            .against(Rslock),
+        race.figure("client time", Unit::Microseconds, |round| round.client.processor_us)
+            .against(BareSet),
+        race.figure("server time", Unit::Microseconds, |round| round.server.microseconds)
+            .against(BareSet),
+    ]
 }

@@ -1,6 +1,7 @@
 //! The benchmarks, one per file, and the roles of their child processes.
 
 mod baton;
+mod fair_queue;
 mod four_processes;
 mod handoff_scripts;
 mod idle_waiters;
@@ -19,62 +20,26 @@ use crate::contender::Contender;
 use crate::report::Table;
 use crate::stage::Stage;
 
-/// A benchmark.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Work {
-    Uncontended,
-    ManyNames,
-    OneProcess,
-    FourProcesses,
-    RemoteHandoff,
-    IdleWaiters,
-    HandoffScripts,
-    ReEntry,
-    Renewal,
-}
+/// A benchmark: its name for `--only`, and the function that measures it.
+type Work = (&'static str, fn(&Stage) -> Table);
 
-impl Work {
-    pub(crate) const ALL: [Self; 9] = [
-        Self::Uncontended,
-        Self::ManyNames,
-        Self::OneProcess,
-        Self::FourProcesses,
-        Self::RemoteHandoff,
-        Self::IdleWaiters,
-        Self::HandoffScripts,
-        Self::ReEntry,
-        Self::Renewal,
-    ];
-
-    /// The name for `--only`.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Uncontended => "uncontended",
-            Self::ManyNames => "many-names",
-            Self::OneProcess => "one-process",
-            Self::FourProcesses => "four-processes",
-            Self::RemoteHandoff => "remote-handoff",
-            Self::IdleWaiters => "idle-waiters",
-            Self::HandoffScripts => "handoff-scripts",
-            Self::ReEntry => "re-entry",
-            Self::Renewal => "renewal",
-        }
-    }
-
-    pub(crate) fn measure(self, stage: &Stage) -> Table {
-        match self {
-            Self::Uncontended => uncontended::measure(stage),
-            Self::ManyNames => many_names::measure(stage),
-            Self::OneProcess => one_process::measure(stage),
-            Self::FourProcesses => four_processes::measure(stage),
-            Self::RemoteHandoff => remote_handoff::measure(stage),
-            Self::IdleWaiters => idle_waiters::measure(stage),
-            Self::HandoffScripts => handoff_scripts::measure(stage),
-            Self::ReEntry => re_entry::measure(stage),
-            Self::Renewal => renewal::measure(stage),
-        }
-    }
-}
+pub(crate) const ALL: &[Work] = &[
+    ("uncontended", uncontended::shared_core),
+    ("latency", uncontended::latency),
+    ("many-names", many_names::kept_handles),
+    ("fresh-names", many_names::fresh_names),
+    ("many-names-work", many_names::with_work),
+    ("one-process", one_process::measure),
+    ("four-processes", four_processes::measure),
+    ("remote-handoff", remote_handoff::measure),
+    ("handoff-scripts", handoff_scripts::measure),
+    ("fair-32", fair_queue::short),
+    ("fair-1000", fair_queue::long),
+    ("idle-waiters", idle_waiters::mutex),
+    ("idle-fair", idle_waiters::fair),
+    ("re-entry", re_entry::measure),
+    ("renewal", renewal::measure),
+];
 
 /// What a child process does.
 #[derive(Clone, Debug, Subcommand)]

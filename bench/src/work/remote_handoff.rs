@@ -43,9 +43,11 @@ enum Kind {
 }
 
 pub(crate) fn measure(stage: &Stage) -> Table {
-    let race = two_workers().block_on(Race::run(&CONTENDERS, stage.rounds(5), async |contender, round| {
-        handoffs(stage, contender, round).await
-    }));
+    let race = two_workers().block_on(Race::run(
+        &stage.select(&CONTENDERS),
+        stage.rounds(5),
+        async |contender, round| handoffs(stage, contender, round).await,
+    ));
     let medians = |contender| race.samples(contender, Samples::median);
     let floor = medians(Contender::BareSet);
     let mut rows = vec![Row::new(
@@ -53,13 +55,13 @@ pub(crate) fn measure(stage: &Stage) -> Table {
         Unit::Microseconds,
         &floor,
     )];
-    for contender in [Contender::Rslock, Contender::Redisson, Contender::Plain] {
+    for contender in stage.select(&CONTENDERS[1..]) {
         let row = Row::new(contender.title(), Unit::Microseconds, &medians(contender));
         let row = row.ratio(medians(contender).relative_to(&floor), "baseline");
         rows.push(if contender == Contender::Rslock {
             row
         } else {
-            row.ratio_goal(Goal::AtMost(1.3))
+            row.ratio_goal(Goal::AtMost(1.2))
         });
     }
     Table {

@@ -1,0 +1,45 @@
+//! Confines processes to one core, so that a round trip costs their work and not the wake-up of an idle core.
+
+use std::process::Command;
+
+/// Restores the processes' cores when dropped.
+#[derive(Debug)]
+pub(crate) struct SharedCore {
+    processes: Vec<u32>,
+    allowed: String,
+}
+
+impl SharedCore {
+    /// Returns `None` on a system without `taskset`.
+    pub(crate) fn confine(processes: Vec<u32>) -> Option<Self> {
+        let status = std::fs::read_to_string("/proc/self/status").ok()?;
+        let allowed = status
+            .lines()
+            .find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?
+            .trim();
+        let shared = Self {
+            processes,
+            allowed: allowed.to_owned(),
+        };
+        shared.run_on(allowed.rsplit(['-', ',']).next()?).then_some(shared)
+    }
+
+    fn run_on(&self, cores: &str) -> bool {
+        let moved = self.processes.iter().filter(|process| {
+            // `taskset` fails if a thread exits meanwhile.
+            (0..3).any(|_| {
+                let output = Command::new("taskset")
+                    .args(["-apc", cores, &process.to_string()])
+                    .output();
+                output.is_ok_and(|output| output.status.success())
+            })
+        });
+        moved.count() == self.processes.len()
+    }
+}
+
+impl Drop for SharedCore {
+    fn drop(&mut self) {
+        self.run_on(&self.allowed);
+    }
+}
