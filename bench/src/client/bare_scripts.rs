@@ -89,10 +89,6 @@ impl BareLock {
             .arg(1)
             .arg(use_by.to_string())
             .arg(RESPONSE_LIMIT_US);
-        if self.client.layout != Layout::Plain {
-            // Do not enqueue if the lock is busy.
-            command.arg(0);
-        }
         match self.send(&command).await {
             0 => true,
             1 => false,
@@ -108,10 +104,6 @@ impl BareLock {
             .arg(self.release_keys.len())
             .arg(&*self.release_keys)
             .arg(owner);
-        if self.client.layout != Layout::Plain {
-            // This owner has no queue entry.
-            command.arg("");
-        }
         let status = self.send(&command).await;
         assert_eq!(status, 0, "the hold must still be there");
     }
@@ -128,6 +120,7 @@ impl BareLock {
                 Some(Value::Int(status)) => *status,
                 _ => panic!("not a reply of the script"),
             },
+            Value::Int(_) | Value::BulkString(_) => 0,
             other => panic!("not a reply of the script: {other:?}"),
         }
     }

@@ -122,6 +122,9 @@ pub(crate) struct Release {
     pub(crate) queue_entry: Option<QueueEntry>,
     /// Keeps the name reserved after the hold.
     pub(crate) cooldown: Option<Cooldown>,
+    /// Whether the answer must carry the server time, to prove that no earlier request can still run. Reading the time
+    /// would be a third of the server's work for an ordinary release.
+    pub(crate) needs_time: bool,
 }
 
 impl Release {
@@ -132,6 +135,7 @@ impl Release {
             owner: owner.clone(),
             queue_entry: None,
             cooldown: None,
+            needs_time: true,
         }
     }
 }

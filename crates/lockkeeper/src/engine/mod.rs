@@ -163,7 +163,7 @@ pub(crate) struct Answer<R = Reply> {
     pub(crate) reply: R,
     /// When the answered request was sent, on the deadline clock.
     pub(crate) sent: Moment,
-    /// The server's time when the step ran, in microseconds.
+    /// The server's time when the step ran, in microseconds. It may be 0 for a release that does not need it.
     pub(crate) server_time: u64,
 }
 

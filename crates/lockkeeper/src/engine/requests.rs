@@ -82,7 +82,7 @@ impl InFlightRequests {
 
     /// How long after `answer` an earlier request may still run. `None` if the answer is final.
     pub(crate) fn open_after<R>(&self, answer: &Answer<R>) -> Option<Duration> {
-        let micros = self.open_until().checked_sub(answer.server_time)?;
+        let micros = self.open_until().checked_sub(answer.server_time.max(1))?;
         Some(Duration::from_micros(micros))
     }
 

@@ -252,6 +252,7 @@ impl Hold {
         Release {
             queue_entry: queue_entry.filter(|_| self.grant.may_enqueue_late),
             cooldown: *lock(&self.cooldown),
+            needs_time: self.grant.attempt.is_unresolved(),
             ..Release::new(self.target(), self.owner())
         }
     }

@@ -19,7 +19,6 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
                 Value::Hash(fields) => KeyContent::Fields(fields.clone()),
                 Value::List(_) => KeyContent::Other("list"),
                 Value::Scores(_) => KeyContent::Other("zset"),
-                Value::Token(_) => KeyContent::Other("string"),
             };
             (content, entry.time_left(now))
         }

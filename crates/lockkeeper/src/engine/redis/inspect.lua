@@ -1,7 +1,7 @@
 -- inspect: reads everything that is stored for a name, whatever kind of object it is. It changes nothing.
 --
 -- KEYS[1]   the name
--- KEYS[2]   our token record: "last first size owner"
+-- KEYS[2]   our token record: "token", or "last first size"
 -- KEYS[3]   Redisson's token
 -- KEYS[4]   the fair queue: a list of owner ids, head first
 -- KEYS[5]   the timeouts of the fair waiters, in milliseconds of server time

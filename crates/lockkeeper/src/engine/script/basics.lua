@@ -1,5 +1,15 @@
 -- Functions for all scripts. Another client may have written anything under our keys, so every read is bounded.
 
+local call = redis.call
+
+local pcall = redis.pcall
+
+-- The server time, as strings of seconds and microseconds.
+local time = call('TIME')
+
+-- The server time in microseconds.
+local now = time[1] * 1000000 + time[2]
+
 -- The server time in milliseconds.
 local now_ms = math.floor(now / 1000)
 

@@ -1,7 +1,7 @@
--- Fencing tokens, and the common part of all scripts that grant them.
+-- Fencing tokens, and the common part of all scripts that grant them. store/token.rs explains the token record.
 
 -- Reads our token record, or Redisson's token if `is_peer`. Returns an error reply or false, then the last token,
--- and for a record its first token, block size and owner id. Returns nothing if the key does not exist.
+-- and the first token and size of the holder's block if known. Returns nothing if the key does not exist.
 local function read_token(key, is_peer)
   local text = get_string(key)
   if type(text) ~= 'string' then
@@ -10,9 +10,16 @@ local function read_token(key, is_peer)
     end
     text = ''
   end
-  local pattern = is_peer and '^(%d+)$' or '^(%d+) (%d+) (%d+) (.*)$'
-  local last, first, size, owner = string.match(text, pattern)
-  return not last and redis.error_reply('TOKENEXHAUSTED ${TOKENS_EXHAUSTED}'), tonumber(last), first, size, owner
+  local last, block = string.match(text, '^(%d+)(.*)$')
+  local first, size = last, '1'
+  if block ~= '' then
+    first, size = string.match(not is_peer and block or '', '^ (%d+) (%d+)$')
+  end
+  last = first and last + 0
+  if not last or last >= ${NUMBER_LIMIT} then
+    return redis.error_reply('TOKENEXHAUSTED ${TOKENS_EXHAUSTED}')
+  end
+  return false, last, size ~= '0' and first, size
 end
 
 -- Finds the next block of `size` tokens: above `last` and Redisson's token, and not below the server time. Returns
@@ -32,14 +39,35 @@ local function next_block(key_peer, last, size)
 end
 
 -- Records a block, and raises Redisson's token if `key_peer` is given. `size` and the returned first token are strings.
-local function record_block(key_record, key_peer, first, size, owner, ttl)
+local function record_block(key_record, key_peer, first, size, ttl)
   -- Formatting a number is slow. Usually the token is the time, whose digits are at hand.
   local token = first == now and #time[2] == 6 and time[1] .. time[2] or string.format('%.0f', first)
   local last = size == '1' and token or string.format('%.0f', first + (size - 1))
-  call('SET', key_record, last .. ' ' .. token .. ' ' .. size .. ' ' .. owner, 'PX', ttl)
+  call('SET', key_record, size == '1' and token or last .. ' ' .. token .. ' ' .. size, 'PX', ttl)
   if key_peer then
     call('SET', key_peer, last, 'KEEPTTL')
   end
+  return token
+end
+
+-- The short way to the same result as `grant`, for the usual case: one token is wanted, no key of the script exists
+-- but the token record, and the last token is a recent time. Records the server time as the token and returns it as a
+-- string; the caller then writes the hold. In any other case it returns nothing and has written nothing.
+local function grant_uncontended()
+  local left = ARGV[4] == '1' and ARGV[5] - now
+  if not left or left < 0 or left > 2 * ARGV[6] or ARGV[2] + 0 < 1 then
+    return
+  end
+  local found = call('EXISTS', unpack(KEYS))
+  if found > 0 then
+    -- A time has 16 digits, so this reads the first word of a valid record.
+    local last = found == 1 and tonumber(pcall('GETRANGE', KEYS[2], '0', '16'))
+    if not (last and last < now and last > now - 1e12) then
+      return
+    end
+  end
+  local token = #time[2] == 6 and time[1] .. time[2] or string.format('%.0f', now)
+  call('SET', KEYS[2], token, 'PX', ARGV[3])
   return token
 end
 
@@ -58,11 +86,11 @@ local function grant(check, write)
   if refusal then
     return refusal
   end
-  local failure, last, known_first, known_size, known_owner = read_token(KEYS[2])
+  local failure, last, known_first, known_size = read_token(KEYS[2])
   if failure then
     return failure
   end
-  if is_holder and known_owner == owner then
+  if is_holder and known_first then
     extend(KEYS[1], ARGV[2])
     extend(KEYS[2], ARGV[3])
     return {0, now, tonumber(known_first), tonumber(known_size)}
@@ -71,7 +99,7 @@ local function grant(check, write)
   if failure then
     return failure
   end
-  local token = record_block(KEYS[2], key_peer, first, ARGV[4], owner, ARGV[3])
+  local token = record_block(KEYS[2], key_peer, first, ARGV[4], ARGV[3])
   if is_holder then
     extend(KEYS[1], ARGV[2])
   else

@@ -105,10 +105,10 @@ impl Script {
         (source, hash)
     }
 
-    /// Inserts each library function before the first paragraph that uses it, and fills in the constants.
+    /// Inserts each library definition before the first paragraph that uses it, and fills in the constants.
     ///
     /// The server creates a closure for each function on every call. So unused functions are left out, and a script
-    /// that returns early does not pay for the later ones.
+    /// that returns early pays neither for the later ones nor for reading the time.
     fn assemble(&self) -> String {
         let header = self
             .file
@@ -118,13 +118,13 @@ impl Script {
         let mut paragraphs: Vec<&str> = body.split("\n\n").collect();
         let libraries = || COMMON.iter().chain(self.libraries).rev();
         for definition in libraries().flat_map(|library| library.source.trim_end().rsplit("\n\n")) {
-            if let Some(usage) = usage_of(definition)
-                && let Some(first) = paragraphs.iter().position(|paragraph| paragraph.contains(usage))
+            if let Some(name) = defined_name(definition)
+                && let Some(first) = paragraphs.iter().position(|paragraph| uses(paragraph, name))
             {
                 paragraphs.insert(first, definition);
             }
         }
-        let mut source = [header, include_str!("opening.lua"), &paragraphs.join("\n\n")].concat();
+        let mut source = [header, &paragraphs.join("\n\n")].concat();
         for (placeholder, value) in libraries().flat_map(|library| library.constants) {
             source = source.replace(placeholder, &value.to_string());
         }
@@ -181,12 +181,20 @@ impl Script {
 }
 
 /// How code refers to the `local` that a paragraph defines: `name(` for a function, `name` for a value.
-fn usage_of(paragraph: &str) -> Option<&str> {
+fn defined_name(paragraph: &str) -> Option<&str> {
     let definition = paragraph.lines().find_map(|line| line.strip_prefix("local "))?;
     match definition.strip_prefix("function ") {
         Some(function) => function.split_inclusive('(').next(),
         None => definition.split(' ').next(),
     }
+}
+
+/// Whether a paragraph has a word that starts with `name`, outside its comment lines.
+fn uses(paragraph: &str, name: &str) -> bool {
+    paragraph.match_indices(name).any(|(at, _)| {
+        let before = paragraph[..at].rsplit('\n').next().unwrap_or_default();
+        !before.trim_start().starts_with("--") && !before.ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+    })
 }
 
 /// Copies a call, with another command name and another hash or source.

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use crate::base::clock::Moment;
-use crate::base::owner::Owner;
 use crate::engine::layout::MAX_MODE_LEN;
 
 /// The time at which a step runs, on the deadline clock and as server time.
@@ -40,8 +39,6 @@ pub(crate) enum Value {
     List(VecDeque<String>),
     /// A sorted set: members with their scores. Never empty.
     Scores(BTreeMap<String, i64>),
-    /// Our token record, kept parsed. It occurs only under a token key.
-    Token(TokenRecord),
 }
 
 impl Value {
@@ -59,7 +56,7 @@ impl Value {
             Self::Hash(fields) => fields.is_empty(),
             Self::List(items) => items.is_empty(),
             Self::Scores(scores) => scores.is_empty(),
-            Self::Text(_) | Self::Token(_) => false,
+            Self::Text(_) => false,
         }
     }
 
@@ -72,25 +69,10 @@ impl Value {
                 Some(_) => "hash ".to_owned(),
                 None => "hash".to_owned(),
             },
-            Self::Token(_) => "hash".to_owned(),
             Self::List(_) => "list".to_owned(),
             Self::Scores(_) => "zset".to_owned(),
         }
     }
-}
-
-/// Our record of a name's tokens: the last one, and the current owner's block.
-pub(crate) struct TokenRecord {
-    pub(super) last: u64,
-    pub(super) owner: Owner,
-    pub(super) block: TokenBlock,
-}
-
-/// The consecutive tokens reserved for one hold.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TokenBlock {
-    pub(crate) first: u64,
-    pub(crate) size: u32,
 }
 
 /// A key's value and its expiry, if it has one.

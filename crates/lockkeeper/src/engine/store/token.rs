@@ -1,14 +1,54 @@
 //! Fencing tokens. They rise from grant to grant, follow the server time, and come in blocks for local hand-offs.
 
-use super::keyspace::{TokenBlock, TokenRecord};
 use super::{Store, Value};
-use crate::base::owner::Owner;
 use crate::engine::layout::{NUMBER_LIMIT, TOKENS_EXHAUSTED, is_digits};
 use crate::engine::{Acquire, Acquired, Cause, StepError, Target};
 use crate::error::Refusal;
 
 /// How long a token record outlives the lease, in milliseconds. This covers a server clock that steps back.
 pub(crate) const RECORD_EXTRA_TTL: u64 = 10 * 60 * 1000;
+
+/// The consecutive tokens reserved for one hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TokenBlock {
+    pub(crate) first: u64,
+    pub(crate) size: u32,
+}
+
+/// Our record of a name's tokens, stored as "last first size", or as one number after a grant of one token.
+///
+/// It names no owner: every grant writes it, so while the lock is held, the block is the holder's.
+#[derive(Clone, Copy, Default)]
+struct TokenRecord {
+    last: u64,
+    /// Empty if the record was lost during the hold.
+    block: TokenBlock,
+}
+
+impl TokenRecord {
+    fn parse(text: &str) -> Option<Self> {
+        let numbers: Vec<_> = text.split(' ').map(parse_token).collect::<Option<_>>()?;
+        let (last, first, size) = match *numbers {
+            [token] => (token, token, 1),
+            [last, first, size] => (last, first, size.try_into().ok()?),
+            _ => return None,
+        };
+        let block = TokenBlock { first, size };
+        Some(Self { last, block })
+    }
+
+    /// Stores the record. Redisson's token is raised if it exists, and keeps its expiry.
+    fn write(self, store: &mut Store<'_>, target: &Target, ttl: u64) {
+        let text = match self.block {
+            TokenBlock { first, size: 1 } if first == self.last => first.to_string(),
+            TokenBlock { first, size } => format!("{} {first} {size}", self.last),
+        };
+        store.put(&target.token_key, Value::Text(text), Some(ttl));
+        if let Some(token) = store.text(&target.peer_token_key) {
+            *token = self.last.max(token.parse().unwrap_or(0)).to_string();
+        }
+    }
+}
 
 /// The TTL of the token record for a lease, in milliseconds.
 pub(crate) fn record_ttl(lease: u64) -> u64 {
@@ -17,13 +57,13 @@ pub(crate) fn record_ttl(lease: u64) -> u64 {
 
 /// Grants a block of tokens. The current holder gets its block again, unless the record was lost.
 pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> Result<Acquired, StepError> {
-    let (target, owner) = (&*step.target, &step.owner);
-    if is_holder && let Some(block) = known_block(store, target, owner)? {
+    let target = &*step.target;
+    if is_holder && let Some(block) = known_block(store, target)? {
         refresh(store, target, step.lease);
         return Ok(Acquired::granted(block.first, block.size));
     }
     let block = next_block(store, target, step.block)?;
-    record_block(store, target, owner, step.lease, block);
+    record_block(store, target, step.lease, block);
     Ok(Acquired::granted(block.first, block.size))
 }
 
@@ -38,28 +78,16 @@ pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> R
     Ok(TokenBlock { first, size })
 }
 
-/// Records a block as granted to `owner`. Redisson's token is raised if it exists, and keeps its expiry.
-pub(crate) fn record_block(store: &mut Store<'_>, target: &Target, owner: &Owner, lease: u64, block: TokenBlock) {
-    let (last, owner) = (block.first + u64::from(block.size) - 1, owner.clone());
-    let record = Value::Token(TokenRecord { last, owner, block });
-    store.put(&target.token_key, record, Some(record_ttl(lease)));
-    raise_peer_token(store, target, last);
+/// Records the block of a new hold.
+pub(crate) fn record_block(store: &mut Store<'_>, target: &Target, lease: u64, block: TokenBlock) {
+    let last = block.first + u64::from(block.size) - 1;
+    TokenRecord { last, block }.write(store, target, record_ttl(lease));
 }
 
-fn raise_peer_token(store: &mut Store<'_>, target: &Target, floor: u64) {
-    if let Some(token) = store.text(&target.peer_token_key) {
-        *token = floor.max(token.parse().unwrap_or(0)).to_string();
-    }
-}
-
-/// The last block, if it was granted to this owner.
-pub(crate) fn known_block(
-    store: &mut Store<'_>,
-    target: &Target,
-    owner: &Owner,
-) -> Result<Option<TokenBlock>, StepError> {
-    let record = recorded(store, target)?.filter(|record| record.owner == *owner);
-    Ok(record.map(|record| record.block))
+/// The block of the last grant.
+pub(crate) fn known_block(store: &mut Store<'_>, target: &Target) -> Result<Option<TokenBlock>, StepError> {
+    let block = recorded(store, target)?.map(|record| record.block);
+    Ok(block.filter(|block| block.size > 0))
 }
 
 /// Extends the record, if there is one, for a lease that starts now.
@@ -67,24 +95,14 @@ pub(crate) fn refresh(store: &mut Store<'_>, target: &Target, lease: u64) {
     store.extend(&target.token_key, record_ttl(lease));
 }
 
-/// Raises the last recorded token to `floor`, and returns it. The current owner keeps its block.
-pub(crate) fn raise(
-    store: &mut Store<'_>,
-    target: &Target,
-    owner: &Owner,
-    floor: u64,
-    lease: u64,
-) -> Result<u64, StepError> {
+/// Raises the last recorded token to `floor`, and returns it. The holder keeps its block.
+pub(crate) fn raise(store: &mut Store<'_>, target: &Target, floor: u64, lease: u64) -> Result<u64, StepError> {
     peer_token(store, target)?;
-    let Some(record) = recorded(store, target)? else {
-        record_block(store, target, owner, lease, TokenBlock { first: floor, size: 1 });
-        return Ok(floor);
-    };
-    let last = record.last.max(floor);
-    record.last = last;
-    refresh(store, target, lease);
-    raise_peer_token(store, target, last);
-    Ok(last)
+    let mut record = recorded(store, target)?.unwrap_or_default();
+    record.last = record.last.max(floor);
+    let ttl = store.ttl(&target.token_key).unwrap_or(0).max(record_ttl(lease));
+    record.write(store, target, ttl);
+    Ok(record.last)
 }
 
 /// The highest token in our record and in Redisson's key.
@@ -94,24 +112,27 @@ pub(crate) fn last_known(store: &mut Store<'_>, target: &Target) -> Option<u64> 
     recorded.max(peer)
 }
 
-fn recorded<'a>(store: &'a mut Store<'_>, target: &Target) -> Result<Option<&'a mut TokenRecord>, StepError> {
-    match store.get(&target.token_key).map(|entry| &mut entry.value) {
-        None => Ok(None),
-        Some(Value::Token(record)) => Ok(Some(record)),
-        Some(_) => Err(exhausted()),
-    }
+fn recorded(store: &mut Store<'_>, target: &Target) -> Result<Option<TokenRecord>, StepError> {
+    read(store, &target.token_key, TokenRecord::parse)
 }
 
 /// The token in Redisson's key, if that exists.
 pub(crate) fn peer_token(store: &mut Store<'_>, target: &Target) -> Result<Option<u64>, StepError> {
-    match store.get(&target.peer_token_key).map(|entry| &entry.value) {
+    read(store, &target.peer_token_key, parse_token)
+}
+
+fn read<T>(store: &mut Store<'_>, key: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, StepError> {
+    match store.get(key).map(|entry| &entry.value) {
         None => Ok(None),
-        Some(Value::Text(digits)) if is_digits(digits) => match digits.parse() {
-            Ok(token) if token < NUMBER_LIMIT => Ok(Some(token)),
-            _ => Err(exhausted()),
-        },
+        Some(Value::Text(text)) => parse(text).map(Some).ok_or_else(exhausted),
         Some(_) => Err(exhausted()),
     }
+}
+
+fn parse_token(text: &str) -> Option<u64> {
+    text.parse()
+        .ok()
+        .filter(|token| is_digits(text) && *token < NUMBER_LIMIT)
 }
 
 fn exhausted() -> StepError {

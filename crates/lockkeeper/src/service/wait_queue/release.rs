@@ -161,6 +161,7 @@ impl Revocation {
     /// Sends the release once. Returns when to repeat it, or `None` if the result is final.
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
         let (engine, limit) = (&self.queue.core.engine, self.queue.core.settings.response_limit);
+        self.release.needs_time = self.requests.is_open();
         let pause = match engine.ask(Lane::Background, self.release.clone(), limit).await {
             Ok(answer) => {
                 self.report(Some(match answer.reply {

@@ -129,7 +129,7 @@ async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
 async fn a_record_that_is_no_token_is_refused(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.direct().await;
-    for broken in ["9007199254740992 1 1 x:1", "nonsense", "-5 1 1 x"] {
+    for broken in ["9007199254740992 1 1", "nonsense", "-5 1 1"] {
         let () = bed
             .ask(cmd("SET").arg(super::bed::token_key("broken")).arg(broken))
             .await;

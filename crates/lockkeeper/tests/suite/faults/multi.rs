@@ -61,7 +61,7 @@ async fn a_lost_reply_costs_no_token_of_any_name() {
     lost.fired().await;
     for (name, token) in guard.tokens() {
         let record: String = bed.ask(cmd("GET").arg(token_key(name))).await;
-        assert!(record.starts_with(&format!("{token} {token} 1 ")), "{record}");
+        assert_eq!(record, token.to_string());
         assert_eq!(bed.grants(name), 1);
     }
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));

@@ -128,7 +128,7 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
         (
             "ours",
             "lockkeeper_token:{ours}",
-            format!("{} {} 1 x", LAST - 3, LAST - 3),
+            format!("{} {} 1", LAST - 3, LAST - 3),
         ),
         ("peer", "redisson_lock_token:{peer}", (LAST - 3).to_string()),
     ] {
@@ -164,11 +164,11 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
     let record = "lockkeeper_token:{odd}";
     let peer = "redisson_lock_token:{odd}";
     for (key, text) in [
-        (record, "0x10 0x10 1 x"),
-        (record, "3.99 3.99 1 x"),
-        (record, "-5 -5 1 x"),
+        (record, "0x10 0x10 1"),
+        (record, "3.99 3.99 1"),
+        (record, "-5 -5 1"),
         (record, ""),
-        (record, "1e3 1e3 1 x"),
+        (record, "1e3 1e3 1"),
         (peer, "0x10"),
         (peer, "3.99"),
         (peer, "1e3"),

@@ -76,8 +76,11 @@ impl Turns {
     /// Last token, first token and size of the block on the server.
     async fn block(&self) -> (u64, u64, u64) {
         let record: String = self.stage.ask(&["GET", "lockkeeper_token:{turns}"]).await;
-        let numbers: Vec<u64> = record.split(' ').take(3).map(|text| text.parse().unwrap()).collect();
-        (numbers[0], numbers[1], numbers[2])
+        let numbers: Vec<u64> = record.split(' ').map(|text| text.parse().unwrap()).collect();
+        match *numbers {
+            [token] => (token, token, 1),
+            _ => (numbers[0], numbers[1], numbers[2]),
+        }
     }
 }
 

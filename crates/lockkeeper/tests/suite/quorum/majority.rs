@@ -51,7 +51,7 @@ async fn tokens_rise_whichever_majority_grants(bed: Bed) {
     let mut last = 0;
     for round in 0..12 {
         // One node's token is far ahead. A different minority is away each round, so the majorities differ.
-        let record = format!("{} 1 1 somebody", last + 1_000_000_000 * u64::from(round % 4 == 0));
+        let record = format!("{} 1 1", last + 1_000_000_000 * u64::from(round % 4 == 0));
         if last > 0 && round % 4 == 0 {
             let key = "lockkeeper_token:{a}";
             let server = &bed.servers[round % nodes];

@@ -78,7 +78,7 @@ async fn the_token_of_each_name_rises_whichever_majority_grants() {
     for round in 0..9_usize {
         // One name's token is far ahead on one node, and a different node is away each round.
         if round % 3 == 1 {
-            let record = format!("{} 1 1 somebody", last[1] + 1_000_000_000);
+            let record = format!("{} 1 1", last[1] + 1_000_000_000);
             let mut set = cmd("SET");
             set.arg("lockkeeper_token:{b}").arg(record).arg("PX").arg(600_000);
             let _: () = bed.servers[round % 3].query(&set).await;
@@ -105,7 +105,7 @@ async fn the_token_of_each_name_rises_whichever_majority_grants() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_of_which_one_cannot_be_written_back_are_not_given_out() {
     let (bed, keeper) = bed_with_keeper().await;
-    let ahead = format!("{} 1 1 somebody", u64::pow(2, 52));
+    let ahead = format!("{} 1 1", u64::pow(2, 52));
     for server in &bed.servers[..1] {
         let mut set = cmd("SET");
         set.arg("lockkeeper_token:{b}").arg(&ahead).arg("PX").arg(600_000);

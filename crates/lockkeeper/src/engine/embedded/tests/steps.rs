@@ -253,17 +253,6 @@ fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
 }
 
 #[test]
-fn a_record_of_another_owner_gives_no_tokens_away() {
-    let stage = Stage::new();
-    let (target, owner, former) = (target(Layout::Plain, "a"), stage.owner(), stage.owner());
-    let (first, _) = stage.granted(&target, &former, 5000, 10);
-    stage
-        .engine
-        .put_foreign("a", Foreign::Text(owner.as_str().to_owned()), None);
-    assert_eq!(stage.granted(&target, &owner, 5000, 1), (first + 10, 1));
-}
-
-#[test]
 fn redissons_token_is_a_floor_raised_where_it_exists_and_never_made() {
     let stage = Stage::new();
     let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());

@@ -1,7 +1,7 @@
 -- election/acquire: starts a term for an owner, or returns the time left of the current term.
 --
 -- KEYS[1]  the election: a hash of `mode`, `term`, and the leader's owner id with the candidate's description
--- KEYS[2]  our token record: "last first size owner"
+-- KEYS[2]  our token record: "token", or "last first size"
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the channel that announces the start and the end of each term
 --

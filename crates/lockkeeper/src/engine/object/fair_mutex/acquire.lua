@@ -1,7 +1,7 @@
 -- fair_mutex/acquire: grants the fair mutex to the head of its queue, or enqueues the caller.
 --
 -- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
--- KEYS[2]  our token record: "last first size owner"
+-- KEYS[2]  our token record: "token", or "last first size"
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the fair queue: a list of owner ids, head first
 -- KEYS[5]  the timeouts of the fair waiters, in milliseconds of server time

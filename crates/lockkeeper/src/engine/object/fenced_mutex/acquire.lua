@@ -39,7 +39,7 @@ if failure then
 end
 token = token or 0
 -- A holder keeps the last token, because no other was granted during its hold.
-if not is_holder or token == 0 or token >= ${NUMBER_LIMIT} then
+if not is_holder or token == 0 then
   local failure, floor = read_token(KEYS[2])
   token = math.max(token + 1, (floor or 0) + 1, now)
   if failure or token >= ${NUMBER_LIMIT} then

@@ -1,7 +1,7 @@
 -- multi_mutex/acquire: acquires several mutexes, all or none, or returns which one is held and for how long.
 --
 -- KEYS[1..n]      the locks: hashes with one field, the owner id, whose value is 1
--- KEYS[n+1..2n]   our token records: "last first size owner"
+-- KEYS[n+1..2n]   our token records: "token", or "last first size"
 -- KEYS[2n+1..3n]  Redisson's tokens: floors for ours, raised if they exist, never created
 -- KEYS[3n+1..4n]  the signal channels
 -- KEYS[4n+1..5n]  the fair queues
@@ -62,8 +62,8 @@ end
 
 local tokens, is_known, peer_keys = {}, {}, {}
 for i = 1, count do
-  local failure, last, first, _, known_owner = read_token(KEYS[count + i])
-  if ours[i] and known_owner == owner then
+  local failure, last, first = read_token(KEYS[count + i])
+  if ours[i] and first then
     tokens[i], is_known[i] = tonumber(first), true
   elseif not failure then
     failure, tokens[i], peer_keys[i] = next_block(KEYS[2 * count + i], last, 1)
@@ -78,7 +78,7 @@ for i = 1, count do
   if is_known[i] then
     extend(KEYS[count + i], ARGV[3])
   else
-    record_block(KEYS[count + i], peer_keys[i], tokens[i], '1', owner, ARGV[3])
+    record_block(KEYS[count + i], peer_keys[i], tokens[i], '1', ARGV[3])
   end
   if ours[i] then
     extend(KEYS[i], ARGV[2])

@@ -27,13 +27,13 @@ impl Steps for MultiMutexSteps {
         // All tokens are found before the first write, so that an exhausted one changes nothing.
         let mut blocks = Vec::with_capacity(members.len());
         for (member, holder) in members.iter().zip(holders) {
-            let known = token::known_block(store, member, &step.owner)?.filter(|_| holder == HeldBy::Caller);
+            let known = token::known_block(store, member)?.filter(|_| holder == HeldBy::Caller);
             blocks.push((known, known.map_or_else(|| token::next_block(store, member, 1), Ok)?));
         }
         for (member, (known, block)) in members.iter().zip(&blocks) {
             match known {
                 Some(_) => token::refresh(store, member, step.lease),
-                None => token::record_block(store, member, &step.owner, step.lease, *block),
+                None => token::record_block(store, member, step.lease, *block),
             }
             mutex::write_hold(store, member, &step.owner, step.lease);
         }

@@ -1,7 +1,7 @@
 -- mutex/acquire: acquires the mutex, or returns the time left of the current hold (Redisson's layout).
 --
 -- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
--- KEYS[2]  our token record: "last first size owner"
+-- KEYS[2]  our token record: "token", or "last first size"
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the yield record for waiters outside the queue: "since until", in microseconds of server time
 --
@@ -11,17 +11,25 @@
 -- ARGV[4]  number of tokens to reserve
 -- ARGV[5]  use-by: the server time in microseconds after which this request has no effect
 -- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[7]  1 if a refused caller will enqueue with a later request, else 0
+-- ARGV[7]  0 if a refused caller waits outside the queue; omitted if it will enqueue with a later request
 --
--- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
+-- Reply    "token"                                granted with one token, which is the server time
+--          {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, left}                 held by another owner, or reserved for outside waiters, for `left`
 --                                                 milliseconds
 --          {2, server time}                       the use-by has passed or is too far ahead
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     8 commands when granted (10 if KEYS[3] exists), 4 or 5 when busy (2 more if the lock has no expiry), each
---          O(1). All checks come before the first write, which a server that is out of memory refuses.
+-- Cost     5 commands for a new name, 6 for a name used before, up to 12 after contention or if KEYS[3] exists; about 6
+--          when busy; each O(1). All checks come before the first write, which a server that is out of memory refuses.
+local token = grant_uncontended()
+if token then
+  call('HSET', KEYS[1], ARGV[1], '1')
+  call('PEXPIRE', KEYS[1], ARGV[2])
+  return token
+end
+
 local function check(owner)
   local refusal, is_holder = check_mutex(owner)
   if ARGV[7] == '0' then

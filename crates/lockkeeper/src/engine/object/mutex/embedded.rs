@@ -52,7 +52,7 @@ impl Steps for MutexSteps {
         let Action::RaiseToken { floor, lease } = step.action else {
             return Err(StepError::not_offered(&step.target));
         };
-        let last = token::raise(store, &step.target, &step.idempotency_key, floor, lease)?;
+        let last = token::raise(store, &step.target, floor, lease)?;
         Ok(Outcome::Number(signed(last)))
     }
 }

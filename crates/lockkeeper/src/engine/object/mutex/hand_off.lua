@@ -43,7 +43,7 @@ local function serve(entry, ttl, size, pause, owner)
     return false
   end
   pcall('ZREM', KEYS[3], entry)
-  first = record_block(KEYS[4], key_peer, first, size, owner, integer(ttl + ${RECORD_EXTRA_TTL}))
+  first = record_block(KEYS[4], key_peer, first, size, integer(ttl + ${RECORD_EXTRA_TTL}))
   call('HSET', KEYS[1], owner, '1')
   call('PEXPIRE', KEYS[1], ttl)
   if pause == 0 then

@@ -156,7 +156,7 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
             break;
         };
         store.remove_score(&target.queue_key, &stored);
-        token::record_block(store, target, &owner, entry.life, block);
+        token::record_block(store, target, entry.life, block);
         write_hold(store, target, &owner, entry.life);
         if entry.pause == 0 {
             let grant = RemoteGrant {

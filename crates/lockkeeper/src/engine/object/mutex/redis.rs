@@ -25,7 +25,13 @@ impl Calls for MutexSteps {
         let (queue_key, yield_key) = (&step.target.queue_key, &step.target.yield_key);
         Ok(match step.queue_entry() {
             Some(entry) => grant_call(&WAIT, step, window, &[queue_key, yield_key], &entry.entry(&step.owner)),
-            None => grant_call(&ACQUIRE, step, window, &[yield_key], &step.queues_later()),
+            None => grant_call(
+                &ACQUIRE,
+                step,
+                window,
+                &[yield_key],
+                &(!step.queues_later()).then_some(0),
+            ),
         })
     }
 
@@ -45,7 +51,8 @@ impl Calls for MutexSteps {
             &fair_queue,
         ];
         let entry = step.queue_entry.map(|entry| entry.entry(&step.owner));
-        Ok(RELEASE.call(&keys, &[&step.owner, &entry.unwrap_or_default()]))
+        let entry = entry.or(step.needs_time.then(String::new));
+        Ok(RELEASE.call(&keys, &[&step.owner, &entry]))
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
@@ -57,7 +64,7 @@ impl Calls for MutexSteps {
             return Err(StepError::not_offered(&step.target));
         };
         let keys = [&*step.target.token_key, &step.target.peer_token_key];
-        Ok(RAISE_TOKEN.call(&keys, &[&floor, &step.idempotency_key, &record_ttl(lease)]))
+        Ok(RAISE_TOKEN.call(&keys, &[&floor, &record_ttl(lease)]))
     }
 
     #[cfg(test)]

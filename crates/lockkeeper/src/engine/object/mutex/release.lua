@@ -4,31 +4,37 @@
 -- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
 -- KEYS[2]  the signal channel
 -- KEYS[3]  the queue; also the channel of all queued processes, and the prefix of their process channels
--- KEYS[4]  our token record: "last first size owner"
+-- KEYS[4]  our token record: "token", or "last first size"
 -- KEYS[5]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[6]  the yield record for waiters outside the queue: "since until", in microseconds of server time
 -- KEYS[7]  the fair queue: a list of owner ids, head first
 --
 -- ARGV[1]  owner id
--- ARGV[2]  the owner's queue entry, "ttl tokens pause owner", or empty
+-- ARGV[2]  the owner's queue entry, "ttl tokens pause owner", or empty; omitted if the caller has no entry and does
+--          not need the server time
 --
--- Reply    {0, server time, receivers}  released; 0 receivers after a hand-off
+-- Reply    receivers                    released, if ARGV[2] is omitted
+--          {0, server time, receivers}  released; 0 receivers after a hand-off
 --          {1, server time}             not held by this owner
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     4 commands without waiters, O(1) and O(subscribers); 14 for a hand-off, O(log(waiters)). Works when the
+-- Cost     3 commands without waiters, O(1) and O(subscribers); 14 for a hand-off, O(log(waiters)). Works when the
 --          server is out of memory.
-if ARGV[2] ~= '' then
+local has_entry = ARGV[2] and ARGV[2] ~= ''
+if has_entry then
   pcall('ZREM', KEYS[3], ARGV[2])
 end
 -- One command checks the type and the owner and releases the lock, because Redis deletes an empty hash.
 local removed = pcall('HDEL', KEYS[1], ARGV[1])
-if removed == 1 then
-  -- A user who may not read the queues can still release.
-  local queues = pcall('EXISTS', KEYS[3], KEYS[7])
-  if queues == 0 or type(queues) ~= 'number' then
-    return {0, now, publish(KEYS[2], '0')}
-  end
+-- A user who may not read the queues can still release.
+local queues = removed == 1 and pcall('EXISTS', KEYS[3], KEYS[7])
+local receivers = (queues == 0 or type(queues) == 'table') and publish(KEYS[2], '0')
+if receivers and not ARGV[2] then
+  return receivers
+end
+
+if receivers then
+  return {0, now, receivers}
 end
 
 if removed == 1 then
@@ -43,7 +49,7 @@ local kind = kind_of(KEYS[1])
 if kind ~= 'none' and kind ~= 'hash' then
   return {3, now, kind}
 end
-if kind == 'none' and ARGV[2] ~= '' then
+if kind == 'none' and has_entry then
   -- This waiter may have been the only one that was notified of the free lock.
   notify_head(yield_left(KEYS[6]) or 0)
 end

@@ -2,7 +2,7 @@
 -- of the queue.
 --
 -- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
--- KEYS[2]  our token record: "last first size owner"
+-- KEYS[2]  our token record: "token", or "last first size"
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the queue: a sorted set of entries, scored by arrival in microseconds of server time
 -- KEYS[5]  the yield record for waiters outside the queue: "since until", in microseconds of server time

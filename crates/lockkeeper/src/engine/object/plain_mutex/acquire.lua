@@ -1,7 +1,7 @@
 -- plain_mutex/acquire: acquires the mutex, or returns the time left of the current hold (plain layout).
 --
 -- KEYS[1]  the lock: a string, the owner id
--- KEYS[2]  our token record: "last first size owner"
+-- KEYS[2]  our token record: "token", or "last first size"
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the kind record: which kind of semaphore or latch the counter belongs to
 --
@@ -12,14 +12,21 @@
 -- ARGV[5]  use-by: the server time in microseconds after which this request has no effect
 -- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
 --
--- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
+-- Reply    "token"                                granted with one token, which is the server time
+--          {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, PTTL}                 held by another owner
 --          {2, server time}                       the use-by has passed or is too far ahead
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     8 commands when granted, 3 when busy (4 if the value is a number), each O(1). All checks come before the
---          first write, which a server that is out of memory refuses.
+-- Cost     4 commands for a new name, 5 for a name used before, up to 11 after contention or if KEYS[3] exists; about 5
+--          when busy; each O(1). All checks come before the first write, which a server that is out of memory refuses.
+local token = grant_uncontended()
+if token then
+  call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
+  return token
+end
+
 local function check(owner)
   local holder = get_string(KEYS[1])
   if not holder or holder == owner then

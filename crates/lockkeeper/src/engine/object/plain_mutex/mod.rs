@@ -59,7 +59,7 @@ impl Calls for PlainMutexSteps {
         let keys = [step.target.key(), &step.target.channel];
         Ok(match step.cooldown {
             Some(cooldown) => cooldown_call(&COOLDOWN, &keys, step, cooldown),
-            None => RELEASE.call(&keys, &[&step.owner]),
+            None => RELEASE.call(&keys, &[&step.owner, &step.needs_time.then_some("")]),
         })
     }
 

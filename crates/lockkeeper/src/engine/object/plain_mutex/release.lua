@@ -4,18 +4,23 @@
 -- KEYS[2]  the signal channel
 --
 -- ARGV[1]  owner id
+-- ARGV[2]  empty; omitted if the caller does not need the server time
 --
--- Reply    {0, server time, receivers}  released
+-- Reply    receivers                    released, if ARGV[2] is omitted
+--          {0, server time, receivers}  released
 --          {1, server time}             not held by this owner
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     4 commands when released, O(1) and O(subscribers). Works when the server is out of memory.
-local holder = get_string(KEYS[1])
-if holder == ARGV[1] then
-  call('DEL', KEYS[1])
-  return {0, now, publish(KEYS[2], '0')}
+-- Cost     3 commands when released, O(1) and O(subscribers). Works when the server is out of memory.
+local holder = pcall('GETRANGE', KEYS[1], '0', '255')
+local receivers = holder == ARGV[1] and call('DEL', KEYS[1]) and publish(KEYS[2], '0')
+if receivers and not ARGV[2] then
+  return receivers
 end
 
+if receivers then
+  return {0, now, receivers}
+end
 if type(holder) == 'table' then
   return is_failure(holder) and holder or {3, now, kind_of(KEYS[1])}
 end

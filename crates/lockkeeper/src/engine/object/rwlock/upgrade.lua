@@ -1,7 +1,7 @@
 -- rwlock/upgrade: turns the only read hold into the write hold (Redisson's layout).
 --
 -- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
--- KEYS[2]  our token record: "last first size owner"
+-- KEYS[2]  our token record: "token", or "last first size"
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the prefix of the keys of all read holds
 -- KEYS[5]  the key of the read hold, which expires with it

@@ -1,7 +1,7 @@
 //! Fencing tokens: where they come from, and that they never fall.
 
 use super::*;
-use crate::engine::Cause;
+use crate::engine::{Action, Cause, Operation};
 use crate::error::{Effect, Refusal};
 
 const END: u64 = 1 << 53;
@@ -85,10 +85,14 @@ async fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
         let (again, _) = stage.granted(&asking(&target, &owner)).await;
         assert!(again > first);
         assert_eq!(stage.granted(&asking(&target, &owner)).await.0, again);
-        // Another owner's record is not reused, but its last token is a lower bound.
+        // A late write-back of a former hold creates the record anew. Its token is only a lower bound.
         let ahead = again + 50_000_000;
-        let other = format!("{ahead} {ahead} 1 other:1");
-        stage.ask::<()>(&["SET", &target.token_key, &other]).await;
+        stage.ask::<u64>(&["DEL", &target.token_key]).await;
+        let raise = Action::RaiseToken { floor: ahead, lease: 1 };
+        stage
+            .perform(Operation::new(&target, raise, &super::owner()))
+            .await
+            .unwrap();
         assert_eq!(stage.granted(&asking(&target, &owner)).await.0, ahead + 1);
         assert!(stage.busy(&target).await.is_some(), "still held");
     }
@@ -194,7 +198,9 @@ async fn a_tokens_key_that_holds_no_token_is_reported_and_left_alone() {
             ["SET", peer, "18446744073709551616"],
             ["SET", peer, ""],
             ["RPUSH", peer, "1"],
-            ["SET", record, "12"],
+            ["SET", record, "12 12"],
+            ["SET", record, "nan"],
+            ["SET", record, "1e3"],
             ["SET", record, ""],
             ["RPUSH", record, "1"],
         ] {

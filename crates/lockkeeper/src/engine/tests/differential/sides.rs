@@ -44,9 +44,14 @@ return reply";
 pub(super) struct Sides {
     pub(super) redis: Arc<RedisEngine>,
     pub(super) embedded: EmbeddedEngine,
-    connection: MultiplexedConnection,
+    pub(super) connection: MultiplexedConnection,
     clock: Arc<HandClock>,
     epoch: u64,
+}
+
+pub(super) async fn time_on_redis(connection: &mut MultiplexedConnection) -> u64 {
+    let (seconds, microseconds): (u64, u64) = redis::cmd("TIME").query_async(connection).await.unwrap();
+    seconds * 1_000_000 + microseconds
 }
 
 impl Sides {
@@ -57,8 +62,7 @@ impl Sides {
         let config = RedisConfig::from_url(&server.url_for_db(database)).unwrap();
         let redis = RedisEngine::connect(config, Arc::new(SystemClock), Handle::current());
         let redis = redis.await.unwrap_or_else(|error| panic!("{error}"));
-        let (seconds, microseconds): (u64, u64) = redis::cmd("TIME").query_async(&mut connection).await.unwrap();
-        let epoch = seconds * 1_000_000 + microseconds;
+        let epoch = time_on_redis(&mut connection).await;
         let (embedded, clock) = EmbeddedEngine::by_hand(epoch);
         Self {
             redis,

@@ -9,7 +9,7 @@ use lockkeeper_testkit::{RedisServer, wait_until};
 
 use super::Alteration;
 use super::moves::{Move, Moves, PROCESS};
-use super::sides::Sides;
+use super::sides::{Sides, time_on_redis};
 use super::tally::Tally;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::{
@@ -157,7 +157,11 @@ impl Walk {
         let (began, requests) = (Instant::now(), self.sides.redis.round_trips());
         let reported = self.sides.redis.perform(Lane::Foreground, step.clone(), limit).await;
         if let Ok(answer) = &reported {
-            self.sides.set_time(answer.server_time);
+            let time = match answer.server_time {
+                0 => time_on_redis(&mut self.sides.connection).await,
+                time => time,
+            };
+            self.sides.set_time(time);
         }
         let held_up = began.elapsed();
         // If the request was hedged, the first one may have run at an unknown time.
@@ -197,7 +201,7 @@ impl Walk {
         Ok(())
     }
 
-    /// Compares every key's TTL, every name's inspection, Redisson's tokens and the yield records.
+    /// Compares every key's TTL, every name's inspection, the tokens and the yield records.
     async fn compare_all(&mut self, moves: &mut Moves) -> Result<(), Disagreement> {
         let began = Instant::now();
         let on_redis = self.sides.ttls_on_redis().await;
@@ -218,7 +222,7 @@ impl Walk {
         for target in moves.targets().to_vec() {
             let name = target.name.clone();
             self.step(&Step::Inspect(Inspect(name)), moves).await?;
-            for key in [&target.peer_token_key, &target.yield_key] {
+            for key in [&target.token_key, &target.peer_token_key, &target.yield_key] {
                 let reported = self.sides.text_on_redis(key).await;
                 let expected = self.sides.embedded.text(key);
                 if reported != expected && !self.sides.embedded.is_near_an_expiry(UNSURE * 4) {

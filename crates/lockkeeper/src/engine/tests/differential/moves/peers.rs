@@ -148,7 +148,8 @@ impl Moves {
             let value = if self.random.bool() {
                 Foreign::List
             } else {
-                Foreign::Text("no record".to_owned())
+                let texts = ["no record", "", "7", "7 0 0", "4000000000000000", "9007199254740992"];
+                Foreign::Text(texts[self.random.usize(0..texts.len())].to_owned())
             };
             return Move::Write {
                 key: target.token_key.clone(),

@@ -86,7 +86,10 @@ impl Moves {
             });
         }
         if what < 6 {
-            return Step::Release(Release::new(&target, &owner));
+            return Step::Release(Release {
+                needs_time: self.random.bool(),
+                ..Release::new(&target, &owner)
+            });
         }
         let acquire = Acquire {
             block: self.random.u32(1..3),
@@ -122,7 +125,10 @@ impl Moves {
                 queue_entry: Some(queue_entry),
                 ..Release::new(&target, &owner)
             }),
-            _ => Step::Release(Release::new(&target, &owner)),
+            _ => Step::Release(Release {
+                needs_time: self.random.bool(),
+                ..Release::new(&target, &owner)
+            }),
         }
     }
 
