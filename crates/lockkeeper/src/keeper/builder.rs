@@ -83,6 +83,9 @@ impl KeeperBuilder {
     /// 4000. A larger budget is faster on a contended name, but less fair. `time` is capped at one second, because more
     /// would only starve other processes.
     ///
+    /// While no other client waits, `time` starts again without a release, for up to 20 ms after the grant. The
+    /// [guide](crate::guide::choosing#contention-and-fairness) lists the conditions.
+    ///
     /// One grant allows at most one hand-off per microsecond of `time`, so about 1500 by default.
     pub fn handoff_budget(mut self, time: Duration, handoffs: u32) -> Self {
         self.settings.handoff = HandoffBudget {

@@ -50,11 +50,6 @@ pub(crate) struct Hold {
     pub(super) grant: Grant,
     /// Orders holds that are due at the same time, so that runs in virtual time repeat exactly.
     pub(super) serial: u64,
-    /// When the hand-off budget starts to count.
-    ///
-    /// For a renewed lease this is the arrival of the grant, so that a slow network does not use the budget up. For a
-    /// fixed lease it is the request, so that each local holder gets the full lease.
-    pub(super) handoffs_since: Moment,
     /// When `max_hold` is reached; [`Moment::MAX`] without that limit.
     pub(super) max_deadline: Moment,
     /// Whether the hold began with the short lease of a remote hand-off, and needs an early first renewal.
@@ -77,10 +72,11 @@ pub(crate) struct Hold {
     /// Set when the hold ends: to the reason of its loss, or to `None` if it was released.
     end: OnceLock<Option<LossReason>>,
     changed: Notify,
+    lost: Notify,
 }
 
 impl Hold {
-    pub(super) fn new(grant: Grant, now: Moment, meters: Arc<Meters>) -> Self {
+    pub(super) fn new(grant: Grant, meters: Arc<Meters>) -> Self {
         static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
         let (spec, since) = (&grant.attempt.spec, grant.since);
         let is_renewed = spec.terms.lease.is_renewed();
@@ -94,7 +90,6 @@ impl Hold {
         };
         Self {
             serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
-            handoffs_since: if is_renewed { now } else { since },
             max_deadline,
             is_provisional,
             is_picked_up: AtomicBool::new(true),
@@ -109,6 +104,7 @@ impl Hold {
             cooldown: Mutex::default(),
             end: OnceLock::new(),
             changed: Notify::new(),
+            lost: Notify::new(),
             grant,
         }
     }
@@ -184,6 +180,7 @@ impl Hold {
     pub(crate) fn lose(&self, reason: LossReason) {
         if self.end.set(Some(reason)).is_ok() {
             self.changed.notify_waiters();
+            self.lost.notify_waiters();
             self.meters.count_loss(reason);
             tracing::warn!(name = %self.target().name, owner = %self.owner(), reason = reason.as_str(), "lock lost");
         }
@@ -214,6 +211,14 @@ impl Hold {
     /// Notified when the hold ends or its deadline moves.
     pub(crate) fn changes(&self) -> &Notify {
         &self.changed
+    }
+
+    /// Waits until the hold is marked as lost. A release does not end the wait.
+    pub(super) async fn marked_lost(&self) {
+        let lost = self.lost.notified();
+        if !matches!(self.end.get(), Some(Some(_))) {
+            lost.await;
+        }
     }
 
     /// Keeps the name reserved until `span` after the grant, however the hold ends.

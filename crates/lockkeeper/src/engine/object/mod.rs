@@ -62,6 +62,10 @@ pub(crate) enum Action {
     ///
     /// `lease` is in milliseconds. The idempotency key is the owner id.
     RaiseToken { floor: u64, lease: u64 },
+    /// Returns 1 if this owner holds the mutex and no other client is known to wait for it, else 0.
+    ///
+    /// The idempotency key is the owner id.
+    CheckWaiters,
     /// An operation on a barrier.
     Barrier(BarrierAction),
     /// Creates a semaphore unless it exists, with an optional TTL in milliseconds. Returns 1 if it did, else 0.
@@ -82,7 +86,8 @@ impl Action {
     /// Whether a retry would change the state again, so that the result must be stored.
     pub(crate) const fn is_change(self) -> bool {
         match self {
-            Self::Count | Self::AwaitLatch { .. } | Self::CountPermits | Self::RaiseToken { .. } => false,
+            Self::Count | Self::AwaitLatch { .. } | Self::CountPermits => false,
+            Self::RaiseToken { .. } | Self::CheckWaiters => false,
             // A participant's seat already makes its steps idempotent.
             Self::Barrier(action) => matches!(action, BarrierAction::Reset { .. }),
             _ => true,

@@ -80,17 +80,15 @@ impl Dispatcher {
                 None => pending().await,
             }
         };
-        let hold_changed = async {
+        // The reply to a release wakes the dispatcher. Waking it earlier would only delay that request.
+        let hold_lost = async {
             let Some(hold) = hold else { return pending().await };
-            let changed = hold.changes().notified();
-            if hold.is_live() {
-                changed.await;
-            }
+            hold.marked_lost().await;
         };
         tokio::select! {
             () = handed_off => {}
             () = signalled => {}
-            () = hold_changed => {}
+            () = hold_lost => {}
             () = self.queue.changed.notified() => {}
             () = self.queue.core.sleep_until(pause.until) => {}
         }

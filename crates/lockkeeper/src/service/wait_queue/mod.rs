@@ -36,7 +36,7 @@ use super::attempt::{Attempt, AttemptOutcome, Budget, Grant, Request};
 use super::hold::{Hold, HoldState};
 use super::{Core, OnDrop, lock};
 use crate::base::clock::Moment;
-use crate::engine::{Lane, Released, Target};
+use crate::engine::{Action, Lane, Operation, Released, Target};
 use crate::error::{Error, LossReason};
 
 /// The waiters and holds of one keeper for one object.
@@ -220,7 +220,7 @@ impl WaitQueue {
 
     /// Turns a grant into a hold and starts its renewal. Returns `None` if the grant has already expired.
     fn install(self: &Arc<Self>, grant: Grant, now: Moment) -> Option<Arc<Hold>> {
-        let hold = Arc::new(Hold::new(grant, now, Arc::clone(&self.core.meters)));
+        let hold = Arc::new(Hold::new(grant, Arc::clone(&self.core.meters)));
         if hold.is_lost(now) {
             return None;
         }
@@ -251,6 +251,29 @@ impl WaitQueue {
             unwanted.mark_ended();
         }
         false
+    }
+
+    /// Asks in the background whether other clients wait. Without a reply, the hand-off budget simply ends.
+    fn check_waiters(self: &Arc<Self>, hold: Arc<Hold>) {
+        // Without remote hand-off, the server has no queue that would show the waiters.
+        if !self.core.engine.hands_off() {
+            return;
+        }
+        let queue = Arc::clone(self);
+        self.core.executor.spawn(async move {
+            let (core, step) = (
+                &queue.core,
+                Operation::new(&queue.target, Action::CheckWaiters, hold.owner()),
+            );
+            let answer = core
+                .engine
+                .ask(Lane::Background, step, core.settings.response_limit)
+                .await;
+            if answer.is_ok_and(|answer| answer.reply.number() == 1) {
+                let now = core.clock_now();
+                lock(&queue.state).found_no_waiters(&hold, now);
+            }
+        });
     }
 
     /// Ends a hold locally, or returns why it was already lost.
@@ -315,6 +338,9 @@ impl WaitQueue {
         }
         for (waiter, error) in commands.fail {
             waiter.finish(Err(error));
+        }
+        if let Some(hold) = commands.check_waiters {
+            self.check_waiters(hold);
         }
         if commands.start_dispatcher {
             dispatcher::start(self);

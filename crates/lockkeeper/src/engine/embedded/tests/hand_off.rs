@@ -7,8 +7,8 @@ use super::steps::Stage;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::{
-    Acquire, Acquired, Busy, Engine, FAIR_MUTEX, HandoffMessage, MUTEX, Release, Released, Subscription, Target, Topic,
-    Waiting,
+    Acquire, Acquired, Action, Busy, Engine, FAIR_MUTEX, HandoffMessage, MUTEX, Operation, Release, Released,
+    Subscription, Target, Topic, Waiting,
 };
 
 const LEASE: u64 = 30_000;
@@ -244,6 +244,28 @@ fn a_refused_attempt_without_an_entry_brings_a_turn_for_others() {
     let scene = Scene::new();
     let free = turns_of_others(&scene, 12, || drop(scene.try_once()));
     assert!(free.len() >= 3 && free.len() <= 6, "{free:?}");
+}
+
+#[test]
+fn a_check_finds_every_waiter_that_leaves_a_trace() {
+    let scene = Scene::new();
+    let [holder, other] = [(); 2].map(|()| scene.process());
+    let is_alone = |process: &Process| {
+        let check = Operation::new(&scene.target, Action::CheckWaiters, &process.owner);
+        scene.stage.reply(check).unwrap().number() == 1
+    };
+    scene.wait(&holder);
+    assert!(is_alone(&holder) && !is_alone(&other));
+    let java = scene.stage.engine.listen(&scene.target.channel);
+    assert!(!is_alone(&holder));
+    drop(java);
+    assert!(is_alone(&holder));
+    scene.try_once();
+    assert!(!is_alone(&holder));
+    scene.stage.pass(501);
+    assert!(is_alone(&holder), "the refused caller did not return");
+    scene.enqueue(&other);
+    assert!(!is_alone(&holder));
 }
 
 #[test]

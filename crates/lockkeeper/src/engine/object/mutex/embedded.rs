@@ -49,11 +49,12 @@ impl Steps for MutexSteps {
     }
 
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
-        let Action::RaiseToken { floor, lease } = step.action else {
-            return Err(StepError::not_offered(&step.target));
-        };
-        let last = token::raise(store, &step.target, floor, lease)?;
-        Ok(Outcome::Number(signed(last)))
+        let (target, owner) = (&*step.target, &step.idempotency_key);
+        Ok(Outcome::Number(match step.action {
+            Action::RaiseToken { floor, lease } => signed(token::raise(store, target, floor, lease)?),
+            Action::CheckWaiters => hand_off::is_uncontended(store, target, owner).into(),
+            _ => return Err(StepError::not_offered(target)),
+        }))
     }
 }
 

@@ -84,14 +84,37 @@ pub(crate) fn record_outside_waiter(store: &mut Store<'_>, target: &Target) {
     }
 }
 
+/// Whether a client outside the queue is subscribed, or waits for the fair mutex.
+fn has_outside_waiters(store: &mut Store<'_>, target: &Target) -> bool {
+    // Each queued process subscribes to both channels.
+    store.subscribers(&target.channel) > store.subscribers(&target.queue_key)
+        || store.get(&target.fair_queue_key()).is_some()
+}
+
+/// Whether `owner` holds the lock and no other client is known to wait for it.
+pub(super) fn is_uncontended(store: &mut Store<'_>, target: &Target, owner: &Owner) -> bool {
+    let is_holder = store
+        .hash(target.key())
+        .is_some_and(|fields| fields.contains_key(owner.as_str()));
+    if !is_holder || store.get(&target.queue_key).is_some() || has_outside_waiters(store, target) {
+        return false;
+    }
+    let now = store.now.server_time;
+    if let Some(record) = read_yield(store, target).filter(|record| now < record.since + BLIND_YIELD_INTERVAL_US) {
+        return now < record.since;
+    }
+    // A refused `try` call leaves a trace only in an existing record. This one expires before it would cause a yield.
+    let record = format!("{} {now}", now + BLIND_YIELD_INTERVAL_US);
+    store.put_text(&target.yield_key, &record, BLIND_YIELD_INTERVAL_US / 1_000);
+    true
+}
+
 /// Starts a yield if the outside waiters come before an entry made at `since`. Returns its length in microseconds.
 fn start_yield(store: &mut Store<'_>, target: &Target, since: u64) -> Option<u64> {
     let now = store.now.server_time;
     let mut length = None;
     if let Some(mut record) = read_yield(store, target) {
-        // Each queued process subscribes to both channels.
-        let has_outside_subscribers = store.subscribers(&target.channel) > store.subscribers(&target.queue_key);
-        if has_outside_subscribers || store.get(&target.fair_queue_key()).is_some() {
+        if has_outside_waiters(store, target) {
             record.since = record.since.min(record.until);
         }
         if since <= record.since || now < record.since + MIN_WAIT_BEFORE_YIELD_US {

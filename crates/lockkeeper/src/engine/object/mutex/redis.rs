@@ -14,6 +14,7 @@ scripts! { "mutex" with [MUTEX_LUA, HANDOFF_LUA];
     COOLDOWN = "cooldown";
     FORCE_RELEASE = "force_release";
     RAISE_TOKEN = "raise_token";
+    CHECK_WAITERS = "check_waiters";
 }
 
 impl Calls for MutexSteps {
@@ -60,6 +61,17 @@ impl Calls for MutexSteps {
     }
 
     fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
+        if step.action == Action::CheckWaiters {
+            let (target, fair_queue) = (&*step.target, step.target.fair_queue_key());
+            let keys = [
+                target.key(),
+                &target.channel,
+                &target.queue_key,
+                &target.yield_key,
+                &fair_queue,
+            ];
+            return Ok(CHECK_WAITERS.call(&keys, &[&step.idempotency_key]));
+        }
         let Action::RaiseToken { floor, lease } = step.action else {
             return Err(StepError::not_offered(&step.target));
         };
@@ -69,7 +81,7 @@ impl Calls for MutexSteps {
 
     #[cfg(test)]
     fn operations(&self) -> Vec<Action> {
-        vec![Action::RaiseToken { floor: 7, lease: 5_000 }]
+        vec![Action::RaiseToken { floor: 7, lease: 5_000 }, Action::CheckWaiters]
     }
 }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::engine::{
-    Acquired, Cause, HandoffMessage, Outcome, ParticipantState, READER, Release, Released, Renewed, Reply, Step,
-    StepError, WRITER,
+    Acquired, Action, Cause, HandoffMessage, Outcome, ParticipantState, READER, Release, Released, Renewed, Reply,
+    Step, StepError, WRITER,
 };
 
 /// Most times agree within this many milliseconds: one engine rounds down, the other up.
@@ -104,6 +104,10 @@ impl Tally {
                 ParticipantState::OtherParties(_) => "other parties",
                 ParticipantState::Full { .. } => "full",
             }),
+            Ok(Reply::Operated(Outcome::Number(1))) if matches!(step, Step::Operate(step) if step.action == Action::CheckWaiters) =>
+            {
+                count("uncontended");
+            }
             Ok(Reply::Operated(_)) => count("operated"),
             Ok(Reply::Inspected(_)) => count("inspected"),
             Err(StepError {
@@ -144,6 +148,7 @@ impl Tally {
             "not held",
             "read",
             "written",
+            "uncontended",
             "cooldown",
         ] {
             assert!(self.seen(reply) * 10_000 >= steps, "too few of {reply}: {self}");

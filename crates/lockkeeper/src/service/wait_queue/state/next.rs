@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::QueueState;
 use crate::base::clock::Moment;
-use crate::engine::{Channel, Seen, Topic};
+use crate::engine::{Channel, NO_REPLY_AFTER, Seen, Topic};
 use crate::error::{Effect, Error};
 use crate::service::Settings;
 use crate::service::attempt::Attempt;
@@ -71,12 +71,23 @@ pub(in crate::service::wait_queue) enum DispatcherStep {
     Stop(Option<Arc<Attempt>>),
     /// Take back the guard that this waiter did not pick up.
     TakeBack(Arc<LocalWaiter>),
-    /// Sleep until the pause ends or the hold changes.
+    /// Sleep until the pause ends or the hold is lost.
     Pause(DispatcherPause, Option<Arc<Hold>>),
     /// Subscribe to the topic.
     Subscribe(Topic),
     /// Try to acquire for this waiter, reserving `block` tokens.
     Attempt { waiter: Arc<LocalWaiter>, block: u32 },
+}
+
+/// When the dispatcher checks for a guard that was not picked up, or for a release without a reply.
+///
+/// Neither a local hand-off nor the start of a release wakes it.
+fn next_check(settings: &Settings, now: Moment) -> Moment {
+    now.plus(
+        settings
+            .pickup_timeout
+            .min(settings.unreachable_after.max(NO_REPLY_AFTER)),
+    )
 }
 
 impl QueueState {
@@ -93,7 +104,10 @@ impl QueueState {
         if self.waiters.is_empty() {
             return match pickup {
                 Moment::MAX => self.stop(now),
-                until => DispatcherStep::Pause(DispatcherPause::until(until), self.shared_hold().cloned()),
+                until => DispatcherStep::Pause(
+                    DispatcherPause::until(until.min(next_check(settings, now))),
+                    self.shared_hold().cloned(),
+                ),
             };
         }
         if self.target.spec.has_one_hold()
@@ -114,8 +128,7 @@ impl QueueState {
 
     /// The pause while this process itself holds, acquires, releases or yields a mutex.
     fn local_pause(&mut self, settings: &Settings, now: Moment) -> Option<DispatcherPause> {
-        // Local hand-offs do not wake the dispatcher, so it checks regularly for guards that were not picked up.
-        let next_check = now.plus(settings.pickup_timeout);
+        let next_check = next_check(settings, now);
         if let Some(deadline) = self.shared_hold().map(|hold| hold.deadline()) {
             self.dispatcher.pause = None;
             return Some(DispatcherPause::until(deadline.min(next_check)));

@@ -127,7 +127,7 @@ impl Model {
                         || pause
                             .seen
                             .is_some_and(|seen| !self.subscription.channel().is_unchanged(seen))
-                        || hold.as_ref().is_some_and(|hold| !hold.is_live())
+                        || hold.as_ref().is_some_and(|hold| !hold.is_live() && !hold.is_released())
                 }
             },
             Event::Grant => !self.sent.is_empty() && self.guards.is_empty(),

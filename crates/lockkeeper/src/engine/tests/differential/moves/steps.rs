@@ -85,6 +85,9 @@ impl Moves {
                 ..Release::new(&target, &owner)
             });
         }
+        if self.random.bool() {
+            self.planned = Some(Step::Operate(Operation::new(&target, Action::CheckWaiters, &owner)));
+        }
         if what < 6 {
             return Step::Release(Release {
                 needs_time: self.random.bool(),
