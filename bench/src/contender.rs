@@ -11,6 +11,8 @@ pub(crate) enum Contender {
     BarePlain,
     /// `SET NX PX` and compare-and-delete, sent by the bare driver.
     BareSet,
+    /// Like `BareSet`, behind a `tokio::sync::Mutex`.
+    QueuedSet,
     /// The crate `rslock` with its defaults.
     Rslock,
     /// `tokio::sync::Mutex`: no server at all.
@@ -43,6 +45,7 @@ impl Contender {
             Self::BareRedisson => "bare driver, same scripts (Redisson)",
             Self::BarePlain => "bare driver, same scripts (plain)",
             Self::BareSet => "bare driver, SET NX PX + compare-and-delete",
+            Self::QueuedSet => "tokio::sync::Mutex + a bare pair per turn",
             Self::Rslock => "rslock 0.10",
             Self::Tokio => "tokio::sync::Mutex",
             Self::Redisson => "Lockkeeper (Redisson)",
@@ -57,7 +60,7 @@ impl Contender {
     pub(crate) const fn short_title(self) -> &'static str {
         match self {
             Self::BareRedisson | Self::BarePlain => "same scripts",
-            Self::BareSet => "bare pair",
+            Self::BareSet | Self::QueuedSet => "bare pair",
             Self::Rslock => "rslock",
             Self::Tokio => "tokio",
             _ => self.title(),
@@ -81,6 +84,10 @@ macro_rules! with_client {
             }
             Contender::BareSet => {
                 let $client = client::BareSet::connect($url).await;
+                $body
+            }
+            Contender::QueuedSet => {
+                let $client = client::QueuedSet(client::Tokio::default(), client::BareSet::connect($url).await);
                 $body
             }
             Contender::Rslock => {

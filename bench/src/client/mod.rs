@@ -4,6 +4,7 @@ mod bare_scripts;
 mod bare_set;
 mod driver;
 mod lockkeeper;
+mod queued_set;
 mod rslock;
 mod tokio;
 
@@ -13,6 +14,7 @@ pub(crate) use self::bare_scripts::BareScripts;
 pub(crate) use self::bare_set::BareSet;
 pub(crate) use self::driver::{connection, connection_with_messages};
 pub(crate) use self::lockkeeper::Lockkeeper;
+pub(crate) use self::queued_set::QueuedSet;
 pub(crate) use self::rslock::Rslock;
 pub(crate) use self::tokio::Tokio;
 

@@ -11,6 +11,7 @@ mod re_entry;
 mod remote_handoff;
 mod renewal;
 mod uncontended;
+mod work_inside;
 
 use std::io::{BufRead, Write};
 
@@ -30,6 +31,7 @@ pub(crate) const ALL: &[Work] = &[
     ("fresh-names", many_names::fresh_names),
     ("many-names-work", many_names::with_work),
     ("one-process", one_process::measure),
+    ("one-name-work", work_inside::measure),
     ("four-processes", four_processes::measure),
     ("remote-handoff", remote_handoff::measure),
     ("handoff-scripts", handoff_scripts::measure),
@@ -50,6 +52,13 @@ pub(crate) enum Role {
         contender: Contender,
         name: String,
         tasks: usize,
+        milliseconds: u64,
+    },
+    /// Takes a lock now and then for a fixed time.
+    Visit {
+        url: String,
+        contender: Contender,
+        name: String,
         milliseconds: u64,
     },
     /// Alternates a lock with one other process.
@@ -91,6 +100,18 @@ impl Role {
                 contender.argument(),
                 name.clone(),
                 tasks.to_string(),
+                milliseconds.to_string(),
+            ],
+            Self::Visit {
+                url,
+                contender,
+                name,
+                milliseconds,
+            } => vec![
+                "visit".to_owned(),
+                url.clone(),
+                contender.argument(),
+                name.clone(),
                 milliseconds.to_string(),
             ],
             Self::Pass {
@@ -143,6 +164,12 @@ pub(crate) fn run_child(role: Role) {
             tasks,
             milliseconds,
         } => four_processes::contend(&url, contender, &name, tasks, milliseconds),
+        Role::Visit {
+            url,
+            contender,
+            name,
+            milliseconds,
+        } => work_inside::visit(&url, contender, &name, milliseconds),
         Role::Pass {
             url,
             contender,
