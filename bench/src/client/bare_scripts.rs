@@ -134,7 +134,7 @@ impl Client for BareScripts {
         let (record, peer) = (key("lockkeeper_token"), key("redisson_lock_token"));
         let mut acquire_keys = vec![name.to_owned(), record.clone(), peer.clone()];
         let (channel, release_keys) = if self.layout == Layout::Plain {
-            acquire_keys.push(key("lockkeeper_number"));
+            acquire_keys.extend(["lockkeeper_number", "lockkeeper_yield"].map(key));
             let channel = key("lockkeeper_channel");
             (channel.clone(), vec![name.to_owned(), channel])
         } else {

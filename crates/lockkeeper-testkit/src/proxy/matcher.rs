@@ -47,9 +47,9 @@ impl Matcher {
         }
     }
 
-    /// Script calls: `EVAL`, `EVALSHA` and `FCALL`.
+    /// Script calls, and the compare-and-delete commands that replace one on newer servers.
     pub fn scripts() -> Self {
-        Self::commands(["EVAL", "EVALSHA", "FCALL"])
+        Self::commands(["EVAL", "EVALSHA", "FCALL", "DELEX", "DELIFEQ"])
     }
 
     /// Connections that have sent `SUBSCRIBE`, `PSUBSCRIBE` or `SSUBSCRIBE`, from that request on.

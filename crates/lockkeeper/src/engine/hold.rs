@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{InFlightRequests, Target};
+use super::{InFlightRequests, Layout, Target};
 use crate::base::owner::Owner;
 
 /// Acquires the object, or reports how long the present hold has left.
@@ -120,6 +120,8 @@ pub(crate) struct Release {
     pub(crate) owner: Owner,
     /// The owner's entry in the queue of a mutex, if it may have one.
     pub(crate) queue_entry: Option<QueueEntry>,
+    /// Whether other processes probably wait. See [`skips_queue`](Self::skips_queue).
+    pub(crate) is_contended: bool,
     /// Keeps the name reserved after the hold.
     pub(crate) cooldown: Option<Cooldown>,
     /// Whether the answer must carry the server time, to prove that no earlier request can still run. Reading the time
@@ -134,9 +136,18 @@ impl Release {
             target: Arc::clone(target),
             owner: owner.clone(),
             queue_entry: None,
+            is_contended: false,
             cooldown: None,
             needs_time: true,
         }
+    }
+
+    /// Whether the step only deletes a plain lock and signals the waiters outside its queue.
+    ///
+    /// If that signal has receivers, the client repeats the step as a contended one, which hands the free lock off.
+    pub(crate) fn skips_queue(&self) -> bool {
+        let is_plain = self.target.spec.layout == Layout::Plain;
+        is_plain && !self.is_contended && self.queue_entry.is_none() && self.cooldown.is_none()
     }
 }
 

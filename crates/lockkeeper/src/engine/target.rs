@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::Topic;
 use super::spec::ObjectSpec;
+use super::{Layout, Topic};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 
@@ -19,6 +19,8 @@ pub(crate) struct Target {
     /// Redisson's token key: a floor for our tokens, raised if it exists. Only the fenced mutex creates it.
     pub(crate) peer_token_key: String,
     /// The queue of a mutex. It is also the prefix of the process channels.
+    ///
+    /// Each layout has its own, because a hand-off writes the lock in the layout of the releasing client.
     pub(crate) queue_key: String,
     /// The record of when the queue yields to outside waiters.
     pub(crate) yield_key: String,
@@ -33,7 +35,10 @@ impl Target {
             channel: (spec.channel)(&name).into(),
             token_key: name.prefixed("lockkeeper_token"),
             peer_token_key: name.prefixed("redisson_lock_token"),
-            queue_key: name.prefixed("lockkeeper_queue"),
+            queue_key: name.prefixed(match spec.layout {
+                Layout::Redisson => "lockkeeper_queue",
+                Layout::Plain => "lockkeeper_plain_queue",
+            }),
             yield_key: name.prefixed("lockkeeper_yield"),
             members: Box::default(),
             name,

@@ -32,7 +32,10 @@ pub(crate) async fn force_release_from(core: &Core, target: &Arc<Target>, owner:
 /// Like [`force_release_from`] without the log event, for ending several holds at once.
 pub(crate) async fn end_hold(core: &Core, target: &Arc<Target>, owner: &Owner) -> Result<bool, Error> {
     core.check(target)?;
-    let step = Release::new(target, owner);
+    let step = Release {
+        is_contended: true,
+        ..Release::new(target, owner)
+    };
     match ask_once(core, step, DOING, &target.name, target.spec.kind).await? {
         Released::Unclear => Err(Error::OutcomeUnknown {
             detail: "the hold has ended, but a reply was lost, so this call may not be the cause".to_owned(),

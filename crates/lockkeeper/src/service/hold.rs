@@ -256,6 +256,7 @@ impl Hold {
         let queue_entry = self.grant.attempt.step.queue_entry();
         Release {
             queue_entry: queue_entry.filter(|_| self.grant.may_enqueue_late),
+            is_contended: queue_entry.is_some(),
             cooldown: *lock(&self.cooldown),
             needs_time: self.grant.attempt.is_unresolved(),
             ..Release::new(self.target(), self.owner())

@@ -27,6 +27,7 @@ static ACQUIRE: Hashes = LazyLock::new(|| {
         "mutex/acquire",
         "mutex/wait",
         "plain_mutex/acquire",
+        "plain_mutex/wait",
         "fair_mutex/acquire",
         "semaphore/acquire",
         "counting_semaphore/acquire",
@@ -37,6 +38,7 @@ static RELEASE: Hashes = LazyLock::new(|| {
     hashes(&[
         "mutex/release",
         "plain_mutex/release",
+        "plain_mutex/release_to_queue",
         "fair_mutex/release",
         "semaphore/release",
         "counting_semaphore/release",
@@ -62,7 +64,7 @@ pub(crate) fn is_renewal(request: &Request) -> bool {
 }
 
 pub(crate) fn is_release(request: &Request) -> bool {
-    calls(request, &RELEASE)
+    calls(request, &RELEASE) || ["DELEX", "DELIFEQ"].contains(&&*request.command)
 }
 
 pub(crate) fn is_leave(request: &Request) -> bool {

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::base::name::Name;
 use crate::engine::inspection::{KeyContent, LeasedPermits, StoredKeys};
-use crate::engine::object::{self, MUTEX};
+use crate::engine::object::{self, MUTEX, PLAIN_MUTEX};
 use crate::engine::store::{Store, Value, signed, token};
 use crate::engine::{Holder, Inspection, NEVER, QueuedWaiter, Target};
 
 pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
     let now = store.now;
-    let target = Target::new(&MUTEX, name.clone());
     let (content, time_left) = match store.get(name.as_str()) {
         None => (KeyContent::Nothing, None),
         Some(entry) => {
@@ -23,6 +22,8 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
             (content, entry.time_left(now))
         }
     };
+    let is_plain = matches!(content, KeyContent::Text(_));
+    let target = Target::new(if is_plain { &PLAIN_MUTEX } else { &MUTEX }, name.clone());
     let stored = StoredKeys {
         time_left,
         token: token::last_known(store, &target),

@@ -73,10 +73,9 @@ fn lock(layout: Layout, mut holders: Vec<Holder>, stored: StoredKeys) -> Inspect
     let time_left = stored.time_left.map(Duration::from_millis);
     holders.retain(|holder| !is_cooldown_marker(&holder.owner));
     // A fair mutex can be recognised only by its waiters.
-    let (kind, waiting) = match (layout, stored.fair_queue) {
-        (_, waiting) if !waiting.is_empty() => (ObjectKind::FairMutex, waiting),
-        (Layout::Redisson, _) => (ObjectKind::Mutex, stored.queue),
-        (Layout::Plain, _) => (ObjectKind::Mutex, Vec::new()),
+    let (kind, waiting) = match stored.fair_queue {
+        waiting if !waiting.is_empty() => (ObjectKind::FairMutex, waiting),
+        _ => (ObjectKind::Mutex, stored.queue),
     };
     Inspection {
         layout: Some(layout),

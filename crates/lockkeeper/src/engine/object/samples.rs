@@ -82,6 +82,12 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
             }));
         }
         steps.push(Step::Release(Release::new(target, owner)));
+        if Release::new(target, owner).skips_queue() {
+            steps.push(Step::Release(Release {
+                is_contended: true,
+                ..Release::new(target, owner)
+            }));
+        }
     }
     let mut changes = 0;
     for action in calls.operations() {

@@ -10,7 +10,7 @@ use super::reply::{Status, any_text, text, time_left};
 use crate::base::name::Name;
 use crate::engine::inspection::{KeyContent, LeasedPermits, StoredKeys};
 use crate::engine::layout::NUMBER_LIMIT;
-use crate::engine::object::{self, MUTEX};
+use crate::engine::object::{self, MUTEX, PLAIN_MUTEX};
 use crate::engine::script::{Script, ScriptCall};
 use crate::engine::{Answer, Holder, NEVER, QueueEntry, QueuedWaiter, Reply, StepError, Target};
 
@@ -31,6 +31,7 @@ pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answ
 }
 
 pub(super) fn inspect_call(name: Name) -> ScriptCall {
+    let plain = Target::new(&PLAIN_MUTEX, name.clone());
     let target = Target::new(&MUTEX, name);
     let keys = [
         target.key(),
@@ -44,6 +45,7 @@ pub(super) fn inspect_call(name: Name) -> ScriptCall {
         &target.kind_record_key(),
         &target.barrier_parties_key(),
         &target.queue_key,
+        &plain.queue_key,
     ];
     INSPECT.call(&keys, &[&MAX_LISTED])
 }

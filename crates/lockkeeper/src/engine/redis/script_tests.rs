@@ -184,6 +184,8 @@ fn what_is_sent_is_what_is_declared() {
         let (declared_keys, declared_arguments) = (declared(script, "KEYS"), declared(script, "ARGV"));
         let (more_keys, more_arguments) = batch.unwrap_or_default();
         assert_eq!(declared_keys.ranges, batch.is_some(), "{}", script.name());
+        // A caller that waits outside the queue omits the yield record.
+        let keys = keys + usize::from(script.name() == "plain_mutex/acquire");
         assert_eq!(keys, declared_keys.numbers.len() + more_keys, "{}", script.name());
         assert_eq!(
             arguments,

@@ -13,11 +13,11 @@ use tokio::sync::oneshot;
 use super::WaitQueue;
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
-use crate::engine::{Cause, InFlightRequests, Lane, Release, Released};
+use crate::engine::{Answer, Cause, InFlightRequests, Lane, Release, Released, StepError};
 use crate::error::{Effect, Error, Refusal};
-use crate::service::OnDrop;
 use crate::service::attempt::Attempt;
 use crate::service::hold::{Hold, Unlocked};
+use crate::service::{Core, OnDrop};
 
 impl WaitQueue {
     /// Releases a hold that has ended locally, and waits for the reply.
@@ -30,7 +30,7 @@ impl WaitQueue {
         // The caller does not wait past the deadline, when the lease expires anyway.
         let deadline = hold.deadline();
         let limit = deadline.since(core.clock_now()).min(core.settings.response_limit);
-        let answer = core.engine.ask(Lane::Foreground, hold.release_step(), limit).await;
+        let answer = send_release(core, Lane::Foreground, || hold.release_step(), limit).await;
         cancelled.disarm();
         let released = match answer {
             Ok(answer) => {
@@ -84,6 +84,26 @@ impl WaitQueue {
         self.begin_release();
         Revocation::of_attempt(self, attempt).in_order().start();
     }
+}
+
+/// Sends a release. If it skipped the queue although other processes wait, a second step hands the lock off.
+async fn send_release(
+    core: &Core,
+    lane: Lane,
+    step: impl Fn() -> Release,
+    limit: Duration,
+) -> Result<Answer<Released>, StepError> {
+    let answer = core.engine.ask(lane, step(), limit).await?;
+    if matches!(answer.reply, Released::Freed { receivers: 1.. }) && core.engine.hands_off() && step().skips_queue() {
+        let contended = Release {
+            is_contended: true,
+            ..step()
+        };
+        let left = answer.sent.plus(limit).since(core.clock_now());
+        // If this fails, the waiters find the free lock at their next poll.
+        let _ = core.engine.ask(lane, contended, left).await;
+    }
+    Ok(answer)
 }
 
 /// The background task that removes everything an owner id has, or may still get, on the server.
@@ -160,9 +180,10 @@ impl Revocation {
 
     /// Sends the release once. Returns when to repeat it, or `None` if the result is final.
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
-        let (engine, limit) = (&self.queue.core.engine, self.queue.core.settings.response_limit);
-        self.release.needs_time = self.requests.is_open();
-        let pause = match engine.ask(Lane::Background, self.release.clone(), limit).await {
+        let (core, limit) = (&self.queue.core, self.queue.core.settings.response_limit);
+        // Only a script reports the time. So a retry also gets past a proxy that disconnects on a native command.
+        self.release.needs_time = self.requests.is_open() || self.may_have_released;
+        let pause = match send_release(core, Lane::Background, || self.release.clone(), limit).await {
             Ok(answer) => {
                 self.report(Some(match answer.reply {
                     Released::NotThere if self.may_have_released => Released::Unclear,

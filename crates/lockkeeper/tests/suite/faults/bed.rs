@@ -130,6 +130,14 @@ impl Bed {
         hits.count()
     }
 
+    /// The key of the queue of `name`.
+    pub(super) fn queue_key(&self, name: &str) -> String {
+        match self.layout {
+            Layout::Plain => format!("lockkeeper_plain_queue:{{{name}}}"),
+            _ => format!("lockkeeper_queue:{{{name}}}"),
+        }
+    }
+
     /// How often a grant of `name` was written.
     pub(super) fn grants(&self, name: &str) -> usize {
         match self.layout {
@@ -155,8 +163,9 @@ pub(super) struct Traffic {
 pub(super) fn traffic(proxy: &Proxy, name: &str) -> Traffic {
     let log = proxy.log();
     let count = |wanted: fn(&Request) -> bool| {
-        let hits = log.iter().filter(|request| request.command == "EVALSHA");
-        hits.filter(|request| request.contains(name) && wanted(request)).count()
+        log.iter()
+            .filter(|request| request.contains(name) && wanted(request))
+            .count()
     };
     Traffic {
         acquires: count(is_acquire),

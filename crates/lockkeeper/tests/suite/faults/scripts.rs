@@ -19,23 +19,25 @@ in_both_layouts!(
     every_prefix_of_requests_leaves_only_keys_that_end,
 );
 
-/// B66: each operation is one `EVALSHA`. The script source is not sent again.
+/// B66: each operation is one `EVALSHA`, or a native release with its signal. The script source is not sent again.
 async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
     let mutex = bed.mutex(&keeper, "bytes");
     bed.proxy.clear_log();
+    let is_native = layout == Layout::Plain && bed.server.version().compare_and_delete().is_some();
+    let per_pair = 2 + u64::from(is_native);
     let requests = bed.proxy.requests();
     for _ in 0..100 {
         mutex.lock().await.unwrap().unlock().await.unwrap();
     }
-    assert_eq!(bed.proxy.requests() - requests, 200);
+    assert_eq!(bed.proxy.requests() - requests, 100 * per_pair);
     let guard = mutex.lock().await.unwrap();
     guard.extend(Duration::from_secs(40)).await.unwrap();
     guard.unlock().await.unwrap();
-    assert_eq!(bed.proxy.requests() - requests, 203);
+    assert_eq!(bed.proxy.requests() - requests, 101 * per_pair + 1);
     for request in bed.proxy.log() {
-        assert_eq!(request.command, "EVALSHA");
+        assert!(is_native || request.command == "EVALSHA", "{request:?}");
         let bytes: usize = request.arguments.iter().map(Vec::len).sum();
         assert!(bytes < 300, "{bytes} bytes");
     }

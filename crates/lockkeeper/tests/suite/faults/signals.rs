@@ -158,7 +158,7 @@ async fn a_refused_subscription_only_costs_speed() {
 async fn many_contended_names_share_one_connection(layout: Layout) {
     const NAMES: usize = 300;
     // The lock's channel, its queue's channel, and the process channel for hand-offs.
-    let channels = if layout == Layout::Redisson { 3 } else { 1 };
+    let channels = 3;
     let bed = Bed::new(layout);
     let holder = bed.direct().await;
     let config = RedisConfig::from_url(&bed.server.url()).unwrap().client_name("crowd");

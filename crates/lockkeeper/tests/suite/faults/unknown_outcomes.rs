@@ -252,7 +252,9 @@ async fn a_lost_release_is_repeated(layout: Layout) {
 async fn a_repeated_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let ran = bed.server.calls("evalsha").await;
+    let native = bed.server.version().compare_and_delete().unwrap_or_default();
+    let steps = async || bed.server.calls("evalsha").await + bed.server.calls(native).await;
+    let ran = steps().await;
     let twice = bed
         .proxy
         .on(Matcher::scripts().containing("twice"))
@@ -268,7 +270,7 @@ async fn a_repeated_request_has_one_effect(layout: Layout) {
         assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
         assert!(!bed.is_locked("twice").await);
     }
-    assert!(bed.server.calls("evalsha").await - ran >= 40 && twice.times_fired() >= 20);
+    assert!(steps().await - ran >= 40 && twice.times_fired() >= 20);
     drop(soon("the lock", bed.mutex(&other, "twice").try_lock()).await.unwrap());
 }
 

@@ -187,7 +187,7 @@ async fn drop_while_held(stage: &Stage, held: Held) {
             Call::Unlock | Call::Extend => Some(mutex.lock().await.unwrap()),
             _ => None,
         };
-        let faults = stage.proxy.on(Matcher::command("EVALSHA").when(belongs)).nth(1);
+        let faults = stage.proxy.on(Matcher::scripts().when(belongs)).nth(1);
         let rule = match held {
             Held::Request => faults.hold_requests(),
             Held::Reply => faults.hold_replies(),

@@ -235,12 +235,11 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
         assert!(other.inspect(name).await.unwrap().is_held());
         let waiting = tokio::spawn(async move { second.lock().await });
-        // Lock key, token key and channel. Redisson's layout adds the queue, its channel and the process channel.
-        let all = if stage.layout == Layout::Plain { 3 } else { 6 };
+        // Lock key, token key, channel, the queue, its channel and the process channel.
         let keys = wait_until("a waiter", SOON, async || {
             let mut keys = stage.server.keys().await;
             keys.extend(stage.server.pubsub_channels().await);
-            if keys.len() == all { Ok(keys) } else { Err(keys) }
+            if keys.len() == 6 { Ok(keys) } else { Err(keys) }
         })
         .await;
         let mut found = BTreeSet::new();

@@ -314,7 +314,7 @@ async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
     let mutex = stage.mutex(&keeper, "tried");
     let slow = stage
         .proxy
-        .on(Matcher::command("EVALSHA").when(is_release))
+        .on(Matcher::scripts().when(is_release))
         .delay_requests(ms(40));
     for round in 0..10 {
         let guard = mutex.try_lock().await;

@@ -7,8 +7,8 @@ use super::steps::Stage;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::{
-    Acquire, Acquired, Action, Busy, Engine, FAIR_MUTEX, HandoffMessage, MUTEX, Operation, Release, Released,
-    Subscription, Target, Topic, Waiting,
+    Acquire, Acquired, Action, Busy, Engine, FAIR_MUTEX, HandoffMessage, MUTEX, Operation, PLAIN_MUTEX, Release,
+    Released, Subscription, Target, Topic, Waiting,
 };
 
 const LEASE: u64 = 30_000;
@@ -392,4 +392,31 @@ fn leaving_the_queue_of_a_free_lock_wakes_the_next_waiter() {
     scene.enqueue(&first);
     assert_eq!(scene.release(&released, true), Released::NotThere);
     assert_eq!(first.messages(), []);
+}
+
+#[test]
+fn a_plain_queue_is_served_by_a_second_step_and_yields_to_unseen_pollers() {
+    let scene = Scene {
+        target: Arc::new(Target::new(&PLAIN_MUTEX, Name::new("a").unwrap())),
+        ..Scene::new()
+    };
+    let [holder, first, second] = [(); 3].map(|()| scene.process());
+    scene.wait(&holder);
+    scene.enqueue(&first);
+    let seen = first.ears[2].channel().seen(true);
+    assert_eq!(scene.release(&holder, false), Released::Freed { receivers: 3 });
+    assert_eq!(scene.release(&holder, true), Released::NotThere);
+    assert!(first.has_the_lock());
+
+    scene.stage.pass(80);
+    scene.enqueue(&second);
+    scene.release(&first, true);
+    assert_eq!(second.messages(), [retry_after(10)]);
+    assert!(first.ears[2].channel().is_unchanged(seen), "the queue was woken");
+    let direct = Acquire {
+        waiting: None,
+        ..scene.ask(&holder)
+    };
+    assert_eq!(scene.acquire(direct), Acquired::Busy(Busy::until(Some(10))));
+    assert!(matches!(scene.try_once(), Acquired::Granted { .. }));
 }

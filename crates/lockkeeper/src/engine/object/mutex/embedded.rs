@@ -24,12 +24,18 @@ impl Steps for MutexSteps {
         if let Some(cooldown) = step.cooldown {
             return start_cooldown(store, step, cooldown);
         }
+        if step.skips_queue() {
+            let was_held = end_hold(store, target, owner)?;
+            return Ok(Released::of(
+                was_held.then(|| signal(store, target, Message::OutsideTurn)),
+            ));
+        }
         if let Some(entry) = step.queue_entry {
             store.remove_score(&target.queue_key, &entry.entry(owner));
         }
         if !end_hold(store, target, owner)? {
-            if step.queue_entry.is_some() {
-                hand_off::after_waiter_left(store, target);
+            if step.queue_entry.is_some() || target.spec.layout == Layout::Plain {
+                hand_off::advance(store, target);
             }
             return Ok(Released::NotThere);
         }

@@ -1,4 +1,32 @@
--- The remote hand-off, with the keys of mutex/release. hand_off.rs explains it.
+-- The queue and the remote hand-off, which hand_off.rs explains. The layout.lua of each layout supplies what differs.
+
+-- Grants the lock or enqueues the owner, with the keys and arguments of mutex/wait.
+local function grant_or_enqueue(check_lock)
+  local function check(owner)
+    local refusal, is_holder = check_lock(owner)
+    if not refusal and not is_holder then
+      local left = yield_left(KEYS[5])
+      refusal = left and {1, now, left}
+    end
+    if refusal and refusal[1] == 1 then
+      -- LT: an entry made before the server's clock stepped back counts from now.
+      local added = pcall('ZADD', KEYS[4], 'LT', integer(now), ARGV[7])
+      if type(added) == 'number' then
+        call('PEXPIRE', KEYS[4], '${QUEUE_TTL}')
+      elseif string.find(added.err, 'READONLY', 1, true) then
+        -- This server became a replica, so the queue is elsewhere. After other errors the caller has no entry.
+        return added
+      end
+    end
+    return refusal, is_holder
+  end
+  return grant(check, function(owner)
+    write_hold(owner, ARGV[2])
+    pcall('ZREM', KEYS[4], ARGV[7])
+  end)
+end
+
+-- The remaining functions use the first six keys of mutex/release.
 
 -- Returns the channel of an owner's process.
 local function process_channel(owner)
@@ -10,13 +38,13 @@ local function start_yield(since, has_outside_subscribers)
   local waiting, last = read_yield(KEYS[6])
   local length = 0
   if waiting then
-    if has_outside_subscribers or pcall('EXISTS', KEYS[7]) == 1 then
+    if has_outside_waiters(has_outside_subscribers) then
       waiting = math.min(waiting, last)
     end
-    if since <= waiting or now < waiting + ${MIN_WAIT_BEFORE_YIELD_US} then
+    if since <= waiting or now < waiting + ${MIN_YIELD_US} * yield_ratio then
       return nil
     end
-    length = math.max(${MIN_YIELD_US}, math.min(math.floor((now - waiting) / 4), ${MAX_YIELD_US}))
+    length = math.max(${MIN_YIELD_US}, math.min(math.floor((now - waiting) / yield_ratio), ${MAX_YIELD_US}))
   end
   local record = integer(now + length + ${BLIND_YIELD_INTERVAL_US}) .. ' ' .. integer(now + length)
   pcall('SET', KEYS[6], record, 'PX', '${QUEUE_TTL}')
@@ -44,8 +72,7 @@ local function serve(entry, ttl, size, pause, owner)
   end
   pcall('ZREM', KEYS[3], entry)
   first = record_block(KEYS[4], key_peer, first, size, integer(ttl + ${RECORD_EXTRA_TTL}))
-  call('HSET', KEYS[1], owner, '1')
-  call('PEXPIRE', KEYS[1], ttl)
+  write_hold(owner, ttl)
   if pause == 0 then
     publish(process_channel(owner), table.concat({'granted', first, size, integer(now_ms + ttl), ttl, owner}, ' '))
   end

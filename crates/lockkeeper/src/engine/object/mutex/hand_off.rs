@@ -5,7 +5,8 @@
 //! no message, and finds the lock at its next poll.
 //!
 //! Some callers wait outside the queue: Redisson, multi mutexes and `try_lock` loops. Together they count as one entry.
-//! On their turn the queue *yields*: the lock stays free for a moment, and only they are woken.
+//! On their turn the queue *yields*: the lock stays free for a moment, and only they are woken. In the plain
+//! layout they are always assumed to exist, because other libraries poll there without leaving a trace.
 
 use std::time::Duration;
 
@@ -29,12 +30,15 @@ const MAX_ENTRIES_PER_RELEASE: usize = 16;
 /// the lock idle too often.
 const POLLS_BEFORE_HANDOFF: u64 = 4;
 
-/// A yield lasts a quarter of the time that the outside waiters have waited, within these bounds.
+/// The bounds of the length of a yield.
 const MIN_YIELD_US: u64 = 5_000;
 const MAX_YIELD_US: u64 = 100_000;
 
-/// How long outside waiters wait at least before the queue yields.
-const MIN_WAIT_BEFORE_YIELD_US: u64 = 20_000;
+/// Outside waiters wait this many times as long as the yield that follows.
+pub(super) const YIELD_RATIO: u64 = 4;
+
+/// The same for the plain layout, where a yield often benefits no client.
+pub(crate) const PLAIN_YIELD_RATIO: u64 = 8;
 
 /// How often the queue yields when no outside waiter is known. Some leave no trace, such as Redisson's spin lock.
 const BLIND_YIELD_INTERVAL_US: u64 = 500_000;
@@ -42,14 +46,13 @@ const BLIND_YIELD_INTERVAL_US: u64 = 500_000;
 pub(crate) const MUTEX_LUA: LuaLibrary =
     library!("shared.lua", MAX_FAIR_WAKE_UPS, MAX_YIELD_US, BLIND_YIELD_INTERVAL_US);
 
-pub(super) const HANDOFF_LUA: LuaLibrary = library!(
+pub(crate) const HANDOFF_LUA: LuaLibrary = library!(
     "hand_off.lua",
     QUEUE_TTL,
     QUEUE_POLL_INTERVAL,
     MAX_ENTRIES_PER_RELEASE,
     POLLS_BEFORE_HANDOFF,
     MIN_YIELD_US,
-    MIN_WAIT_BEFORE_YIELD_US,
     RECORD_EXTRA_TTL,
     OUTSIDE_TURN
 );
@@ -112,15 +115,17 @@ pub(super) fn is_uncontended(store: &mut Store<'_>, target: &Target, owner: &Own
 /// Starts a yield if the outside waiters come before an entry made at `since`. Returns its length in microseconds.
 fn start_yield(store: &mut Store<'_>, target: &Target, since: u64) -> Option<u64> {
     let now = store.now.server_time;
+    let is_plain = target.spec.layout == Layout::Plain;
+    let ratio = if is_plain { PLAIN_YIELD_RATIO } else { YIELD_RATIO };
     let mut length = None;
     if let Some(mut record) = read_yield(store, target) {
-        if has_outside_waiters(store, target) {
+        if is_plain || has_outside_waiters(store, target) {
             record.since = record.since.min(record.until);
         }
-        if since <= record.since || now < record.since + MIN_WAIT_BEFORE_YIELD_US {
+        if since <= record.since || now < record.since + MIN_YIELD_US * ratio {
             return None;
         }
-        length = Some(((now - record.since) / 4).clamp(MIN_YIELD_US, MAX_YIELD_US));
+        length = Some(((now - record.since) / ratio).clamp(MIN_YIELD_US, MAX_YIELD_US));
     }
     let until = now + length.unwrap_or(0);
     let record = format!("{} {until}", until + BLIND_YIELD_INTERVAL_US);
@@ -158,7 +163,7 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
             break;
         };
         // The key still exists only if another client added a field.
-        if target.spec.layout == Layout::Plain || store.get(target.key()).is_some() {
+        if store.get(target.key()).is_some() {
             break;
         }
         let Some((owner, entry)) = QueueEntry::read(&stored).filter(|entry| is_reachable(store, target, entry)) else {
@@ -196,14 +201,26 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
         }
         return None;
     }
+    if target.spec.layout == Layout::Plain {
+        // The lock stays free, so the outside waiters have their turn.
+        store.remove(&target.yield_key);
+    }
     Some(Message::Number(0))
 }
 
-/// Notifies the head if the lock is free. The waiter that left may have been the only one that was notified.
-pub(super) fn after_waiter_left(store: &mut Store<'_>, target: &Target) {
-    if store.get(target.key()).is_none() {
-        let left = yield_left(store, target).unwrap_or(0);
-        notify_head(store, target, left);
+/// Lets the queue advance if the lock is free.
+///
+/// A waiter that left may have been the only one that was notified. A plain lock may also have been released without
+/// regard to its queue.
+pub(super) fn advance(store: &mut Store<'_>, target: &Target) {
+    if store.get(target.key()).is_some() {
+        return;
+    }
+    let left = yield_left(store, target);
+    if left.is_some() || target.spec.layout == Layout::Redisson {
+        notify_head(store, target, left.unwrap_or(0));
+    } else if let Some(message) = hand_off(store, target) {
+        store.publish(&target.channel, message);
     }
 }
 

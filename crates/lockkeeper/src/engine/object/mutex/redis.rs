@@ -1,13 +1,13 @@
 //! The script calls of the mutex in Redisson's layout.
 
 use super::MutexSteps;
-use super::hand_off::{HANDOFF_LUA, MUTEX_LUA};
+use super::hand_off::{HANDOFF_LUA, MUTEX_LUA, YIELD_RATIO};
 use crate::engine::object::calls::{Calls, RENEW, Window, grant_call};
-use crate::engine::script::{Script, ScriptCall, scripts};
+use crate::engine::script::{Script, ScriptCall, library, scripts};
 use crate::engine::store::token::record_ttl;
 use crate::engine::{Acquire, Action, Cooldown, Operation, Release, StepError, Target, cooldown_marker};
 
-scripts! { "mutex" with [MUTEX_LUA, HANDOFF_LUA];
+scripts! { "mutex" with [MUTEX_LUA, library!("layout.lua", YIELD_RATIO), HANDOFF_LUA];
     ACQUIRE = "acquire";
     WAIT = "wait";
     RELEASE = "release";

@@ -24,27 +24,6 @@
 --
 -- Cost     9 commands when granted (11 if KEYS[3] exists), 6 when busy (2 more if the lock has no expiry), each
 --          O(log(waiters)).
-local function check(owner)
-  local refusal, is_holder = check_mutex(owner)
-  if not refusal and not is_holder then
-    local left = yield_left(KEYS[5])
-    refusal = left and {1, now, left}
-  end
-  if refusal and refusal[1] == 1 then
-    -- LT: an entry made before the server's clock stepped back counts from now.
-    local added = pcall('ZADD', KEYS[4], 'LT', integer(now), ARGV[7])
-    if type(added) == 'number' then
-      call('PEXPIRE', KEYS[4], '${QUEUE_TTL}')
-    elseif string.find(added.err, 'READONLY', 1, true) then
-      -- This server became a replica, so the queue is elsewhere. After other errors the caller waits without an entry.
-      return added
-    end
-  end
-  return refusal, is_holder
-end
-
-return grant(check, function(owner)
-  call('HSET', KEYS[1], owner, '1')
-  call('PEXPIRE', KEYS[1], ARGV[2])
-  pcall('ZREM', KEYS[4], ARGV[7])
+return grant_or_enqueue(function(owner)
+  return check_mutex(owner)
 end)

@@ -4,6 +4,7 @@
 -- KEYS[2]  our token record: "token", or "last first size"
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the kind record: which kind of semaphore or latch the counter belongs to
+-- KEYS[5]  the yield record for waiters outside the queue; omitted if the caller is one of them
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
@@ -14,7 +15,8 @@
 --
 -- Reply    "token"                                granted with one token, which is the server time
 --          {0, server time, first token, tokens}  granted; a retry gets the same tokens
---          {1, server time, PTTL}                 held by another owner
+--          {1, server time, left}                 held by another owner, or reserved for outside waiters, for `left`
+--                                                 milliseconds
 --          {2, server time}                       the use-by has passed or is too far ahead
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
@@ -28,17 +30,11 @@ if token then
 end
 
 local function check(owner)
-  local holder = get_string(KEYS[1])
-  if not holder or holder == owner then
-    return nil, holder == owner
-  end
-  if type(holder) ~= 'string' then
-    return is_failure(holder) and holder or {3, now, kind_of(KEYS[1])}
-  end
-  local kind = string.find(holder, '^%-?%d+$') and kind_on_record(KEYS[4])
-  return kind and {3, now, kind} or {1, now, call('PTTL', KEYS[1])}
+  local refusal, is_holder = check_plain(owner, KEYS[4])
+  local left = not refusal and not is_holder and KEYS[5] and yield_left(KEYS[5])
+  return left and {1, now, left} or refusal, is_holder
 end
 
 return grant(check, function(owner)
-  call('SET', KEYS[1], owner, 'PX', ARGV[2])
+  write_hold(owner, ARGV[2])
 end)

@@ -1,17 +1,19 @@
 //! The mutex in the plain layout: a string with the owner id, as `SET name value NX PX ms` writes it.
 //!
-//! It shares its embedded steps with the [`mutex`](super::mutex).
+//! It shares its embedded steps with the [`mutex`](super::mutex), and its queue works in the same way. But a hold
+//! that never waited is released without reading the queue, which keeps that step as cheap as a compare-and-delete.
 
 use super::calls::{Calls, RenewalPart, Window, grant_call, renew_locks_call};
-use super::mutex::{COOLDOWN_ON_QUORUM, MutexSteps, cooldown_call};
+use super::mutex::{COOLDOWN_ON_QUORUM, HANDOFF_LUA, MUTEX_LUA, MutexSteps, PLAIN_YIELD_RATIO, cooldown_call};
 use super::number::NUMBER_LUA;
 use crate::base::kind::ObjectKind;
-use crate::engine::script::{Script, ScriptCall, scripts};
-use crate::engine::spec::{LocalCallers, ObjectSpec};
+use crate::engine::script::{Script, ScriptCall, library, scripts};
+use crate::engine::spec::{LocalCallers, ObjectSpec, ServerQueue};
 use crate::engine::{Acquire, Layout, Operation, Release, StepError, Target};
 
 pub(crate) static PLAIN_MUTEX: ObjectSpec = ObjectSpec {
     local_callers: LocalCallers::HandOff,
+    server_queue: ServerQueue::HandOff,
     not_on_quorum: None,
     ..PLAIN
 };
@@ -29,10 +31,12 @@ const PLAIN: ObjectSpec = ObjectSpec {
 
 pub(super) struct PlainMutexSteps;
 
-scripts! { "plain_mutex" with [NUMBER_LUA];
+scripts! { "plain_mutex" with [NUMBER_LUA, MUTEX_LUA, library!("layout.lua", PLAIN_YIELD_RATIO), HANDOFF_LUA];
     ACQUIRE = "acquire";
+    WAIT = "wait";
     RENEW = "renew";
     RELEASE = "release";
+    RELEASE_TO_QUEUE = "release_to_queue";
     COOLDOWN = "cooldown";
     FORCE_RELEASE = "force_release";
 }
@@ -43,8 +47,14 @@ impl Calls for PlainMutexSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let kind_record = step.target.kind_record_key();
-        Ok(grant_call(&ACQUIRE, step, window, &[&kind_record], &None::<&str>))
+        let (target, kind_record) = (&*step.target, step.target.kind_record_key());
+        if let Some(entry) = step.queue_entry() {
+            let keys = [&*target.queue_key, &target.yield_key, &kind_record];
+            return Ok(grant_call(&WAIT, step, window, &keys, &entry.entry(&step.owner)));
+        }
+        let keys = [&*kind_record, &target.yield_key];
+        let keys = if step.queues_later() { &keys } else { &keys[..1] };
+        Ok(grant_call(&ACQUIRE, step, window, keys, &None::<&str>))
     }
 
     fn renewal(&self, _: &ObjectSpec) -> &'static Script {
@@ -56,9 +66,20 @@ impl Calls for PlainMutexSteps {
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
-        let keys = [step.target.key(), &step.target.channel];
+        let target = &*step.target;
+        let keys = [target.key(), &target.channel];
         Ok(match step.cooldown {
             Some(cooldown) => cooldown_call(&COOLDOWN, &keys, step, cooldown),
+            None if !step.skips_queue() => {
+                let more = [
+                    &*target.queue_key,
+                    &target.token_key,
+                    &target.peer_token_key,
+                    &target.yield_key,
+                ];
+                let entry = step.queue_entry.map(|entry| entry.entry(&step.owner));
+                RELEASE_TO_QUEUE.call_joined(&keys, &more, &[&step.owner, &entry.unwrap_or_default()])
+            }
             None => RELEASE.call(&keys, &[&step.owner, &step.needs_time.then_some("")]),
         })
     }

@@ -1,4 +1,5 @@
--- plain_mutex/release: releases this owner's hold, and wakes waiters (plain layout).
+-- plain_mutex/release: releases this owner's hold, and wakes the waiters outside the queue (plain layout). If the
+-- message has receivers, the client continues with plain_mutex/release_to_queue.
 --
 -- KEYS[1]  the lock: a string, the owner id
 -- KEYS[2]  the signal channel
@@ -13,7 +14,7 @@
 --
 -- Cost     3 commands when released, O(1) and O(subscribers). Works when the server is out of memory.
 local holder = pcall('GETRANGE', KEYS[1], '0', '255')
-local receivers = holder == ARGV[1] and call('DEL', KEYS[1]) and publish(KEYS[2], '0')
+local receivers = holder == ARGV[1] and call('DEL', KEYS[1]) and publish(KEYS[2], '${OUTSIDE_TURN}')
 if receivers and not ARGV[2] then
   return receivers
 end

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use redis::{PushInfo, PushKind, Value};
 use tokio::time::{Instant, timeout};
 
-use super::{Connection, MASTER_CHANGED, Quarantine, ReplyFuture, Server, ServerOffset};
+use super::{CompareAndDelete, Connection, MASTER_CHANGED, Quarantine, ReplyFuture, Server, ServerOffset};
 use crate::engine::redis::endpoint::{Endpoint, PushHandler, connect};
 use crate::engine::redis::refusal::{not_connected, plain_text_port, server_refused};
 use crate::engine::redis::reply::{is_master, text, time_reply};
@@ -71,12 +71,17 @@ impl Connection {
         let replies = replies.map_err(|error| not_connected(config, &error))?;
         let server_time = check_replies(server, &replies).map_err(StepError::none)?;
         server.note_reply();
+        // A request that follows a redirect to a migrating slot is rare, and always runs a script.
+        let program = field(&replies[0], "server")
+            .zip(version_of(&replies[0]))
+            .filter(|_| !config.asking);
         let connection = Self {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             server: Arc::clone(server),
             endpoint: Arc::clone(endpoint),
             offset: ServerOffset::new(server_time, sent, received),
             quarantine: None,
+            compare_and_delete: program.and_then(|(name, version)| CompareAndDelete::of(name, version)),
             driver,
             closed,
             replies: AtomicU64::new(0),
@@ -134,14 +139,19 @@ fn check_replies(server: &Server, replies: &[Value]) -> Result<u64, Cause> {
 fn check_version(hello: &Value) -> Result<(), String> {
     let server = field(hello, "server").unwrap_or("a server of an unknown kind");
     let version = field(hello, "version").unwrap_or("unknown");
-    let mut numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
     // Valkey's first version is 7.2, so one comparison covers both servers.
-    if numbers.next().zip(numbers.next()) >= Some((6, 2)) {
+    if version_of(hello) >= Some((6, 2)) {
         return Ok(());
     }
     Err(format!(
         "{server} {version} is too old: Redis 6.2 or Valkey 7.2 is needed"
     ))
+}
+
+/// The major and minor version in the reply to `HELLO`.
+fn version_of(hello: &Value) -> Option<(u32, u32)> {
+    let mut numbers = field(hello, "version")?.split('.').map_while(|part| part.parse().ok());
+    numbers.next().zip(numbers.next())
 }
 
 fn field<'a>(hello: &'a Value, name: &str) -> Option<&'a str> {

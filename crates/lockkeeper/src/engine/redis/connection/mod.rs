@@ -4,6 +4,7 @@
 //! is the hot path. The other futures are boxed, so that they are compiled once and do not enlarge their callers.
 
 mod handshake;
+mod native;
 mod offset;
 pub(super) mod quarantine;
 
@@ -15,6 +16,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{Cmd, Pipeline, RedisResult, Value};
 use tokio::time::{Instant, timeout_at};
 
+use self::native::CompareAndDelete;
 use self::offset::ServerOffset;
 use self::quarantine::Quarantine;
 use super::endpoint::Endpoint;
@@ -46,6 +48,7 @@ pub(super) struct Connection {
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) offset: ServerOffset,
     pub(super) quarantine: Option<Quarantine>,
+    pub(super) compare_and_delete: Option<CompareAndDelete>,
     driver: MultiplexedConnection,
     closed: Arc<AtomicBool>,
     replies: AtomicU64,

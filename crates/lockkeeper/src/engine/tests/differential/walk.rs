@@ -53,6 +53,7 @@ pub(super) struct Walk {
     tally: Tally,
     heard: Vec<[Subscription; 2]>,
     counts: Vec<[u64; 2]>,
+    has_compare_and_delete: bool,
     /// The hand-off messages of the embedded engine on each channel.
     handoffs: Vec<Vec<HandoffMessage>>,
 }
@@ -94,6 +95,7 @@ impl Walk {
             handoffs: vec![Vec::new(); heard.len()],
             heard,
             counts,
+            has_compare_and_delete: server.version().compare_and_delete().is_some(),
         }
     }
 
@@ -186,6 +188,17 @@ impl Walk {
         {
             moves.note_granted(&acquire.target, &acquire.owner);
         }
+        if let Step::Release(release) = step
+            && self.has_compare_and_delete
+            && release.skips_queue()
+            && !release.needs_time
+            && !matches!(reported, Ok(Reply::Released(Released::Freed { .. })))
+        {
+            // The signal behind a native command is unconditional.
+            for (pair, counts) in self.heard.iter().zip(&mut self.counts) {
+                counts[0] += u64::from(*pair[0].channel().name() == release.target.channel);
+            }
+        }
         self.tally.count(step, &reported);
         if let Some(line) = self.history.back_mut() {
             *line += &format!(": {reported:?}");
@@ -240,7 +253,7 @@ impl Walk {
             return Ok(self.tally);
         }
         for ((pair, counts), handoffs) in self.heard.iter().zip(&self.counts).zip(&self.handoffs) {
-            let since = |side: usize| pair[side].channel().count() - counts[side];
+            let since = |side: usize| pair[side].channel().count().saturating_sub(counts[side]);
             let expected = since(1);
             let what = format!("{expected} signals on {}", pair[1].channel().name());
             wait_until(&what, Duration::from_secs(10), async || {

@@ -17,7 +17,7 @@ use crate::engine::embedded::tests::Foreign;
 use crate::engine::object::all_specs;
 use crate::engine::{
     BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, ForceRelease, Inspect, MULTI_MUTEX, MUTEX, ObjectSpec,
-    QueueEntry, READER, SEMAPHORE, Step, Target, WRITER,
+    PLAIN_MUTEX, QueueEntry, READER, SEMAPHORE, Step, Target, WRITER,
 };
 
 /// The next event on both engines.
@@ -52,7 +52,12 @@ const NUMBERS: [&ObjectSpec; 2] = [&SEMAPHORE, &COUNTING_SEMAPHORE];
 const NUMBER_NAMES: [&str; 3] = ["slots", "{slots}:2", "pörmits\r\n"];
 
 /// Names used only by waiting mutex callers, so that a queue forms and advances.
-const QUEUE_NAMES: [&str; 2] = ["line", "{line}:1"];
+const QUEUE_NAMES: [(&str, &ObjectSpec); 4] = [
+    ("line", &MUTEX),
+    ("{line}:1", &MUTEX),
+    ("plain line", &PLAIN_MUTEX),
+    ("plain line:1", &PLAIN_MUTEX),
+];
 
 /// The members of each multi mutex, as indices into the names.
 const SETS: [&[usize]; 4] = [&[0, 1], &[1, 2, 4], &[0, 2, 3, 4], &[3]];
@@ -104,7 +109,7 @@ impl Moves {
         let rwlocks = RWLOCK_NAMES
             .iter()
             .flat_map(|name| RWLOCK_KINDS.map(|kind| target(name, kind)));
-        let lines = QUEUE_NAMES.iter().map(|name| target(name, &MUTEX));
+        let lines = QUEUE_NAMES.map(|(name, kind)| target(name, kind));
         let numbers = NUMBER_NAMES
             .iter()
             .flat_map(|name| NUMBERS.map(|kind| target(name, kind)));

@@ -91,6 +91,7 @@ impl Moves {
         if what < 6 {
             return Step::Release(Release {
                 needs_time: self.random.bool(),
+                is_contended: self.random.bool(),
                 ..Release::new(&target, &owner)
             });
         }
@@ -130,6 +131,7 @@ impl Moves {
             }),
             _ => Step::Release(Release {
                 needs_time: self.random.bool(),
+                is_contended: self.random.bool(),
                 ..Release::new(&target, &owner)
             }),
         }
