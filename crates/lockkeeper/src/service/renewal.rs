@@ -18,7 +18,7 @@ use crate::error::LossReason;
 /// The most holds in one renewal step. The engine may split the step into several scripts.
 const MAX_BATCH_SIZE: usize = 1_000;
 
-/// How early a hold may be renewed in order to join a batch.
+/// How early any hold may be renewed in order to join a batch. A long lease allows more; see [`batch_window`].
 const BATCH_WINDOW: Duration = Duration::from_millis(20);
 
 /// How often a renewal also refreshes the token record, which expires after ten minutes.
@@ -40,7 +40,7 @@ pub(crate) struct Renewal {
     can_fail_over: bool,
     failovers: AtomicU64,
     last_failover: AtomicMoment,
-    /// The due time that the driver sleeps for. Scheduling an earlier one must notify `wake`.
+    /// The due time that the driver sleeps for. It changes only while `holds` is locked.
     wakes_at: AtomicMoment,
     wake: Notify,
 }
@@ -120,19 +120,34 @@ impl Renewal {
         }
         hold.renewal_due.set(due);
         holds.insert(key_of(hold), Arc::clone(hold));
-        drop(holds);
-        self.engine.expect(due);
         if due < self.wakes_at.get() {
+            self.wakes_at.set(due);
             self.wake.notify_one();
         }
+        drop(holds);
+        self.engine.expect(due);
     }
 
-    /// Takes the holds that are due by `until` off the schedule, and returns those to renew.
-    fn take_due(&self, until: Moment, now: Moment) -> Vec<Arc<Hold>> {
+    /// Decides when the driver wakes next.
+    ///
+    /// A planned time is kept even if its hold has ended. Otherwise each short hold would wake the keeper's thread.
+    fn plan_wake(&self, now: Moment) -> Moment {
+        let holds = lock(&self.holds);
+        let mut next = holds.keys().next().map_or(Moment::MAX, |(due, _)| *due);
+        if self.wakes_at.get() > now {
+            next = next.min(self.wakes_at.get());
+        }
+        self.wakes_at.set(next);
+        next
+    }
+
+    /// Takes the holds that are due within their `window` off the schedule, and returns those to renew.
+    fn take_due(&self, now: Moment, window: fn(&Hold) -> Duration) -> Vec<Arc<Hold>> {
         let mut due = Vec::new();
         let mut holds = lock(&self.holds);
         while due.len() < MAX_BATCH_SIZE
-            && let Some(entry) = holds.first_entry().filter(|entry| entry.key().0 <= until)
+            && let Some(entry) = holds.first_entry()
+            && entry.key().0 <= now.plus(window(entry.get()))
         {
             due.push(entry.remove());
         }
@@ -186,15 +201,13 @@ impl Renewal {
                 failovers.mark_unchanged();
                 self.failed_over();
             }
-            let (next, now) = (self.next_due(), self.clock_now());
-            let wakes_at = next.unwrap_or(Moment::MAX);
-            self.wakes_at.set(wakes_at);
+            let now = self.clock_now();
+            let wakes_at = self.plan_wake(now);
             if wakes_at <= now {
                 self.renew_due(now);
-            } else if self.next_due() == next {
-                // The second reading catches a hold that was scheduled before `wakes_at` was set.
+            } else {
                 tokio::select! {
-                    () = tokio::time::sleep(wakes_at.since(now).min(CLOCK_CHECK_INTERVAL)), if next.is_some() => {}
+                    () = tokio::time::sleep(wakes_at.since(now).min(CLOCK_CHECK_INTERVAL)), if wakes_at < Moment::MAX => {}
                     () = self.wake.notified() => {}
                     Some(()) = async { failovers.as_mut()?.changed().await.ok() } => self.failed_over(),
                 }
@@ -205,7 +218,7 @@ impl Renewal {
     /// Starts one task per renewal group, so that a slow request or shard delays no other.
     fn renew_due(self: &Arc<Self>, now: Moment) {
         let mut groups: HashMap<u16, Vec<Arc<Hold>>> = HashMap::new();
-        for hold in self.take_due(now.plus(BATCH_WINDOW), now) {
+        for hold in self.take_due(now, batch_window) {
             let group = self.engine.renewal_group(hold.target());
             groups.entry(group).or_default().push(hold);
         }
@@ -240,7 +253,7 @@ impl ScheduledWork for Renewal {
     }
 
     fn run_due(&self, at: Moment, engine: &EmbeddedEngine) {
-        let batch = self.take_due(at, at);
+        let batch = self.take_due(at, |_| Duration::ZERO);
         if !batch.is_empty() {
             self.apply(&batch, engine.perform_at(at, steps(&batch, at)), at);
         }
@@ -250,6 +263,12 @@ impl ScheduledWork for Renewal {
 /// The key of a hold in the schedule: its due time, and its serial number to break ties.
 fn key_of(hold: &Hold) -> (Moment, u64) {
     (hold.renewal_due.get(), hold.serial)
+}
+
+/// How early a hold may be renewed in order to join a batch: 1% of a renewed lease.
+fn batch_window(hold: &Hold) -> Duration {
+    let early = hold.is_renewed().then(|| hold.spec().terms.lease.duration() / 100);
+    early.unwrap_or_default().max(BATCH_WINDOW)
 }
 
 /// Builds the renewal of each hold in a batch.
@@ -279,5 +298,66 @@ fn next_due(hold: &Hold, sent: Moment) -> Moment {
     } else {
         // A fixed lease is due only after it has expired, which takes it off the schedule.
         hold.deadline().plus(2 * BATCH_WINDOW)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::name::Name;
+    use crate::engine::{MUTEX, Target};
+    use crate::object::options::Options;
+    use crate::service::attempt::Attempt;
+    use crate::service::executor::Executor;
+    use crate::service::{Core, Settings};
+
+    /// A core whose schedule has no driver.
+    fn core() -> Arc<Core> {
+        Core::new(
+            Arc::new(EmbeddedEngine::new()),
+            Executor::thread_or_panic(),
+            Settings::default(),
+        )
+    }
+
+    fn at(milliseconds: u64) -> Moment {
+        Moment::from_nanos(milliseconds * 1_000_000)
+    }
+
+    /// Adds a hold with the default lease, which is due 10 s after `since`.
+    fn add(core: &Core, since: Moment) -> Arc<Hold> {
+        let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
+        let attempt = Arc::new(Attempt::new(core, &target, &Options::default().trying().unwrap(), 1));
+        let hold = Arc::new(Hold::new(
+            attempt.grant(since, 1, 1, 1),
+            since,
+            Arc::clone(&core.meters),
+        ));
+        core.renewal.add(&hold);
+        hold
+    }
+
+    #[test]
+    fn only_an_earlier_due_time_wakes_the_driver() {
+        let core = core();
+        let renewal = &core.renewal;
+        assert_eq!(renewal.plan_wake(at(0)), Moment::MAX);
+        for (since, wakes, planned) in [(5, true, 10_005), (6, false, 10_005), (4, true, 10_004)] {
+            renewal.remove(&add(&core, at(since)));
+            assert_eq!(renewal.wake.notified().now_or_never().is_some(), wakes);
+            assert_eq!(renewal.plan_wake(at(7)), at(planned));
+        }
+        add(&core, at(900));
+        assert_eq!(renewal.plan_wake(at(10_004)), at(10_900));
+    }
+
+    #[test]
+    fn holds_that_are_almost_due_join_a_batch() {
+        let core = core();
+        for since in [0, 100, 300, 301] {
+            add(&core, at(since));
+        }
+        assert_eq!(core.renewal.take_due(at(10_000), batch_window).len(), 3);
+        assert_eq!(core.renewal.next_due(), Some(at(10_301)));
     }
 }

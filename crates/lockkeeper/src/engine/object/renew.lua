@@ -17,9 +17,10 @@
 --
 -- Cost            3 commands per lock (4 if the longest lease differs from this one) and 2 per refreshed record, each
 --                 O(1). Only PEXPIRE and PEXPIREAT write, so it works when the server is out of memory.
+local mode = ARGV[6]
 return renew_locks(7, function(key, owner)
   -- Another client may have written a mode of any size, so its length is checked first.
   local length = pcall('HSTRLEN', key, 'mode')
-  local has_field = length == #ARGV[6] and call('HEXISTS', key, owner) == 1
-  return has_field and (length == 0 or call('HGET', key, 'mode') == ARGV[6]), length
+  local has_field = length == #mode and call('HEXISTS', key, owner) == 1
+  return has_field and (length == 0 or call('HGET', key, 'mode') == mode), length
 end)

@@ -39,9 +39,11 @@ local function renew_locks(first_owner, holds)
   local reply, count = {0, now}, #ARGV - first_owner + 1
   -- PEXPIREAT costs the server less than PEXPIRE, and one string serves the whole batch.
   local expiry, records = integer(now_ms + lease), #KEYS - count
+  -- Locals are faster than globals.
+  local keys, arguments, before_owners = KEYS, ARGV, first_owner - 1
   for i = 1, count do
-    local key = KEYS[i]
-    local is_held, found = holds(key, ARGV[first_owner + i - 1])
+    local key = keys[i]
+    local is_held, found = holds(key, arguments[before_owners + i])
     if is_held then
       -- If no longer lease was ever requested, the new expiry is right whatever the current one is.
       local left = lease == longest and 0 or call('PTTL', key)

@@ -16,6 +16,6 @@
 -- Cost            2 commands per lock (3 if the longest lease differs from this one) and 2 per refreshed record, each
 --                 O(1). Only PEXPIRE and PEXPIREAT write, so it works when the server is out of memory.
 return renew_locks(6, function(key, owner)
-  local holder = get_string(key)
+  local holder = pcall('GETRANGE', key, '0', '255')
   return holder == owner, holder
 end)
