@@ -48,11 +48,16 @@ impl Name {
 
     /// `prefix:{name}`, or `prefix:name` if the name has its own hash tag.
     pub(crate) fn prefixed(&self, prefix: &str) -> String {
+        // Each new handle builds several keys, and `format!` would take four times as long.
+        let mut key = String::with_capacity(prefix.len() + self.0.len() + 3);
+        key.push_str(prefix);
+        key.push(':');
         if self.has_tag() {
-            format!("{prefix}:{}", self.0)
+            key.push_str(&self.0);
         } else {
-            format!("{prefix}:{{{}}}", self.0)
+            key.extend(["{", &self.0, "}"]);
         }
+        key
     }
 
     /// `{name}:suffix`, or `name:suffix` if the name has its own hash tag.

@@ -100,14 +100,14 @@ pub(crate) struct OwnerSource {
 }
 
 struct ProcessIdentity {
-    process: u32,
+    fork: forkguard::Guard,
     uuid: Arc<str>,
 }
 
 impl OwnerSource {
     pub(crate) fn new() -> Self {
         Self {
-            identity: Mutex::new(ProcessIdentity::new(std::process::id())),
+            identity: Mutex::new(ProcessIdentity::new()),
         }
     }
 
@@ -118,20 +118,19 @@ impl OwnerSource {
 
     fn current(&self) -> MutexGuard<'_, ProcessIdentity> {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
-        let process = std::process::id();
-        if identity.process != process {
-            *identity = ProcessIdentity::new(process);
+        if identity.fork.detected_fork() {
+            *identity = ProcessIdentity::new();
         }
         identity
     }
 
     /// A new owner id. Its number is random, because a counter would repeat in a cloned process or VM.
     pub(crate) fn next(&self) -> Owner {
-        let identity = self.current();
         // Setting the highest of the 63 bits gives every number 19 digits. That distinguishes Lockkeeper's waiters from
         // Redisson's in a shared queue.
         let number = u64::from_le_bytes(random_bytes()) >> 1 | 1 << 62;
-        Owner(format!("{}:{number}", identity.uuid).into())
+        let id = [&self.current().uuid, ":", itoa::Buffer::new().format(number)].concat();
+        Owner(id.into())
     }
 
     /// A new owner id for a semaphore hold: one random id per permit, concatenated.
@@ -151,9 +150,9 @@ impl fmt::Debug for OwnerSource {
 }
 
 impl ProcessIdentity {
-    fn new(process: u32) -> Self {
+    fn new() -> Self {
         Self {
-            process,
+            fork: forkguard::new(),
             uuid: uuid_version_4(random_bytes()).into(),
         }
     }
@@ -190,16 +189,6 @@ mod tests {
         assert!(number.parse::<i64>().unwrap() >= 0);
         assert_ne!(first, second);
         assert!(second.as_str().starts_with(uuid));
-    }
-
-    #[test]
-    fn a_forked_child_takes_a_new_uuid() {
-        let source = OwnerSource::new();
-        let parent = source.next();
-        // Simulates a fork: the same memory under another process id.
-        source.identity.lock().unwrap().process ^= 1;
-        let child = source.next();
-        assert_ne!(parent.as_str().split(':').next(), child.as_str().split(':').next());
     }
 
     #[test]

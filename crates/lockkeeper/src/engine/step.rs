@@ -55,7 +55,6 @@ typed_steps! {
     Release(Release) => Released(Released),
     ForceRelease(ForceRelease) => ForceReleased(bool),
     Operate(Operation) => Operated(Outcome),
-    Inspect(Inspect) => Inspected(Inspection),
 }
 
 /// A step of any type.
@@ -89,6 +88,23 @@ impl TypedStep for Renew {
 #[derive(Clone, Debug)]
 pub(crate) struct Inspect(pub(crate) Name);
 
+impl From<Inspect> for Step {
+    fn from(step: Inspect) -> Self {
+        Self::Inspect(step)
+    }
+}
+
+impl TypedStep for Inspect {
+    type Reply = Inspection;
+
+    fn reply(reply: Reply) -> Result<Inspection, StepError> {
+        match reply {
+            Reply::Inspected(inspection) => Ok(*inspection),
+            other => Err(other.to_another_step()),
+        }
+    }
+}
+
 /// The reply to a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
@@ -99,7 +115,8 @@ pub(crate) enum Reply {
     /// Whether the object was held.
     ForceReleased(bool),
     Operated(Outcome),
-    Inspected(Inspection),
+    /// Boxed, because it is much larger than the others and each reply is moved many times.
+    Inspected(Box<Inspection>),
 }
 
 impl Reply {

@@ -63,8 +63,8 @@ pub(crate) struct Hold {
     /// When the expiry of the token record was last refreshed.
     pub(super) token_refreshed: AtomicMoment,
     pub(super) meters: Arc<Meters>,
-    /// The id of the acquiring process. A forked child inherits the memory, but not the lock.
-    process: u32,
+    /// Detects a forked child, which inherits the memory, but not the lock.
+    fork: forkguard::Guard,
     deadline: AtomicMoment,
     doubtful_from: AtomicMoment,
     longest_lease_ms: AtomicU64,
@@ -97,7 +97,7 @@ impl Hold {
             renewal_due: AtomicMoment::default(),
             token_refreshed: AtomicMoment::new(token_refreshed),
             meters,
-            process: std::process::id(),
+            fork: forkguard::new(),
             deadline: AtomicMoment::new(since.plus(grant.trusted).min(max_deadline)),
             doubtful_from: AtomicMoment::new(doubtful_from),
             longest_lease_ms: AtomicU64::new(grant.attempt.step.lease),
@@ -160,7 +160,8 @@ impl Hold {
     }
 
     pub(super) fn is_of_this_process(&self) -> bool {
-        self.process == std::process::id()
+        // The detector reports a fork only once, so each check uses a copy.
+        !self.fork.clone().detected_fork()
     }
 
     pub(super) fn is_renewed(&self) -> bool {

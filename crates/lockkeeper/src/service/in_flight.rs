@@ -1,7 +1,8 @@
 //! Tracks unfinished work, so that later calls and a closing keeper can wait for it.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::hash_map::Entry;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
@@ -40,10 +41,10 @@ impl InFlightReleases {
     fn end(&self, target: &Target, release: &Arc<SetOnce<()>>) {
         let mut names = lock(&self.names);
         for part in target.parts() {
-            if let Some(releases) = names.get_mut(&part.name) {
-                releases.retain(|other| !Arc::ptr_eq(other, release));
-                if releases.is_empty() {
-                    names.remove(&part.name);
+            if let Entry::Occupied(mut releases) = names.entry(part.name.clone()) {
+                releases.get_mut().retain(|other| !Arc::ptr_eq(other, release));
+                if releases.get().is_empty() {
+                    releases.remove();
                 }
             }
         }
@@ -52,11 +53,12 @@ impl InFlightReleases {
         let _ = release.set(());
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.count.load(Ordering::Acquire) == 0
+    }
+
     /// Waits for the releases of the target's names that are in flight now.
     pub(super) async fn settled(&self, target: &Target) {
-        if self.count.load(Ordering::Acquire) == 0 {
-            return;
-        }
         let earlier: Vec<_> = {
             let names = lock(&self.names);
             let parts = target.parts().iter().filter_map(|part| names.get(&part.name));
@@ -75,6 +77,8 @@ pub(crate) struct TaskCount {
     idle: Notify,
     /// Like `idle`, for threads that wait without a runtime.
     idle_blocking: Condvar,
+    /// Whether a thread has ever waited there. Notifying a `Condvar` is a system call even without waiters.
+    has_blocked: AtomicBool,
 }
 
 impl TaskCount {
@@ -88,7 +92,9 @@ impl TaskCount {
             if *count == 0 {
                 drop(count);
                 tasks.idle.notify_waiters();
-                tasks.idle_blocking.notify_all();
+                if tasks.has_blocked.load(Ordering::Acquire) {
+                    tasks.idle_blocking.notify_all();
+                }
             }
         })
     }
@@ -96,6 +102,7 @@ impl TaskCount {
     /// Blocks the thread until no task is running, at most for `limit`.
     pub(crate) fn wait_blocking(&self, limit: Duration) {
         let count = lock(&self.count);
+        self.has_blocked.store(true, Ordering::Release);
         drop(self.idle_blocking.wait_timeout_while(count, limit, |count| *count > 0));
     }
 

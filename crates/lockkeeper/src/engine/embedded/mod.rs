@@ -169,7 +169,7 @@ fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
             record_request(&step.requests, store.now.at);
             Reply::Operated(operate(store, &step)?)
         }
-        Step::Inspect(Inspect(name)) => Reply::Inspected(inspect::inspect(store, &name)),
+        Step::Inspect(Inspect(name)) => Reply::Inspected(Box::new(inspect::inspect(store, &name))),
     })
 }
 

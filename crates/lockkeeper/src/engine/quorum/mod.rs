@@ -181,7 +181,7 @@ async fn perform(quorum: Arc<Quorum>, lane: Lane, step: Step, limit: Duration) -
         }
         Step::ForceRelease(step) => Reply::ForceReleased(release::force_release(&call, step).await?),
         Step::Operate(step) => return Err(StepError::not_offered(&step.target)),
-        Step::Inspect(step) => Reply::Inspected(inspect::inspect(&call, step).await?),
+        Step::Inspect(step) => Reply::Inspected(Box::new(inspect::inspect(&call, step).await?)),
     };
     Ok(Answer {
         reply,

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, select};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::confirming::{ConfirmingPool, PoolCheckout};
 use super::connection::Connection;
@@ -30,17 +31,17 @@ type PendingReply<'a> = Pin<&'a mut (dyn Future<Output = HedgeResult> + Send + '
 pub(super) async fn perform(
     reconnecting: &Arc<ReconnectingConnection>,
     confirming: Option<&ConfirmingPool>,
-    step: Step,
+    step: &Step,
     limit: Duration,
 ) -> HedgeResult {
     let until = Instant::now() + limit;
-    let confirming = confirming.and_then(|pool| Some((pool, pool.slots_for(&step)?)));
+    let confirming = confirming.and_then(|pool| Some((pool, pool.slots_for(step)?)));
     let route = StepRoute {
         reconnecting,
         confirming,
     };
     let connection = route.connection(until).await?;
-    request(route, connection, &step, route.hedge_delay(&step, limit), until).await
+    request(route, connection, step, route.hedge_delay(step, limit), until).await
 }
 
 /// Sends a step and waits for the reply. If the connection is silent for `delay`, also sends it on others.
@@ -57,18 +58,19 @@ async fn request(
         let mut now = sent;
         loop {
             let replies = connection.replies();
-            tokio::select! {
-                biased;
-                outcome = &mut reply => break Some((outcome, true)),
-                () = sleep_until(until.min(now + delay)) => now = Instant::now(),
+            if let Ok(outcome) = timeout_at(until.min(now + delay), &mut reply).await {
+                break Some((outcome, true));
             }
+            now = Instant::now();
             if now >= until {
                 break None;
             }
             if connection.replies() == replies {
                 let is_repeated = AtomicBool::new(false);
                 let others = request_elsewhere(route, connection.id, step, delay, until, &is_repeated);
-                break timeout_at(until, first_reply(reply, others, &is_repeated)).await.ok();
+                break timeout_at(until, first_reply(reply, others, &is_repeated).boxed())
+                    .await
+                    .ok();
             }
         }
     };
@@ -137,14 +139,15 @@ async fn resolve_release(outcome: HedgeResult, other: PendingReply<'_>) -> Hedge
     Ok(answer)
 }
 
+/// Sends a step once. The rarer steps are boxed, because each request copies a future of the largest size.
 async fn send(connection: &Connection, step: &Step, until: Instant) -> HedgeResult {
     match step {
         Step::Acquire(acquire) => hold::acquire(connection, acquire, until).await,
-        Step::Renew(entries) => renewal::renew(connection, entries, until).await,
+        Step::Renew(entries) => renewal::renew(connection, entries, until).boxed().await,
         Step::Release(release) => hold::release(connection, release).await,
-        Step::ForceRelease(ForceRelease(target)) => hold::force_release(connection, target).await,
-        Step::Operate(operation) => hold::operate(connection, operation, until).await,
-        Step::Inspect(Inspect(name)) => inspect::inspect(connection, name).await,
+        Step::ForceRelease(ForceRelease(target)) => hold::force_release(connection, target).boxed().await,
+        Step::Operate(operation) => hold::operate(connection, operation, until).boxed().await,
+        Step::Inspect(Inspect(name)) => inspect::inspect(connection, name).boxed().await,
     }
 }
 
@@ -185,7 +188,7 @@ impl<'a> StepRoute<'a> {
 
     async fn connection(self, until: Instant) -> Result<StepConnection<'a>, StepError> {
         match self.confirming {
-            Some((pool, slots)) => pool.checkout(slots, until).await.map(StepConnection::Pooled),
+            Some((pool, slots)) => pool.checkout(slots, until).boxed().await.map(StepConnection::Pooled),
             None => self.reconnecting.checkout(until).await.map(StepConnection::Shared),
         }
     }

@@ -25,7 +25,7 @@ pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answ
     run(connection, &call, sent, &|reply| {
         (reply.status == Status::Done).then_some(())?;
         let stored = read(reply.rest, reply.server_time / 1000)?;
-        Some(Reply::Inspected(object::inspect(name, stored)))
+        Some(Reply::Inspected(Box::new(object::inspect(name, stored))))
     })
     .await
 }

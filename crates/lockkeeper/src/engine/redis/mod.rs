@@ -228,10 +228,10 @@ impl Engine for RedisEngine {
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
         Box::pin(async move {
             if let Some(connection) = self.choose(lane) {
-                return perform(&connection, self.confirming.as_deref(), step, limit).await;
+                return perform(&connection, self.confirming.as_deref(), &step, limit).await;
             }
             let (background, confirming) = (Arc::clone(&self.background), self.confirming.clone());
-            self.on_keeper(async move { perform(&background, confirming.as_deref(), step, limit).await })
+            self.on_keeper(async move { perform(&background, confirming.as_deref(), &step, limit).await })
                 .await
         })
     }

@@ -73,12 +73,13 @@ impl WaitQueue {
     async fn acquire_from(self: &Arc<Self>, request: &Request, started: Moment) -> Result<Arc<GuardInner>, Error> {
         let core = &self.core;
         let deadline = request.deadline(&core.settings, started);
+        let mut now = started;
         loop {
             if request.budget == Budget::Try && self.target.spec.has_one_hold() {
                 core.timeout_at(deadline, self.yield_to_other_processes()).await;
                 self.check_time(request, started, deadline)?;
+                now = core.now();
             }
-            let now = core.now();
             // Checked under the lock, because a closing keeper fails only the waiters that are already queued.
             let guard = match self.update_at(now, |state| core.check_open().map(|()| state.arrive(request, now)))? {
                 Admission::Busy(time_left) => return Err(self.busy_error(0, time_left)),
@@ -89,6 +90,7 @@ impl WaitQueue {
                 Some(guard) => return Ok(guard),
                 None => self.check_time(request, started, deadline)?,
             }
+            now = core.now();
         }
     }
 

@@ -67,7 +67,10 @@ impl RedisConfig {
     pub(crate) fn connection_config(&self) -> AsyncConnectionConfig {
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(None)
-            .set_response_timeout(None);
+            .set_response_timeout(None)
+            // The requests of many tasks share one write. The defaults, 50 requests and 8 KiB, would split it.
+            .set_pipeline_buffer_size(1_024)
+            .set_write_backpressure_boundary(64 * 1_024);
         #[cfg(feature = "tls")]
         if let Some(resolver) = self.tls.as_ref().and_then(|tls| tls.resolver(self)) {
             return config.set_dns_resolver(resolver);

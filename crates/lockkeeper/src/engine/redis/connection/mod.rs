@@ -8,6 +8,7 @@ mod native;
 mod offset;
 pub(super) mod quarantine;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -130,7 +131,8 @@ impl Connection {
         let asking = self.server.config.asking;
         let (reply, rest) = if follow_ups.is_empty() && !asking {
             let mut driver = self.driver.clone();
-            (self.round_trip(driver.send_packed_command(command)).await?, Vec::new())
+            let reply = pin!(driver.send_packed_command(command));
+            (self.round_trip(reply).await?, Vec::new())
         } else {
             let mut pipeline = redis::pipe();
             if asking {
@@ -160,6 +162,8 @@ impl Connection {
     }
 
     /// Waits for the driver's reply, unless a failover happens first.
+    ///
+    /// This future stores `reply` twice, so the hot path passes a reference.
     async fn round_trip<T>(&self, reply: impl Future<Output = RedisResult<T>>) -> Result<T, StepError> {
         self.server.count_request();
         if !self.server.config.has_sentinels() {
