@@ -92,6 +92,8 @@ pub(super) struct Moves {
     granted: HashMap<usize, Owner>,
     /// The last queue entry of each name.
     queue_entries: HashMap<Name, (Owner, QueueEntry)>,
+    /// The index of the queue name in use.
+    queue: usize,
     /// A step that must come next.
     planned: Option<Step>,
 }
@@ -136,6 +138,7 @@ impl Moves {
             permits: (0..OWNERS).map(permits).collect(),
             granted: HashMap::new(),
             queue_entries: HashMap::new(),
+            queue: 0,
             planned: None,
         }
     }

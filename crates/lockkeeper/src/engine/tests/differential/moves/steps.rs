@@ -75,7 +75,11 @@ impl Moves {
     /// A step of one of a few owners that enqueue for a mutex, release it, or leave its queue.
     pub(super) fn queue_step(&mut self) -> Step {
         let place = NAMES.len() * KINDS.len() + RWLOCK_NAMES.len() * RWLOCK_KINDS.len();
-        let target = Arc::clone(&self.targets[place + self.random.usize(0..QUEUE_NAMES.len())]);
+        // Several steps in a row use one name, so that its queue grows before its lock expires.
+        if self.random.u32(0..20) == 0 {
+            self.queue = self.random.usize(0..QUEUE_NAMES.len());
+        }
+        let target = Arc::clone(&self.targets[place + self.queue]);
         let owner = self.owners[self.random.usize(0..3)].clone();
         let what = self.random.u32(0..12);
         let leaving = self.queue_entries.get(&target.name).filter(|_| what == 0).cloned();
