@@ -89,7 +89,7 @@ async fn a_release_is_retried_with_the_script() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_release_follows_a_moved_slot_and_publishes_in_its_shard() {
+async fn a_release_on_a_cluster_follows_a_moved_slot() {
     let cluster = RedisCluster::start(2, false).await;
     let (from, to, name) = (cluster.master(0), cluster.master(1), name_on(&cluster, 0).await);
     let keeper = Keeper::connect(&cluster.url()).await.unwrap();
