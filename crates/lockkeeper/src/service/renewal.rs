@@ -328,11 +328,7 @@ mod tests {
     fn add(core: &Core, since: Moment) -> Arc<Hold> {
         let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
         let attempt = Arc::new(Attempt::new(core, &target, &Options::default().trying().unwrap(), 1));
-        let hold = Arc::new(Hold::new(
-            attempt.grant(since, 1, 1, 1),
-            since,
-            Arc::clone(&core.meters),
-        ));
+        let hold = Arc::new(Hold::new(attempt.grant(since, 1, 1, 1), Arc::clone(&core.meters)));
         core.renewal.add(&hold);
         hold
     }
