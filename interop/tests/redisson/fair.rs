@@ -174,3 +174,30 @@ async fn a_try_overtakes_no_waiter() {
     assert!(!java.ask::<bool>("fair tryLock fair-6").await);
     stage().queued("fair-6", 1).await;
 }
+
+/// Java's grants subtract five minutes from the timeouts of our waiters, of which only the first polls.
+#[tokio::test]
+async fn sleeping_waiters_of_one_process_keep_their_order_among_javas() {
+    let mutex = stage().keeper().await.fair_mutex("fair-8");
+    let guard = mutex.lock().await.unwrap();
+    let served = Arc::new(Mutex::new(Vec::new()));
+    let mut waiters = tokio::task::JoinSet::new();
+    for (position, side) in (0..).zip("rrjjrrrjrjjjrr".chars()) {
+        let (served, mutex) = (Arc::clone(&served), mutex.clone());
+        waiters.spawn(async move {
+            if side == 'j' {
+                let java = stage().thread(&format!("fair-8-{position}"));
+                java.tell("fair lock fair-8 60000").await;
+                served.lock().unwrap().push(position);
+                java.tell("fair unlock fair-8").await;
+            } else {
+                let _guard = mutex.lock().await.unwrap();
+                served.lock().unwrap().push(position);
+            }
+        });
+        stage().queued("fair-8", position + 1).await;
+    }
+    guard.unlock().await.unwrap();
+    soon("all turns", waiters.join_all()).await;
+    assert_eq!(*served.lock().unwrap(), Vec::from_iter(0..14));
+}

@@ -39,6 +39,11 @@ impl Owner {
         self.0.split(':').next().unwrap_or_default()
     }
 
+    /// The id of a fair waiter that accepts a hand-off with this TTL. Redisson's queue has no other room for it.
+    pub(crate) fn accepting_handoff(&self, ttl_ms: u64) -> Self {
+        Self(format!("{}:{ttl_ms}", self.0).into())
+    }
+
     /// The writer's id that corresponds to this reader's id.
     pub(crate) fn writing(&self) -> Self {
         Self(format!("{}{WRITER_SUFFIX}", self.0).into())

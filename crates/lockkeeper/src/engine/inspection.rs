@@ -83,6 +83,8 @@ pub struct QueuedWaiter {
     /// The owner id under which the waiter will hold the lock. Keep it out of logs.
     pub owner: String,
     /// The time until the entry expires unless the waiter refreshes it. `None` if no expiry is on record.
+    ///
+    /// A fair mutex refreshes only the front of its queue, so a live waiter further back may show zero.
     pub time_left: Option<Duration>,
 }
 

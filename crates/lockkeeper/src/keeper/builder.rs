@@ -121,8 +121,11 @@ impl KeeperBuilder {
 
     /// Sets how long a [fair mutex](crate::Keeper::fair_mutex) keeps the queue entry of a silent waiter.
     ///
-    /// A crashed waiter delays the waiters behind it by at most this time. The default is 5 seconds. The value is
-    /// clamped to between 2 seconds and a day.
+    /// A crashed process delays the waiters behind it by about this time. A stalled one may also be handed the lock,
+    /// for a third of its lease. If that exceeds three grace periods, its waiters decline the hand-off and send one
+    /// more request instead.
+    ///
+    /// The default is 5 seconds. The value is clamped to between 2 seconds and a day.
     pub const fn fair_grace(mut self, grace: Duration) -> Self {
         const MAX_GRACE_SECS: u64 = 24 * 60 * 60;
         self.settings.fair_grace = match grace.as_secs() {

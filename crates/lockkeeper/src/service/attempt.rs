@@ -25,6 +25,9 @@ const POLL_ALLOWANCE: Duration = Duration::from_millis(100);
 /// the server to confirm the grant.
 const MAX_TOKEN_LEAD_MICROS: u64 = 60 * 60 * 1_000_000;
 
+/// The longest provisional lease of a fair mutex, in grace periods. It limits what a stalled waiter costs the others.
+const MAX_HANDOFF_GRACES: u32 = 3;
+
 /// The hold that a caller wants, and how the caller waits for it.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
@@ -170,6 +173,20 @@ impl Attempt {
         });
     }
 
+    /// Lets a release hand a fair mutex off to this attempt, unless its lease is fixed or too long.
+    pub(super) fn accept_fair_handoff(&mut self, settings: &Settings) {
+        let life = self.provisional_lease();
+        if self.spec.terms.lease.is_renewed() && life <= settings.fair_grace * MAX_HANDOFF_GRACES {
+            let ttl_ms = whole_milliseconds(life).min(self.step.lease);
+            self.step.owner = self.step.owner.accepting_handoff(ttl_ms);
+        }
+    }
+
+    /// The server's time at the last reply, in microseconds.
+    pub(super) fn replied_at(&self) -> u64 {
+        self.replied_at.load(Ordering::Acquire)
+    }
+
     /// The lifetime of the key between a remote hand-off and the first renewal.
     ///
     /// The new holder must survive a stall of a third of its lease, so the safety margin and the time for that renewal
@@ -239,7 +256,7 @@ impl Attempt {
     /// Returns `None` if the server must confirm the grant. A request with the same owner id then gets the full lease.
     pub(super) fn handed_off(self: &Arc<Self>, message: RemoteGrant, now: Moment) -> Option<Grant> {
         let (terms, life) = (&self.spec.terms, message.life);
-        let (expires_at, replied_at) = (message.ends * 1_000, self.replied_at.load(Ordering::Acquire));
+        let (expires_at, replied_at) = (message.ends * 1_000, self.replied_at());
         let granted_at = expires_at.saturating_sub(u64::try_from(life.as_micros()).ok()?);
         // Any client can publish on the channel, so reject values that the server would not send.
         let is_plausible = (granted_at..=granted_at + MAX_TOKEN_LEAD_MICROS).contains(&message.first_token)

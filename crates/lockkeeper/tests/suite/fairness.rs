@@ -4,10 +4,10 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard};
+use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard, Unlocked};
 use lockkeeper_testkit::{Matcher, Proxy, RedisServer, real_time, wait_until};
 use redis::cmd;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use crate::scripts::{is_acquire, is_release};
 
@@ -21,7 +21,7 @@ const SLACK: Duration = Duration::from_millis(1_500);
 
 /// Owner ids in Lockkeeper's format and in Redisson's.
 const DEAD: &str = "0b1c2d3e-0000-4000-8000-00000000dead:5000000000000000001";
-const ALSO_DEAD: &str = "0b1c2d3e-0000-4000-8000-00000000dead:5000000000000000002";
+const ALSO_DEAD: &str = "0b1c2d3e-0000-4000-8000-00000001dead:5000000000000000002";
 const JAVA: &str = "1b1c2d3e-0000-4000-8000-00000000cafe:47";
 
 const QUEUE: &str = "redisson_lock_queue:{f}";
@@ -273,7 +273,7 @@ async fn nobody_polls_fast_in_any_state() {
     let before = asked();
     let span = Duration::from_secs(2);
     tokio::time::sleep(span).await;
-    // Behind a Redisson waiter, each of the three retries once a second.
+    // Behind a Redisson waiter, one of the three polls once a second.
     let held = asked() - before;
     assert!(held <= 3 * 4, "{held} attempts in {span:?} while it was held");
     guard.unlock().await.unwrap();
@@ -289,4 +289,82 @@ async fn nobody_polls_fast_in_any_state() {
         "{free} attempts in {:?} until all were served",
         served.elapsed()
     );
+}
+
+/// Starts callers that each take one turn.
+fn turns(keeper: &Keeper, count: usize) -> JoinSet<Result<Unlocked, Error>> {
+    let turn = async |mutex: Mutex| mutex.lock().await?.unlock().await;
+    (0..count).map(|_| turn(keeper.fair_mutex("f"))).collect()
+}
+
+async fn all_served(callers: JoinSet<Result<Unlocked, Error>>) {
+    for result in soon("all turns", callers.join_all()).await {
+        result.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_process_costs_one_grace_however_many_waiters_it_had() {
+    let stage = Stage::new();
+    let keeper = stage.keeper().await;
+    let guard = keeper.fair_mutex("f").lock().await.unwrap();
+    let mut live = Vec::new();
+    for number in 1..=30 {
+        let dead = format!("{}{number:02}:10000", &DEAD[..DEAD.len() - 2]);
+        stage.enqueue(&dead, Duration::from_secs(3_600)).await;
+        live.push(turns(&keeper, 1));
+        stage.queued(&keeper, 2 * number).await;
+    }
+    guard.unlock().await.unwrap();
+    all_served(live.pop().unwrap()).await;
+    stage.no_queue_is_left().await;
+}
+
+/// Only one waiter polls, and the others get no message.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_waiters_are_served_after_the_server_lost_the_queue() {
+    let stage = Stage::new();
+    let keeper = stage.keeper().await;
+    let _guard = keeper.fair_mutex("f").lock().await.unwrap();
+    let callers = turns(&keeper, 50);
+    stage.queued(&keeper, 50).await;
+    let () = stage.server.query(&cmd("FLUSHALL")).await;
+    all_served(callers).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_waiter_reports_an_error_that_the_polling_one_gets() {
+    let stage = Stage::new();
+    let keeper = stage.keeper().await;
+    let _guard = keeper.fair_mutex("f").lock().await.unwrap();
+    let callers = turns(&keeper, 400);
+    stage.queued(&keeper, 400).await;
+    let () = stage.server.query(cmd("SET").arg("f").arg("data")).await;
+    for result in soon("all errors", callers.join_all()).await {
+        assert!(matches!(result, Err(Error::WrongKind { .. })), "{result:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_waiters_share_one_poll_and_keep_their_order() {
+    let keeper = Keeper::embedded();
+    let guard = keeper.fair_mutex("f").lock().await.unwrap();
+    let mut callers = Vec::new();
+    for _ in 0..200 {
+        callers.push(locking(&keeper));
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    // The waiter that polls is cancelled, so the next one takes over.
+    callers.remove(0).abort();
+    let before = keeper.round_trips();
+    tokio::time::sleep(Duration::from_secs(100)).await;
+    let idle = keeper.round_trips();
+    assert!((90..115).contains(&(idle - before)), "{} requests", idle - before);
+    guard.unlock().await.unwrap();
+    for caller in callers {
+        let turn = tokio::time::timeout(Duration::from_millis(1), caller).await;
+        turn.unwrap().unwrap().unwrap().0.unlock().await.unwrap();
+    }
+    let requests = keeper.round_trips() - idle;
+    assert!(requests < 220, "{requests} requests for 200 turns");
 }

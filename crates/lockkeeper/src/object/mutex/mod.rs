@@ -76,9 +76,9 @@ impl Keeper {
     ///
     /// The queue is shared with Redisson's fair lock.
     ///
-    /// A waiter keeps its position however long it waits. A crashed or stalled waiter delays the others by at most one
-    /// [grace period](crate::KeeperBuilder::fair_grace). [`Mutex::try_lock`] does not jump the queue. There is no local
-    /// hand-off, so every unlock sends a request.
+    /// A waiter keeps its position however long it waits. A crashed process delays the others by one
+    /// [grace period](crate::KeeperBuilder::fair_grace), however many waiters it had. [`Mutex::try_lock`] does not jump
+    /// the queue. There is no local hand-off, so every unlock sends a request.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {

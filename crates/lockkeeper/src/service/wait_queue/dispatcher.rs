@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::WaitQueue;
+use super::poll_order::PollPosition;
 use super::release::Revocation;
 use super::state::{DispatcherPause, DispatcherStep, QueueState};
 use super::waiter::LocalWaiter;
 use crate::base::clock::Moment;
-use crate::engine::{HandoffMessage, Lane, Subscription, Topic};
+use crate::engine::{HandoffMessage, Lane, Seen, Subscription, Topic};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant, Request};
 use crate::service::hold::Hold;
 use crate::service::lock;
@@ -24,6 +25,7 @@ pub(super) fn start(queue: &Arc<WaitQueue>) {
         subscription: None,
         handoff_subscriptions: None,
         handoffs_seen: 0,
+        position: None,
     };
     queue.core.executor.spawn(dispatcher.run());
 }
@@ -36,6 +38,8 @@ struct Dispatcher {
     handoff_subscriptions: Option<[Subscription; 2]>,
     /// The signal count of the process channel when it was last read.
     handoffs_seen: u64,
+    /// Set while a subscribed caller waits for a fair mutex.
+    position: Option<PollPosition>,
 }
 
 impl Dispatcher {
@@ -90,11 +94,11 @@ impl Dispatcher {
             () = signalled => {}
             () = hold_lost => {}
             () = self.queue.changed.notified() => {}
-            () = self.queue.core.sleep_until(pause.until) => {}
+            () = self.queue.core.sleep_until(pause.until), if pause.until < Moment::MAX => {}
         }
     }
 
-    async fn attempt(&self, waiter: &Arc<LocalWaiter>, block: u32) {
+    async fn attempt(&mut self, waiter: &Arc<LocalWaiter>, block: u32) {
         let (queue, core) = (&self.queue, &self.queue.core);
         let attempt = self.attempt_for(waiter, block);
         // Read before sending, so that a signal which overtakes the reply is not missed.
@@ -107,6 +111,13 @@ impl Dispatcher {
             () = self.queue_empties() => return queue.revoke_in_order(&attempt),
         };
         let now = core.now();
+        let was_woken = subscription.is_some_and(|subscription| subscription.channel().messages() > 0);
+        match (&outcome, &mut self.position) {
+            (AttemptOutcome::Failed(_), Some(position)) => position.report_failure(),
+            // The server may have lost its queue, and then it will not wake the next waiter either.
+            (AttemptOutcome::Granted(_), Some(position)) if !was_woken => position.next_poll = Duration::ZERO,
+            _ => {}
+        }
         match outcome {
             AttemptOutcome::Granted(grant) => self.granted(grant, now),
             AttemptOutcome::Busy(mut busy) => queue.update(|state| {
@@ -118,6 +129,7 @@ impl Dispatcher {
                 }
                 state.count_attempt(waiter);
                 state.refused(waiter, busy, seen, &core.settings, now);
+                self.leave_polling_to_first(state, seen);
             }),
             AttemptOutcome::Failed(error) => queue.update(|state| {
                 state.keep_entry(&attempt);
@@ -126,8 +138,17 @@ impl Dispatcher {
         }
     }
 
+    /// Suspends the polling of a fair waiter that is not the first of its process.
+    fn leave_polling_to_first(&self, state: &mut QueueState, seen: Option<Seen>) {
+        // The state is locked, so a first waiter that leaves now resumes the polling afterwards.
+        if let Some(seen) = seen.filter(|_| self.position.as_ref().is_some_and(|own| !own.is_first())) {
+            state.suspend_polling(seen);
+        }
+    }
+
     /// Gives a grant to the head of the queue, or releases it if no waiter can use it.
-    fn granted(&self, grant: Grant, now: Moment) {
+    fn granted(&mut self, grant: Grant, now: Moment) {
+        self.position = None;
         let (queue, attempt) = (&self.queue, Arc::clone(&grant.attempt));
         let Some(hold) = queue.install(grant, now) else {
             return queue.revoke_in_order(&attempt);
@@ -180,9 +201,12 @@ impl Dispatcher {
         Some(longest_jittered(core.settings.recheck_unsubscribed))
     }
 
-    /// Reads the process channel, and returns the grant of a remote hand-off if one has arrived.
+    /// Returns the grant of a remote hand-off, if one has arrived on the process channel or a fair waiter's own.
     fn read_handoffs(&mut self, now: Moment) -> Option<Grant> {
-        let channel = self.handoff_subscriptions.as_ref()?[0].channel();
+        let channel = match &self.handoff_subscriptions {
+            Some([process, _]) => process.channel(),
+            None => self.position.as_ref().and(self.subscription.as_ref())?.channel(),
+        };
         // Read the count first, so that a later message ends the next pause.
         self.handoffs_seen = channel.count();
         let apply = |message: HandoffMessage| self.queue.update(|state| state.handoff_message(message, now));
@@ -200,12 +224,20 @@ impl Dispatcher {
             while subscriptions[0].channel().next_handoff().is_some() {}
             self.handoff_subscriptions = Some(subscriptions);
         }
+        if target.spec.wakes_each_waiter() {
+            let enqueued = lock(&self.queue.state).entry_confirmed_at();
+            self.position = enqueued.map(|server_time| PollPosition::new(&self.queue, server_time));
+        }
         let subscription = core.engine.subscribe(target, &topic);
         tokio::select! {
             () = confirmation(core, target, subscription.channel()) => {}
             () = self.queue_empties() => {}
         }
-        lock(&self.queue.state).subscribed(topic, subscription.channel());
+        let (mut state, channel) = (lock(&self.queue.state), subscription.channel());
+        state.subscribed(topic, channel);
+        // A fair waiter behind another has not missed its turn, so it need not repeat its request.
+        self.leave_polling_to_first(&mut state, Some(channel.seen(true)).filter(|_| channel.messages() == 0));
+        drop(state);
         self.subscription = Some(subscription);
     }
 

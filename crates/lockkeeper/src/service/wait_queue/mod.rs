@@ -12,6 +12,7 @@
 mod conversion;
 mod dispatcher;
 mod guard;
+mod poll_order;
 mod registry;
 mod release;
 mod state;
@@ -29,6 +30,7 @@ use tokio::task::coop::cooperative;
 use tracing::Instrument;
 
 pub(crate) use self::guard::GuardInner;
+use self::poll_order::PollOrder;
 pub(crate) use self::registry::QueueRegistry;
 use self::state::{Admission, QueueState};
 use self::waiter::LocalWaiter;
@@ -49,6 +51,8 @@ pub(crate) struct WaitQueue {
     state: Mutex<QueueState>,
     /// Wakes the dispatcher.
     changed: Notify,
+    /// Used only in the shared queue of a fair mutex.
+    poll_order: PollOrder,
 }
 
 impl WaitQueue {
@@ -110,6 +114,14 @@ impl WaitQueue {
         // For a mutex, the dispatcher requests the queue entry later, once it has subscribed.
         if waits && !self.target.spec.hands_off_remotely() {
             attempt.request_entry(settings, started, Duration::ZERO);
+        }
+        if waits
+            && self.target.spec.wakes_each_waiter()
+            && request.polling.is_none()
+            && core.engine.hands_off()
+            && self.shared().poll_order.allows_handoff()
+        {
+            attempt.accept_fair_handoff(settings);
         }
         let attempt = Arc::new(attempt);
         let end_direct = OnDrop::new(|| self.update(|state| state.end_direct(first)));

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::Notify;
 
 use super::WaitQueue;
+use super::poll_order::PollOrder;
 use super::state::QueueState;
 use crate::base::name::Name;
 use crate::engine::{MULTI_MUTEX, ObjectSpec, Released, Target};
@@ -59,6 +60,7 @@ impl Core {
                 serial,
                 state: Mutex::new(QueueState::new(Arc::clone(&target))),
                 changed: Notify::new(),
+                poll_order: PollOrder::default(),
                 target,
             });
             *entry = Arc::downgrade(&queue);
@@ -79,6 +81,11 @@ impl Drop for WaitQueue {
 }
 
 impl WaitQueue {
+    /// The shared queue of the object to which this private queue belongs.
+    pub(super) fn shared(&self) -> Arc<Self> {
+        self.core.queue(self.target.spec, self.target.name.clone())
+    }
+
     /// Whether both queues belong to the same object of the same keeper.
     pub(crate) fn is_for_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.core, &other.core)

@@ -6,6 +6,7 @@
 -- KEYS[4]  the fair queue: a list of owner ids, head first
 -- KEYS[5]  the timeouts of the fair waiters, in milliseconds of server time
 -- KEYS[6]  the signal channel; also the prefix of each waiter's channel
+-- KEYS[7]  the queue of the ordinary mutex; also the prefix of the wake-up records
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
@@ -15,46 +16,105 @@
 -- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
 -- ARGV[7]  grace: how long a silent waiter keeps its position, in milliseconds. 0 if the caller does not wait; it then
 --          neither enqueues nor overtakes
+-- ARGV[8]  how long the caller has waited, in milliseconds
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, left}                 held, or reserved for the head, for `left` milliseconds
---          {1, server time, left, retry}          the same; the caller must retry in `retry` milliseconds
+--          {1, server time, left, retry}          the same, or `left` is -1 if unknown; the caller's process must poll
+--                                                 in `retry` milliseconds
 --          {2, server time}                       the use-by has passed or is too far ahead
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     18 commands when granted, O(waiters) up to ${MAX_WAITERS_PER_STEP}. About 13 when busy, plus a search
---          through up to ${MAX_QUEUE_LEN} waiters; later callers are not enqueued. 4 more per timed-out head, up to
---          ${MAX_WAITERS_PER_STEP}.
-local grace = ARGV[7] + 0
+-- Cost     6 commands to enqueue behind one of our waiters, about 20 to poll or to grant to the head, each
+--          O(log(waiters)). 1 more per Redisson waiter at the front, up to ${MAX_PEER_SCAN}, and 6 per dead head, up to
+--          ${MAX_WAITERS_PER_STEP}. Callers beyond ${MAX_QUEUE_LEN} waiters are not enqueued.
+local owner, grace = ARGV[1], ARGV[7] + 0
+local tail = pcall('LINDEX', KEYS[4], '-1')
+if not tail and grant_uncontended() then
+  call('HSET', KEYS[1], owner, '1')
+  call('PEXPIRE', KEYS[1], ARGV[2])
+  return {0, now, now, 1}
+end
 
-local function check(owner)
-  local busy, is_holder = check_mutex(owner)
-  if is_holder or busy and busy[1] ~= 1 then
-    return busy, is_holder
+-- A new waiter that accepts a hand-off need not know the state of the lock, because its process polls.
+local is_arrival = grace > 0 and ARGV[8] + 0 < ${FAIR_POLL_INTERVAL} and handoff_ttl(owner)
+local inherited = is_arrival and type(tail) == 'string' and after_number(tail) and pcall('ZSCORE', KEYS[5], tail)
+if type(inherited) == 'string' and not is_late(ARGV[5], ARGV[6]) and pcall('HEXISTS', KEYS[1], owner) == 0 then
+  local timeout = inherited + 0 >= now_ms + grace and inherited or integer(now_ms + grace)
+  if call('ZADD', KEYS[5], 'NX', timeout, owner) == 1 then
+    if call('RPUSH', KEYS[4], owner) <= ${MAX_QUEUE_LEN} then
+      return {1, now, -1, ${FAIR_POLL_INTERVAL}}
+    end
+    call('LREM', KEYS[4], '-1', owner)
+    call('ZREM', KEYS[5], owner)
   end
-  local wrong_kind, head = prune_queue(KEYS[4], KEYS[5])
-  if wrong_kind or not busy and (not head or head == owner) then
-    return wrong_kind
+end
+
+-- Enqueues the caller, or extends its timeout.
+local function enqueue(timeout)
+  local length, is_queued = call('LLEN', KEYS[4]), call('ZSCORE', KEYS[5], owner)
+  -- The two keys differ only if one was evicted or deleted.
+  if call('ZCARD', KEYS[5]) ~= length then
+    is_queued = call('LPOS', KEYS[4], owner, 'MAXLEN', '${MAX_QUEUE_LEN}')
+  end
+  if not is_queued then
+    if length >= ${MAX_QUEUE_LEN} then
+      return
+    elseif length > 0 then
+      timeout = math.max(timeout, (call('ZSCORE', KEYS[5], tail) or 0) + (after_number(tail) and 0 or grace))
+    end
+    call('RPUSH', KEYS[4], owner)
+  end
+  call('ZADD', KEYS[5], 'GT', integer(timeout), owner)
+end
+
+-- Wakes the head of a free lock, and limits its timeout to one grace. Returns the time that the head has left.
+local function hurry(head)
+  local left = math.max(grace - ${FAIR_POLL_INTERVAL}, math.floor(grace / 2))
+  call('ZADD', KEYS[5], 'LT', integer(now_ms + left), head)
+  wake(head)
+  expect_reply(head, grace)
+  return math.max(0, call('ZSCORE', KEYS[5], head) - now_ms)
+end
+
+local function check()
+  local busy, is_holder = check_mutex(owner)
+  local wrong_kind = busy and busy[1] ~= 1 and busy or not is_holder and check_queue()
+  if wrong_kind or is_holder then
+    return wrong_kind, is_holder
+  end
+  local process = process_of(owner)
+  -- A needless write would make a server that is out of memory accept the later ones.
+  if process and tail and pcall('EXISTS', key_woken(process)) == 1 then
+    call('UNLINK', key_woken(process))
+  end
+  local head, is_new = prune_queue(false)
+  if not busy and (not head or head == owner) then
+    return nil
+  end
+  local left = busy and math.max(0, busy[3]) or 0
+  if grace > 0 then
+    enqueue(now_ms + left + grace)
+    -- The caller polls for its whole process, and may not know which of those waiters is first.
+    if busy and process and head and head ~= owner and process_of(head) == process then
+      call('ZADD', KEYS[5], 'GT', integer(now_ms + left + grace), head)
+    end
+  end
+  if grace > 0 or is_new then
+    extend_front(head or call('LINDEX', KEYS[4], '0'), is_new, left)
   end
   if grace == 0 then
     return busy or {1, now, 0}
   end
-  local position, timeout, peers = enqueue(KEYS[4], KEYS[5], owner, grace, busy and math.max(0, busy[3]) or 0)
-  if not busy then
-    return {1, now, hurry_head(KEYS[6], KEYS[5], head, grace)}
-  end
-  -- Always poll before the timeout. Poll often behind a Redisson waiter, which leaves without a message. Otherwise
-  -- poll more often nearer the head, because the head may be disconnected.
-  local retry = position and math.max(1, math.floor((timeout - now_ms) / 2)) or ${UNQUEUED_POLL_INTERVAL}
-  if position and position > 0 then
-    retry = math.min(retry, (peers > 0 and 1 or position) * ${FAIR_POLL_INTERVAL})
-  end
-  return {1, now, busy[3], retry}
+  return {1, now, busy and busy[3] or hurry(head), ${FAIR_POLL_INTERVAL}}
 end
 
-return grant(check, function(owner)
-  dequeue(KEYS[4], KEYS[5], owner, grace > 0 and grace or nil, 0)
+return grant(check, function()
   call('HSET', KEYS[1], owner, '1')
   call('PEXPIRE', KEYS[1], ARGV[2])
+  call('ZREM', KEYS[5], owner)
+  if call('LPOP', KEYS[4]) then
+    extend_front(call('LINDEX', KEYS[4], '0'), true, ARGV[2])
+  end
 end)

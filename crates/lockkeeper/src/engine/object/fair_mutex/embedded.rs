@@ -1,7 +1,8 @@
 //! The embedded steps of the fair mutex.
 
 use super::FairMutexSteps;
-use super::queue::FairQueue;
+use super::queue::{FAIR_POLL_INTERVAL, FairQueue, WOKEN_TTL, handoff_ttl, process_of};
+use crate::base::owner::Owner;
 use crate::engine::object::mutex::{self, HeldBy, MutexSteps};
 use crate::engine::object::steps::Steps;
 use crate::engine::store::{Store, token};
@@ -11,32 +12,49 @@ impl Steps for FairMutexSteps {
     /// Grants the mutex to the head of the queue, or enqueues the caller. A caller that does not wait neither enqueues
     /// nor overtakes.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
-        let target = &*step.target;
-        let owner = step.owner.as_str();
-        let held = match mutex::held_by(store, target, owner)? {
-            HeldBy::Caller => return MutexSteps.acquire(store, step),
-            HeldBy::Nobody => None,
-            HeldBy::Other => Some(mutex::busy(store, target)?),
-        };
+        let (target, owner) = (&*step.target, step.owner.as_str());
         let grace = step.waiting.map(|waiting| span(Some(waiting.grace)).max(1));
-        let mut queue = FairQueue::load(store, target)?;
-        if held.is_none() && queue.is_next(owner) {
-            // A waiter keeps its position if there is no token for it.
-            if token::next_block(store, target, step.block).is_ok() {
-                queue.dequeue(owner, grace, 0);
-            }
-            queue.save(store);
-            return MutexSteps.acquire(store, step);
+        let mut busy = Busy::until(None);
+        busy.retry_after = grace.and(Some(FAIR_POLL_INTERVAL));
+        let mut queue = FairQueue::new(store, target);
+        // A waiter that was removed must clear its wake-up record, or it would be removed again and again.
+        let is_arrival = step.waiting.is_some_and(|waiting| waiting.waited < FAIR_POLL_INTERVAL);
+        if let Some(grace) = grace.filter(|_| is_arrival && queue.can_append(owner)) {
+            queue.append(owner, grace, 0);
+            return Ok(Acquired::Busy(busy));
         }
-        let mut busy = held.unwrap_or(Busy::until(Some(0)));
+        let holder = mutex::held_by(queue.store, target, owner)?;
+        busy.time_left = match holder {
+            HeldBy::Caller => return MutexSteps.acquire(store, step),
+            HeldBy::Nobody => Some(0),
+            HeldBy::Other => mutex::busy(queue.store, target)?.time_left,
+        };
+        queue.check_kinds()?;
+        if queue.len() > 0 {
+            queue.record_reply(owner);
+        }
+        let other_head = queue.prune().filter(|head| head != owner);
+        if holder == HeldBy::Nobody && other_head.is_none() {
+            let granted = MutexSteps.acquire(queue.store, step)?;
+            queue.remove(owner);
+            queue.extend_front(span(Some(step.lease)));
+            return Ok(granted);
+        }
+        let left = span(busy.time_left);
         if let Some(grace) = grace {
-            let retry_after = queue.enqueue(owner, grace, span(busy.time_left));
-            match held {
-                Some(_) => busy.retry_after = Some(retry_after),
-                None => busy.time_left = Some(queue.hurry_head(store, grace)),
+            queue.enqueue(owner, grace, left);
+        }
+        if grace.is_some() || queue.has_new_head {
+            queue.extend_front(left);
+        }
+        if let Some((grace, head)) = grace.zip(other_head) {
+            if holder == HeldBy::Nobody {
+                busy.time_left = queue.hurry(&head, grace);
+            } else if process_of(owner).is_some() && process_of(&head) == process_of(owner) {
+                // The caller polls for its whole process, and may not know which of those waiters is first.
+                queue.extend(&head, left + grace);
             }
         }
-        queue.save(store);
         Ok(Acquired::Busy(busy))
     }
 
@@ -44,29 +62,55 @@ impl Steps for FairMutexSteps {
         mutex::renew(store, &step.target, step)
     }
 
-    /// Releases this owner's hold, removes it from the queue, and wakes waiters if the lock is free.
+    /// Releases this owner's hold, or removes it from the queue. The head is handed the lock, or woken if it is free.
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
-        let (target, owner) = (&*step.target, &step.owner);
-        // Everything is checked before anything is changed.
-        mutex::held_by(store, target, owner.as_str())?;
-        let mut queue = FairQueue::load(store, target)?;
-        let was_held = mutex::end_hold(store, target, owner)?;
-        queue.dequeue(owner.as_str(), None, span(store.ttl(target.key())));
-        queue.save(store);
-        let receivers = match store.get(target.key()) {
-            None => mutex::signal(store, target, Message::Number(0)),
-            Some(_) => 0,
-        };
-        Ok(Released::of(was_held.then_some(receivers)))
+        let (target, owner) = (&*step.target, step.owner.as_str());
+        let mut queue = FairQueue::new(store, target);
+        queue.record_reply(owner);
+        let was_held = mutex::end_hold(queue.store, target, &step.owner)?;
+        if !was_held {
+            queue.check_kinds()?;
+            queue.remove(owner);
+        } else if hand_off(&mut queue, owner).is_some() {
+            return Ok(Released::Freed { receivers: 0 });
+        }
+        if queue.check_kinds().is_ok() && queue.prune().is_some() && (queue.has_new_head || !was_held) {
+            let left = span(queue.store.ttl(target.key()));
+            queue.extend_front(left);
+        }
+        let signals = was_held || store.get(target.key()).is_none();
+        let receivers = signals.then(|| mutex::signal(store, target, Message::Number(0)));
+        Ok(Released::of(receivers.filter(|_| was_held)))
     }
 
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
-        if mutex::held_by(store, target, "")? != HeldBy::Nobody {
-            mutex::busy(store, target)?;
-        }
-        FairQueue::load(store, target)?.save(store);
         MutexSteps.force_release(store, target)
     }
+}
+
+/// Grants the lock that `owner` has released to the head. Returns `None` if the head must acquire it by itself.
+fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
+    let (target, head) = (queue.target, queue.at(0)?);
+    let (ttl, woken) = (handoff_ttl(&head)?, queue.woken_key(&head)?);
+    let (store, channel) = (&mut *queue.store, target.waiter_channel(&head));
+    // Waiters of other mutexes need a free lock. The lock still exists only if another client added a field.
+    let obstacles = [target.key(), &target.peer_token_key, &target.queue_key, &woken];
+    if obstacles.iter().any(|key| store.get(key).is_some())
+        || store.subscribers(&target.channel) > 0
+        || store.subscribers(&channel) == 0
+    {
+        return None;
+    }
+    let block = token::next_block(store, target, 1).ok()?;
+    if process_of(&head) != process_of(owner) {
+        store.put_text(&woken, "", WOKEN_TTL);
+    }
+    queue.timeout(&head)?;
+    queue.remove(&head);
+    let message = mutex::grant_remotely(queue.store, target, &Owner::from_text(&head), ttl, block);
+    queue.store.publish(&channel, Message::Handoff(message));
+    queue.extend_front(span(Some(ttl)));
+    Some(())
 }
 
 /// Converts milliseconds for the queue's arithmetic. A lock without expiry counts as 0.

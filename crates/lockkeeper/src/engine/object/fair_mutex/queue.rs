@@ -1,175 +1,260 @@
 //! The queue of a fair mutex in Redisson's layout: a list of waiters, and a timeout for each.
 //!
-//! Redisson sets a waiter's timeout to the lock's expiry plus one *grace* for each position up to its own. Our waiters
-//! extend their timeout with every poll, so they keep their position however long they wait. Once the lock is free,
-//! the head has one grace left: it has been woken, so it will acquire if it is alive. All times are milliseconds.
-
-use std::collections::{BTreeMap, VecDeque};
+//! Redisson and Lockkeeper both remove a head whose timeout has passed, and examine no other waiter. So only the
+//! timeouts at the front are maintained, and no step visits the whole queue:
+//!
+//! - One waiter of each process polls, which extends its timeout.
+//! - A step that removes a waiter extends the timeout of the next of ours, until that one polls.
+//! - Once the lock is found free, the head is woken and has one *grace* left.
+//!
+//! A process that was woken or handed the lock has a *wake-up record* until its next poll or release. Meanwhile it gets
+//! no further hand-off. If it misses the deadline in that record, its waiters are removed as they reach the head. A
+//! dead process thus costs one grace, however many waiters it had. All times are milliseconds.
 
 use crate::engine::layout::is_digits;
 use crate::engine::script::{LuaLibrary, library};
+use crate::engine::store::token::RECORD_EXTRA_TTL;
 use crate::engine::store::{Store, Value, signed};
 use crate::engine::{QueuedWaiter, StepError, Target};
 
 /// The grace of a Redisson waiter. When it leaves the queue, it subtracts this from the other timeouts.
 const PEER_GRACE: i64 = 300_000;
 
-/// The poll interval directly behind the head, and anywhere behind a Redisson waiter.
-const FAIR_POLL_INTERVAL: i64 = 1_000;
+/// The grace of a waiter that has reached the front, until it polls with its own.
+const FRONT_GRACE: i64 = 5_000;
 
-/// The poll interval of a caller that found the queue full.
-const UNQUEUED_POLL_INTERVAL: u64 = 10_000;
+/// How often a waiting process polls. A head may stall, and a Redisson waiter leaves without a message.
+pub(super) const FAIR_POLL_INTERVAL: u64 = 1_000;
 
-/// How many positions before its own a waiter searches for Redisson waiters.
+/// The TTL of a wake-up record.
+pub(super) const WOKEN_TTL: u64 = 10 * 60 * 1000;
+
+/// How many positions at the front are searched for the first of our waiters.
 const MAX_PEER_SCAN: usize = 64;
 
-/// How many waiters one step removes or brings forward.
+/// How many dead waiters one step removes.
 const MAX_WAITERS_PER_STEP: usize = 1_000;
 
 /// Callers beyond this length wait without a position.
 const MAX_QUEUE_LEN: usize = 10_000;
 
+/// The length limit of the `:ttl` that ends an owner id.
+const MAX_SUFFIX_LEN: usize = 10;
+
 pub(super) const FAIR_LUA: LuaLibrary = library!(
     "shared.lua",
     PEER_GRACE,
+    FRONT_GRACE,
     FAIR_POLL_INTERVAL,
-    UNQUEUED_POLL_INTERVAL,
+    WOKEN_TTL,
     MAX_PEER_SCAN,
     MAX_WAITERS_PER_STEP,
-    MAX_QUEUE_LEN
+    MAX_QUEUE_LEN,
+    MAX_SUFFIX_LEN,
+    RECORD_EXTRA_TTL
 );
 
-/// A working copy of the queue for one step.
-pub(super) struct FairQueue<'a> {
-    target: &'a Target,
-    waiters: VecDeque<String>,
-    /// When each waiter loses its position, in server time.
-    timeouts: BTreeMap<String, i64>,
-    now: i64,
+/// The process of one of our waiters. Our owner ids have a number of 19 digits, and Redisson's a thread id.
+pub(super) fn process_of(waiter: &str) -> Option<&str> {
+    let (process, rest) = waiter.split_once(':')?;
+    (rest.bytes().take_while(u8::is_ascii_digit).count() == 19).then_some(process)
 }
 
-impl<'a> FairQueue<'a> {
-    fn read(store: &mut Store<'_>, target: &'a Target) -> Self {
+/// The TTL of a lock that is handed off to this waiter, if it accepts a hand-off.
+pub(super) fn handoff_ttl(waiter: &str) -> Option<u64> {
+    let ttl = process_of(waiter).and(waiter.splitn(3, ':').nth(2))?;
+    let is_valid = is_digits(ttl) && !ttl.starts_with('0') && ttl.len() < MAX_SUFFIX_LEN;
+    ttl.parse().ok().filter(|_| is_valid)
+}
+
+/// The queue during one step.
+pub(super) struct FairQueue<'a, 'b> {
+    pub(super) store: &'a mut Store<'b>,
+    pub(super) target: &'a Target,
+    waiters: String,
+    timeouts: String,
+    now: i64,
+    /// Whether this step has removed a head.
+    pub(super) has_new_head: bool,
+}
+
+impl<'a, 'b> FairQueue<'a, 'b> {
+    pub(super) fn new(store: &'a mut Store<'b>, target: &'a Target) -> Self {
         Self {
-            target,
-            waiters: store.list(&target.fair_queue_key()).cloned().unwrap_or_default(),
-            timeouts: store.scores(&target.timeout_key()).cloned().unwrap_or_default(),
+            waiters: target.fair_queue_key(),
+            timeouts: target.timeout_key(),
             now: store.now.milliseconds(),
+            has_new_head: false,
+            store,
+            target,
         }
     }
 
-    /// Reads the queue, and removes timed-out waiters from its front.
-    pub(super) fn load(store: &mut Store<'_>, target: &'a Target) -> Result<Self, StepError> {
-        store.check_kind(&target.fair_queue_key(), "list")?;
-        store.check_kind(&target.timeout_key(), "zset")?;
-        let mut queue = Self::read(store, target);
+    pub(super) fn check_kinds(&mut self) -> Result<(), StepError> {
+        self.store.check_kind(&self.waiters, "list")?;
+        self.store.check_kind(&self.timeouts, "zset").map(drop)
+    }
+
+    pub(super) fn at(&mut self, position: usize) -> Option<String> {
+        self.store.list(&self.waiters)?.get(position).cloned()
+    }
+
+    pub(super) fn timeout(&mut self, waiter: &str) -> Option<i64> {
+        self.store.scores(&self.timeouts)?.get(waiter).copied()
+    }
+
+    fn is_expired(&mut self, waiter: &str) -> bool {
+        self.timeout(waiter).is_some_and(|timeout| timeout <= self.now)
+    }
+
+    /// Raises a waiter's timeout to `span` from now.
+    pub(super) fn extend(&mut self, waiter: &str, span: i64) {
+        let timeout = self.now + span;
+        self.store.add_score(&self.timeouts, waiter.into(), timeout, i64::max);
+    }
+
+    /// Wakes a waiter, and returns whether it is subscribed.
+    fn wake(&mut self, waiter: &str) -> bool {
+        self.store.publish(&self.target.waiter_channel(waiter), 0) > 0
+    }
+
+    pub(super) fn len(&mut self) -> usize {
+        self.store.list(&self.waiters).map_or(0, |waiters| waiters.len())
+    }
+
+    /// The timeout of the last waiter, and whether that is one of ours.
+    fn tail(&mut self) -> Option<(i64, bool)> {
+        let tail = self.store.list(&self.waiters)?.back()?.clone();
+        Some((self.timeout(&tail)?, process_of(&tail).is_some()))
+    }
+
+    /// Whether a caller can be appended without examining the lock or the front. Its process's polls do that.
+    pub(super) fn can_append(&mut self, owner: &str) -> bool {
+        let lock = self.store.get(self.target.key()).map(|entry| &entry.value);
+        lock.is_none_or(|lock| matches!(lock, Value::Hash(fields) if !fields.contains_key(owner)))
+            && handoff_ttl(owner).is_some()
+            && matches!((self.len(), self.tail()), (..MAX_QUEUE_LEN, Some((_, true))))
+            && self.timeout(owner).is_none()
+    }
+
+    /// Appends a waiter. As in Redisson, its timeout is no earlier than its predecessor's, and the keys have no expiry.
+    pub(super) fn append(&mut self, owner: &str, grace: i64, lock_left: i64) {
+        let (inherited, is_ours) = self.tail().unwrap_or_default();
+        match self.store.list(&self.waiters) {
+            Some(waiters) => waiters.push_back(owner.into()),
+            None => self.store.update(&self.waiters, Value::List([owner.into()].into())),
+        }
+        let earliest = inherited - self.now + if is_ours { 0 } else { grace };
+        self.extend(owner, earliest.max(lock_left + grace));
+    }
+
+    /// Enqueues a waiter, or extends its timeout.
+    pub(super) fn enqueue(&mut self, owner: &str, grace: i64, lock_left: i64) {
+        let has_timeout = self.timeout(owner).is_some();
+        let timeouts = self.store.scores(&self.timeouts).map_or(0, |scores| scores.len());
+        let is_queued = match self.store.list(&self.waiters) {
+            Some(waiters) if waiters.len() == timeouts => has_timeout,
+            // The two keys differ only if one was evicted or deleted.
+            waiters => waiters.is_some_and(|all| all.iter().take(MAX_QUEUE_LEN).any(|waiter| waiter == owner)),
+        };
+        if is_queued {
+            self.extend(owner, lock_left + grace);
+        } else if self.len() < MAX_QUEUE_LEN {
+            self.append(owner, grace, lock_left);
+        }
+    }
+
+    /// Removes a waiter if it has a timeout or is the head.
+    pub(super) fn remove(&mut self, owner: &str) {
+        let had_timeout = self.store.remove_score(&self.timeouts, owner).is_some();
+        if let Some(waiters) = self.store.list(&self.waiters)
+            && let Some(position) = waiters.iter().position(|waiter| waiter == owner)
+            && (had_timeout || position == 0)
+        {
+            waiters.remove(position);
+            self.has_new_head |= position == 0;
+            if waiters.is_empty() {
+                self.store.remove(&self.waiters);
+            }
+        }
+    }
+
+    /// Removes dead waiters from the front, and returns the head. They are woken, so that a live one enqueues again.
+    pub(super) fn prune(&mut self) -> Option<String> {
         for _ in 0..MAX_WAITERS_PER_STEP {
-            match queue.waiters.front() {
-                Some(head) if queue.timeouts.get(head).is_some_and(|at| *at <= queue.now) => {
-                    queue.timeouts.remove(head)
-                }
-                _ => break,
-            };
-            queue.waiters.pop_front();
-        }
-        Ok(queue)
-    }
-
-    /// Writes the queue back. As in Redisson, its keys have no expiry unless another client set one.
-    pub(super) fn save(self, store: &mut Store<'_>) {
-        store.update(&self.target.fair_queue_key(), Value::List(self.waiters));
-        store.update(&self.target.timeout_key(), Value::Scores(self.timeouts));
-    }
-
-    /// Whether no other waiter comes before this owner.
-    pub(super) fn is_next(&self, owner: &str) -> bool {
-        self.waiters.front().is_none_or(|head| head == owner)
-    }
-
-    fn position(&self, owner: &str) -> Option<usize> {
-        let mut waiters = self.waiters.iter().take(MAX_QUEUE_LEN);
-        waiters.position(|waiter| waiter == owner)
-    }
-
-    /// Counts the Redisson waiters shortly before a position. Our owner ids end in 19 digits, theirs in a thread id.
-    fn peers_before(&self, position: usize) -> usize {
-        let near = self.waiters.range(position.saturating_sub(MAX_PEER_SCAN)..position);
-        let numbers = near.filter_map(|waiter| waiter.rsplit(':').next());
-        numbers
-            .filter(|number| number.len() != 19 || !is_digits(number))
-            .count()
-    }
-
-    /// Enqueues a waiter or extends its timeout. Returns when it must retry if the lock stays held.
-    pub(super) fn enqueue(&mut self, owner: &str, grace: i64, lock_left: i64) -> u64 {
-        let position = self.position(owner).unwrap_or(self.waiters.len());
-        if position >= MAX_QUEUE_LEN {
-            return UNQUEUED_POLL_INTERVAL;
-        }
-        let peers = signed(self.peers_before(position));
-        let by_position = self.now + lock_left + signed(position + 1) * grace + peers * PEER_GRACE;
-        let timeout = if position < self.waiters.len() {
-            by_position.max(self.timeouts.get(owner).copied().unwrap_or(0))
-        } else {
-            let last = self.waiters.back().and_then(|last| self.timeouts.get(last)).copied();
-            let timeout = last.unwrap_or(0).max(self.now + lock_left) + grace;
-            self.waiters.push_back(owner.to_owned());
-            // Timeouts far back in the queue were not brought forward when a waiter left.
-            if position < MAX_WAITERS_PER_STEP {
-                timeout
-            } else {
-                timeout.min(by_position)
+            let head = self.at(0)?;
+            let deadline = self.woken_key(&head).and_then(|key| self.store.number(&key));
+            let is_silent = deadline.is_some_and(|deadline| deadline <= self.now);
+            if !is_silent && !self.is_expired(&head) {
+                break;
             }
-        };
-        self.timeouts.insert(owner.to_owned(), timeout);
-        // Always poll before the timeout. Poll often behind a Redisson waiter, which leaves without a message.
-        // Otherwise poll more often nearer the head, because the head may be disconnected.
-        let interval = match position {
-            0 => i64::MAX,
-            _ if peers > 0 => FAIR_POLL_INTERVAL,
-            _ => signed(position) * FAIR_POLL_INTERVAL,
-        };
-        ((timeout - self.now) / 2).clamp(1, interval).unsigned_abs()
+            // The timeout of a new head was not maintained, so its subscription decides.
+            if self.wake(&head) && self.has_new_head && !is_silent {
+                self.expect_reply(&head, FRONT_GRACE);
+                break;
+            }
+            self.remove(&head);
+        }
+        self.at(0)
     }
 
-    /// Removes a waiter, and brings the timeouts behind it forward by its grace.
+    /// Extends the timeout of the first of our waiters, so that Redisson does not remove it. The head is left out
+    /// unless it is new.
     ///
-    /// An unknown grace is estimated from the previous waiter's timeout. No waiter times out by this alone.
-    pub(super) fn dequeue(&mut self, owner: &str, grace: Option<i64>, lock_left: i64) {
-        let position = self.position(owner);
-        let timeout = self.timeouts.remove(owner);
-        let Some(position) = position else { return };
-        let before = match position.checked_sub(1) {
-            Some(before) => self.timeouts.get(&self.waiters[before]).copied(),
-            None => Some(self.now + lock_left),
-        };
-        let grace = grace.or_else(|| Some(timeout? - before?)).unwrap_or(0).max(0);
-        self.waiters.remove(position);
-        for behind in self.waiters.iter().skip(position).take(MAX_WAITERS_PER_STEP) {
-            if let Some(timeout) = self.timeouts.get_mut(behind) {
-                *timeout = (*timeout - grace).max((*timeout).min(self.now + grace));
+    /// Redisson waiters that reach the front expired but subscribed get new timeouts too. They derived theirs from
+    /// ours, which do not grow with the position.
+    pub(super) fn extend_front(&mut self, lock_left: i64) {
+        let (mut span, mut is_stale) = (lock_left + FRONT_GRACE, false);
+        for position in 0..MAX_PEER_SCAN {
+            let Some(waiter) = self.at(position) else { return };
+            if process_of(&waiter).is_none() {
+                span += PEER_GRACE;
+                is_stale |= self.has_new_head && position == 0 && self.is_expired(&waiter);
+                if is_stale && self.wake(&waiter) {
+                    self.extend(&waiter, span);
+                }
+            } else if self.has_new_head || position > 0 {
+                return self.extend(&waiter, span);
             }
         }
     }
 
-    /// Limits the head's timeout to one grace while the lock is free, and wakes it if that shortens the timeout.
-    /// Returns the time that the head has left.
-    pub(super) fn hurry_head(&mut self, store: &mut Store<'_>, grace: i64) -> u64 {
-        let Some(head) = self.waiters.front() else { return 0 };
-        let latest = self.now + (grace - FAIR_POLL_INTERVAL).max(grace / 2);
-        let timeout = self.timeouts.entry(head.clone()).or_insert(i64::MAX);
-        if *timeout > latest {
-            *timeout = latest;
-            store.publish(&self.target.waiter_channel(head), 0);
+    /// Wakes the head of a free lock, and limits its timeout to one grace. Returns the time that the head has left.
+    pub(super) fn hurry(&mut self, head: &str, grace: i64) -> Option<u64> {
+        let latest = self.now + (grace - signed(FAIR_POLL_INTERVAL)).max(grace / 2);
+        self.store.add_score(&self.timeouts, head.into(), latest, i64::min);
+        self.wake(head);
+        self.expect_reply(head, grace);
+        self.timeout(head).map(|timeout| self.store.now.until(timeout))
+    }
+
+    /// The wake-up record of a waiter's process: a deadline in server time, or empty after a hand-off.
+    pub(super) fn woken_key(&self, waiter: &str) -> Option<String> {
+        Some(format!("{}:woken:{}", self.target.queue_key, process_of(waiter)?))
+    }
+
+    /// Requires a request from a waiter's process within `grace`. An earlier deadline is kept.
+    fn expect_reply(&mut self, waiter: &str, grace: i64) {
+        if let Some(key) = self.woken_key(waiter).filter(|key| self.store.number(key).is_none()) {
+            self.store.put_text(&key, &(self.now + grace).to_string(), WOKEN_TTL);
         }
-        store.now.until(*timeout)
+    }
+
+    /// Records that the caller's process is alive.
+    pub(super) fn record_reply(&mut self, owner: &str) {
+        if let Some(key) = self.woken_key(owner) {
+            self.store.remove(&key);
+        }
     }
 }
 
 /// The waiters for an inspection, head first.
 pub(crate) fn fair_queue(store: &mut Store<'_>, target: &Target) -> Vec<QueuedWaiter> {
-    let queue = FairQueue::read(store, target);
-    let time_left = |owner: &String| queue.timeouts.get(owner).map(|timeout| store.now.until(*timeout));
-    let waiter = |owner: &String| QueuedWaiter::new(owner.clone(), time_left(owner));
-    queue.waiters.iter().map(waiter).collect()
+    let mut queue = FairQueue::new(store, target);
+    let waiter = |position| {
+        let owner = queue.at(position)?;
+        let time_left = queue.timeout(&owner).map(|timeout| queue.store.now.until(timeout));
+        Some(QueuedWaiter::new(owner, time_left))
+    };
+    (0..).map_while(waiter).collect()
 }

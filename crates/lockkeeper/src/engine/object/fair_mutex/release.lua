@@ -1,27 +1,90 @@
--- fair_mutex/release: releases this owner's hold, removes it from the queue, and wakes waiters if the lock is free.
+-- fair_mutex/release: releases this owner's hold, or removes it from the queue. The lock is handed off to the head of
+-- the queue without being free in between, or else the head is woken.
 --
 -- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
--- KEYS[2]  the fair queue: a list of owner ids, head first
--- KEYS[3]  the timeouts of the fair waiters, in milliseconds of server time
--- KEYS[4]  the signal channel; also the prefix of each waiter's channel
+-- KEYS[2]  our token record: "token", or "last first size"
+-- KEYS[3]  Redisson's token, which exists if a fenced mutex uses the name
+-- KEYS[4]  the fair queue: a list of owner ids, head first
+-- KEYS[5]  the timeouts of the fair waiters, in milliseconds of server time
+-- KEYS[6]  the signal channel; also the prefix of each waiter's channel
+-- KEYS[7]  the queue of the ordinary mutex; also the prefix of the wake-up records
 --
 -- ARGV[1]  owner id
 --
--- Reply    {0, server time, receivers}  released
+-- Reply    {0, server time, receivers}  released; 0 receivers after a hand-off
 --          {1, server time}             not held by this owner, which no longer waits
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     about 13 commands. Timed-out heads and the waiters behind this owner cost as in fair_mutex/acquire.
-local kind = kind_of(KEYS[1])
-if kind ~= 'none' and kind ~= 'hash' then
-  return {3, now, kind}
+-- Cost     5 commands without waiters, 14 or 15 for a hand-off, each O(log(waiters)). A waiter that gives up is
+--          searched for from the head. Redisson waiters and dead heads cost as in fair_mutex/acquire.
+local owner = ARGV[1]
+local removed = pcall('HDEL', KEYS[1], owner)
+local process = process_of(owner)
+if process then
+  pcall('UNLINK', key_woken(process))
 end
-local wrong_kind = prune_queue(KEYS[2], KEYS[3])
-if wrong_kind then
-  return wrong_kind
+-- `unpack` finds no elements in an error.
+local head, second = unpack(pcall('LRANGE', KEYS[4], '0', '1'))
+if removed == 1 and not head then
+  return {0, now, publish(KEYS[6], '0')}
 end
-local ours = call('HDEL', KEYS[1], ARGV[1]) == 1
+
+-- Grants the lock to the head and notifies it. Returns nothing if the head must acquire the lock by itself.
+local function hand_off()
+  local head_process, ttl = process_of(head), handoff_ttl(head)
+  -- Waiters of other mutexes need a free lock. The lock still exists only if another client added a field.
+  if not ttl or pcall('EXISTS', KEYS[1], KEYS[3], KEYS[7]) ~= 0 then
+    return
+  end
+  local key_channel = KEYS[6] .. ':' .. head
+  local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS[6], key_channel)
+  if subscribers[2] ~= 0 or subscribers[4] == 0 then
+    return
+  end
+  local failure, last = read_token(KEYS[2])
+  local first = math.max((last or 0) + 1, now)
+  if failure or first >= ${NUMBER_LIMIT} then
+    return
+  end
+  if head_process ~= process and not pcall('SET', key_woken(head_process), '', 'NX', 'PX', '${WOKEN_TTL}') then
+    return
+  end
+  if pcall('ZREM', KEYS[5], head) ~= 1 then
+    return
+  end
+  call('LPOP', KEYS[4])
+  first = record_block(KEYS[2], nil, first, '1', integer(ttl + ${RECORD_EXTRA_TTL}))
+  call('HSET', KEYS[1], head, '1')
+  call('PEXPIRE', KEYS[1], ttl)
+  publish(key_channel, 'granted ' .. first .. ' 1 ' .. integer(now_ms + ttl) .. ' ' .. ttl .. ' ' .. head)
+  extend_front(second, true, ttl)
+  return true
+end
+
+if removed == 1 and hand_off() then
+  return {0, now, 0}
+end
+
+local wrong_kind = check_queue()
+if removed ~= 1 then
+  if is_failure(removed) then
+    return removed
+  end
+  local kind = kind_of(KEYS[1])
+  wrong_kind = kind ~= 'none' and kind ~= 'hash' and {3, now, kind} or wrong_kind
+  if wrong_kind then
+    return wrong_kind
+  end
+  if call('ZREM', KEYS[5], owner) == 1 or head == owner then
+    call('LREM', KEYS[4], '1', owner)
+  end
+end
 local left = call('PTTL', KEYS[1])
-dequeue(KEYS[2], KEYS[3], ARGV[1], nil, math.max(0, left))
-local receivers = left == -2 and signal(KEYS[4], KEYS[2], '0') or 0
-return ours and {0, now, receivers} or {1, now}
+if not wrong_kind then
+  local first, is_new = prune_queue(removed ~= 1 and head == owner)
+  if is_new or removed ~= 1 then
+    extend_front(first, is_new, left)
+  end
+end
+local receivers = (removed == 1 or left == -2) and signal(KEYS[6], KEYS[4], '0') or 0
+return removed == 1 and {0, now, receivers} or {1, now}

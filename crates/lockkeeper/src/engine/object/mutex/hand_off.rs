@@ -14,7 +14,7 @@ use super::hold::{MAX_FAIR_WAKE_UPS, write_hold};
 use crate::base::owner::Owner;
 use crate::engine::script::{LuaLibrary, library};
 use crate::engine::signal::OUTSIDE_TURN;
-use crate::engine::store::token::{self, RECORD_EXTRA_TTL};
+use crate::engine::store::token::{self, RECORD_EXTRA_TTL, TokenBlock};
 use crate::engine::store::{Store, Value, signed};
 use crate::engine::{
     HandoffMessage, Layout, Message, QUEUE_POLL_INTERVAL, QueueEntry, QueuedWaiter, RemoteGrant, Target,
@@ -184,16 +184,9 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
             break;
         };
         store.remove_score(&target.queue_key, &stored);
-        token::record_block(store, target, entry.life, block);
-        write_hold(store, target, &owner, entry.life);
+        let message = grant_remotely(store, target, &owner, entry.life, block);
         if entry.pause == 0 {
-            let grant = RemoteGrant {
-                first_token: block.first,
-                block: block.size,
-                ends: now / 1_000 + entry.life,
-                life: Duration::from_millis(entry.life),
-            };
-            notify(store, target, &owner, HandoffMessage::Granted(owner.clone(), grant));
+            notify(store, target, &owner, message);
         }
         // The new holder may never react, so the next waiter retries at the expiry. Its regular poll covers a long TTL.
         if entry.life < QUEUE_POLL_INTERVAL {
@@ -206,6 +199,25 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
         store.remove(&target.yield_key);
     }
     Some(Message::Number(0))
+}
+
+/// Grants a free lock to a waiter for `ttl` milliseconds, and returns the message for it.
+pub(crate) fn grant_remotely(
+    store: &mut Store<'_>,
+    target: &Target,
+    owner: &Owner,
+    ttl: u64,
+    block: TokenBlock,
+) -> HandoffMessage {
+    token::record_block(store, target, ttl, block);
+    write_hold(store, target, owner, ttl);
+    let grant = RemoteGrant {
+        first_token: block.first,
+        block: block.size,
+        ends: store.now.server_time / 1_000 + ttl,
+        life: Duration::from_millis(ttl),
+    };
+    HandoffMessage::Granted(owner.clone(), grant)
 }
 
 /// Lets the queue advance if the lock is free.

@@ -6,7 +6,9 @@ mod hold;
 mod redis;
 
 pub(crate) use self::embedded::{acquire, renew};
-pub(crate) use self::hand_off::{HANDOFF_LUA, MUTEX_LUA, PLAIN_YIELD_RATIO, queued, record_outside_waiter};
+pub(crate) use self::hand_off::{
+    HANDOFF_LUA, MUTEX_LUA, PLAIN_YIELD_RATIO, grant_remotely, queued, record_outside_waiter,
+};
 pub(crate) use self::hold::{HeldBy, busy, end_hold, held_by, release_without_handoff, signal, write_hold};
 pub(crate) use self::redis::{FORCE_RELEASE, RELEASE, cooldown_call};
 use crate::base::kind::ObjectKind;

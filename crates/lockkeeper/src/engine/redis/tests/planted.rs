@@ -273,7 +273,7 @@ async fn the_queue_length_is_limited() {
         let Acquired::Busy(busy) = answer.reply else {
             panic!("{answer:?}");
         };
-        assert_eq!(busy.retry_after, Some(10_000));
+        assert_eq!(busy.retry_after, Some(1_000));
     }
     assert_eq!(stage.ask::<u64>(&["LLEN", &target.fair_queue_key()]).await, 10_000);
 }

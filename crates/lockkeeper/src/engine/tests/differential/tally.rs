@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::moves::fair_waiters;
 use crate::engine::{
     Acquired, Action, Cause, HandoffMessage, Outcome, ParticipantState, READER, Release, Released, Renewed, Reply,
     Step, StepError, WRITER,
@@ -46,6 +47,7 @@ impl Tally {
     /// Counts a hand-off message by its type.
     pub(super) fn count_handoff(&mut self, message: &HandoffMessage) {
         let what = match message {
+            HandoffMessage::Granted(owner, _) if fair_waiters().contains(owner) => "handed off fairly",
             HandoffMessage::Granted(..) => "handed off",
             HandoffMessage::RetryAfter(_) => "asked to retry",
         };
@@ -167,7 +169,7 @@ impl Tally {
         for reply in ["waiting", "acting", "opened", "broken", "left", "other parties"] {
             assert!(self.seen(reply) * 2_000 >= steps, "too few of {reply}: {self}");
         }
-        for message in ["handed off", "asked to retry"] {
+        for message in ["handed off", "handed off fairly", "asked to retry"] {
             assert!(
                 self.seen(message) * 10_000 >= steps,
                 "too few that were {message}: {self}"

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::{RedisServer, wait_until};
 
 use super::Alteration;
-use super::moves::{Move, Moves, PROCESS};
+use super::moves::{Move, Moves, PROCESS, fair_waiters};
 use super::sides::{Sides, time_on_redis};
 use super::tally::Tally;
 use crate::base::lease::whole_milliseconds;
@@ -63,6 +63,8 @@ impl Walk {
         let sides = Sides::begin(server, number).await;
         let mut heard = Vec::new();
         // Some channels have a listener and some have none.
+        let (fair, targets) = targets.split_last().expect("the last target is for fair waiters");
+        let waiters = fair_waiters().map(|waiter| fair.waiter_channel(waiter.as_str()));
         let channels: BTreeSet<_> = targets.iter().map(|target| Arc::clone(&target.channel)).collect();
         let queued = || targets.iter().filter(|target| target.spec.hands_off_remotely());
         let ears: BTreeSet<_> = queued().map(|target| target.process_channel(PROCESS)).collect();
@@ -70,8 +72,10 @@ impl Walk {
         for channel in &channels
             .into_iter()
             .step_by(2)
-            .chain(ears.into_iter().step_by(2))
+            .chain(ears.iter().filter(|ear| ear.contains("line")).cloned())
+            .chain(ears.iter().filter(|ear| !ear.contains("line")).step_by(2).cloned())
             .chain(queues.into_iter().step_by(3))
+            .chain(waiters.into_iter().skip(2))
             .collect::<Vec<_>>()
         {
             let pair = [sides.redis.listen(channel), sides.embedded.listen(channel)];

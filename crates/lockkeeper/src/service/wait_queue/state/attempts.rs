@@ -148,6 +148,32 @@ impl QueueState {
         keep
     }
 
+    /// The server time of the last reply to the attempt that has the entry. `None` if no reply has confirmed it.
+    pub(crate) fn entry_confirmed_at(&self) -> Option<u64> {
+        Some(self.dispatcher.entry.as_ref()?.replied_at()).filter(|time| *time > 0)
+    }
+
+    /// Waits for the first signal after `seen` without a timer, because another waiter polls for this process.
+    pub(crate) fn suspend_polling(&mut self, seen: Seen) {
+        if self.wanted_channel().is_some_and(|channel| channel.is_live()) {
+            let (until, seen) = (Moment::MAX, Some(seen));
+            self.dispatcher.pause = Some(DispatcherPause { until, seen });
+        }
+    }
+
+    /// Sets the time of the next poll, if polling is suspended.
+    pub(crate) fn resume_polling(&mut self, at: Moment) {
+        if let Some(pause) = self
+            .dispatcher
+            .pause
+            .as_mut()
+            .filter(|pause| pause.until == Moment::MAX)
+        {
+            pause.until = at;
+            self.wake_dispatcher();
+        }
+    }
+
     pub(crate) const fn take_entry(&mut self) -> Option<Arc<Attempt>> {
         self.dispatcher.entry.take()
     }

@@ -247,6 +247,13 @@ impl Trial {
                 }
             }
             spec if spec == &FAIR_MUTEX => {
+                // A waiter that accepts a hand-off, and whose timeout was evicted.
+                let waiter = OwnerSource::new().next().accepting_handoff(1_000);
+                self.acquire(&target, &second, 60_000, None).await;
+                self.admin(&["RPUSH", &target.fair_queue_key(), waiter.as_str()]).await;
+                self.acquire(&target, &waiter, 5_000, Some(0)).await;
+                self.release(&target, &second).await;
+                self.release(&target, &waiter).await;
                 // A dead waiter ahead, and one that is not the head while the lock is free.
                 self.admin(&["RPUSH", &target.fair_queue_key(), "dead:1", "alive:2"])
                     .await;

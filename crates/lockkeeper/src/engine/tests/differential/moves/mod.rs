@@ -1,6 +1,7 @@
 //! Generates random moves: our steps, and writes by other clients in between.
 
 mod described;
+mod fair;
 mod peers;
 mod steps;
 
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+pub(super) use self::fair::fair_waiters;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -125,7 +127,12 @@ impl Moves {
         });
         Self {
             random: Rng::with_seed(seed),
-            targets: targets.chain(rwlocks).chain(lines).chain(numbers).collect(),
+            targets: targets
+                .chain(rwlocks)
+                .chain(lines)
+                .chain(numbers)
+                .chain([target("fair", &FAIR_MUTEX)])
+                .collect(),
             sets: sets.to_vec(),
             barriers: (1..=BARRIERS)
                 .map(|number| target(&format!("barrier:{number}"), &BARRIER))
@@ -159,7 +166,7 @@ impl Moves {
         if let Some(step) = self.planned.take() {
             return Move::Step(step);
         }
-        match self.random.u32(0..1000) {
+        match self.random.u32(0..1120) {
             0..240 => Move::Step(self.acquire()),
             240..320 => Move::Step(self.queue_step()),
             320..370 => self.barrier(),
@@ -194,7 +201,8 @@ impl Moves {
                     target.peer_token_key.clone()
                 })
             }
-            _ => Move::CompareAll,
+            995..1000 => Move::CompareAll,
+            _ => Move::Step(self.fair_step()),
         }
     }
 

@@ -1,0 +1,82 @@
+//! Lets one waiter of a fair mutex poll for its whole process.
+//!
+//! Each caller has its own entry on the server, its own channel and a private queue. Only the first of them polls. The
+//! others sleep without a timer until they get a message or become first, so their number costs the server nothing.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::WaitQueue;
+use crate::service::lock;
+
+/// How long a waiter that has become first waits before it polls. In a fast queue it gets the lock sooner.
+const FIRST_POLL_DELAY: Duration = Duration::from_millis(50);
+
+/// One caller in so many declines the hand-off. The lock is then briefly free for pollers outside the queue, such as
+/// Redisson's spin lock.
+const CALLERS_PER_FREE_LOCK: u32 = 32;
+
+/// The subscribed waiters of one process for one fair mutex.
+#[derive(Debug, Default)]
+pub(super) struct PollOrder {
+    /// Their private queues, by the server time of their enqueuing and their serial number.
+    waiters: Mutex<BTreeMap<(u64, u64), Arc<WaitQueue>>>,
+    callers: AtomicU32,
+}
+
+impl PollOrder {
+    /// Counts a caller, and returns whether it may accept a hand-off.
+    pub(super) fn allows_handoff(&self) -> bool {
+        self.callers.fetch_add(1, Ordering::Relaxed) % CALLERS_PER_FREE_LOCK != CALLERS_PER_FREE_LOCK - 1
+    }
+}
+
+/// One waiter's position in the [`PollOrder`]. Dropping the first makes the next waiter poll.
+pub(super) struct PollPosition {
+    shared: Arc<WaitQueue>,
+    key: (u64, u64),
+    /// How soon after the drop the next waiter polls.
+    pub(super) next_poll: Duration,
+}
+
+impl PollPosition {
+    /// Adds the waiter of a private queue, which the server enqueued at `server_time`.
+    pub(super) fn new(queue: &Arc<WaitQueue>, server_time: u64) -> Self {
+        let shared = queue.shared();
+        let (key, next_poll) = ((server_time, queue.serial), FIRST_POLL_DELAY);
+        lock(&shared.poll_order.waiters).insert(key, Arc::clone(queue));
+        Self { shared, key, next_poll }
+    }
+
+    pub(super) fn is_first(&self) -> bool {
+        lock(&self.shared.poll_order.waiters).keys().next() == Some(&self.key)
+    }
+
+    /// Makes all waiters poll after the first has failed to, so that each of them reports the failure in time.
+    pub(super) fn report_failure(&self) {
+        if self.is_first() {
+            let waiters: Vec<_> = lock(&self.shared.poll_order.waiters).values().cloned().collect();
+            waiters.iter().for_each(|queue| resume_polling(queue, Duration::ZERO));
+        }
+    }
+}
+
+impl Drop for PollPosition {
+    fn drop(&mut self) {
+        let mut waiters = lock(&self.shared.poll_order.waiters);
+        let _removed = waiters.remove(&self.key);
+        let next = waiters.first_key_value().filter(|(key, _)| **key > self.key);
+        let next = next.map(|(_, queue)| Arc::clone(queue));
+        drop(waiters);
+        if let Some(next) = next {
+            resume_polling(&next, self.next_poll);
+        }
+    }
+}
+
+fn resume_polling(queue: &Arc<WaitQueue>, after: Duration) {
+    let at = queue.core.clock_now().plus(after);
+    queue.update(|state| state.resume_polling(at));
+}
