@@ -90,7 +90,7 @@ pub(super) struct Attempt {
     waits_since: Option<Moment>,
     /// The time added to a fixed lease for local hand-offs.
     handoff_time: Duration,
-    /// The server's time at the last reply, in microseconds. Older hand-off messages are stale.
+    /// The server's time in the reply to the last request, or 0. Older hand-off messages are stale.
     replied_at: AtomicU64,
 }
 
@@ -182,9 +182,9 @@ impl Attempt {
         }
     }
 
-    /// The server's time at the last reply, in microseconds.
-    pub(super) fn replied_at(&self) -> u64 {
-        self.replied_at.load(Ordering::Acquire)
+    /// The server's time in the reply to the last request, in microseconds. `None` if that request failed.
+    pub(super) fn replied_at(&self) -> Option<u64> {
+        Some(self.replied_at.load(Ordering::Acquire)).filter(|time| *time > 0)
     }
 
     /// The lifetime of the key between a remote hand-off and the first renewal.
@@ -218,6 +218,8 @@ impl Attempt {
             }
             step
         };
+        // A hand-off is dated by one request and its reply. An older reply would make the lease seem longer.
+        self.replied_at.store(0, Ordering::Release);
         let answer = match ask_until(core, lane, &target.name, until, step).await {
             Ok(answer) => answer,
             Err(error) => return AttemptOutcome::Failed(error),
@@ -256,7 +258,7 @@ impl Attempt {
     /// Returns `None` if the server must confirm the grant. A request with the same owner id then gets the full lease.
     pub(super) fn handed_off(self: &Arc<Self>, message: RemoteGrant, now: Moment) -> Option<Grant> {
         let (terms, life) = (&self.spec.terms, message.life);
-        let (expires_at, replied_at) = (message.ends * 1_000, self.replied_at());
+        let (expires_at, replied_at) = (message.ends * 1_000, self.replied_at()?);
         let granted_at = expires_at.saturating_sub(u64::try_from(life.as_micros()).ok()?);
         // Any client can publish on the channel, so reject values that the server would not send.
         let is_plausible = (granted_at..=granted_at + MAX_TOKEN_LEAD_MICROS).contains(&message.first_token)
@@ -299,5 +301,40 @@ impl Attempt {
     /// How often a queued waiter retries, in case the lock was handed off to a process that never reacts.
     pub(super) fn retry_after_ms(&self) -> u64 {
         whole_milliseconds(self.provisional_lease()).min(QUEUE_POLL_INTERVAL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::name::Name;
+    use crate::engine::MUTEX;
+    use crate::engine::embedded::EmbeddedEngine;
+    use crate::engine::embedded::tests::Foreign;
+    use crate::object::options::Options;
+    use crate::service::executor::Executor;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_handoff_after_a_failed_request_must_be_confirmed() {
+        let server = Arc::new(EmbeddedEngine::new());
+        let executor = Executor::shared(tokio::runtime::Handle::current());
+        let core = Core::new(Arc::<EmbeddedEngine>::clone(&server), executor, Settings::default());
+        let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
+        let request = Options::default().waiting().unwrap();
+        let [holder, waiter] = [(); 2].map(|()| Arc::new(Attempt::new(&core, &target, &request, 1)));
+        holder.run(&core, Lane::Background, Moment::MAX).await;
+        waiter.run(&core, Lane::Background, Moment::MAX).await;
+        let refused_at = waiter.replied_at().unwrap();
+        let message = RemoteGrant {
+            first_token: refused_at,
+            block: 1,
+            ends: refused_at / 1_000 + 10_000,
+            life: Duration::from_secs(10),
+        };
+        assert!(waiter.handed_off(message, core.now()).is_some());
+
+        server.put_foreign("seat", Foreign::List, None);
+        waiter.run(&core, Lane::Background, Moment::MAX).await;
+        assert!(waiter.handed_off(message, core.now()).is_none());
     }
 }

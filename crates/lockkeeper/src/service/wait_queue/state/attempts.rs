@@ -150,7 +150,7 @@ impl QueueState {
 
     /// The server time of the last reply to the attempt that has the entry. `None` if no reply has confirmed it.
     pub(crate) fn entry_confirmed_at(&self) -> Option<u64> {
-        Some(self.dispatcher.entry.as_ref()?.replied_at()).filter(|time| *time > 0)
+        self.dispatcher.entry.as_ref()?.replied_at()
     }
 
     /// Waits for the first signal after `seen` without a timer, because another waiter polls for this process.
