@@ -247,6 +247,22 @@ fn a_refused_attempt_without_an_entry_brings_a_turn_for_others() {
 }
 
 #[test]
+fn the_time_for_which_the_lock_was_free_does_not_lengthen_a_yield() {
+    let scene = Scene::new();
+    let [first, second, third] = [(); 3].map(|()| scene.process());
+    scene.wait(&first);
+    scene.enqueue(&second);
+    scene.release(&first, false);
+    scene.release(&second, false);
+    scene.stage.pass(60_000);
+    scene.wait(&first);
+    scene.enqueue(&third);
+    scene.stage.pass(1);
+    scene.release(&first, false);
+    assert_eq!(third.messages(), [retry_after(5)]);
+}
+
+#[test]
 fn a_check_finds_every_waiter_that_leaves_a_trace() {
     let scene = Scene::new();
     let [holder, other] = [(); 2].map(|()| scene.process());
@@ -408,8 +424,9 @@ fn a_plain_queue_is_served_by_a_second_step_and_yields_to_unseen_pollers() {
     assert_eq!(scene.release(&holder, true), Released::NotThere);
     assert!(first.has_the_lock());
 
-    scene.stage.pass(80);
+    scene.stage.pass(60);
     scene.enqueue(&second);
+    scene.stage.pass(20);
     scene.release(&first, true);
     assert_eq!(second.messages(), [retry_after(10)]);
     assert!(first.ears[2].channel().is_unchanged(seen), "the queue was woken");

@@ -44,7 +44,9 @@ local function start_yield(since, has_outside_subscribers)
     if since <= waiting or now < waiting + ${MIN_YIELD_US} * yield_ratio then
       return nil
     end
-    length = math.max(${MIN_YIELD_US}, math.min(math.floor((now - waiting) / yield_ratio), ${MAX_YIELD_US}))
+    -- The lock may have been free before the entry was made, so a yield at most doubles the entry's wait.
+    length = math.floor(math.min((now - waiting) / yield_ratio, now - since, ${MAX_YIELD_US}))
+    length = math.max(length, ${MIN_YIELD_US})
   end
   local record = integer(now + length + ${BLIND_YIELD_INTERVAL_US}) .. ' ' .. integer(now + length)
   pcall('SET', KEYS[6], record, 'PX', '${QUEUE_TTL}')
@@ -61,7 +63,7 @@ local function notify_head(after)
 end
 
 -- Grants the lock to a queue entry, and notifies its process unless that polls. Returns false if there is no token.
-local function serve(entry, ttl, size, pause, owner)
+local function serve(entry, ttl, size, pause, owner, key_process)
   local failure, last = read_token(KEYS[4])
   if failure then
     return false
@@ -74,7 +76,8 @@ local function serve(entry, ttl, size, pause, owner)
   first = record_block(KEYS[4], key_peer, first, size, integer(ttl + ${RECORD_EXTRA_TTL}))
   write_hold(owner, ttl)
   if pause == 0 then
-    publish(process_channel(owner), table.concat({'granted', first, size, integer(now_ms + ttl), ttl, owner}, ' '))
+    local ends = integer(now_ms + ttl)
+    publish(key_process, 'granted ' .. first .. ' ' .. size .. ' ' .. ends .. ' ' .. ttl .. ' ' .. owner)
   end
   -- The new holder may never react, so the next waiter retries at the expiry. Its regular poll covers a longer TTL.
   if tonumber(ttl) < ${QUEUE_POLL_INTERVAL} then
@@ -89,7 +92,8 @@ local function hand_off()
   if call('EXISTS', KEYS[1]) == 1 then
     return '0'
   end
-  local position = 0
+  -- A string, because the server is slow to format a number.
+  local position = '0'
   for _ = 1, ${MAX_ENTRIES_PER_RELEASE} do
     local entry, since = unpack(pcall('ZRANGE', KEYS[3], position, position, 'WITHSCORES'))
     if not entry then
@@ -112,7 +116,7 @@ local function hand_off()
       if subscribers and (pause > 0 or subscribers[6] > 0) then
         local length = start_yield(since, subscribers[2] > subscribers[4])
         if not length then
-          return not serve(entry, ttl, size, pause, owner) and '0'
+          return not serve(entry, ttl, size, pause, owner, key_process) and '0'
         end
         if pause == 0 then
           publish(key_process, 'retry-after ' .. math.ceil(length / 1000))

@@ -125,7 +125,9 @@ fn start_yield(store: &mut Store<'_>, target: &Target, since: u64) -> Option<u64
         if since <= record.since || now < record.since + MIN_YIELD_US * ratio {
             return None;
         }
-        length = Some(((now - record.since) / ratio).clamp(MIN_YIELD_US, MAX_YIELD_US));
+        // The lock may have been free before the entry was made, so a yield at most doubles the entry's wait.
+        let earned = ((now - record.since) / ratio).min(now.saturating_sub(since));
+        length = Some(earned.clamp(MIN_YIELD_US, MAX_YIELD_US));
     }
     let until = now + length.unwrap_or(0);
     let record = format!("{} {until}", until + BLIND_YIELD_INTERVAL_US);
