@@ -57,8 +57,14 @@ fn objects() -> Vec<Arc<Object>> {
         };
         "write", 1: |keeper| keeper.rwlock("rwlock").lease(LEASE).wait(WAIT).write().await?;
         "upgrade", 1: |keeper| {
+            let began = tokio::time::Instant::now();
             let reader = keeper.rwlock("upgrade").lease(LEASE).wait(WAIT).read().await?;
-            reader.try_upgrade().await.map_err(|(_, error)| error)?
+            let upgraded = reader.try_upgrade().await.map_err(|(_, error)| error);
+            if upgraded.is_err() {
+                // Only a sole reader can upgrade. Without a pause in proportion, slow readers would always overlap.
+                tokio::time::sleep((began.elapsed() * 20).min(Duration::from_secs(1)).mul_f64(fastrand::f64())).await;
+            }
+            upgraded?
         };
         "permits", 3: |keeper| keeper.semaphore("permits").lease(LEASE).wait(WAIT).acquire().await?;
         "election", 1: |keeper| keeper.election("election").lease(LEASE).wait(WAIT).campaign().await?;
