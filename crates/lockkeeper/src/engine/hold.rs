@@ -146,8 +146,12 @@ impl Release {
     ///
     /// If that signal has receivers, the client repeats the step as a contended one, which hands the free lock off.
     pub(crate) fn skips_queue(&self) -> bool {
-        let is_plain = self.target.spec.layout == Layout::Plain;
-        is_plain && !self.is_contended && self.queue_entry.is_none() && self.cooldown.is_none()
+        self.target.spec.layout == Layout::Plain && self.is_uncontended()
+    }
+
+    /// Whether the step only ends a hold for which no waiter is known.
+    pub(crate) fn is_uncontended(&self) -> bool {
+        !self.is_contended && self.queue_entry.is_none() && self.cooldown.is_none()
     }
 }
 

@@ -3,6 +3,7 @@
 //! The embedded steps are the specification. The differential test checks that the scripts give the same replies.
 
 mod barrier;
+pub(crate) mod batch;
 pub(crate) mod calls;
 mod counting_semaphore;
 mod election;

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::confirming::{ConfirmingPool, PoolCheckout};
 use super::connection::Connection;
+use super::connection::batching::BatchCandidate;
 use super::reconnecting::{Checkout, MIN_HEDGE_DELAY, ReconnectingConnection};
 use super::{hold, inspect, renewal};
 use crate::engine::{
@@ -140,7 +141,16 @@ async fn resolve_release(outcome: HedgeResult, other: PendingReply<'_>) -> Hedge
 }
 
 /// Sends a step once. The rarer steps are boxed, because each request copies a future of the largest size.
-async fn send(connection: &Connection, step: &Step, until: Instant) -> HedgeResult {
+async fn send(connection: &StepConnection<'_>, step: &Step, until: Instant) -> HedgeResult {
+    let candidate = match connection {
+        StepConnection::Shared(connection) => BatchCandidate::of(connection, step),
+        StepConnection::Pooled(_) => None,
+    };
+    if let Some(candidate) = &candidate
+        && let Some(answer) = candidate.perform(step, until).await?
+    {
+        return Ok(answer);
+    }
     match step {
         Step::Acquire(acquire) => hold::acquire(connection, acquire, until).await,
         Step::Renew(entries) => renewal::renew(connection, entries, until).boxed().await,

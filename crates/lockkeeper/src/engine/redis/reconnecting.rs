@@ -256,9 +256,9 @@ impl<'a> Checkout<'a> {
 }
 
 impl Deref for Checkout<'_> {
-    type Target = Connection;
+    type Target = Arc<Connection>;
 
-    fn deref(&self) -> &Connection {
+    fn deref(&self) -> &Arc<Connection> {
         &self.connection
     }
 }

@@ -8,6 +8,7 @@ use redis::{Arg, Cmd};
 
 use crate::base::name::Name;
 use crate::base::owner::Owner;
+use crate::engine::object::batch::BatchKind;
 use crate::engine::object::{all_specs, calls_of, samples};
 use crate::engine::redis::connection::quarantine::quarantine_call;
 use crate::engine::redis::inspect::{INSPECT, inspect_call};
@@ -96,6 +97,15 @@ fn calls() -> Vec<SampleCall> {
             target(spec)
         };
         for step in samples::steps(&target, &samples::owner(spec)) {
+            if let Some(kind) = BatchKind::of(&step) {
+                let (script, command) = kind.call(&[&step; 3], samples::WINDOW);
+                let keys = if script.name() == "plain_mutex/release_batch" {
+                    6
+                } else {
+                    12
+                };
+                calls.push((script, command, Some((keys, 3))));
+            }
             // The multi mutex sends six or three keys for each of the three names.
             let beyond = match &step {
                 Step::Acquire(_) if several => Some((18, 0)),
@@ -220,7 +230,9 @@ fn no_key_is_built_inside_a_script() {
                     }
                     .unwrap_or(arguments);
                     let first = arguments.trim_start();
-                    let is_key = ["KEYS[", "key", "unpack(KEYS"].iter().any(|key| first.starts_with(key));
+                    let is_key = ["KEYS[", "key", "unpack(KEYS", "unpack(key"]
+                        .iter()
+                        .any(|key| first.starts_with(key));
                     assert!(is_key, "{}: {line}", script.name());
                 }
             }

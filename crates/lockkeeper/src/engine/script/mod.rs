@@ -45,6 +45,7 @@ const COMMON: &[LuaLibrary] = &[
     library!("basics.lua", IDEMPOTENCY_TTL, MAX_MODE_LEN, NUMBER_LIMIT),
     library!("grant.lua", TOKENS_EXHAUSTED),
     library!("renewal.lua"),
+    library!("batch.lua"),
 ];
 
 /// A script, and the command that runs it.

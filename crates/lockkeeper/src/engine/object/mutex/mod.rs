@@ -10,7 +10,7 @@ pub(crate) use self::hand_off::{
     HANDOFF_LUA, MUTEX_LUA, PLAIN_YIELD_RATIO, grant_remotely, queued, record_outside_waiter,
 };
 pub(crate) use self::hold::{HeldBy, busy, end_hold, held_by, release_without_handoff, signal, write_hold};
-pub(crate) use self::redis::{FORCE_RELEASE, RELEASE, cooldown_call};
+pub(crate) use self::redis::{ACQUIRE_BATCH, FORCE_RELEASE, RELEASE, RELEASE_BATCH, cooldown_call};
 use crate::base::kind::ObjectKind;
 use crate::engine::spec::{LocalCallers, ObjectSpec, ServerQueue};
 

@@ -11,6 +11,8 @@ scripts! { "mutex" with [MUTEX_LUA, library!("layout.lua", YIELD_RATIO), HANDOFF
     ACQUIRE = "acquire";
     WAIT = "wait";
     RELEASE = "release";
+    ACQUIRE_BATCH = "acquire_batch";
+    RELEASE_BATCH = "release_batch";
     COOLDOWN = "cooldown";
     FORCE_RELEASE = "force_release";
     RAISE_TOKEN = "raise_token";

@@ -37,6 +37,8 @@ scripts! { "plain_mutex" with [NUMBER_LUA, MUTEX_LUA, library!("layout.lua", PLA
     RENEW = "renew";
     RELEASE = "release";
     RELEASE_TO_QUEUE = "release_to_queue";
+    ACQUIRE_BATCH = "acquire_batch";
+    RELEASE_BATCH = "release_batch";
     COOLDOWN = "cooldown";
     FORCE_RELEASE = "force_release";
 }

@@ -67,6 +67,8 @@ pub struct RedisConfig {
     pub(super) sharded: bool,
     /// Whether to send `ASKING` before each request, for a slot that is migrating to this server.
     pub(super) asking: bool,
+    /// How many uncontended steps of mutexes must be in flight on a connection before further ones are batched.
+    pub(super) batch_threshold: usize,
 }
 
 impl RedisConfig {
@@ -126,6 +128,7 @@ impl RedisConfig {
             preloaded_scripts: false,
             sharded: false,
             asking: false,
+            batch_threshold: 4,
         })
     }
 
@@ -367,3 +370,12 @@ fn tcp_settings() -> TcpSettings {
 
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+impl RedisConfig {
+    /// Batches steps even on an idle connection.
+    pub(crate) fn batching_eagerly(mut self) -> Self {
+        self.batch_threshold = 0;
+        self
+    }
+}

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use redis::{PushInfo, PushKind, Value};
 use tokio::time::{Instant, timeout};
 
-use super::{CompareAndDelete, Connection, MASTER_CHANGED, Quarantine, ReplyFuture, Server, ServerOffset};
+use super::{Batcher, CompareAndDelete, Connection, MASTER_CHANGED, Quarantine, ReplyFuture, Server, ServerOffset};
 use crate::engine::redis::endpoint::{Endpoint, PushHandler, connect};
 use crate::engine::redis::refusal::{not_connected, plain_text_port, server_refused};
 use crate::engine::redis::reply::{is_master, text, time_reply};
@@ -82,6 +82,7 @@ impl Connection {
             offset: ServerOffset::new(server_time, sent, received),
             quarantine: None,
             compare_and_delete: program.and_then(|(name, version)| CompareAndDelete::of(name, version)),
+            batcher: Batcher::new(),
             driver,
             closed,
             replies: AtomicU64::new(0),

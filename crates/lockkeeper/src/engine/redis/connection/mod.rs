@@ -3,6 +3,7 @@
 //! [`handshake`] opens it, [`offset`] estimates the server's clock, and [`quarantine`] detects data loss. A script call
 //! is the hot path. The other futures are boxed, so that they are compiled once and do not enlarge their callers.
 
+pub(super) mod batching;
 mod handshake;
 mod native;
 mod offset;
@@ -17,6 +18,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{Cmd, Pipeline, RedisResult, Value};
 use tokio::time::{Instant, timeout_at};
 
+use self::batching::Batcher;
 use self::native::CompareAndDelete;
 use self::offset::ServerOffset;
 use self::quarantine::Quarantine;
@@ -50,6 +52,7 @@ pub(super) struct Connection {
     pub(super) offset: ServerOffset,
     pub(super) quarantine: Option<Quarantine>,
     pub(super) compare_and_delete: Option<CompareAndDelete>,
+    batcher: Batcher,
     driver: MultiplexedConnection,
     closed: Arc<AtomicBool>,
     replies: AtomicU64,

@@ -1,5 +1,6 @@
 //! The engine against real servers.
 
+mod batching;
 mod confirming;
 mod connecting;
 mod lanes;

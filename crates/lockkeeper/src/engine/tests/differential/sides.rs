@@ -60,6 +60,8 @@ impl Sides {
         let mut connection = server.connection_for_db(database).await;
         let () = redis::cmd("FLUSHDB").query_async(&mut connection).await.unwrap();
         let config = RedisConfig::from_url(&server.url_for_db(database)).unwrap();
+        // A batch of one step pauses batching briefly, so both kinds of script run.
+        let config = config.batching_eagerly();
         let redis = RedisEngine::connect(config, Arc::new(SystemClock), Handle::current());
         let redis = redis.await.unwrap_or_else(|error| panic!("{error}"));
         let epoch = time_on_redis(&mut connection).await;

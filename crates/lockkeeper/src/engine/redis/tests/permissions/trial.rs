@@ -13,7 +13,8 @@ use crate::engine::object::samples;
 use crate::engine::redis::permissions::{BASE, LISTING, ObjectCommands};
 use crate::engine::{
     Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cooldown, Cursor, FAIR_MUTEX, ForceRelease, Inspect,
-    JOB_LOCK, LATCH, MULTI_MUTEX, ObjectSpec, Operation, PLAIN_JOB_LOCK, READER, Release, SEMAPHORE, WRITER, Waiting,
+    JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX, ObjectSpec, Operation, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, Release,
+    SEMAPHORE, WRITER, Waiting,
 };
 use crate::error::Refusal;
 
@@ -232,6 +233,20 @@ impl Trial {
         let target = self.target(kind, "special");
         let (first, second) = (owner(), owner());
         match kind {
+            spec if [&MUTEX, &PLAIN_MUTEX].contains(&spec) => {
+                // A new connection, because a refusal pauses batching.
+                let url = format!("redis://u:hunter2@{}", self.stage.server.address());
+                let config = RedisConfig::from_url(&url).unwrap().batching_eagerly();
+                let keeper = self.stage.keeper.handle().clone();
+                if let Ok(engine) = RedisEngine::connect(config, Arc::new(SystemClock), keeper).await {
+                    drop(
+                        engine
+                            .perform(Lane::Background, asking(&target, &first).into(), LIMIT)
+                            .await,
+                    );
+                }
+                self.admin(&["DEL", target.key()]).await;
+            }
             spec if [&JOB_LOCK, &PLAIN_JOB_LOCK].contains(&spec) => {
                 for until in [u64::MAX >> 12, 1] {
                     self.acquire(&target, &first, 5_000, None).await;
