@@ -2,6 +2,8 @@
 
 use clap::ValueEnum;
 
+use crate::peers::Language;
+
 /// A lock implementation with its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum)]
 pub(crate) enum Contender {
@@ -15,6 +17,14 @@ pub(crate) enum Contender {
     QueuedSet,
     /// The crate `rslock` with its defaults.
     Rslock,
+    /// The Go library redsync.
+    Redsync,
+    /// The Go library rueidislock.
+    Rueidislock,
+    /// The lock of the Java library Redisson.
+    Java,
+    /// The fair lock of the Java library Redisson.
+    JavaFair,
     /// `tokio::sync::Mutex`: no server at all.
     Tokio,
     /// Lockkeeper in Redisson's layout.
@@ -32,7 +42,24 @@ pub(crate) enum Contender {
 /// Lockkeeper with its defaults, in both layouts.
 pub(crate) const LAYOUTS: &[Contender] = &[Contender::Redisson, Contender::Plain];
 
+/// The libraries that a user might pick instead.
+pub(crate) const LIBRARIES: &[Contender] = &[
+    Contender::Rslock,
+    Contender::Redsync,
+    Contender::Rueidislock,
+    Contender::Java,
+];
+
 impl Contender {
+    /// The language of a contender that runs in a peer program.
+    pub(crate) const fn language(self) -> Option<Language> {
+        match self {
+            Self::Redsync | Self::Rueidislock => Some(Language::Go),
+            Self::Java | Self::JavaFair => Some(Language::Java),
+            _ => None,
+        }
+    }
+
     /// The name on the command line.
     pub(crate) fn argument(self) -> String {
         self.to_possible_value()
@@ -42,15 +69,19 @@ impl Contender {
     /// The name in tables.
     pub(crate) const fn title(self) -> &'static str {
         match self {
-            Self::BareRedisson => "bare driver, same scripts (Redisson)",
+            Self::BareRedisson => "bare driver, same scripts",
             Self::BarePlain => "bare driver, same scripts (plain)",
             Self::BareSet => "bare driver, SET NX PX + compare-and-delete",
             Self::QueuedSet => "tokio::sync::Mutex + a bare pair per turn",
             Self::Rslock => "rslock 0.10",
+            Self::Redsync => "redsync 4.18",
+            Self::Rueidislock => "rueidislock 1.0.80",
+            Self::Java => "Redisson 4.7",
+            Self::JavaFair => "Redisson 4.7, fair lock",
             Self::Tokio => "tokio::sync::Mutex",
-            Self::Redisson => "Lockkeeper (Redisson)",
+            Self::Redisson => "Lockkeeper",
             Self::Plain => "Lockkeeper (plain)",
-            Self::RedissonNoHandoff => "Lockkeeper (Redisson), no local hand-off",
+            Self::RedissonNoHandoff => "Lockkeeper, no local hand-off",
             Self::PlainNoHandoff => "Lockkeeper (plain), no local hand-off",
             Self::Fair => "Lockkeeper, fair mutex",
         }
@@ -62,6 +93,9 @@ impl Contender {
             Self::BareRedisson | Self::BarePlain => "same scripts",
             Self::BareSet | Self::QueuedSet => "bare pair",
             Self::Rslock => "rslock",
+            Self::Redsync => "redsync",
+            Self::Rueidislock => "rueidislock",
+            Self::Java | Self::JavaFair => "Redisson",
             Self::Tokio => "tokio",
             _ => self.title(),
         }
@@ -74,6 +108,9 @@ macro_rules! with_client {
         use $crate::client;
         use $crate::contender::Contender;
         match $contender {
+            Contender::Redsync | Contender::Rueidislock | Contender::Java | Contender::JavaFair => {
+                unreachable!("a peer runs in a process of its own")
+            }
             Contender::BareRedisson => {
                 let $client = client::BareScripts::connect($url, lockkeeper::Layout::Redisson).await;
                 $body

@@ -114,11 +114,21 @@ impl Load {
             .expect("every caller eventually gets the lock");
         let in_time: u64 = ended.iter().map(|(pairs, _)| pairs).sum();
         let worst = ended.iter().map(|(_, worst)| *worst).max().unwrap_or_default();
+        self.outcome(
+            in_time,
+            elapsed,
+            Duration::from_secs_f64(processor_time() - processor),
+            worst,
+        )
+    }
+
+    /// `in_time` counts the pairs that ended within `elapsed`. Each task ended one more afterwards.
+    pub(crate) fn outcome(self, in_time: u64, elapsed: Duration, processor: Duration, worst: Duration) -> Outcome {
         let pairs = count(in_time + self.tasks as u64);
         Outcome {
             rate: count(in_time) / elapsed.as_secs_f64(),
             pairs,
-            processor_us: (processor_time() - processor) * 1e6 / pairs,
+            processor_us: processor.as_secs_f64() * 1e6 / pairs,
             worst_ms: worst.as_secs_f64() * 1e3,
         }
     }

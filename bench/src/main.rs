@@ -6,6 +6,7 @@ mod arguments;
 mod client;
 mod contender;
 mod load;
+mod peers;
 mod processor;
 mod race;
 mod report;
@@ -43,6 +44,8 @@ fn main() {
     }
     if arguments.markdown {
         print!("{}", report::markdown::render(&stage, &tables));
+    } else {
+        println!("{} {}", report::summary::sentence(&tables), stage.remarks());
     }
     stage.server.stop();
 }

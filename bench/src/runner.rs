@@ -3,9 +3,10 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use crate::client::Client;
+use crate::client::{Client, LEASE};
 use crate::contender::{Contender, with_client};
 use crate::load::{Load, Outcome, unused_name};
+use crate::peers::Peer;
 use crate::race::Race;
 use crate::server_cost::{DirectCommands, ServerCost};
 use crate::stage::Stage;
@@ -13,11 +14,19 @@ use crate::stage::Stage;
 /// A warm-up needs no more tasks than this, and a long queue is slow to drain.
 const MAX_WARM_UP_TASKS: usize = 64;
 
-pub(crate) type Running<'a> = Pin<Box<dyn Future<Output = Outcome> + 'a>>;
+pub(crate) type Running<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// A connected contender.
 pub(crate) trait Runner {
-    fn run<'a>(&'a mut self, load: Load, name: &'a str) -> Running<'a>;
+    fn run<'a>(&'a mut self, load: Load, name: &'a str) -> Running<'a, Outcome>;
+
+    /// Disconnects, and keeps a peer's process for its next round.
+    fn close<'a>(self: Box<Self>) -> Running<'a, ()>
+    where
+        Self: 'a,
+    {
+        Box::pin(async {})
+    }
 }
 
 struct InProcess<C> {
@@ -26,7 +35,7 @@ struct InProcess<C> {
 }
 
 impl<C: Client> Runner for InProcess<C> {
-    fn run<'a>(&'a mut self, load: Load, name: &'a str) -> Running<'a> {
+    fn run<'a>(&'a mut self, load: Load, name: &'a str) -> Running<'a, Outcome> {
         Box::pin(load.run(&self.client, &self.url, name))
     }
 }
@@ -34,6 +43,14 @@ impl<C: Client> Runner for InProcess<C> {
 /// Connects a contender that runs in this process.
 pub(crate) async fn in_process(contender: Contender, url: &str) -> Box<dyn Runner> {
     with_client!(contender, url, client => Box::new(InProcess { client: Arc::new(client), url: url.to_owned() }))
+}
+
+/// Connects any contender.
+pub(crate) async fn connect(stage: &Stage, contender: Contender) -> Box<dyn Runner + '_> {
+    match contender.language() {
+        Some(_) => Box::new(Peer::connect(stage, contender, LEASE).await),
+        None => in_process(contender, &stage.server.url()).await,
+    }
 }
 
 /// One contender's result in one round.
@@ -56,14 +73,26 @@ async fn round(stage: &Stage, contender: Contender, load: Load) -> Round {
     let server = &stage.server;
     // Keys from earlier rounds would slow the later contenders down.
     let () = server.query(&redis::cmd("FLUSHALL")).await;
-    let mut runner = in_process(contender, &server.url()).await;
+    let mut runner = connect(stage, contender).await;
     let warm_up = Load {
         tasks: load.tasks.min(MAX_WARM_UP_TASKS),
         time: load.time / 8,
         ..load
     };
+    // The first pairs open connections and load scripts, which would distort the sample.
+    runner
+        .run(
+            Load {
+                tasks: 1,
+                time: warm_up.time / 2,
+                ..load
+            },
+            &unused_name(),
+        )
+        .await;
     let direct = DirectCommands::sample(server, runner.run(warm_up, &unused_name())).await;
     let (client, cost) = direct.cost_of(server, runner.run(load, &unused_name())).await;
+    runner.close().await;
     Round {
         client,
         server: cost.per(client.pairs),

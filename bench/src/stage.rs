@@ -7,6 +7,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::arguments::Arguments;
 use crate::contender::Contender;
+use crate::peers::{Language, Peers};
 use crate::work::Role;
 
 /// Timeout for each reply from a child process.
@@ -15,7 +16,8 @@ pub(crate) const CHILD_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct Stage {
     pub(crate) server: RedisServer,
-    pub(crate) quick: bool,
+    pub(crate) peers: Peers,
+    quick: bool,
     rounds: Option<u16>,
     contenders: Vec<Contender>,
 }
@@ -24,21 +26,45 @@ impl Stage {
     pub(crate) fn new(server: RedisServer, arguments: &Arguments) -> Self {
         Self {
             server,
+            peers: Peers::default(),
             quick: arguments.quick,
             rounds: arguments.rounds,
             contenders: arguments.contenders.clone(),
         }
     }
 
-    /// Those of `contenders` that `--contenders` allows.
+    /// Those of `contenders` that `--contenders` allows and that can run on this machine.
     pub(crate) fn select(&self, contenders: &[Contender]) -> Vec<Contender> {
         let allowed = |contender: &Contender| self.contenders.is_empty() || self.contenders.contains(contender);
-        contenders.iter().copied().filter(allowed).collect()
+        let available = |contender: &Contender| {
+            contender
+                .language()
+                .is_none_or(|language| self.peers.is_available(language))
+        };
+        contenders.iter().copied().filter(allowed).filter(available).collect()
     }
 
-    /// The number of rounds: `--rounds` if given, otherwise `full`, capped at 3 in a quick run.
+    /// How long a JVM runs loads before it is first measured.
+    pub(crate) fn jvm_warm_up(&self) -> Duration {
+        Duration::from_secs(self.choose(40, 10))
+    }
+
+    /// What the reader must know about the peers of this run.
+    pub(crate) fn remarks(&self) -> String {
+        let mut sentences: Vec<_> = self.peers.skipped().into_iter().map(str::to_owned).collect();
+        if self.peers.has_run(Language::Java) {
+            let caveat = self.choose("", ", which may be too short for Redisson's full speed");
+            sentences.push(format!(
+                "The JVM was warmed up for {} s{caveat}.",
+                self.jvm_warm_up().as_secs()
+            ));
+        }
+        sentences.join(" ")
+    }
+
+    /// The number of rounds: `--rounds` if given, otherwise `full`, or a fifth of it in a quick run.
     pub(crate) fn rounds(&self, full: u16) -> u16 {
-        self.rounds.unwrap_or(if self.quick { full.min(3) } else { full })
+        self.rounds.unwrap_or(if self.quick { full.div_ceil(5) } else { full })
     }
 
     /// Picks the value for a full or a quick run.

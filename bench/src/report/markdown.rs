@@ -1,54 +1,51 @@
 //! The text for `bench/README.md`.
 
-use std::fmt::Write;
 use std::thread::available_parallelism;
 
-use super::{HEADINGS, Table};
+use super::{HEADINGS, Table, summary};
 use crate::stage::Stage;
 
-const INTRODUCTION: &str = "# Benchmark
-
-This benchmark compares Lockkeeper with the bare Redis driver, the crate `rslock` and tokio's
-in-process mutex. It starts its own server and runs the contenders in alternating rounds. Each
-result is the median of those rounds.
-
-```sh
-cargo run --release -p lockkeeper-bench                  # everything, some minutes
-cargo run --release -p lockkeeper-bench -- --quick       # about a minute
-cargo run --release -p lockkeeper-bench -- --only many-names --rounds 9
-cargo run --release -p lockkeeper-bench -- --markdown > bench/README.md
-```
-
-It needs `redis-server` on the `PATH`, or another server program in `LOCKKEEPER_REDIS_SERVER`.
-
-How to read the tables:
-
-- Times and rates depend on the machine and its load, so compare the ratios. Each ratio is the
-  median of the per-round ratios to the baseline named next to it.
-- *Bare driver, same scripts* sends Lockkeeper's scripts without the library. It uses the same
-  arguments and connection settings, on one multiplexed connection.
-- *Redisson* and *plain* are Lockkeeper's two storage layouts. No Java code runs here.
-- A dash means that the contender lacks the feature.
-";
-
 pub(crate) fn render(stage: &Stage, tables: &[Table]) -> String {
-    let mut text = INTRODUCTION.to_owned();
-    let cores = available_parallelism().map_or(0, usize::from);
-    let run = if stage.quick { "a quick run" } else { "a full run" };
-    let _ = writeln!(
-        text,
-        "\nThese results are from {run} on {cores} shared cores, over loopback, with {}.",
-        stage.server.version()
+    let opening = format!(
+        "This benchmark compares Lockkeeper with rslock (Rust), Redisson (Java), redsync and rueidislock (Go), and \
+         the bare Redis driver. All results are from one {} run on {} shared cores, over loopback, with {}. {}",
+        stage.choose("full", "quick"),
+        available_parallelism().map_or(0, usize::from),
+        stage.server.version(),
+        stage.remarks(),
     );
+    let mut blocks = vec![
+        "# Benchmark".to_owned(),
+        wrap(&opening),
+        "## Summary".to_owned(),
+        grid(summary::RATE_HEADINGS, tables.iter().filter_map(summary::rates)),
+        summary::sentence(tables),
+        grid(summary::MISSED_HEADINGS, summary::missed(tables)),
+        include_str!("method.md").trim_end().to_owned(),
+    ];
     for table in tables {
-        let _ = writeln!(text, "\n## {}\n\n{}\n", table.title, wrap(&table.note));
-        let _ = writeln!(text, "| {} |", HEADINGS.join(" | "));
-        let _ = writeln!(text, "|{}", "---|".repeat(HEADINGS.len()));
-        for row in &table.rows {
-            let _ = writeln!(text, "| {} |", row.cells().join(" | "));
-        }
+        let rows = table.rows.iter().map(super::Row::cells);
+        blocks.extend([format!("## {}", table.title), wrap(&table.note), grid(HEADINGS, rows)]);
     }
-    text
+    blocks.retain(|block| !block.is_empty());
+    blocks.join("\n\n") + "\n"
+}
+
+/// Formats a table, or nothing if it has no rows.
+fn grid<const N: usize>(headings: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    let lines: Vec<_> = rows
+        .into_iter()
+        .map(|cells| format!("| {} |", cells.join(" | ")))
+        .collect();
+    if lines.is_empty() {
+        return String::new();
+    }
+    format!(
+        "| {} |\n|{}\n{}",
+        headings.join(" | "),
+        "---|".repeat(N),
+        lines.join("\n")
+    )
 }
 
 /// Wraps a paragraph at 100 columns.

@@ -2,6 +2,7 @@
 
 mod figure;
 pub(crate) mod markdown;
+pub(crate) mod summary;
 pub(crate) mod terminal;
 
 pub(crate) use self::figure::Figure;
@@ -36,7 +37,7 @@ impl Unit {
 
 /// Formats a number with thousands separators. Fractions below 100 keep one decimal.
 fn grouped(value: f64) -> String {
-    if value.fract() > 0.0 && value < 100.0 {
+    if (value - value.round()).abs() >= 0.005 && value < 100.0 {
         return format!("{value:.1}");
     }
     let digits = format!("{value:.0}");
@@ -77,6 +78,7 @@ impl Goal {
 #[derive(Clone, Debug)]
 struct Verdict {
     goal: String,
+    result: String,
     /// `None` if the result or its baseline was not measured.
     met: Option<bool>,
 }
@@ -86,6 +88,7 @@ impl Verdict {
         let (sign, bound) = goal.sign();
         Self {
             goal: format!("{sign} {}", show(bound)),
+            result: show(value),
             met: (!value.is_nan()).then(|| goal.is_met(value)),
         }
     }
@@ -157,9 +160,13 @@ impl Row {
 
     /// The cells: label, median, range, ratio, goal, and whether the goal is met.
     fn cells(&self) -> [String; 6] {
-        let range = self.range.map_or_else(String::new, |(low, high)| {
-            format!("{} to {}", self.unit.show(low), self.unit.show(high))
-        });
+        let range = self
+            .range
+            .map(|(low, high)| [self.unit.show(low), self.unit.show(high)]);
+        let range = range
+            .filter(|[low, high]| low != high)
+            .map(|ends| ends.join(" to "))
+            .unwrap_or_default();
         let measured = self.ratios.iter().filter(|(ratio, _)| !ratio.is_nan());
         let ratios: Vec<_> = measured.map(|(ratio, to)| show_ratio(*ratio, to)).collect();
         let (goals, met): (Vec<_>, Vec<_>) = self

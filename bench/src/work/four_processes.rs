@@ -1,114 +1,104 @@
 //! Four processes with eight tasks each contend for one lock.
 
-use crate::contender::Contender;
-use crate::load::{Load, Names, Section};
+use crate::client::LEASE;
+use crate::contender::Contender::{self, PlainNoHandoff, RedissonNoHandoff, Redsync, Rslock, Rueidislock};
+use crate::contender::LAYOUTS;
+use crate::load::{Load, Names, Outcome, Section, unused_name};
+use crate::peers::Peer;
 use crate::race::Race;
-use crate::report::{Goal, Row, Table, Unit};
-use crate::runner::in_process;
+use crate::report::Goal::{AtLeast, AtMost};
+use crate::report::{Table, Unit};
+use crate::runner::{Runner, in_process};
 use crate::stage::{CHILD_TIMEOUT, Stage, two_workers};
 use crate::work::{Role, ready_and_wait, report_to_parent};
 
 const PROCESSES: usize = 4;
 const TASKS: usize = 8;
 
-const CONTENDERS: [Contender; 5] = [
-    Contender::Rslock,
-    Contender::Redisson,
-    Contender::Plain,
-    Contender::RedissonNoHandoff,
-    Contender::PlainNoHandoff,
-];
-
-/// The best rate of rueidislock, in sections per second. It was the fastest of 14 libraries measured on two cores. It
-/// is written in Go and is not part of this run.
-const BEST_PEER: f64 = 6_300.0;
-
-/// One contender's result in one round.
-#[derive(Clone, Copy, Debug, Default)]
-struct RoundResult {
-    rate: f64,
-    /// The longest wait, in milliseconds.
-    worst: f64,
-    /// The smallest share of sections that any process got. A fair share is 0.25.
-    least_share: f64,
-}
+const NO_HANDOFF: &[Contender] = &[RedissonNoHandoff, PlainNoHandoff];
 
 pub(crate) fn measure(stage: &Stage) -> Table {
+    let contenders = stage.select(&[LAYOUTS, NO_HANDOFF, &[Rslock, Redsync, Rueidislock]].concat());
+    let milliseconds = stage.choose(1500, 600);
     let race = two_workers().block_on(Race::run(
-        &stage.select(&CONTENDERS),
-        stage.rounds(5),
-        async |contender, round| run_round(stage, contender, round).await,
+        &contenders,
+        stage.rounds(3),
+        async |contender, _| match contender.language() {
+            Some(_) => in_peers(stage, contender, milliseconds).await,
+            None => in_children(stage, contender, milliseconds).await,
+        },
     ));
-    let mut rows = Vec::new();
-    for contender in stage.select(&CONTENDERS) {
-        let rates = race.samples(contender, |result: &RoundResult| result.rate);
-        let row = Row::new(contender.title(), Unit::PerSecond, &rates)
-            .ratio(rates.median() / BEST_PEER, "rueidislock's best");
-        rows.push(match contender {
-            Contender::Redisson | Contender::Plain => row.ratio_goal(Goal::AtLeast(10.0)),
-            Contender::RedissonNoHandoff | Contender::PlainNoHandoff => row.ratio_goal(Goal::AtLeast(1.0)),
-            _ => row,
-        });
-    }
-    for contender in stage.select(&CONTENDERS) {
-        let worst = race.samples(contender, |result| result.worst);
-        let row = Row::new(format!("{}: worst wait", contender.title()), Unit::Milliseconds, &worst);
-        rows.push(match contender {
-            Contender::Redisson | Contender::Plain => row.goal(Goal::AtMost(20.0)),
-            _ => row,
-        });
-    }
-    for contender in stage.select(&CONTENDERS) {
-        let share = race.samples(contender, |result| result.least_share * 100.0);
-        rows.push(Row::new(
-            format!("{}: least share of a process", contender.title()),
-            Unit::Percent,
-            &share,
-        ));
-    }
-    Table {
-        title: "4 processes × 8 tasks on one name".to_owned(),
-        note: "Critical sections per second across all processes, each with one `yield_now`, and the longest wait \
-               of any caller. The baseline is rueidislock (Go), the fastest other library known. In a separate run \
-               on two cores it reached 3,800 to 6,300 sections per second, with worst waits of 38 to 57 ms. A \
-               process's fair share is 25 %."
-            .to_owned(),
-        rows,
-    }
+    let rate = |all: &[Outcome]| all.iter().map(|one| one.rate).sum::<f64>();
+    let least = |all: &[Outcome]| all.iter().map(|one| one.rate).fold(f64::INFINITY, f64::min);
+    let worst = |all: &[Outcome]| all.iter().map(|one| one.worst_ms).fold(0.0, f64::max);
+    Table::of_figures(
+        "4 processes × 8 tasks on one name",
+        "Each task yields once inside the lock. A process's fair share of the pairs is 25 %. Redisson is left out, \
+         because four JVMs take minutes to warm up.",
+        [
+            race.figure("pairs", Unit::PerSecond, |all| rate(all))
+                .against(Rueidislock)
+                .goal(LAYOUTS, AtLeast(93_000.0))
+                .ratio_goal(LAYOUTS, AtLeast(10.0), Rueidislock)
+                .ratio_goal(NO_HANDOFF, AtLeast(1.0), Rueidislock),
+            race.figure("worst wait", Unit::Milliseconds, |all| worst(all))
+                .goal(LAYOUTS, AtMost(20.0)),
+            race.figure("least share", Unit::Percent, |all| least(all) / rate(all) * 100.0),
+        ],
+    )
 }
 
-async fn run_round(stage: &Stage, contender: Contender, round: u16) -> RoundResult {
+async fn in_peers(stage: &Stage, contender: Contender, milliseconds: u64) -> Vec<Outcome> {
+    let mut peers = Vec::new();
+    for _ in 0..PROCESSES {
+        peers.push(Peer::connect(stage, contender, LEASE).await);
+    }
+    let (load, name) = (
+        Load::new(TASKS, Names::One, Section::Yield, milliseconds),
+        unused_name(),
+    );
+    // A peer starts before its future is polled, so all run at once.
+    let running: Vec<_> = peers.iter_mut().map(|peer| peer.run(load, &name)).collect();
+    let mut outcomes = Vec::new();
+    for outcome in running {
+        outcomes.push(outcome.await);
+    }
+    for peer in peers {
+        Box::new(peer).close().await;
+    }
+    outcomes
+}
+
+async fn in_children(stage: &Stage, contender: Contender, milliseconds: u64) -> Vec<Outcome> {
     let role = Role::Contend {
         url: stage.server.url(),
         contender,
-        name: format!("bench:four:{}:{round}", contender.argument()),
+        name: unused_name(),
         tasks: TASKS,
-        milliseconds: stage.choose(1500, 600),
+        milliseconds,
     };
     let mut children = Stage::ready_children(vec![role; PROCESSES]).await;
     for child in &mut children {
         child.write_line("go").expect("a child listens");
     }
-    let mut result = RoundResult::default();
-    let mut rates = Vec::new();
+    let mut outcomes = Vec::new();
     for child in &mut children {
         let output = child
             .line_starting_with("done ", CHILD_TIMEOUT)
             .await
             .expect("a child ends its work");
         let numbers: Vec<f64> = output.split(' ').filter_map(|word| word.parse().ok()).collect();
-        let [rate, worst] = numbers[..] else {
+        let [rate, worst_ms] = numbers[..] else {
             panic!("unexpected output from a child: {output:?}");
         };
-        result.worst = result.worst.max(worst);
-        rates.push(rate);
-    }
-    result.rate = rates.iter().sum();
-    result.least_share = rates.iter().copied().fold(f64::INFINITY, f64::min) / result.rate;
-    for child in &mut children {
+        outcomes.push(Outcome {
+            rate,
+            worst_ms,
+            ..Outcome::default()
+        });
         child.wait(CHILD_TIMEOUT).await.expect("a child ends");
     }
-    result
+    outcomes
 }
 
 /// Runs in a child: contends for the lock, then reports the rate and the longest wait.

@@ -7,13 +7,13 @@ use lockkeeper_testkit::{RedisServer, wait_until};
 use tokio::time::sleep;
 
 use crate::client::{BareScripts, Client, Lock};
-use crate::contender::Contender::{self, Fair, Plain, Redisson, Rslock};
+use crate::contender::Contender::{self, Fair, JavaFair, Plain, Redisson, Rslock};
 use crate::contender::LAYOUTS;
 use crate::load::{Load, Names, Section, count, unused_name};
 use crate::race::Race;
 use crate::report::Goal::AtMost;
 use crate::report::{Figure, Table, Unit};
-use crate::runner::in_process;
+use crate::runner::connect;
 use crate::server_cost::{DirectCommands, ServerCost};
 use crate::stage::{CHILD_TIMEOUT, Stage, two_workers};
 
@@ -43,11 +43,11 @@ pub(crate) fn mutex(stage: &Stage) -> Table {
 }
 
 pub(crate) fn fair(stage: &Stage) -> Table {
-    let [requests, heartbeats, core, _] = figures(stage, &[Fair, Redisson], 1_000);
+    let [requests, heartbeats, core, _] = figures(stage, stage.choose(&[Fair, JavaFair, Redisson][..], &[Fair]), 1_000);
     Table::of_figures(
         "1,000 idle fair waiters",
-        "Tasks of one process wait for a fair mutex that another client holds. The ordinary mutex is shown for \
-         comparison. The share of a core is that of the whole server process.",
+        "Tasks of one process wait for a fair mutex that another client holds. The share of a core is that of \
+         the whole server process.",
         [requests.goal(&[Fair], AtMost(1.0)), heartbeats, core],
     )
 }
@@ -68,11 +68,11 @@ fn figures(stage: &Stage, contenders: &[Contender], waiters: usize) -> [Figure; 
 async fn cost(stage: &Stage, contender: Contender, waiters: usize) -> Cost {
     let (server, name) = (&stage.server, unused_name());
     let holder = holder(&server.url(), contender).await.lock_named(&name);
-    let owner = holder.acquire().await;
     let newest = connection_ids(server).await.max();
-    let mut runner = in_process(contender, &server.url()).await;
+    let mut runner = connect(stage, contender).await;
+    let owner = holder.acquire().await;
     let observe = async {
-        if contender == Fair {
+        if matches!(contender, Fair | JavaFair) {
             enqueued(server, &name, waiters).await;
         }
         let direct = DirectCommands::sample(server, sleep(SETTLING_TIME)).await;
@@ -89,7 +89,9 @@ async fn cost(stage: &Stage, contender: Contender, waiters: usize) -> Cost {
         cost
     };
     let once_each = Load::new(waiters, Names::One, Section::Empty, 0);
-    tokio::join!(observe, runner.run(once_each, &name)).0
+    let (cost, _) = tokio::join!(observe, runner.run(once_each, &name));
+    runner.close().await;
+    cost
 }
 
 /// The ids of the server's connections, except those that observe it. Newer connections have higher ids.
@@ -119,7 +121,7 @@ async fn enqueued(server: &RedisServer, name: &str, waiters: usize) {
 /// Connects the client that blocks the waiters: the bare driver, in the contender's layout.
 pub(crate) async fn holder(url: &str, contender: Contender) -> BareScripts {
     let layout = match contender {
-        Redisson | Fair => lockkeeper::Layout::Redisson,
+        Redisson | Fair | JavaFair => lockkeeper::Layout::Redisson,
         // rslock reads the same key as the plain layout.
         _ => lockkeeper::Layout::Plain,
     };

@@ -1,7 +1,7 @@
 //! 64 tasks lock different names, so none of them waits.
 
 use crate::contender::Contender::{self, BarePlain, BareRedisson, BareSet, Plain, Redisson, Rslock};
-use crate::contender::LAYOUTS;
+use crate::contender::{LAYOUTS, LIBRARIES};
 use crate::load::{Load, Names, Section};
 use crate::report::Goal::{AtLeast, AtMost};
 use crate::report::{Figure, Table, Unit};
@@ -10,11 +10,8 @@ use crate::stage::{Stage, two_workers};
 
 const TASKS: usize = 64;
 
-const CONTENDERS: &[Contender] = &[Redisson, Plain, Rslock, BareSet];
-
 pub(crate) fn kept_handles(stage: &Stage) -> Table {
-    let contenders = [CONTENDERS, &[BareRedisson, BarePlain]].concat();
-    let [rate, client, server] = figures(stage, &contenders, 9, Names::PerTask, Section::Empty);
+    let [rate, client, server] = figures(stage, &[BareRedisson, BarePlain], 9, Names::PerTask, Section::Empty);
     Table::of_figures(
         "64 tasks on 64 names",
         "Each task locks and unlocks a name of its own, with nothing inside the lock.",
@@ -33,12 +30,12 @@ pub(crate) fn fresh_names(stage: &Stage) -> Table {
     Table::of_figures(
         "64 tasks, a new name for every lock",
         "Each pair makes a handle for a name that was never locked before, as a service does that locks order ids.",
-        figures(stage, CONTENDERS, 5, Names::Fresh, Section::Empty),
+        figures(stage, &[], 5, Names::Fresh, Section::Empty),
     )
 }
 
 pub(crate) fn with_work(stage: &Stage) -> Table {
-    let [rate, ..] = figures(stage, CONTENDERS, 5, Names::PerTask, Section::TwoRoundTrips);
+    let [rate, ..] = figures(stage, &[], 5, Names::PerTask, Section::TwoRoundTrips);
     Table::of_figures(
         "64 tasks on 64 names, two round trips inside",
         "Each task reads and writes a counter on the same server while it holds its lock.",
@@ -47,9 +44,10 @@ pub(crate) fn with_work(stage: &Stage) -> Table {
 }
 
 /// Returns the rate, the client's time and the server's time.
-fn figures(stage: &Stage, contenders: &[Contender], rounds: u16, names: Names, section: Section) -> [Figure; 3] {
+fn figures(stage: &Stage, also: &[Contender], rounds: u16, names: Names, section: Section) -> [Figure; 3] {
+    let contenders = [LAYOUTS, LIBRARIES, &[BareSet], also].concat();
     let load = Load::new(TASKS, names, section, stage.choose(400, 200));
-    let race = two_workers().block_on(race(stage, contenders, rounds, load));
+    let race = two_workers().block_on(race(stage, &contenders, rounds, load));
     [
         race.figure("pairs", Unit::PerSecond, |round| round.client.rate)
             .against(Rslock),

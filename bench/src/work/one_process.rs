@@ -1,19 +1,18 @@
 //! 32 tasks in one process contend for one lock, and yield once while they hold it.
 
-use crate::contender::Contender::{self, Plain, PlainNoHandoff, Redisson, RedissonNoHandoff, Rslock, Tokio};
-use crate::contender::LAYOUTS;
+use crate::contender::Contender::{PlainNoHandoff, RedissonNoHandoff, Rueidislock, Tokio};
+use crate::contender::{LAYOUTS, LIBRARIES};
 use crate::load::{Load, Names, Section};
 use crate::report::Goal::{AtLeast, AtMost};
 use crate::report::{Table, Unit};
 use crate::runner::race;
 use crate::stage::{Stage, two_workers};
 
-const CONTENDERS: &[Contender] = &[Redisson, Plain, RedissonNoHandoff, PlainNoHandoff, Rslock, Tokio];
-
 pub(crate) fn measure(stage: &Stage) -> Table {
-    let load = Load::new(32, Names::One, Section::Yield, stage.choose(600, 200));
-    let rates = two_workers().block_on(race(stage, CONTENDERS, 5, load));
-    let waits = two_workers().block_on(race(stage, CONTENDERS, 3, load.timed()));
+    let contenders = [LAYOUTS, LIBRARIES, &[RedissonNoHandoff, PlainNoHandoff, Tokio]].concat();
+    let load = Load::new(32, Names::One, Section::Yield, stage.choose(500, 200));
+    let rates = two_workers().block_on(race(stage, &contenders, 5, load));
+    let waits = two_workers().block_on(race(stage, &contenders, 3, load.timed()));
     Table::of_figures(
         "32 tasks on one name",
         "The tasks are in one process, and each yields once inside the lock. The worst wait is measured in a \
@@ -21,6 +20,8 @@ pub(crate) fn measure(stage: &Stage) -> Table {
         [
             rates
                 .figure("pairs", Unit::PerSecond, |round| round.client.rate)
+                .against(Rueidislock)
+                .goal(LAYOUTS, AtLeast(240_000.0))
                 .ratio_goal(LAYOUTS, AtLeast(0.2), Tokio),
             waits
                 .figure("worst wait", Unit::Milliseconds, |round| round.client.worst_ms)

@@ -2,16 +2,20 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::{HoldState, Lease, MutexGuard};
+use lockkeeper::{HoldState, Layout, Lease, MutexGuard};
 use redis::Value;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::client::{Client, Lockkeeper};
-use crate::load::count;
+use crate::contender::{Contender, LAYOUTS};
+use crate::load::{count, unused_name};
+use crate::peers::Peer;
 use crate::processor::processor_time;
 use crate::report::{Goal, Row, Table, Unit};
+use crate::runner::Runner;
 use crate::samples::Samples;
+use crate::server_cost::DirectCommands;
 use crate::stage::{Stage, two_workers};
 
 /// Tasks that acquire and release the locks in parallel.
@@ -36,37 +40,57 @@ struct Cost {
 }
 
 pub(crate) fn measure(stage: &Stage) -> Table {
-    let holds = stage.choose(&[1_000, 10_000, 100_000][..], &[1_000, 10_000]);
-    // A quick run uses a shorter lease and scales the results to the default one.
-    let lease = Duration::from_secs(stage.choose(30, 12));
     let mut rows = Vec::new();
-    for layout in [lockkeeper::Layout::Redisson, lockkeeper::Layout::Plain] {
-        for number in holds {
-            let rounds = if *number > 1_000 { 1 } else { stage.rounds(3) };
+    let all = [LAYOUTS, &[Contender::Java]].concat();
+    let sizes = [(1_000, 12, stage.rounds(2), &all[..]), (100_000, 30, 1, LAYOUTS)];
+    for (number, lease_seconds, rounds, contenders) in sizes.into_iter().take(stage.choose(2, 1)) {
+        let lease = Duration::from_secs(lease_seconds);
+        for contender in stage.select(contenders) {
             let mut cost = Cost::default();
             for round in 0..rounds {
-                two_workers().block_on(renewal(stage, layout, *number, lease, round, &mut cost));
+                two_workers().block_on(async {
+                    match contender {
+                        Contender::Java => in_java(stage, number, lease, &mut cost).await,
+                        Contender::Plain => renewal(stage, Layout::Plain, number, lease, round, &mut cost).await,
+                        _ => renewal(stage, Layout::Redisson, number, lease, round, &mut cost).await,
+                    }
+                });
             }
-            rows.extend(rows_of(layout, *number, &cost));
+            rows.extend(rows_of(contender, number, &cost));
         }
     }
     Table {
         title: "Renewal".to_owned(),
-        note: format!(
-            "One keeper holds many locks with a renewed lease of {} s. The measurement covers one renewal period, \
-             a third of the lease. Processor time is for the whole client process, and the share of a core is \
-             scaled to the default lease of 30 s. The server measures the script durations.",
-            lease.as_secs()
-        ),
+        note: "One client holds 1,000 locks with a lease of 12 s, or 100,000 with a lease of 30 s. The measurement \
+               covers one renewal period, a third of the lease. The client's share of a core is scaled to the default \
+               lease of 30 s. The server measures the script durations."
+            .to_owned(),
         rows,
     }
 }
 
-fn rows_of(layout: lockkeeper::Layout, number: usize, cost: &Cost) -> Vec<Row> {
-    let what = |figure| format!("{number} holds, {layout:?}: {figure}");
+/// Redisson renews all locks together, one period after it acquired the first.
+async fn in_java(stage: &Stage, number: usize, lease: Duration, cost: &mut Cost) {
+    let period = lease / 3;
+    let mut peer = Peer::connect(stage, Contender::Java, lease).await;
+    let before_renewal = sleep(period * 3 / 4);
+    peer.request(&format!("hold {} {number}", unused_name())).await;
+    before_renewal.await;
+    let ((), server) = DirectCommands::default().cost_of(&stage.server, sleep(period)).await;
+    cost.scripts.push(server.requests);
+    cost.mean.push(server.microseconds / server.requests);
+    Box::new(peer).close().await;
+}
+
+fn rows_of(contender: Contender, number: usize, cost: &Cost) -> Vec<Row> {
+    let holds = Unit::Count.show(count(number as u64));
+    let what = |figure| format!("{holds} holds, {figure}: {}", contender.title());
     let core = Row::new(what("share of a core"), Unit::Percent, &cost.core);
     let scripts = Row::new(what("scripts per period"), Unit::Count, &cost.scripts);
     let mean = Row::new(what("mean script"), Unit::Microseconds, &cost.mean);
+    if contender == Contender::Java {
+        return vec![scripts, mean];
+    }
     vec![
         Row::new(
             what("client processor time per period"),
@@ -92,14 +116,7 @@ fn rows_of(layout: lockkeeper::Layout, number: usize, cost: &Cost) -> Vec<Row> {
     ]
 }
 
-async fn renewal(
-    stage: &Stage,
-    layout: lockkeeper::Layout,
-    number: usize,
-    lease: Duration,
-    round: u16,
-    cost: &mut Cost,
-) {
+async fn renewal(stage: &Stage, layout: Layout, number: usize, lease: Duration, round: u16, cost: &mut Cost) {
     let server = &stage.server;
     let period = lease / 3;
     let client = Lockkeeper::connect(&server.url(), layout, true).await;
@@ -115,10 +132,8 @@ async fn renewal(
 
     configure(stage, "slowlog-max-len", 10_000).await;
     configure(stage, "slowlog-log-slower-than", SLOWLOG_THRESHOLD_US).await;
-    // Wait until renewals are about to start. From then on, any window of one period contains one renewal of each lock.
-    if taken_in < period {
-        sleep(period - taken_in - (period - taken_in).min(period / 20)).await;
-    }
+    // A renewal may be sent a little early, so the window starts halfway between two of them.
+    sleep(period.saturating_sub(taken_in) / 2).await;
     let _: Value = server.query(redis::cmd("SLOWLOG").arg("RESET")).await;
     let before = server.command_stats().await.get("evalsha").copied().unwrap_or_default();
     let (processor, begin) = (processor_time(), Instant::now());

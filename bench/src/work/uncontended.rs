@@ -1,21 +1,25 @@
 //! One task locks and unlocks without contention.
 
 use crate::contender::Contender::{BarePlain, BareRedisson, BareSet, Plain, Redisson, Rslock};
-use crate::contender::LAYOUTS;
+use crate::contender::{LAYOUTS, LIBRARIES};
 use crate::load::{Load, Names, Section};
 use crate::report::Goal::{AtLeast, AtMost};
 use crate::report::{Table, Unit};
-use crate::runner::race;
+use crate::runner::{connect, race};
 use crate::shared_core::SharedCore;
 use crate::stage::{Stage, one_thread, two_workers};
 
 fn load(stage: &Stage) -> Load {
-    Load::new(1, Names::One, Section::Empty, stage.choose(300, 150))
+    Load::new(1, Names::One, Section::Empty, stage.choose(300, 100))
 }
 
 pub(crate) fn shared_core(stage: &Stage) -> Table {
-    let contenders = [Redisson, Plain, Rslock, BareSet, BareRedisson, BarePlain];
-    let shared = SharedCore::confine(vec![std::process::id(), stage.server.pid()]);
+    let contenders = [LAYOUTS, LIBRARIES, &[BareSet, BareRedisson, BarePlain]].concat();
+    // A peer sizes its thread pools when it starts, so it must start with all cores.
+    for library in stage.select(LIBRARIES) {
+        one_thread().block_on(async { connect(stage, library).await.close().await });
+    }
+    let shared = SharedCore::confine([vec![std::process::id(), stage.server.pid()], stage.peers.idle_pids()].concat());
     let race = one_thread().block_on(race(stage, &contenders, 9, load(stage)));
     let cores = match shared {
         Some(_) => "Client and server share one core, so the rate shows the work of both.",
