@@ -1,7 +1,9 @@
 //! `lockkeeper demo`.
 
+use super::duration::parse_duration;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// How concurrent buyers are synchronized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum)]
@@ -10,7 +12,7 @@ pub enum Strategy {
     None,
     /// WATCH, MULTI, EXEC with bounded retries
     Optimistic,
-    /// SET NX PX, polled every 40 ms, as hand-written locks do
+    /// SET NX PX, retried after up to 20 ms, as hand-written locks do
     Spin,
     /// Lockkeeper's mutex
     Mutex,
@@ -36,11 +38,11 @@ impl Strategy {
 #[derive(Debug, Args)]
 pub struct DemoArguments {
     /// Tickets for sale
-    #[arg(long, value_name = "NUMBER", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    #[arg(long, value_name = "NUMBER", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub stock: u64,
 
     /// Purchase attempts; use more than there are tickets, so that the last ones must be refused
-    #[arg(long, value_name = "NUMBER", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    #[arg(long, value_name = "NUMBER", default_value_t = 2_200, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub requests: u64,
 
     /// Concurrent buyers, across all processes
@@ -50,6 +52,10 @@ pub struct DemoArguments {
     /// The number of processes that run the buyers; more than one needs --redis
     #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub processes: u32,
+
+    /// Extra time between reading and writing the stock, such as 5ms for a slow database
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
+    pub work: Duration,
 
     /// The server's URL [default: the embedded engine]
     #[arg(long, value_name = "URL")]

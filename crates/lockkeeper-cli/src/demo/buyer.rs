@@ -1,30 +1,23 @@
 //! One buyer's state. It numbers its sales, so that it can recognize a sale whose reply was lost.
 
 use super::stock::{Sale, StockReading};
-use super::tally::PurchaseOutcome;
 use std::time::Duration;
 
-/// Simulated work between reading and writing the stock, the same for every strategy. It is the race window.
-pub(super) const THINKING_TIME: Duration = Duration::from_millis(1);
+/// The longest pause before a purchase.
+const MAX_THINKING_TIME: Duration = Duration::from_millis(2);
 /// How long a buyer waits for the lock before it gives up a purchase.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(300);
 
-/// Simulates the work between the read and the write.
+/// Pauses before a purchase, outside any lock. Otherwise the last buyer would always be first again.
 pub(super) async fn think() {
-    tokio::time::sleep(THINKING_TIME).await;
-}
-
-/// The outcome of a purchase, and the time from its start until the read that decided it.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Purchase {
-    pub(super) outcome: PurchaseOutcome,
-    pub(super) waited: Duration,
+    tokio::time::sleep(MAX_THINKING_TIME.mul_f64(fastrand::f64())).await;
 }
 
 /// One buyer.
 #[derive(Debug)]
 pub(super) struct Buyer {
     name: String,
+    work: Duration,
     attempts: u64,
     recorded: u64,
     outcome_unknown: bool,
@@ -35,9 +28,21 @@ impl Buyer {
     pub(super) fn new(process: u64, number: u64) -> Self {
         Self {
             name: format!("buyer:{process}:{number}"),
+            work: Duration::ZERO,
             attempts: 0,
             recorded: 0,
             outcome_unknown: false,
+        }
+    }
+
+    pub(super) fn with_work(self, work: Duration) -> Self {
+        Self { work, ..self }
+    }
+
+    /// Spends the time of `--work` between the read and the write.
+    pub(super) async fn work(&self) {
+        if !self.work.is_zero() {
+            tokio::time::sleep(self.work).await;
         }
     }
 

@@ -1,7 +1,7 @@
 //! `lockkeeper demo`: sells a stock of tickets to many buyers at once, once for each strategy.
 //!
-//! A purchase reads the number of tickets, works for a millisecond, and writes the number minus one. The strategies
-//! differ only in how they synchronize the buyers.
+//! A purchase reads the number of tickets and writes the number minus one. Each buyer pauses briefly between its
+//! purchases. The strategies differ only in how they synchronize the buyers.
 //!
 //! - `sale`: runs one strategy's sale
 //! - `shop`, `buyer`: all buyers of one process, and the state of one buyer
@@ -14,11 +14,11 @@
 //!
 //! - **sold**: purchases that were confirmed to the buyer.
 //! - **oversold**: tickets sold beyond the initial stock.
-//! - **lost updates**: tickets sold, minus the decrease of the stored number. Each is an overwritten write.
-//! - **wait**: the time from the start of a purchase until the read that decided it.
+//! - **sold twice** (`lost_updates` in JSON): sales minus the decrease of the stored number.
+//! - **wait**: the time from the start of a purchase to its end, including retries and unlocking.
 //! - **round trips per sale**: all requests for the lock and the stock, including those of refused purchases, divided
 //!   by the tickets sold. Without a server, each step of the embedded engine or of the stock counts as a request.
-//! - **seconds**: the time from the first buyer's start to the last buyer's end, without startup and connecting.
+//! - **requests/s**: purchase attempts divided by the time of the sale, without startup and connecting.
 
 mod backoff;
 mod buyer;

@@ -3,6 +3,7 @@
 use crate::arguments::Strategy;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// One process's share of a sale. A worker receives it as JSON, and gets the password from its environment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +19,8 @@ pub(super) struct Plan {
     pub(super) buyers: u64,
     /// The number of purchase attempts, across all buyers.
     pub(super) requests: u64,
+    /// Extra time between the read and the write of each purchase.
+    pub(super) work: Duration,
 }
 
 impl Plan {
@@ -30,6 +33,7 @@ impl Plan {
             process: 0,
             buyers,
             requests,
+            work: Duration::ZERO,
         }
     }
 

@@ -35,13 +35,14 @@ pub(super) async fn sell(
     server: Option<&Server>,
     strategy: Strategy,
 ) -> Result<SaleResult, DemoError> {
-    let plan = Plan::new(
+    let mut plan = Plan::new(
         server.map(|server| server.url.clone()),
         format!("lockkeeper-demo:{:016x}", fastrand::u64(..)),
         strategy,
         arguments.buyers.into(),
         arguments.requests,
     );
+    plan.work = arguments.work;
     let progress = Progress::new(strategy.name(), arguments.requests);
     let sale = SaleRunner {
         arguments,

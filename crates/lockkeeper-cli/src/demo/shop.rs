@@ -1,6 +1,6 @@
 //! Runs the buyers of one process.
 
-use super::buyer::{Buyer, Purchase};
+use super::buyer::{Buyer, think};
 use super::error::DemoError;
 use super::plan::Plan;
 use super::stock::{EmbeddedStock, RedisStock, Stock};
@@ -12,6 +12,7 @@ use crate::runtime::Task;
 use lockkeeper::{Keeper, Mutex};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex as Shared, OnceLock, PoisonError};
+use std::time::Instant;
 use tokio::task::JoinSet;
 
 /// The stock and the keeper that the buyers of one process share.
@@ -48,6 +49,9 @@ impl Shop<RedisStock> {
         let strategy = strategy(&plan)?;
         let stock = RedisStock::new(server, &plan.prefix)?;
         stock.check_connection().await?;
+        if strategy == Strategy::Optimistic {
+            stock.open_watch_connections(plan.buyers).await?;
+        }
         let keeper = match strategy {
             Strategy::Mutex => Some(connect(server).await?),
             _ => None,
@@ -87,7 +91,7 @@ impl<S: Stock> Shop<S> {
                 self.strategy,
                 self.stock.clone(),
                 mutex.clone(),
-                Buyer::new(self.plan.process, number),
+                Buyer::new(self.plan.process, number).with_work(self.plan.work),
                 Arc::clone(&requests),
                 Arc::clone(&tally),
                 Arc::clone(&done),
@@ -130,13 +134,16 @@ async fn run_buyer<S: Stock>(
         .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less)
         .is_ok()
     {
-        let Purchase { outcome, waited } = match (strategy, &mutex) {
+        think().await;
+        let started = Instant::now();
+        let outcome = match (strategy, &mutex) {
             (Strategy::None, _) => none::buy(&stock, &mut buyer).await?,
             (Strategy::Optimistic, _) => optimistic::buy(&stock, &mut buyer).await?,
             (Strategy::Spin, _) => spin::buy(&stock, &mut buyer).await?,
             (Strategy::Mutex, Some(mutex)) => mutex::buy(&stock, mutex, &mut buyer).await?,
             (Strategy::Mutex, None) => return Err(DemoError::Process("the mutex is missing".to_owned())),
         };
+        let waited = started.elapsed();
         let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
         tally.count(outcome, waited);
         done.fetch_add(1, Ordering::Relaxed);

@@ -106,6 +106,7 @@ impl Tally {
             requests_per_second: requests as f64 / seconds.max(1e-9),
             wait_p50_us: self.waits.0.value_at_quantile(0.5),
             wait_p99_us: self.waits.0.value_at_quantile(0.99),
+            wait_max_us: self.waits.0.max(),
             round_trips_per_sale: self.round_trips as f64 / self.sold.max(1) as f64,
         }
     }
@@ -146,7 +147,7 @@ mod tests {
         whole.add(&travelled);
         let report = whole.report(Strategy::Mutex, 100, 102, 0, Duration::from_secs(1));
         assert_eq!((report.sold, report.round_trips_per_sale), (100, 2.0));
-        assert_eq!(report.wait_p99_us, 590);
+        assert_eq!((report.wait_p99_us, report.wait_max_us), (590, 600));
         assert!((240..=260).contains(&report.wait_p50_us), "{}", report.wait_p50_us);
     }
 }

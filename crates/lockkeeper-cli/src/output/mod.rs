@@ -1,6 +1,7 @@
 //! Output formats: text and tables for people, JSON for programs.
 
 mod colour;
+mod conclusion;
 mod diagnosis;
 mod listing;
 mod locks;

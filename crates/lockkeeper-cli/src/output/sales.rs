@@ -1,13 +1,14 @@
 //! The output of `demo`.
 
 use super::colour::Paint;
+use super::conclusion::conclusion;
 use super::text::write_json;
 use comfy_table::{Attribute, Cell, CellAlignment, Color, Table, presets};
 use serde::Serialize;
 use std::io::{self, Write};
 
 /// One strategy's sale. The order of the fields is the order in JSON.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct SaleReport {
     /// The strategy's name.
     pub strategy: String,
@@ -19,7 +20,7 @@ pub struct SaleReport {
     pub sold: u64,
     /// Tickets sold above the stock.
     pub oversold: u64,
-    /// Sales whose decrement was overwritten by another.
+    /// Sales of a ticket that was already sold, because one decrement overwrote another.
     pub lost_updates: u64,
     /// The duration of the sale.
     pub seconds: f64,
@@ -29,6 +30,8 @@ pub struct SaleReport {
     pub wait_p50_us: u64,
     /// The 99th percentile of the wait, in microseconds.
     pub wait_p99_us: u64,
+    /// The longest wait, in microseconds.
+    pub wait_max_us: u64,
     /// Round trips to the engine for each ticket sold.
     pub round_trips_per_sale: f64,
 }
@@ -50,7 +53,7 @@ pub fn write_sale_line(out: &mut dyn Write, sale: &SaleReport) -> io::Result<()>
     write_json(out, sale)
 }
 
-/// Prints all sales as a table.
+/// Prints all sales as a table, and a sentence that sums them up.
 ///
 /// # Errors
 ///
@@ -58,14 +61,12 @@ pub fn write_sale_line(out: &mut dyn Write, sale: &SaleReport) -> io::Result<()>
 pub fn write_sales(out: &mut dyn Write, sales: &[SaleReport], paint: Paint) -> io::Result<()> {
     let headings = [
         "strategy",
-        "requests",
         "sold",
         "oversold",
-        "lost updates",
-        "seconds",
+        "sold twice",
         "requests/s",
-        "wait p50",
-        "wait p99",
+        "median wait",
+        "longest wait",
         "round trips/sale",
     ];
     let mut table = Table::new();
@@ -84,21 +85,19 @@ pub fn write_sales(out: &mut dyn Write, sales: &[SaleReport], paint: Paint) -> i
         let fault = |count: u64| Cell::new(count).fg(if count > 0 { Color::DarkRed } else { Color::DarkGreen });
         table.add_row([
             Cell::new(&sale.strategy),
-            Cell::new(sale.requests),
             Cell::new(sale.sold),
             fault(sale.oversold),
             fault(sale.lost_updates),
-            Cell::new(format!("{:.2}", sale.seconds)),
             Cell::new(format!("{:.0}", sale.requests_per_second)),
             Cell::new(milliseconds(sale.wait_p50_us)),
-            Cell::new(milliseconds(sale.wait_p99_us)),
+            Cell::new(milliseconds(sale.wait_max_us)),
             Cell::new(format!("{:.2}", sale.round_trips_per_sale)),
         ]);
     }
-    writeln!(out, "{table}")
+    writeln!(out, "{table}\n{}", conclusion(sales))
 }
 
-fn milliseconds(microseconds: u64) -> String {
+pub(super) fn milliseconds(microseconds: u64) -> String {
     format!("{}.{:02} ms", microseconds / 1_000, microseconds % 1_000 / 10)
 }
 
@@ -119,6 +118,7 @@ mod tests {
             requests_per_second: 600.0,
             wait_p50_us: 1_250,
             wait_p99_us: 40_009,
+            wait_max_us: 52_000,
             round_trips_per_sale: 2.0,
         }
     }
@@ -131,7 +131,7 @@ mod tests {
             String::from_utf8(bytes).expect("text"),
             "{\"strategy\":\"none\",\"stock\":100,\"requests\":300,\"sold\":107,\"oversold\":7,\"lost_updates\":0,\
              \"seconds\":0.5,\"requests_per_second\":600.0,\"wait_p50_us\":1250,\"wait_p99_us\":40009,\
-             \"round_trips_per_sale\":2.0}\n"
+             \"wait_max_us\":52000,\"round_trips_per_sale\":2.0}\n"
         );
         assert!(sale(7).went_wrong() && !sale(0).went_wrong());
     }
@@ -144,7 +144,7 @@ mod tests {
             String::from_utf8(bytes).expect("text")
         };
         let plain = print(Paint::new(false));
-        for part in ["strategy", "round trips/sale", "107", "1.25 ms", "40.00 ms", "600"] {
+        for part in ["strategy", "round trips/sale", "107", "1.25 ms", "52.00 ms", "600"] {
             assert!(plain.contains(part), "{part} in\n{plain}");
         }
         assert!(!plain.contains('\u{1b}'));

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// How many tickets the sale with a killed server has; 600 unless set.
 const TICKETS_VARIABLE: &str = "LOCKKEEPER_DEMO_TICKETS";
-const FIELDS: [&str; 11] = [
+const FIELDS: [&str; 12] = [
     "strategy",
     "stock",
     "requests",
@@ -21,6 +21,7 @@ const FIELDS: [&str; 11] = [
     "requests_per_second",
     "wait_p50_us",
     "wait_p99_us",
+    "wait_max_us",
     "round_trips_per_sale",
 ];
 
@@ -31,7 +32,10 @@ fn program(words: &[&str]) -> Command {
 }
 
 fn demo(words: &[&str]) -> Output {
-    program(words).output().expect("the program")
+    program(words)
+        .args(["--stock", "200", "--requests", "300"])
+        .output()
+        .expect("the program")
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -109,8 +113,8 @@ fn people_get_a_table_without_control_characters() {
     let table = text(&output.stdout);
     for part in [
         "strategy",
-        "lost updates",
-        "wait p99",
+        "sold twice",
+        "longest wait",
         "round trips/sale",
         "none",
         "mutex",
@@ -118,6 +122,21 @@ fn people_get_a_table_without_control_characters() {
         assert!(table.contains(part), "{part} in\n{table}");
     }
     assert!(!table.contains("spin") && !table.contains('\u{1b}'), "{table}");
+    let sentence = table.lines().last().expect("a last line");
+    assert!(
+        sentence.contains("sales were of a ticket already sold; with Lockkeeper's mutex, no ticket"),
+        "{table}"
+    );
+}
+
+#[test]
+fn extra_work_is_part_of_every_strategys_wait() {
+    let output = program(&["--json", "--requests", "1", "--work", "30ms"]).output();
+    let reports = reports(&output.expect("the program"));
+    assert_eq!(reports.len(), 4);
+    for report in &reports {
+        assert!(count(report, "wait_max_us") >= 30_000, "{report}");
+    }
 }
 
 #[test]
@@ -157,7 +176,7 @@ fn children(pid: u32) -> Vec<u32> {
         .collect()
 }
 
-/// Starts a sale with four worker processes in the background.
+/// Starts a sale with four worker processes in the background. It is slow enough to be interrupted.
 fn start_sale(server: &RedisServer, strategy: &str, stock: u64) -> Process {
     let stock_text = stock.to_string();
     let requests = (stock + 100).to_string();
@@ -174,6 +193,8 @@ fn start_sale(server: &RedisServer, strategy: &str, stock: u64) -> Process {
         &stock_text,
         "--requests",
         &requests,
+        "--work",
+        "1ms",
     ]);
     Process::from_command(command).expect("the program")
 }

@@ -1,10 +1,15 @@
 //! The stock in memory. As on a server, each step is atomic, but a sequence of steps is not.
+//!
+//! Each read and write takes as long as a query to a nearby server. Locks have no such delay, neither the spin lock
+//! here nor the mutex on the embedded engine.
 
 use super::{Sale, Stock, StockReading};
 use crate::demo::error::DemoError;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+const QUERY_TIME: Duration = Duration::from_micros(100);
 
 #[derive(Debug, Default)]
 struct StockState {
@@ -55,6 +60,15 @@ impl EmbeddedStock {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Waits for [`QUERY_TIME`] and counts a step. It yields in a loop, because tokio's timers take a millisecond.
+    async fn query(&self) {
+        let start = Instant::now();
+        while start.elapsed() < QUERY_TIME {
+            tokio::task::yield_now().await;
+        }
+        self.step().await;
+    }
+
     /// Counts a step, and lets other tasks run now and then, as waiting for a server would.
     async fn step(&self) {
         tokio::task::consume_budget().await;
@@ -67,7 +81,7 @@ impl Stock for EmbeddedStock {
     type Watch = u64;
 
     async fn read(&self, buyer: &str, token: u64, _until: Option<Instant>) -> Result<Option<StockReading>, DemoError> {
-        self.step().await;
+        self.query().await;
         let mut state = self.state();
         if token > 0 {
             if token < state.fence {
@@ -79,13 +93,13 @@ impl Stock for EmbeddedStock {
     }
 
     async fn overwrite(&self, left: u64) -> Result<(), DemoError> {
-        self.step().await;
+        self.query().await;
         self.state().left = left;
         Ok(())
     }
 
     async fn record(&self, sale: &Sale<'_>, _until: Option<Instant>) -> Result<bool, DemoError> {
-        self.step().await;
+        self.query().await;
         let mut state = self.state();
         let last = state.reading(sale.buyer).last;
         if last == sale.number {
@@ -99,13 +113,13 @@ impl Stock for EmbeddedStock {
     }
 
     async fn watch(&self, buyer: &str) -> Result<(StockReading, u64), DemoError> {
-        self.step().await;
+        self.query().await;
         let state = self.state();
         Ok((state.reading(buyer), state.version))
     }
 
     async fn commit(&self, watch: u64, sale: &Sale<'_>) -> Result<bool, DemoError> {
-        self.step().await;
+        self.query().await;
         let mut state = self.state();
         let unchanged = state.version == watch;
         if unchanged {

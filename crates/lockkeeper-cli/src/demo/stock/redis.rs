@@ -71,6 +71,15 @@ impl RedisStock {
         self.0.connection.connect().await.map(drop)
     }
 
+    /// Opens the connections for `WATCH` in advance, so that connecting does not count as waiting.
+    pub(in crate::demo) async fn open_watch_connections(&self, buyers: u64) -> Result<(), DemoError> {
+        for _ in (0..buyers).take(MAX_WATCH_CONNECTIONS) {
+            let connection = self.0.connection.connect().await?;
+            self.0.idle().push(connection);
+        }
+        Ok(())
+    }
+
     /// Stores the initial number of tickets.
     pub(in crate::demo) async fn fill(&self, left: u64) -> Result<(), DemoError> {
         let mut commands = Pipeline::new();

@@ -3,7 +3,7 @@
 //! The stock checks the fencing token, so the sale is correct even if a holder is paused beyond its lease.
 
 use crate::demo::backoff::Backoff;
-use crate::demo::buyer::{Buyer, MAX_WAIT, Purchase, think};
+use crate::demo::buyer::{Buyer, MAX_WAIT};
 use crate::demo::error::DemoError;
 use crate::demo::stock::Stock;
 use crate::demo::tally::PurchaseOutcome;
@@ -13,8 +13,12 @@ use std::time::Instant;
 /// A purchase gives up after it has acquired and lost the lock this many times.
 const MAX_ACQUISITIONS: u32 = 100;
 
-/// Lock, read, think, write, unlock.
-pub(in crate::demo) async fn buy<S: Stock>(stock: &S, mutex: &Mutex, buyer: &mut Buyer) -> Result<Purchase, DemoError> {
+/// Lock, read, write, unlock.
+pub(in crate::demo) async fn buy<S: Stock>(
+    stock: &S,
+    mutex: &Mutex,
+    buyer: &mut Buyer,
+) -> Result<PurchaseOutcome, DemoError> {
     let started = Instant::now();
     let mut backoff = Backoff::new();
     let mut acquisitions = 0;
@@ -30,19 +34,15 @@ pub(in crate::demo) async fn buy<S: Stock>(stock: &S, mutex: &Mutex, buyer: &mut
             Err(_) => break,
         };
         acquisitions += 1;
-        let waited = started.elapsed();
         let work = with_token(stock, buyer, guard.token().get()).await;
         // The result can be ignored, because the stock has checked the fencing token. An unanswered release is retried
         // in the background.
         let _ = guard.unlock().await;
         if let Some(outcome) = work? {
-            return Ok(Purchase { outcome, waited });
+            return Ok(outcome);
         }
     }
-    Ok(Purchase {
-        outcome: PurchaseOutcome::GaveUp,
-        waited: started.elapsed(),
-    })
+    Ok(PurchaseOutcome::GaveUp)
 }
 
 /// Buys under the lock. Returns `None` if the token was fenced off, in which case the sale is never recorded.
@@ -56,7 +56,7 @@ async fn with_token<S: Stock>(stock: &S, buyer: &mut Buyer, token: u64) -> Resul
     if reading.left == 0 {
         return Ok(Some(PurchaseOutcome::SoldOut));
     }
-    think().await;
+    buyer.work().await;
     let recorded = stock.record(&buyer.prepare_sale(reading, token), None).await?;
     buyer.confirm(recorded);
     Ok(recorded.then_some(PurchaseOutcome::Sold))

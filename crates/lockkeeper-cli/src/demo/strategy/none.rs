@@ -1,23 +1,20 @@
 //! No synchronization: concurrent buyers overwrite each other's updates.
 
-use crate::demo::buyer::{Buyer, Purchase, think};
+use crate::demo::buyer::Buyer;
 use crate::demo::error::DemoError;
 use crate::demo::stock::Stock;
 use crate::demo::tally::PurchaseOutcome;
-use std::time::Instant;
 
 /// Read, decrement, write back.
-pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<Purchase, DemoError> {
-    let started = Instant::now();
+pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<PurchaseOutcome, DemoError> {
     let reading = stock.read(buyer.name(), 0, None).await?;
-    let waited = started.elapsed();
     let left = reading.map_or(0, |reading| reading.left);
     let outcome = if left == 0 {
         PurchaseOutcome::SoldOut
     } else {
-        think().await;
+        buyer.work().await;
         stock.overwrite(left - 1).await?;
         PurchaseOutcome::Sold
     };
-    Ok(Purchase { outcome, waited })
+    Ok(outcome)
 }

@@ -1,19 +1,18 @@
 //! Optimistic concurrency: there is no lock, and a write fails if the stock changed after the read.
 
 use crate::demo::backoff::Backoff;
-use crate::demo::buyer::{Buyer, Purchase, think};
+use crate::demo::buyer::Buyer;
 use crate::demo::error::DemoError;
 use crate::demo::stock::Stock;
 use crate::demo::tally::PurchaseOutcome;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const MAX_ATTEMPTS: u32 = 100;
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 const MAX_PAUSE: Duration = Duration::from_millis(64);
 
-/// WATCH, read, think, MULTI, write, EXEC. After a conflict, retries with exponential backoff.
-pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<Purchase, DemoError> {
-    let started = Instant::now();
+/// WATCH, read, MULTI, write, EXEC. After a conflict, retries with exponential backoff.
+pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<PurchaseOutcome, DemoError> {
     let mut backoff = Backoff::new();
     let mut pause = FIRST_PAUSE;
     let mut attempts = 0;
@@ -25,25 +24,23 @@ pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Resu
                 continue;
             }
         };
-        let waited = started.elapsed();
-        let done = |outcome| Ok(Purchase { outcome, waited });
         if buyer.recognises(reading) {
-            return done(PurchaseOutcome::Sold);
+            return Ok(PurchaseOutcome::Sold);
         }
         // An unanswered attempt read a positive number. The stock has changed since, so that attempt can no longer
         // commit.
         if reading.left == 0 {
-            return done(PurchaseOutcome::SoldOut);
+            return Ok(PurchaseOutcome::SoldOut);
         }
         if attempts >= MAX_ATTEMPTS && !buyer.is_outcome_unknown() {
-            return done(PurchaseOutcome::GaveUp);
+            return Ok(PurchaseOutcome::GaveUp);
         }
-        think().await;
+        buyer.work().await;
         match stock.commit(watch, &buyer.prepare_sale(reading, 0)).await {
             Ok(written) => {
                 buyer.confirm(written);
                 if written {
-                    return done(PurchaseOutcome::Sold);
+                    return Ok(PurchaseOutcome::Sold);
                 }
             }
             Err(error) => backoff.wait_after(error).await?,

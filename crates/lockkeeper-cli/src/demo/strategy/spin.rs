@@ -1,25 +1,26 @@
-//! A typical hand-written lock: `SET NX PX` with a unique value, retried every 40 ms, and released by
+//! A typical hand-written lock: `SET NX PX` with a unique value, retried after up to 20 ms, and released by
 //! compare-and-delete. It has no fencing token and does not wake waiters.
 //!
 //! Without a server, the lock lives in memory next to the stock, and each buyer polls it at the same rate. The
 //! library's mutex in polling mode would not be comparable, because the callers of one process share a wait queue.
 
 use crate::demo::backoff::Backoff;
-use crate::demo::buyer::{Buyer, MAX_WAIT, Purchase, think};
+use crate::demo::buyer::{Buyer, MAX_WAIT};
 use crate::demo::error::DemoError;
 use crate::demo::stock::Stock;
 use crate::demo::tally::PurchaseOutcome;
 use std::time::{Duration, Instant};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// Each pause is a random part of this, so that the buyers do not all poll at once and leave the lock idle.
+const MAX_PAUSE: Duration = Duration::from_millis(20);
 const KEY_TTL: Duration = Duration::from_secs(10);
 /// The holder stops relying on the lock this long before it expires.
 const MARGIN: Duration = Duration::from_millis(500);
 /// A purchase gives up after it has acquired and lost the lock this many times.
 const MAX_ACQUISITIONS: u32 = 10;
 
-/// Lock, read, think, write, unlock.
-pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<Purchase, DemoError> {
+/// Lock, read, write, unlock.
+pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<PurchaseOutcome, DemoError> {
     let started = Instant::now();
     let mut backoff = Backoff::new();
     for _ in 0..MAX_ACQUISITIONS {
@@ -27,7 +28,6 @@ pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Resu
         let Some(until) = lock(stock, &value, started + MAX_WAIT).await? else {
             break;
         };
-        let waited = started.elapsed();
         let work = under_lock(stock, buyer, until).await;
         let freed = stock.unlock(&value, Some(until)).await;
         match work {
@@ -35,7 +35,7 @@ pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Resu
                 // If the server is unreachable for the release, the lock expires. The purchase is still valid.
                 return match freed {
                     Err(error) if !error.is_transient() => Err(error),
-                    _ => Ok(Purchase { outcome, waited }),
+                    _ => Ok(outcome),
                 };
             }
             Ok(None) => {}
@@ -46,10 +46,7 @@ pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Resu
         let text = "the outcome of a sale is not known".to_owned();
         return Err(DemoError::Unreachable(text));
     }
-    Ok(Purchase {
-        outcome: PurchaseOutcome::GaveUp,
-        waited: started.elapsed(),
-    })
+    Ok(PurchaseOutcome::GaveUp)
 }
 
 /// Acquires the lock and returns its deadline, or `None` if it stayed busy until `limit`.
@@ -61,7 +58,7 @@ async fn lock<S: Stock>(stock: &S, value: &str, limit: Instant) -> Result<Option
         if stock.try_lock(value, KEY_TTL).await? && Instant::now() < until {
             return Ok(Some(until));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(MAX_PAUSE.mul_f64(fastrand::f64())).await;
     }
     Ok(None)
 }
@@ -81,7 +78,7 @@ async fn under_lock<S: Stock>(
     if reading.left == 0 {
         return Ok(Some(PurchaseOutcome::SoldOut));
     }
-    think().await;
+    buyer.work().await;
     let recorded = stock.record(&buyer.prepare_sale(reading, 0), Some(until)).await?;
     buyer.confirm(recorded);
     Ok(recorded.then_some(PurchaseOutcome::Sold))
