@@ -46,7 +46,7 @@ impl Stage {
 
     /// How long a JVM runs loads before it is first measured.
     pub(crate) fn jvm_warm_up(&self) -> Duration {
-        Duration::from_secs(self.choose(40, 10))
+        Duration::from_secs(self.choose(36, 12))
     }
 
     /// What the reader must know about the peers of this run.

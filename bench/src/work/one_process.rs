@@ -11,7 +11,7 @@ use crate::stage::{Stage, two_workers};
 pub(crate) fn measure(stage: &Stage) -> Table {
     let contenders = [LAYOUTS, LIBRARIES, &[RedissonNoHandoff, PlainNoHandoff, Tokio]].concat();
     let load = Load::new(32, Names::One, Section::Yield, stage.choose(500, 200));
-    let rates = two_workers().block_on(race(stage, &contenders, 5, load));
+    let rates = two_workers().block_on(race(stage, &contenders, 3, load));
     let waits = two_workers().block_on(race(stage, &contenders, 3, load.timed()));
     Table::of_figures(
         "32 tasks on one name",

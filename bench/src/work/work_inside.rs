@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::Layout;
 
 use crate::client::{Client, Lock, Lockkeeper};
-use crate::contender::{Contender, LAYOUTS};
+use crate::contender::{Contender, LAYOUTS, LIBRARIES};
 use crate::load::{Load, Names, Section, unused_name};
 use crate::race::Race;
 use crate::report::{Figure, Goal, Table, Unit};
@@ -20,8 +20,8 @@ const VISIT_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) fn measure(stage: &Stage) -> Table {
     let milliseconds = stage.choose(600, 200);
     let load = Load::new(32, Names::One, Section::TwoRoundTrips, milliseconds);
-    let contenders = [Contender::QueuedSet, Contender::Redisson, Contender::Plain];
-    let alone = two_workers().block_on(race(stage, &contenders, 9, load));
+    let contenders = [LAYOUTS, LIBRARIES, &[Contender::QueuedSet]].concat();
+    let alone = two_workers().block_on(race(stage, &contenders, 5, load.timed()));
     let visited = two_workers().block_on(Race::run(
         &stage.select(LAYOUTS),
         stage.rounds(5),
@@ -45,9 +45,11 @@ pub(crate) fn measure(stage: &Stage) -> Table {
             waits
         },
     ));
-    let rate = alone.figure("rate", Unit::PerSecond, |round| round.client.rate);
+    let rate = alone.figure("pairs", Unit::PerSecond, |round| round.client.rate);
     let figures = [
-        rate.ratio_goal(LAYOUTS, Goal::AtLeast(1.8), Contender::QueuedSet),
+        rate.against(Contender::QueuedSet)
+            .ratio_goal(LAYOUTS, Goal::AtLeast(1.8), Contender::QueuedSet),
+        alone.figure("worst wait", Unit::Milliseconds, |round| round.client.worst_ms),
         visited.figure("second process, median wait", Unit::Milliseconds, Samples::median),
         visited.figure("second process, worst wait", Unit::Milliseconds, Samples::largest),
     ];
