@@ -3,6 +3,7 @@
 //! An engine performs a step once, within a time limit. It returns a reply, or a [`StepError`] that says whether the
 //! step may have run. Retrying, waiting, clean-up and guards belong to the services above.
 
+mod batch;
 mod handoff;
 mod hold;
 mod inspection;

@@ -25,8 +25,10 @@ fn hashes(names: &[&str]) -> Vec<String> {
 static ACQUIRE: Hashes = LazyLock::new(|| {
     hashes(&[
         "mutex/acquire",
+        "mutex/acquire_batch",
         "mutex/wait",
         "plain_mutex/acquire",
+        "plain_mutex/acquire_batch",
         "plain_mutex/wait",
         "fair_mutex/acquire",
         "semaphore/acquire",
@@ -37,7 +39,9 @@ static RENEW: Hashes = LazyLock::new(|| hashes(&["renew", "plain_mutex/renew", "
 static RELEASE: Hashes = LazyLock::new(|| {
     hashes(&[
         "mutex/release",
+        "mutex/release_batch",
         "plain_mutex/release",
+        "plain_mutex/release_batch",
         "plain_mutex/release_to_queue",
         "fair_mutex/release",
         "semaphore/release",

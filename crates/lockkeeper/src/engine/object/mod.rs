@@ -3,7 +3,6 @@
 //! The embedded steps are the specification. The differential test checks that the scripts give the same replies.
 
 mod barrier;
-pub(crate) mod batch;
 pub(crate) mod calls;
 mod counting_semaphore;
 mod election;
@@ -12,9 +11,9 @@ mod fenced_mutex;
 mod inspect;
 mod latch;
 mod multi_mutex;
-mod mutex;
+pub(super) mod mutex;
 mod number;
-mod plain_mutex;
+pub(super) mod plain_mutex;
 mod rwlock;
 #[cfg(test)]
 pub(crate) mod samples;

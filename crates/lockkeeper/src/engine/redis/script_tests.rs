@@ -8,7 +8,7 @@ use redis::{Arg, Cmd};
 
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::object::batch::BatchKind;
+use crate::engine::batch::BatchKind;
 use crate::engine::object::{all_specs, calls_of, samples};
 use crate::engine::redis::connection::quarantine::quarantine_call;
 use crate::engine::redis::inspect::{INSPECT, inspect_call};

@@ -169,19 +169,18 @@ fn key_ttls_follow_their_holds(stage: &Stage) {
     let mut held: HashMap<String, bool> = HashMap::new();
     let mut grants = 0;
     for command in stage.server.append_only_commands().unwrap() {
-        let Some(key) = command.get(1).filter(|key| key.starts_with("fast:")).cloned() else {
-            continue;
-        };
-        match command[0].to_ascii_uppercase().as_str() {
-            "HSET" | "SET" => {
-                grants += 1;
-                assert_ne!(held.insert(key, true), Some(true), "granted while held");
+        for key in command.iter().filter(|key| key.starts_with("fast:")).cloned() {
+            match command[0].to_ascii_uppercase().as_str() {
+                "HSET" | "SET" | "MSET" => {
+                    grants += 1;
+                    assert_ne!(held.insert(key, true), Some(true), "granted while held");
+                }
+                "HDEL" | "DEL" | "UNLINK" => {
+                    held.insert(key, false);
+                }
+                "PEXPIREAT" | "PEXPIRE" => assert_eq!(held.get(&key), Some(&true), "{command:?} without a hold"),
+                other => panic!("{other} on a lock"),
             }
-            "HDEL" | "DEL" | "UNLINK" => {
-                held.insert(key, false);
-            }
-            "PEXPIREAT" | "PEXPIRE" => assert_eq!(held.get(&key), Some(&true), "{command:?} without a hold"),
-            other => panic!("{other} on a lock"),
         }
     }
     assert!(grants >= 1200, "{grants}");

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::Connection;
-use crate::engine::object::batch::BatchKind;
+use crate::engine::batch::BatchKind;
 use crate::engine::object::calls::Window;
 use crate::engine::redis::reply::{ScriptReply, Status, not_understood, number, place};
 use crate::engine::{Acquired, Answer, Cause, Released, Reply, Step, StepError};

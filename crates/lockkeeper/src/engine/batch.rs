@@ -1,7 +1,7 @@
 //! Which steps of a mutex can share a script, and the call of that script. Each connection collects them.
 
-use super::calls::Window;
-use super::{MUTEX, PLAIN_MUTEX, mutex, plain_mutex};
+use super::object::calls::Window;
+use super::object::{MUTEX, PLAIN_MUTEX, mutex, plain_mutex};
 use crate::engine::script::ScriptCall;
 use crate::engine::store::token::record_ttl;
 use crate::engine::{Acquire, Layout, Release, Step};
