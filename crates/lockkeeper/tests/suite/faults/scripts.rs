@@ -144,11 +144,13 @@ async fn a_flush_right_before_the_call_every_time_is_not_noticed(layout: Layout)
 async fn a_busy_server_is_waited_for(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
+    // A native release does not load the script that a revocation needs.
+    for script in lockkeeper::redis::scripts() {
+        let _: String = bed.ask(cmd("SCRIPT").arg("LOAD").arg(&script.text)).await;
+    }
     let mut killer = bed.server.connection().await;
     let mut culprit = bed.server.connection().await;
-    let () = bed
-        .ask(cmd("CONFIG").arg("SET").arg("busy-reply-threshold").arg(50))
-        .await;
+    let () = bed.ask(cmd("CONFIG").arg("SET").arg("lua-time-limit").arg(50)).await;
     let endless = tokio::spawn(async move {
         cmd("EVAL")
             .arg("while true do end")
