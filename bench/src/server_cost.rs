@@ -58,7 +58,7 @@ impl DirectCommands {
                 sample.record(&line);
             }
             drop(lines);
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             biased;

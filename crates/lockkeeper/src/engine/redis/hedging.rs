@@ -198,7 +198,12 @@ impl<'a> StepRoute<'a> {
 
     async fn connection(self, until: Instant) -> Result<StepConnection<'a>, StepError> {
         match self.confirming {
-            Some((pool, slots)) => pool.checkout(slots, until).boxed().await.map(StepConnection::Pooled),
+            Some((pool, slots)) => pool
+                .checkout(slots, until)
+                .boxed()
+                .await
+                .map(Box::new)
+                .map(StepConnection::Pooled),
             None => self.reconnecting.checkout(until).await.map(StepConnection::Shared),
         }
     }
@@ -206,7 +211,7 @@ impl<'a> StepRoute<'a> {
     /// Returns another connection, or `None` if connecting failed or the silent one replied after all.
     async fn another(self, silent: u64, until: Instant) -> Option<StepConnection<'a>> {
         if let Some((pool, _)) = self.confirming {
-            return pool.checkout_new().await.ok().map(StepConnection::Pooled);
+            return pool.checkout_new().await.ok().map(Box::new).map(StepConnection::Pooled);
         }
         let connection = self.reconnecting.reconnect(Some(silent), until).await.ok()?;
         (connection.id != silent).then(|| StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
@@ -216,7 +221,7 @@ impl<'a> StepRoute<'a> {
 /// A connection that carries one request of a step.
 enum StepConnection<'a> {
     Shared(Checkout<'a>),
-    Pooled(PoolCheckout<'a>),
+    Pooled(Box<PoolCheckout<'a>>),
 }
 
 impl StepConnection<'_> {
