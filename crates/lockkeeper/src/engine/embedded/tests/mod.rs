@@ -88,11 +88,16 @@ impl EmbeddedEngine {
         });
     }
 
-    /// Whether any expiry is within `span` of now.
+    /// Whether any expiry, or the timeout of a fair waiter, is within `span` of now.
     pub(crate) fn is_near_an_expiry(&self, span: Duration) -> bool {
         self.with_state(|state, now| {
             let mut expiries = state.keyspace.entries().filter_map(|(_, entry)| entry.expiry);
+            let is_near = |timeout: &i64| Duration::from_millis(timeout.abs_diff(now.milliseconds())) < span;
             expiries.any(|expiry| expiry.since(now.at).max(now.at.since(expiry)) < span)
+                || state.keyspace.entries().any(|(key, entry)| {
+                    matches!(&entry.value, Value::Scores(scores)
+                        if key.starts_with("redisson_lock_timeout:") && scores.values().any(is_near))
+                })
         })
     }
 
