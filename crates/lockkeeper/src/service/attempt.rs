@@ -263,8 +263,9 @@ impl Attempt {
         // Any client can publish on the channel, so reject values that the server would not send.
         let is_plausible = (granted_at..=granted_at + MAX_TOKEN_LEAD_MICROS).contains(&message.first_token)
             && message.block <= self.step.block;
-        // The server refused this owner id after the hand-off. The message has millisecond precision.
-        let is_stale = granted_at + 1_000 <= replied_at;
+        // The server refused this owner id after the hand-off, which is dated in milliseconds. Or it did so more than
+        // one and a half polls before, and the possible drift since then would use up the first renewal's allowance.
+        let is_stale = granted_at + 1_000 <= replied_at || granted_at > replied_at + QUEUE_POLL_INTERVAL * 1_500;
         // The holder of a fixed lease relies on all of it, so a provisional lease is not enough.
         if !is_plausible || is_stale || !terms.lease.is_renewed() {
             return None;
@@ -315,7 +316,7 @@ mod tests {
     use crate::service::executor::Executor;
 
     #[tokio::test(start_paused = true)]
-    async fn a_handoff_after_a_failed_request_must_be_confirmed() {
+    async fn a_handoff_after_a_long_sleep_or_a_failed_request_must_be_confirmed() {
         let server = Arc::new(EmbeddedEngine::new());
         let executor = Executor::shared(tokio::runtime::Handle::current());
         let core = Core::new(Arc::<EmbeddedEngine>::clone(&server), executor, Settings::default());
@@ -332,6 +333,15 @@ mod tests {
             life: Duration::from_secs(10),
         };
         assert!(waiter.handed_off(message, core.now()).is_some());
+
+        // The possible clock drift of ten minutes would take six seconds from the lease.
+        let late = RemoteGrant {
+            first_token: refused_at + 600_000_000,
+            ends: message.ends + 600_000,
+            ..message
+        };
+        let grant = waiter.handed_off(late, core.now().plus(Duration::from_secs(600)));
+        assert_eq!(grant.map(|grant| grant.trusted), None);
 
         server.put_foreign("seat", Foreign::List, None);
         waiter.run(&core, Lane::Background, Moment::MAX).await;

@@ -366,5 +366,52 @@ async fn idle_waiters_share_one_poll_and_keep_their_order() {
         turn.unwrap().unwrap().unwrap().0.unlock().await.unwrap();
     }
     let requests = keeper.round_trips() - idle;
+    // After so long a sleep, each waiter confirms its hand-off.
+    assert!((390..420).contains(&requests), "{requests} requests for 200 turns");
+}
+
+/// A new Redisson waiter sleeps until the last waiter's timeout, or without a timer if that has passed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn polls_keep_the_last_timeout_in_the_future() {
+    let stage = Stage::new();
+    let keeper = stage.keeper().await;
+    let _guard = keeper.fair_mutex("f").lock().await.unwrap();
+    let _callers = turns(&keeper, 2);
+    stage.queued(&keeper, 2).await;
+    stage.enqueue(DEAD, Duration::ZERO).await;
+    wait_until("an extended timeout", SOON, async || {
+        let timeout: i64 = stage.server.query(cmd("ZSCORE").arg(ENDS).arg(DEAD)).await;
+        (timeout > stage.now().await).then_some(()).ok_or(timeout)
+    })
+    .await;
+}
+
+/// Redisson waits for the whole timeout of a dead head, even if the lock is released early.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_lease_does_not_extend_a_dead_waiter() {
+    let stage = Stage::new();
+    let keeper = stage.keeper().await;
+    let guard = keeper.fair_mutex("f").lock().await.unwrap();
+    let mutex = keeper.fair_mutex("f").lease(Lease::fixed(Duration::from_secs(3_600)));
+    let next = tokio::spawn(async move { mutex.lock().await });
+    stage.queued(&keeper, 1).await;
+    stage.enqueue(DEAD, Duration::ZERO).await;
+    guard.unlock().await.unwrap();
+    let _guard = soon("the next turn", next).await.unwrap().unwrap();
+    let timeout: i64 = stage.server.query(cmd("ZSCORE").arg(ENDS).arg(DEAD)).await;
+    let left = timeout - stage.now().await;
+    assert!(left <= 5_000, "{left} ms");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handoff_after_a_short_wait_needs_no_request() {
+    let keeper = Keeper::embedded();
+    let guard = keeper.fair_mutex("f").lock().await.unwrap();
+    let callers = turns(&keeper, 200);
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let before = keeper.round_trips();
+    guard.unlock().await.unwrap();
+    all_served(callers).await;
+    let requests = keeper.round_trips() - before;
     assert!(requests < 220, "{requests} requests for 200 turns");
 }

@@ -51,7 +51,7 @@ if type(inherited) == 'string' and not is_late(ARGV[5], ARGV[6]) and pcall('HEXI
   end
 end
 
--- Enqueues the caller, or extends its timeout.
+-- Enqueues the caller, or extends its timeout and that of the last waiter.
 local function enqueue(timeout)
   local length, is_queued = call('LLEN', KEYS[4]), call('ZSCORE', KEYS[5], owner)
   -- The two keys differ only if one was evicted or deleted.
@@ -65,6 +65,8 @@ local function enqueue(timeout)
       timeout = math.max(timeout, (call('ZSCORE', KEYS[5], tail) or 0) + (after_number(tail) and 0 or grace))
     end
     call('RPUSH', KEYS[4], owner)
+  elseif tail ~= owner and after_number(tail) then
+    call('ZADD', KEYS[5], 'XX', 'GT', integer(now_ms + ${FRONT_GRACE}), tail)
   end
   call('ZADD', KEYS[5], 'GT', integer(timeout), owner)
 end
@@ -102,7 +104,7 @@ local function check()
     end
   end
   if grace > 0 or is_new then
-    extend_front(head or call('LINDEX', KEYS[4], '0'), is_new, left)
+    extend_front(head or call('LINDEX', KEYS[4], '0'), is_new)
   end
   if grace == 0 then
     return busy or {1, now, 0}
@@ -115,6 +117,6 @@ return grant(check, function()
   call('PEXPIRE', KEYS[1], ARGV[2])
   call('ZREM', KEYS[5], owner)
   if call('LPOP', KEYS[4]) then
-    extend_front(call('LINDEX', KEYS[4], '0'), true, ARGV[2])
+    extend_front(call('LINDEX', KEYS[4], '0'), true)
   end
 end)

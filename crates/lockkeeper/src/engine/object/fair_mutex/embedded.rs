@@ -37,7 +37,7 @@ impl Steps for FairMutexSteps {
         if holder == HeldBy::Nobody && other_head.is_none() {
             let granted = MutexSteps.acquire(queue.store, step)?;
             queue.remove(owner);
-            queue.extend_front(span(Some(step.lease)));
+            queue.extend_front(0);
             return Ok(granted);
         }
         let left = span(busy.time_left);
@@ -45,7 +45,7 @@ impl Steps for FairMutexSteps {
             queue.enqueue(owner, grace, left);
         }
         if grace.is_some() || queue.has_new_head {
-            queue.extend_front(left);
+            queue.extend_front(0);
         }
         if let Some((grace, head)) = grace.zip(other_head) {
             if holder == HeldBy::Nobody {
@@ -74,9 +74,8 @@ impl Steps for FairMutexSteps {
         } else if hand_off(&mut queue, owner).is_some() {
             return Ok(Released::Freed { receivers: 0 });
         }
-        if queue.check_kinds().is_ok() && queue.prune().is_some() && (queue.has_new_head || !was_held) {
-            let left = span(queue.store.ttl(target.key()));
-            queue.extend_front(left);
+        if queue.check_kinds().is_ok() && queue.prune().is_some() {
+            queue.extend_front(0);
         }
         let signals = was_held || store.get(target.key()).is_none();
         let receivers = signals.then(|| mutex::signal(store, target, Message::Number(0)));

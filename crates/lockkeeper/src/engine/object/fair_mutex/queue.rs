@@ -1,9 +1,10 @@
 //! The queue of a fair mutex in Redisson's layout: a list of waiters, and a timeout for each.
 //!
 //! Redisson and Lockkeeper both remove a head whose timeout has passed, and examine no other waiter. So only the
-//! timeouts at the front are maintained, and no step visits the whole queue:
+//! timeouts at both ends are maintained, and no step visits the whole queue:
 //!
-//! - One waiter of each process polls, which extends its timeout.
+//! - One waiter of each process polls, which extends its timeout and that of the last waiter. A new Redisson waiter
+//!   sleeps until the latter, and without a timer if it has passed.
 //! - A step that removes a waiter extends the timeout of the next of ours, until that one polls.
 //! - Once the lock is found free, the head is woken and has one *grace* left.
 //!
@@ -122,10 +123,10 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         self.store.list(&self.waiters).map_or(0, |waiters| waiters.len())
     }
 
-    /// The timeout of the last waiter, and whether that is one of ours.
-    fn tail(&mut self) -> Option<(i64, bool)> {
+    /// The last waiter, its timeout, and whether it is one of ours.
+    fn tail(&mut self) -> Option<(String, i64, bool)> {
         let tail = self.store.list(&self.waiters)?.back()?.clone();
-        Some((self.timeout(&tail)?, process_of(&tail).is_some()))
+        Some((tail.clone(), self.timeout(&tail)?, process_of(&tail).is_some()))
     }
 
     /// Whether a caller can be appended without examining the lock or the front. Its process's polls do that.
@@ -133,13 +134,13 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         let lock = self.store.get(self.target.key()).map(|entry| &entry.value);
         lock.is_none_or(|lock| matches!(lock, Value::Hash(fields) if !fields.contains_key(owner)))
             && handoff_ttl(owner).is_some()
-            && matches!((self.len(), self.tail()), (..MAX_QUEUE_LEN, Some((_, true))))
+            && matches!((self.len(), self.tail()), (..MAX_QUEUE_LEN, Some((_, _, true))))
             && self.timeout(owner).is_none()
     }
 
     /// Appends a waiter. As in Redisson, its timeout is no earlier than its predecessor's, and the keys have no expiry.
     pub(super) fn append(&mut self, owner: &str, grace: i64, lock_left: i64) {
-        let (inherited, is_ours) = self.tail().unwrap_or_default();
+        let (_, inherited, is_ours) = self.tail().unwrap_or_default();
         match self.store.list(&self.waiters) {
             Some(waiters) => waiters.push_back(owner.into()),
             None => self.store.update(&self.waiters, Value::List([owner.into()].into())),
@@ -148,7 +149,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         self.extend(owner, earliest.max(lock_left + grace));
     }
 
-    /// Enqueues a waiter, or extends its timeout.
+    /// Enqueues a waiter, or extends its timeout and that of the last waiter.
     pub(super) fn enqueue(&mut self, owner: &str, grace: i64, lock_left: i64) {
         let has_timeout = self.timeout(owner).is_some();
         let timeouts = self.store.scores(&self.timeouts).map_or(0, |scores| scores.len());
@@ -159,6 +160,9 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         };
         if is_queued {
             self.extend(owner, lock_left + grace);
+            if let Some((tail, _, true)) = self.tail().filter(|(tail, ..)| tail != owner) {
+                self.extend(&tail, FRONT_GRACE);
+            }
         } else if self.len() < MAX_QUEUE_LEN {
             self.append(owner, grace, lock_left);
         }
@@ -199,12 +203,13 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     }
 
     /// Extends the timeout of the first of our waiters, so that Redisson does not remove it. The head is left out
-    /// unless it is new.
+    /// unless it is new. A hand-off adds its short TTL. A lease is never added: Redisson would wait that long for a
+    /// dead waiter, even after an early release.
     ///
     /// Redisson waiters that reach the front expired but subscribed get new timeouts too. They derived theirs from
     /// ours, which do not grow with the position.
-    pub(super) fn extend_front(&mut self, lock_left: i64) {
-        let (mut span, mut is_stale) = (lock_left + FRONT_GRACE, false);
+    pub(super) fn extend_front(&mut self, handoff_ttl: i64) {
+        let (mut span, mut is_stale) = (handoff_ttl + FRONT_GRACE, false);
         for position in 0..MAX_PEER_SCAN {
             let Some(waiter) = self.at(position) else { return };
             if process_of(&waiter).is_none() {

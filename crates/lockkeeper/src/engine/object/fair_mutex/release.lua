@@ -79,12 +79,8 @@ if removed ~= 1 then
     call('LREM', KEYS[4], '1', owner)
   end
 end
-local left = call('PTTL', KEYS[1])
 if not wrong_kind then
-  local first, is_new = prune_queue(removed ~= 1 and head == owner)
-  if is_new or removed ~= 1 then
-    extend_front(first, is_new, left)
-  end
+  extend_front(prune_queue(removed ~= 1 and head == owner))
 end
-local receivers = (removed == 1 or left == -2) and signal(KEYS[6], KEYS[4], '0') or 0
+local receivers = (removed == 1 or call('EXISTS', KEYS[1]) == 0) and signal(KEYS[6], KEYS[4], '0') or 0
 return removed == 1 and {0, now, receivers} or {1, now}

@@ -34,9 +34,9 @@ local function is_expired(waiter)
 end
 
 -- Extends the timeout of the first of our waiters, so that Redisson does not remove it. `waiter` is the head, which is
--- left out unless it `is_new`. `left` is the TTL of the lock.
-local function extend_front(waiter, is_new, left)
-  local timeout, is_stale = now_ms + math.max(0, left) + ${FRONT_GRACE}, false
+-- left out unless it `is_new`. `ttl` is that of a hand-off in this step, if any.
+local function extend_front(waiter, is_new, ttl)
+  local timeout, is_stale = now_ms + (ttl or 0) + ${FRONT_GRACE}, false
   for position = 1, ${MAX_PEER_SCAN} do
     if not waiter then
       return
