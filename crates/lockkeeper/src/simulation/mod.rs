@@ -9,6 +9,7 @@
 //! A run takes milliseconds. `LOCKKEEPER_SIMULATIONS` sets the number of runs per kind of object, and
 //! `LOCKKEEPER_SIMULATION_SEED` replays the fault plans of one seed.
 
+mod budget_restart;
 mod network;
 mod world;
 

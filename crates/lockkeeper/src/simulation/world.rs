@@ -36,6 +36,8 @@ pub(super) struct Scenario {
     kind: &'static ObjectSpec,
     pub(super) network: Network,
     pub(super) settings: Settings,
+    /// Whether the clients start one after another and make many short holds, so that hand-off budgets restart.
+    pub(super) has_bursts: bool,
 }
 
 const LEASE: Duration = Duration::from_secs(3);
@@ -47,6 +49,7 @@ impl Scenario {
     pub(super) fn new(kind: &'static ObjectSpec) -> Self {
         Self {
             kind,
+            has_bursts: false,
             network: Network::default(),
             settings: Settings {
                 response_limit: Duration::from_millis(500),
@@ -88,7 +91,7 @@ impl Scenario {
                 name: name.clone(),
                 checker: Arc::clone(&checker),
             };
-            clients.spawn(client.live());
+            clients.spawn(client.live(self.has_bursts));
         }
         let limit = MAX_DELAY_PER_FAULT * u32::try_from(plan.len() + 1).unwrap();
         let all = timeout(limit, async { while clients.join_next().await.is_some() {} }).await;
@@ -168,14 +171,18 @@ struct Client {
 }
 
 impl Client {
-    /// Runs two tasks that each acquire three times. They mix unlocks, drops and a cancelled wait.
-    async fn live(self) {
+    /// Runs two tasks that each make a burst, or acquire three times with a mix of unlocks, drops and a cancelled wait.
+    async fn live(self, has_bursts: bool) {
         let client = Arc::new(self);
         let tasks = [0, 1].map(|task| {
             let client = Arc::clone(&client);
             tokio::spawn(async move {
+                if has_bursts {
+                    return client.burst().await;
+                }
                 for round in 0..3 {
-                    client.acquire_and_release(round + task).await;
+                    let work = Duration::from_millis(5 * client.number);
+                    client.acquire_and_release(round + task, work).await;
                 }
             })
         });
@@ -191,7 +198,14 @@ impl Client {
         }
     }
 
-    async fn acquire_and_release(&self, round: u64) {
+    async fn burst(&self) {
+        sleep(Duration::from_millis(45 * self.number)).await;
+        for _ in 0..20 {
+            self.acquire_and_release(0, Duration::from_millis(1)).await;
+        }
+    }
+
+    async fn acquire_and_release(&self, round: u64, work: Duration) {
         let queue = self.core.queue(self.kind, self.name.clone());
         let options = Options {
             lease: Lease::renewed(LEASE),
@@ -209,12 +223,7 @@ impl Client {
         };
         self.checker.granted(&guard, self.core.now());
         // The last hold outlasts its lease, so it needs renewals.
-        sleep(if round == 3 {
-            LEASE * 2
-        } else {
-            Duration::from_millis(5 * self.number)
-        })
-        .await;
+        sleep(if round == 3 { LEASE * 2 } else { work }).await;
         self.checker.released(&guard);
         if round.is_multiple_of(2) {
             drop(guard.unlock().await);

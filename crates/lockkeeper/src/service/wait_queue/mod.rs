@@ -269,23 +269,14 @@ impl WaitQueue {
 
     /// Asks in the background whether other clients wait. Without a reply, the hand-off budget simply ends.
     fn check_waiters(self: &Arc<Self>, hold: Arc<Hold>) {
-        // Without remote hand-off, the server has no queue that would show the waiters.
-        if !self.core.engine.hands_off() {
-            return;
-        }
         let queue = Arc::clone(self);
+        let step = Operation::new(&self.target, Action::CheckWaiters, hold.owner());
         self.core.executor.spawn(async move {
-            let (core, step) = (
-                &queue.core,
-                Operation::new(&queue.target, Action::CheckWaiters, hold.owner()),
-            );
-            let answer = core
-                .engine
-                .ask(Lane::Background, step, core.settings.response_limit)
-                .await;
-            if answer.is_ok_and(|answer| answer.reply.number() == 1) {
-                let now = core.clock_now();
-                lock(&queue.state).found_no_waiters(&hold, now);
+            let limit = queue.core.settings.response_limit;
+            if let Ok(answer) = queue.core.engine.ask(Lane::Background, step, limit).await
+                && answer.reply.number() == 1
+            {
+                lock(&queue.state).found_no_waiters(&hold, answer.sent);
             }
         });
     }
@@ -353,7 +344,8 @@ impl WaitQueue {
         for (waiter, error) in commands.fail {
             waiter.finish(Err(error));
         }
-        if let Some(hold) = commands.check_waiters {
+        // Without remote hand-off, the server has no queue that would show the waiters.
+        if let Some(hold) = commands.check_waiters.filter(|_| self.core.engine.hands_off()) {
             self.check_waiters(hold);
         }
         if commands.start_dispatcher {

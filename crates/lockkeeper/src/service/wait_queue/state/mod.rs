@@ -307,10 +307,10 @@ impl QueueState {
         Some((next, self.next_token(hold)))
     }
 
-    /// Records the server's reply that no other client waits for `hold`.
-    pub(super) fn found_no_waiters(&mut self, hold: &Arc<Hold>, now: Moment) {
+    /// Records the server's reply that no other client waits for `hold`, to a check sent at `sent`.
+    pub(super) fn found_no_waiters(&mut self, hold: &Arc<Hold>, sent: Moment) {
         if self.position_of(hold).is_some() {
-            self.run.restart(now);
+            self.run.restart(sent);
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The hand-off budget exists for the sake of other processes. If none waits, a release and a new acquire only leave
 //! the lock idle for two round trips. So the holder's process checks for waiters shortly before the budget ends, while
-//! a caller is using the lock. If there are none, the budget starts again, as it would with a new grant.
+//! a caller is using the lock. If there are none, the budget starts again.
 
 use std::time::Duration;
 
@@ -63,8 +63,10 @@ impl HandoffRun {
     }
 
     /// Starts the budget again, after a check has found no waiters.
-    pub(super) fn restart(&mut self, now: Moment) {
-        self.budget_since = now.min(self.restarts_until);
+    ///
+    /// It counts from the request, because a forced unlock or a new waiter may have come before a slow reply arrives.
+    pub(super) fn restart(&mut self, sent: Moment) {
+        self.budget_since = sent.min(self.restarts_until);
         self.may_check = true;
     }
 }

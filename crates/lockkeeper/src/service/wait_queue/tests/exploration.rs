@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Bench, trying, waiting};
+use crate::base::clock::Moment;
 use crate::base::token::Token;
 use crate::engine::{
     Busy, Cause, FENCED_MUTEX, MUTEX, ObjectSpec, Released, SEMAPHORE, Seen, SignalTable, StepError, Subscription,
@@ -33,9 +34,11 @@ enum Event {
     ReleaseReply,
     Lose,
     Tick,
+    /// The oldest check for waiters finds none. Any other outcome is the same as no reply.
+    NoWaiters,
 }
 
-const EVENTS: [Event; 12] = [
+const EVENTS: [Event; 13] = [
     Event::Lock,
     Event::TryLock,
     Event::CancelHead,
@@ -48,6 +51,7 @@ const EVENTS: [Event; 12] = [
     Event::ReleaseReply,
     Event::Lose,
     Event::Tick,
+    Event::NoWaiters,
 ];
 
 const OBJECTS: [&ObjectSpec; 3] = [&MUTEX, &FENCED_MUTEX, &SEMAPHORE];
@@ -75,6 +79,11 @@ struct Model {
     /// The hold of each live guard.
     guards: VecDeque<Arc<Hold>>,
     releases: u32,
+    /// The checks for waiters in flight, each with the time of its request.
+    checks: VecDeque<(Arc<Hold>, Moment)>,
+    /// When the latest hold was granted, or last known to have no other waiters.
+    budget_since: Moment,
+    tick_ms: u64,
     last_reserved_token: u64,
     last_used_token: u64,
     history: Vec<Event>,
@@ -87,6 +96,7 @@ impl Model {
         let mut bench = Bench::new(spec);
         bench.settings.handoff.count = 2;
         Self {
+            budget_since: bench.now(),
             bench,
             subscription,
             dispatcher: Task::Stopped,
@@ -95,6 +105,8 @@ impl Model {
             sent: VecDeque::new(),
             guards: VecDeque::new(),
             releases: 0,
+            checks: VecDeque::new(),
+            tick_ms: 20,
             last_reserved_token: 0,
             last_used_token: 0,
             history: Vec::new(),
@@ -135,6 +147,7 @@ impl Model {
             Event::Signal | Event::Tick => matches!(self.dispatcher, Task::Asleep(..) | Task::AwaitingReply),
             Event::Unlock => !self.guards.is_empty(),
             Event::ReleaseReply => self.releases > 0,
+            Event::NoWaiters => !self.checks.is_empty(),
             Event::Lose => self.guards.front().is_some_and(|hold| hold.is_live()),
         }
     }
@@ -162,10 +175,22 @@ impl Model {
                 self.bench.state.released(freed, &self.bench.settings, now);
             }
             Event::Lose => self.guards[0].lose(LossReason::GoneOnServer),
-            Event::Tick => self.bench.now += 20,
+            Event::Tick => self.bench.now += self.tick_ms,
+            Event::NoWaiters => {
+                let (hold, sent) = self.checks.pop_front().unwrap();
+                self.bench.state.found_no_waiters(&hold, sent);
+                if hold.is_live() {
+                    self.budget_since = sent;
+                }
+            }
         }
         let commands = std::mem::take(&mut self.bench.state.commands);
         self.check(commands.fail.is_empty(), "a short outage fails no waiter");
+        if let Some(hold) = commands.check_waiters {
+            let is_first = self.checks.iter().all(|(other, _)| !Arc::ptr_eq(other, &hold));
+            self.check(is_first, "a hold has one check in flight");
+            self.checks.push_back((hold, now));
+        }
         self.is_woken |= commands.wake_dispatcher;
         if commands.start_dispatcher {
             self.check(matches!(self.dispatcher, Task::Stopped), "only one dispatcher runs");
@@ -251,6 +276,7 @@ impl Model {
     }
 
     fn grant(&mut self, block: u32) -> Arc<Hold> {
+        self.budget_since = self.bench.now();
         let first_token = self.last_reserved_token + 1;
         self.last_reserved_token += u64::from(block);
         self.bench.grant_tokens(&waiting(), first_token, block)
@@ -261,6 +287,8 @@ impl Model {
         if may_hand_off && let Some((waiter, token)) = self.bench.state.hand_off(hold, &self.bench.settings, now) {
             let head = self.waiters.pop_front().unwrap();
             self.check(Arc::ptr_eq(&head, &waiter), "waiters are served in order");
+            let is_in_budget = now.since(self.budget_since) <= self.bench.settings.handoff.time;
+            self.check(is_in_budget, "local hand-offs stay within the budget");
             waiter.take();
             return self.add_guard(hold, token);
         }
@@ -319,4 +347,31 @@ fn random_orders_of_events_keep_the_rules() {
         }
         model.finish();
     }
+}
+
+/// Short ticks and a full queue, so that checks for waiters cross the other events.
+#[test]
+fn random_orders_with_budget_restarts_keep_the_rules() {
+    let mut replies = 0;
+    for seed in 0..1_000 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut model = Model::new(&MUTEX);
+        (model.tick_ms, model.bench.settings.handoff.count) = (1, 6);
+        for _ in 0..120 {
+            let mut events = model.allowed();
+            if random.u8(..4) > 0 {
+                events.retain(|event| {
+                    !matches!(
+                        event,
+                        Event::TryLock | Event::CancelHead | Event::Refuse | Event::Fail | Event::Lose
+                    )
+                });
+            }
+            let event = random.choice(events).unwrap_or(Event::Tick);
+            replies += u32::from(event == Event::NoWaiters);
+            model.apply(event);
+        }
+        model.finish();
+    }
+    assert!(replies > 300, "{replies} replies to checks");
 }
