@@ -30,7 +30,8 @@ impl WaitQueue {
         // The caller does not wait past the deadline, when the lease expires anyway.
         let deadline = hold.deadline();
         let limit = deadline.since(core.clock_now()).min(core.settings.response_limit);
-        let answer = send_release(core, Lane::Foreground, || hold.release_step(), limit).await;
+        let step = || hold.release_step(core.engine.hands_off());
+        let answer = send_release(core, Lane::Foreground, step, limit).await;
         cancelled.disarm();
         let released = match answer {
             Ok(answer) => {
@@ -95,10 +96,8 @@ async fn send_release(
 ) -> Result<Answer<Released>, StepError> {
     let answer = core.engine.ask(lane, step(), limit).await?;
     if matches!(answer.reply, Released::Freed { receivers: 1.. }) && core.engine.hands_off() && step().skips_queue() {
-        let contended = Release {
-            is_contended: true,
-            ..step()
-        };
+        let mut contended = step();
+        contended.is_contended = true;
         let left = answer.sent.plus(limit).since(core.clock_now());
         // If this fails, the waiters find the free lock at their next poll.
         let _ = core.engine.ask(lane, contended, left).await;
@@ -136,7 +135,8 @@ impl Revocation {
     }
 
     fn of_hold(queue: &Arc<WaitQueue>, hold: &Hold) -> Self {
-        Self::new(queue, &hold.grant.attempt, hold.release_step(), hold.longest_lease_ms())
+        let release = hold.release_step(queue.core.engine.hands_off());
+        Self::new(queue, &hold.grant.attempt, release, hold.longest_lease_ms())
     }
 
     pub(super) fn of_attempt(queue: &Arc<WaitQueue>, attempt: &Attempt) -> Self {

@@ -4,9 +4,9 @@ use std::future::ready;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::select_all;
-use lockkeeper::{Layout, Unlocked};
-use lockkeeper_testkit::{real_time, wait_until};
+use futures_util::future::{join, select_all};
+use lockkeeper::{Keeper, Layout, MutexGuard, Unlocked};
+use lockkeeper_testkit::{RedisServer, ReplicatedGroup, real_time, wait_until};
 use redis::cmd;
 
 use super::bed::{Bed, SOON, locking, soon, taking_a_turn};
@@ -94,4 +94,33 @@ async fn a_foreign_poller_gets_its_turn_and_may_release_in_silence() {
         queued(&bed, 4).await;
         let () = bed.ask(cmd("DEL").arg(NAME)).await;
     }
+}
+
+/// Enqueues a polling process that is due for a hand-off, and checks that unlocking `guard` serves it.
+///
+/// The entry is written by hand, because a real poller could find the lock free by luck.
+async fn assert_hands_off(server: &RedisServer, guard: MutexGuard) {
+    let () = server
+        .query(cmd("ZADD").arg(&["lockkeeper_plain_queue:{baton}", "1", "60000 1 50 poller:1"]))
+        .await;
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    let holder: Option<String> = server.query(cmd("GET").arg(NAME)).await;
+    assert_eq!(holder.as_deref(), Some("poller:1"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_process_with_local_waiters_serves_a_queued_poller() {
+    let bed = Bed::new(Layout::Plain);
+    let mutex = bed.mutex(&bed.direct().await, NAME);
+    let first = mutex.lock().await.unwrap();
+    let (second, _) = join(mutex.lock(), first.unlock()).await;
+    assert_hands_off(&bed.server, second.unwrap()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_keeper_without_remote_handoff_serves_the_queue_of_others() {
+    let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
+    let master = &group.nodes()[0];
+    let keeper = Keeper::connect(&format!("{}?replicas=1", master.url())).await.unwrap();
+    assert_hands_off(master, keeper.mutex(NAME).layout(Layout::Plain).lock().await.unwrap()).await;
 }

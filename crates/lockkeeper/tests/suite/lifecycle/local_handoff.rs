@@ -129,6 +129,8 @@ async fn the_budget_restarts_until_the_hold_is_gone() {
 async fn the_budget_ends_by_count(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(Duration::from_secs(10), 3);
     let turns = Turns::new(layout, builder, long_lease()).await;
+    // Load the script of a contended release before counting.
+    turns.begin(0).await.0.unlock().await.unwrap();
     let (mut guard, queue) = turns.begin(6).await;
     let before = turns.keeper.round_trips();
     let mut owners = vec![(guard.owner().to_owned(), guard.token())];

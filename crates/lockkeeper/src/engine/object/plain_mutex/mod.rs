@@ -1,7 +1,7 @@
 //! The mutex in the plain layout: a string with the owner id, as `SET name value NX PX ms` writes it.
 //!
-//! It shares its embedded steps with the [`mutex`](super::mutex), and its queue works in the same way. But a hold
-//! that never waited is released without reading the queue, which keeps that step as cheap as a compare-and-delete.
+//! It shares its embedded steps with the [`mutex`](super::mutex), and its queue works in the same way. But an
+//! uncontended hold is released without reading the queue, which keeps that step as cheap as a compare-and-delete.
 
 use super::calls::{Calls, RenewalPart, Window, grant_call, renew_locks_call};
 use super::mutex::{COOLDOWN_ON_QUORUM, HANDOFF_LUA, MUTEX_LUA, MutexSteps, PLAIN_YIELD_RATIO, cooldown_call};
