@@ -28,17 +28,21 @@ local function grant_batch(write_hash)
       reply[#reply + 1], reply[#reply + 2] = i, -1
     end
   end
-  -- MSET and PEXPIREAT cost a quarter less than SET for each key. If this first write fails, all are skipped.
-  if size == 0 or pcall('MSET', unpack(keyed)).err then
+  local expiry, record_expiry = integer(now_ms + ARGV[3]), integer(now_ms + ARGV[4])
+  -- MSET and PEXPIREAT cost a quarter less than SET for each key. But a forbidden PEXPIREAT would leave keys without
+  -- expiry, so it is tried on one record. SET comes first, because only the first write can be refused for memory.
+  local may_write = size > 0 and pcall('SET', keyed[1], token, 'PX', ARGV[4]).ok
+  if not may_write or pcall('PEXPIREAT', keyed[1], record_expiry) ~= 1 or pcall('MSET', unpack(keyed)).err then
     return {1, now}
   end
-  local expiry, record_expiry = integer(now_ms + ARGV[3]), integer(now_ms + ARGV[4])
+  for _, i in ipairs(granted) do
+    call('PEXPIREAT', keys[3 * count + i], record_expiry)
+  end
   for _, i in ipairs(granted) do
     if write_hash then
       write_hash(keys[3 * i - 2], ARGV[4 + i])
     end
     call('PEXPIREAT', keys[3 * i - 2], expiry)
-    call('PEXPIREAT', keys[3 * count + i], record_expiry)
   end
   return reply
 end

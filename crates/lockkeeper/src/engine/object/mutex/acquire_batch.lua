@@ -13,7 +13,7 @@
 --                 {1, server time}             all were skipped
 --                 {2, server time}             the use-by has passed or is too far ahead
 --
--- Cost            4 commands, and 3 to 5 per mutex, each O(1) per key. All checks come before the first write.
+-- Cost            6 commands, and 3 to 5 per mutex, each O(1) per key. All checks come before the first write.
 return grant_batch(function(key, owner)
   call('HSET', key, owner, '1')
 end)

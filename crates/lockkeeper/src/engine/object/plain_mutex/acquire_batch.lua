@@ -13,5 +13,5 @@
 --                 {1, server time}             all were skipped
 --                 {2, server time}             the use-by has passed or is too far ahead
 --
--- Cost            4 commands, and 2 to 4 per mutex, each O(1) per key. All checks come before the first write.
+-- Cost            6 commands, and 2 to 4 per mutex, each O(1) per key. All checks come before the first write.
 return grant_batch()

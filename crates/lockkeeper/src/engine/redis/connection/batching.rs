@@ -3,8 +3,8 @@
 //! Half the cost of an uncontended step is the request itself, on both sides. So once a connection is busy, further
 //! steps wait until the runtime has run its other ready tasks, and leave together. No timer is involved.
 //!
-//! A batch script performs only the uncontended steps. It skips all others without any effect, and their callers then
-//! send them as usual. A step therefore has the same result with and without batching.
+//! A batch script performs only the uncontended steps. It skips all others, and their callers then send them as usual.
+//! A step therefore has the same result with and without batching.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -122,7 +122,11 @@ impl<'a> BatchCandidate<'a> {
         match (request, &result) {
             (Some(request), Ok(Some(_))) => request.answered(),
             (Some(request), Ok(None)) => request.refused(Effect::None),
-            (Some(request), Err(error)) if error.is_final() => request.refused(error.effect),
+            (Some(request), Err(error)) if error.is_final() => {
+                // A proxy may refuse a batch in words of its own. Repeating an acquire is harmless.
+                request.refused(error.effect);
+                return Ok(None);
+            }
             _ => {}
         }
         result
@@ -208,7 +212,7 @@ async fn run(collecting: Collecting, mut receiver: oneshot::Receiver<Vec<BatchMe
     for (index, member) in members.into_iter().enumerate() {
         let _ = member.result.send(match &outcome {
             Ok(answers) => Ok(answers[index].clone()),
-            // The forbidden key may be another member's. If a command was forbidden, the retry completes the grant.
+            // The forbidden key may be another member's.
             Err(error) if matches!(error.cause, Cause::Refused(Refusal::Permission, _)) => Ok(None),
             Err(error) if error.effect == Effect::None => Ok(None),
             Err(error) => Err(error.clone()),

@@ -3,9 +3,12 @@
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockkeeper_testkit::wait_until;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::engine::Cause;
+use crate::engine::object::mutex::ACQUIRE_BATCH;
 use crate::error::{Effect, Refusal};
 
 /// An engine that batches from the first step on, with its connection open and its scripts loaded.
@@ -177,4 +180,50 @@ async fn a_stalled_or_cancelled_member_delays_no_other() {
     let served = stage.acquire(&steps[2]).await;
     assert!(served.is_ok() && served == stalled.await);
     assert!(!stage.ask::<bool>(&["EXISTS", "cancelled"]).await);
+}
+
+#[tokio::test]
+async fn a_forbidden_command_leaves_no_key_without_expiry() {
+    for (layout, command) in [(Layout::Plain, "pexpireat"), (Layout::Redisson, "hset")] {
+        let rules = format!("on >secret &* ~* +@all -{command}");
+        let server = RedisServer::builder().user("u", &rules).start();
+        let url = format!("redis://u:secret@{}", server.address());
+        let stage = batching(server, &url).await;
+        let steps = acquires(layout, ["stalled", "other"]);
+        // This caller never repeats its step alone.
+        let mut stalled = Box::pin(stage.acquire(&steps[0]));
+        assert!((&mut stalled).now_or_never().is_none());
+        assert_eq!(stage.acquire(&steps[1]).await.is_ok(), layout == Layout::Plain);
+        for key in stage.server.keys().await {
+            assert!(stage.ask::<i64>(&["PTTL", &key]).await > 0, "{key} without {command}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn acquires_are_sent_alone_after_an_unknown_error() {
+    let server = RedisServer::start();
+    let refusal = "return redis.error_reply('ERR keys must be in the same slot')";
+    let refusal: String = server.query(redis::cmd("SCRIPT").arg("LOAD").arg(refusal)).await;
+    // A proxy that replaces the batch script with that refusal.
+    let (listener, upstream) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), server.address());
+    let url = format!("redis://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let ((from_client, mut to_client), refusal) = (client.into_split(), refusal.clone());
+            let (mut from_server, mut to_server) = TcpStream::connect(upstream).await.unwrap().into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
+            tokio::spawn(async move {
+                let mut lines = BufReader::new(from_client).lines();
+                while let Ok(Some(line)) = lines.next_line().await {
+                    let line = line.replace(ACQUIRE_BATCH.variant(false).1, &refusal) + "\r\n";
+                    drop(to_server.write_all(line.as_bytes()).await);
+                }
+            });
+        }
+    });
+    let stage = batching(server, &url).await;
+    for result in acquire_all(&stage, &acquires(Layout::Redisson, ["a", "b"])).await {
+        assert!(matches!(result, Ok(Acquired::Granted { .. })), "{result:?}");
+    }
 }
