@@ -1,19 +1,20 @@
 //! Sends concurrent acquires or releases of different mutexes as one script.
 //!
 //! Half the cost of an uncontended step is the request itself, on both sides. So once a connection is busy, further
-//! steps wait until the runtime has run its other ready tasks, and leave together. No timer is involved.
+//! steps wait until the runtime has run its other ready tasks, and leave together.
 //!
 //! A batch script performs only the uncontended steps. It skips all others, and their callers then send them as usual.
 //! A step therefore has the same result with and without batching.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use redis::Value;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Connection;
 use crate::engine::batch::BatchKind;
@@ -189,6 +190,8 @@ async fn run(collecting: Collecting, mut receiver: oneshot::Receiver<Vec<BatchMe
         biased;
         members = &mut receiver => members.ok(),
         () = tokio::task::yield_now() => None,
+        // Only its own worker resumes a task that yields, and another task may block that worker.
+        () = sleep(Duration::from_millis(1)) => None,
     };
     drop(collecting);
     let mut members = full.or_else(|| receiver.try_recv().ok()).unwrap_or_default();

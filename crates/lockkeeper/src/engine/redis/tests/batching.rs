@@ -227,3 +227,25 @@ async fn acquires_are_sent_alone_after_an_unknown_error() {
         assert!(matches!(result, Ok(Acquired::Granted { .. })), "{result:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blocked_worker_delays_no_batch() {
+    let stage = stage().await;
+    let [(occupy, occupied), (block, blocked), (grant, granted)] = [(); 3].map(|()| std::sync::mpsc::channel());
+    // One worker is occupied until the other has started the batch and is blocked.
+    tokio::spawn(async move {
+        occupy.send(()).unwrap();
+        blocked.recv_timeout(PATIENCE)
+    });
+    occupied.recv().unwrap();
+    let caller = tokio::spawn(async move {
+        let blocker = tokio::spawn(async move {
+            block.send(()).unwrap();
+            granted.recv_timeout(PATIENCE)
+        });
+        stage.granted(&asking(&target(Layout::Plain, "a"), &owner())).await;
+        grant.send(()).unwrap();
+        blocker.await.unwrap()
+    });
+    assert_eq!(caller.await.unwrap(), Ok(()));
+}
