@@ -178,6 +178,8 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(stage: Stage) {
 async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("again"), second.latch("again"));
+    // Opens the connection and loads the script. Those requests would otherwise count as checks of the waiter.
+    assert_eq!(latch.wait().await, Ok(LatchEnd::Open));
     for ended in [LatchEnd::Open, LatchEnd::Removed] {
         set(&other, 1).await;
         let before = first.round_trips();
