@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{InFlightRequests, Layout, Target};
+use super::{InFlightRequests, Layout, SessionProof, Target};
 use crate::base::owner::Owner;
 
 /// Acquires the object, or reports how long the present hold has left.
@@ -49,12 +49,12 @@ impl Acquire {
 
     /// Whether a refused caller will enqueue with a later step, and the object has such a queue.
     pub(crate) fn queues_later(&self) -> bool {
-        self.will_queue && self.target.spec.hands_off_remotely()
+        self.will_queue && self.target.hands_off_remotely()
     }
 
     /// The queue entry that this step creates if the mutex is busy.
     pub(crate) fn queue_entry(&self) -> Option<QueueEntry> {
-        let waiting = self.waiting.filter(|_| self.target.spec.hands_off_remotely())?;
+        let waiting = self.waiting.filter(|_| self.target.hands_off_remotely())?;
         Some(QueueEntry {
             life: waiting.grace.clamp(1, self.lease.max(1)),
             block: self.block.max(1),
@@ -182,6 +182,15 @@ pub(crate) enum Acquired {
     Granted { first_token: u64, block: u32 },
     /// All members were granted, each with a token of its own, in their order.
     GrantedAll { tokens: Box<[u64]> },
+    /// Granted for as long as the session lasts, with one token for each name.
+    #[cfg_attr(
+        not(any(feature = "etcd", feature = "zookeeper")),
+        expect(dead_code, reason = "no engine has sessions")
+    )]
+    InSession {
+        tokens: Box<[u64]>,
+        session: Arc<SessionProof>,
+    },
     /// Held by another owner.
     Busy(Busy),
 }

@@ -11,6 +11,7 @@ mod inspection;
 mod layout;
 mod listing;
 mod process;
+mod proof;
 mod relay;
 mod requests;
 mod script;
@@ -20,6 +21,8 @@ mod step;
 mod store;
 mod target;
 
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+pub(crate) mod consensus;
 pub(crate) mod embedded;
 pub(crate) mod object;
 pub(crate) mod quorum;
@@ -63,6 +66,7 @@ pub(crate) use object::{
     SEMAPHORE, WRITER, job_lock_in, kind_of_found, mutex_in,
 };
 pub(crate) use process::{ProcessFuture, ProcessList, ProcessRecord, ProcessRequest};
+pub(crate) use proof::SessionProof;
 pub(crate) use requests::InFlightRequests;
 pub(crate) use signal::{Channel, Message, Seen, SignalChange, SignalTable, Subscription, Topic};
 pub(crate) use spec::{ObjectSpec, OwnerIds};
@@ -149,7 +153,12 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         false
     }
 
-    /// Counts failovers, after which the new master may lack some state. `None` if there are never any.
+    /// Whether holds belong to a session. Every waiter then has an entry on the server, and is woken by itself.
+    fn has_sessions(&self) -> bool {
+        false
+    }
+
+    /// Counts failovers or lost sessions, after which some holds may be gone. `None` if there are never any.
     fn failovers(&self) -> Option<watch::Receiver<u64>> {
         None
     }
@@ -233,8 +242,8 @@ pub(crate) enum Cause {
     Unconfirmed { confirmed: u32, wanted: u32 },
     /// The server lost its data or was replaced. Grants resume after `left`.
     Quarantined { left: Duration },
-    /// The lease could outlive a quarantine.
-    LeaseTooLong { lease: Duration, longest: Duration },
+    /// The lease could outlive a quarantine, or its margin would use up the session timeout.
+    Lease(LeaseError),
     /// The hold that the step should convert does not exist.
     NotHeld,
     /// Too few nodes of a quorum gave a usable reply.
@@ -303,7 +312,7 @@ impl StepError {
             Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Late | Cause::Quarantined { .. } => true,
             Cause::Refused(refusal, _) => refusal.is_transient(),
             Cause::WrongKind(_) | Cause::WrongMember(..) | Cause::NotHeld | Cause::Tls(..) => false,
-            Cause::Unconfirmed { .. } | Cause::LeaseTooLong { .. } => false,
+            Cause::Unconfirmed { .. } | Cause::Lease(_) => false,
             Cause::NoQuorum(none) => may_find_a_quorum(&none.nodes, none.needed),
         }
     }
@@ -355,7 +364,7 @@ impl StepError {
             },
             Cause::Unconfirmed { confirmed, wanted } => Error::Unconfirmed { confirmed, wanted },
             Cause::Quarantined { left } => Error::Quarantined { left, effect },
-            Cause::LeaseTooLong { lease, longest } => Error::Lease(LeaseError::TooLong { lease, max: longest }),
+            Cause::Lease(error) => Error::Lease(error),
             Cause::NotHeld => Error::NotHeld,
         }
     }

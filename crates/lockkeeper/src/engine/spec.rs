@@ -102,26 +102,6 @@ impl ObjectSpec {
         self.local_callers != LocalCallers::Apart
     }
 
-    /// Whether a hold may pass from one local caller to the next without a request.
-    pub(crate) fn hands_off_locally(&self) -> bool {
-        self.local_callers == LocalCallers::HandOff
-    }
-
-    /// Whether a release hands the lock to the next process in the server's queue.
-    pub(crate) fn hands_off_remotely(&self) -> bool {
-        self.server_queue == ServerQueue::HandOff
-    }
-
-    /// Whether the server wakes one waiter at a time, each on a channel of its own.
-    pub(crate) fn wakes_each_waiter(&self) -> bool {
-        self.server_queue == ServerQueue::InOrder
-    }
-
-    /// Whether a waiter that gives up must remove its entry from the server.
-    pub(crate) fn keeps_entries(&self) -> bool {
-        matches!(self.server_queue, ServerQueue::Intents | ServerQueue::InOrder)
-    }
-
     /// Whether other libraries release it without publishing, so that waiters must also poll.
     pub(crate) fn is_silent(&self) -> bool {
         self.layout == Layout::Plain

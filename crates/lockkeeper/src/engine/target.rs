@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::spec::ObjectSpec;
+use super::spec::{LocalCallers, ObjectSpec, ServerQueue};
 use super::{Layout, Topic};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -12,6 +12,8 @@ use crate::base::owner::Owner;
 pub(crate) struct Target {
     pub(crate) spec: &'static ObjectSpec,
     pub(crate) name: Name,
+    /// Whether the engine [has sessions](super::Engine::has_sessions), which overrides how the spec queues waiters.
+    pub(crate) in_session: bool,
     /// The signal channel.
     pub(crate) channel: Arc<str>,
     /// Our record of the last token and of the current owner's block.
@@ -32,6 +34,7 @@ impl Target {
     pub(crate) fn new(spec: &'static ObjectSpec, name: Name) -> Self {
         Self {
             spec,
+            in_session: false,
             channel: (spec.channel)(&name).into(),
             token_key: name.prefixed("lockkeeper_token"),
             peer_token_key: name.prefixed("redisson_lock_token"),
@@ -52,6 +55,27 @@ impl Target {
             members: names.into_iter().filter_map(member).collect(),
             ..Self::new(spec, together)
         }
+    }
+
+    /// Whether a hold may pass from one local caller to the next without a request.
+    pub(crate) fn hands_off_locally(&self) -> bool {
+        // A grant in a session has only one token.
+        self.spec.local_callers == LocalCallers::HandOff && !self.in_session
+    }
+
+    /// Whether a release hands the lock to the next process in the server's queue.
+    pub(crate) fn hands_off_remotely(&self) -> bool {
+        self.spec.server_queue == ServerQueue::HandOff && !self.in_session
+    }
+
+    /// Whether the server wakes one waiter at a time, each on a channel of its own.
+    pub(crate) fn wakes_each_waiter(&self) -> bool {
+        self.spec.server_queue == ServerQueue::InOrder || self.in_session
+    }
+
+    /// Whether a waiter that gives up must remove its entry from the server.
+    pub(crate) fn keeps_entries(&self) -> bool {
+        self.spec.server_queue == ServerQueue::Intents || self.wakes_each_waiter()
     }
 
     /// The main key, which is the name.
@@ -106,7 +130,7 @@ impl Target {
         match topic {
             Topic::Change {
                 waiter: Some(waiter), ..
-            } if self.spec.wakes_each_waiter() => self.waiter_channel(waiter.as_str()),
+            } if self.wakes_each_waiter() => self.waiter_channel(waiter.as_str()),
             Topic::Change { member, .. } => {
                 Arc::clone(self.members.get(*member).map_or(&self.channel, |one| &one.channel))
             }

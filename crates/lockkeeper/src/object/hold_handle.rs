@@ -90,7 +90,7 @@ impl HoldHandle {
     pub fn margin(&self) -> Duration {
         match self.state() {
             HoldState::Lost(LossReason::GoneOnServer) => Duration::ZERO,
-            _ => self.hold.spec().terms.effective_margin(),
+            _ => self.hold.margin(),
         }
     }
 

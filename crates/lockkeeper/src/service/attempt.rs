@@ -8,9 +8,10 @@ use super::retry::ask_until;
 use super::waiting::Polling;
 use super::{Core, Settings};
 use crate::base::clock::Moment;
-use crate::base::lease::{Terms, whole_milliseconds};
+use crate::base::lease::{Lease, Terms, whole_milliseconds};
 use crate::engine::{
-    Acquire, Acquired, Busy, Lane, NO_REPLY_AFTER, QUEUE_POLL_INTERVAL, RemoteGrant, StepError, Target, Waiting,
+    Acquire, Acquired, Busy, Cause, Lane, NO_REPLY_AFTER, QUEUE_POLL_INTERVAL, RemoteGrant, SessionProof, StepError,
+    Target, Waiting,
 };
 
 /// The time allowed for the first renewal after a remote hand-off, including its delay.
@@ -120,6 +121,8 @@ pub(super) struct Grant {
     pub(super) server_time: u64,
     /// Whether an unanswered request may still create a queue entry, which the release must then remove.
     pub(super) may_enqueue_late: bool,
+    /// The session with which the hold ends, and its timeout as a lease.
+    pub(super) session: Option<(Arc<SessionProof>, Terms)>,
 }
 
 impl Attempt {
@@ -160,7 +163,7 @@ impl Attempt {
     ///
     /// `poll_pause` is the longest pause between the waiter's requests, or zero if a message wakes it.
     pub(super) fn request_entry(&mut self, settings: &Settings, since: Moment, poll_pause: Duration) {
-        let grace = if !self.step.target.spec.hands_off_remotely() {
+        let grace = if !self.step.target.hands_off_remotely() {
             settings.fair_grace
         } else if poll_pause > Duration::ZERO {
             // The server reserves the lock for two polls.
@@ -234,6 +237,23 @@ impl Attempt {
                 member_tokens: tokens,
                 ..self.grant(answer.sent, answer.server_time, 0, 1)
             },
+            Acquired::InSession { tokens, session } => {
+                let terms = match Lease::renewed(session.timeout).terms(self.spec.terms.margin) {
+                    Ok(terms) => terms,
+                    Err(error) => {
+                        self.step.requests.undo();
+                        return AttemptOutcome::Failed(StepError::none(Cause::Lease(error)));
+                    }
+                };
+                // These tokens are not times, so they say nothing about the time of the grant.
+                let mut grant = self.grant(answer.sent, answer.server_time, 0, 1);
+                grant.session = Some((session, terms));
+                match target.spec.member {
+                    Some(_) => grant.member_tokens = tokens,
+                    None => grant.first_token = tokens[0],
+                }
+                grant
+            }
             Acquired::Busy(busy) => return AttemptOutcome::Busy(busy),
         })
     }
@@ -253,6 +273,7 @@ impl Attempt {
                 token => token.min(server_time),
             },
             may_enqueue_late: self.is_unresolved(),
+            session: None,
         }
     }
 
@@ -293,8 +314,8 @@ impl Attempt {
 
     /// Whether the owner id may have an entry in the server's queue.
     pub(super) fn has_entry(&self) -> bool {
-        let spec = self.step.target.spec;
-        self.waits_since.is_some() && (spec.keeps_entries() || spec.hands_off_remotely())
+        let target = &self.step.target;
+        self.waits_since.is_some() && (target.keeps_entries() || target.hands_off_remotely())
     }
 
     /// Whether abandoning this attempt could leave state on the server.

@@ -143,10 +143,17 @@ impl Hold {
         } else if now >= self.deadline() {
             self.lose(LossReason::DeadlinePassed);
         }
+        let mut doubtful_from = self.doubtful_from.get();
+        if let Some((session, _)) = &self.grant.session {
+            doubtful_from = doubtful_from.min(session.since().plus(session.timeout / 2));
+            if session.is_gone() {
+                self.lose(LossReason::GoneOnServer);
+            }
+        }
         match self.end.get() {
             // A released hold reads as lost too.
             Some(loss) => HoldState::Lost(loss.unwrap_or(LossReason::DeadlinePassed)),
-            None if now >= self.doubtful_from.get() => HoldState::Doubtful,
+            None if now >= doubtful_from => HoldState::Doubtful,
             None => HoldState::Held,
         }
     }
@@ -155,8 +162,18 @@ impl Hold {
         matches!(self.state(now), HoldState::Lost(_))
     }
 
+    /// Until when the holder may rely on both its lease and its session.
     pub(crate) fn deadline(&self) -> Moment {
-        self.deadline.get()
+        match &self.grant.session {
+            Some((session, terms)) => self.deadline.get().min(session.since().plus(terms.trusted())),
+            None => self.deadline.get(),
+        }
+    }
+
+    /// The time after the deadline that is reserved for cancelled work to stop.
+    pub(crate) fn margin(&self) -> Duration {
+        let of_session = self.grant.session.iter().map(|(_, terms)| terms.effective_margin());
+        of_session.fold(self.spec().terms.effective_margin(), Ord::min)
     }
 
     pub(super) fn is_of_this_process(&self) -> bool {

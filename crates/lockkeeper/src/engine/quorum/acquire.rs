@@ -81,7 +81,9 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
     while let Some((node, reply)) = broadcast.next().await {
         match reply.and_then(Acquire::reply) {
             Ok(Acquired::Granted { first_token, .. }) => grants.push((node, vec![first_token])),
-            Ok(Acquired::GrantedAll { tokens }) => grants.push((node, tokens.into())),
+            Ok(Acquired::GrantedAll { tokens } | Acquired::InSession { tokens, .. }) => {
+                grants.push((node, tokens.into()))
+            }
             Ok(Acquired::Busy(busy)) => {
                 tally.set(node, NodeOutcome::Busy);
                 let time_left = |busy: &Busy| busy.time_left.unwrap_or(u64::MAX);

@@ -60,7 +60,7 @@ impl<'a> NodeTally<'a> {
             Cause::NotHeld => NodeOutcome::NotThere,
             Cause::Quarantined { left } => NodeOutcome::Restarted { counts_in: *left },
             &Cause::Unconfirmed { confirmed, wanted } => NodeOutcome::Unconfirmed { confirmed, wanted },
-            Cause::LeaseTooLong { .. } => {
+            Cause::Lease(_) => {
                 self.lease_too_long = Some(error.cause.clone());
                 NodeOutcome::Refused(Refusal::Other, "the lease is longer than the quarantine".to_owned())
             }

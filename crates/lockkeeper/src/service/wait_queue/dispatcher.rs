@@ -122,7 +122,7 @@ impl Dispatcher {
             AttemptOutcome::Granted(grant) => self.granted(grant, now),
             AttemptOutcome::Busy(mut busy) => queue.update(|state| {
                 let is_kept = state.keep_entry(&attempt);
-                if queue.target.spec.hands_off_remotely() && attempt.has_entry() {
+                if queue.target.hands_off_remotely() && attempt.has_entry() {
                     // A revoked queue entry is replaced at once.
                     let again = if is_kept { attempt.retry_after_ms() } else { 1 };
                     busy.retry_after = Some(busy.retry_after.map_or(again, |sooner| sooner.min(again)));
@@ -189,7 +189,7 @@ impl Dispatcher {
     /// It is zero if a message wakes the waiter, and `None` if the waiter cannot have an entry.
     fn poll_pause(&self, request: &Request) -> Option<Duration> {
         let core = &self.queue.core;
-        if !self.queue.target.spec.hands_off_remotely() {
+        if !self.queue.target.hands_off_remotely() {
             return Some(Duration::ZERO);
         }
         if !core.engine.hands_off() {
@@ -220,7 +220,7 @@ impl Dispatcher {
     /// Subscribes, and waits briefly for the confirmation.
     async fn subscribe(&mut self, topic: Topic) {
         let (core, target) = (&self.queue.core, &self.queue.target);
-        if target.spec.hands_off_remotely() && core.engine.hands_off() && self.handoff_subscriptions.is_none() {
+        if target.hands_off_remotely() && core.engine.hands_off() && self.handoff_subscriptions.is_none() {
             let process = core.owners.process();
             let topics = [Topic::Handoff { process }, Topic::Queue];
             let subscriptions = topics.map(|topic| core.engine.subscribe(target, &topic));
@@ -228,7 +228,7 @@ impl Dispatcher {
             while subscriptions[0].channel().next_handoff().is_some() {}
             self.handoff_subscriptions = Some(subscriptions);
         }
-        if target.spec.wakes_each_waiter() {
+        if target.wakes_each_waiter() && !target.in_session {
             let enqueued = lock(&self.queue.state).entry_confirmed_at();
             self.position = enqueued.map(|server_time| PollPosition::new(&self.queue, server_time));
         }

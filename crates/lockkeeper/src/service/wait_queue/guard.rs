@@ -61,7 +61,7 @@ impl GuardInner {
             return Err(LossReason::Forked);
         }
         let now = self.record_end();
-        if queue.target.spec.hands_off_locally() && hold.state(now) == HoldState::Held && queue.hand_off(hold, now) {
+        if queue.target.hands_off_locally() && hold.state(now) == HoldState::Held && queue.hand_off(hold, now) {
             queue.core.meters.count(Counted::LocalHandoff);
             return Ok(Some(Unlocked::HandedOff));
         }

@@ -113,11 +113,11 @@ impl WaitQueue {
         let waits = request.budget != Budget::Try;
         let mut attempt = Attempt::new(core, &self.target, request, 1);
         // For a mutex, the dispatcher requests the queue entry later, once it has subscribed.
-        if waits && !self.target.spec.hands_off_remotely() {
+        if waits && !self.target.hands_off_remotely() {
             attempt.request_entry(settings, started, Duration::ZERO);
         }
         if waits
-            && self.target.spec.wakes_each_waiter()
+            && self.target.wakes_each_waiter()
             && request.polling.is_none()
             && core.engine.hands_off()
             && self.shared().poll_order.allows_handoff()

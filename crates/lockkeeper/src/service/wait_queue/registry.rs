@@ -34,7 +34,7 @@ impl QueueRegistry {
 impl Core {
     /// The shared queue of an object.
     pub(crate) fn queue(self: &Arc<Self>, spec: &'static ObjectSpec, name: Name) -> Arc<WaitQueue> {
-        self.queue_at((spec, name.clone(), 0), || Arc::new(Target::new(spec, name)))
+        self.queue_at((spec, name.clone(), 0), || self.adapted(Target::new(spec, name)))
     }
 
     /// The shared queue of a multi mutex.
@@ -42,13 +42,18 @@ impl Core {
         let names = Vec::from_iter(names);
         let joined = Name::joined(&names);
         let key = (&MULTI_MUTEX, joined.clone(), 0);
-        self.queue_at(key, || Arc::new(Target::of_members(&MULTI_MUTEX, joined, names)))
+        self.queue_at(key, || self.adapted(Target::of_members(&MULTI_MUTEX, joined, names)))
     }
 
     /// A new queue for a single caller.
     pub(super) fn private_queue(self: &Arc<Self>, target: &Arc<Target>) -> Arc<WaitQueue> {
         let serial = self.queues.last_serial.fetch_add(1, Ordering::Relaxed) + 1;
         self.queue_at((target.spec, target.name.clone(), serial), || Arc::clone(target))
+    }
+
+    fn adapted(&self, mut target: Target) -> Arc<Target> {
+        target.in_session = self.engine.has_sessions();
+        Arc::new(target)
     }
 
     fn queue_at(self: &Arc<Self>, key: QueueKey, target: impl FnOnce() -> Arc<Target>) -> Arc<WaitQueue> {

@@ -16,6 +16,7 @@ use crate::engine::redis::refusal::server_refused;
 use crate::engine::redis::reply::{ScriptReply, Status, info_field, not_understood, number, text, time_reply};
 use crate::engine::script::{Script, ScriptCall};
 use crate::engine::{Cause, StepError};
+use crate::error::LeaseError;
 
 pub(crate) static QUARANTINE_SCRIPT: Script = Script::new("quarantine", &[], include_str!("quarantine.lua"));
 
@@ -89,7 +90,10 @@ impl Quarantine {
     pub(crate) fn check_lease(&self, lease_ms: u64) -> Result<(), StepError> {
         let (lease, longest) = (Duration::from_millis(lease_ms), self.longest);
         if lease > length(longest) {
-            return Err(StepError::none(Cause::LeaseTooLong { lease, longest }));
+            return Err(StepError::none(Cause::Lease(LeaseError::TooLong {
+                lease,
+                max: longest,
+            })));
         }
         Ok(())
     }

@@ -66,7 +66,7 @@ impl Walk {
         let (fair, targets) = targets.split_last().expect("the last target is for fair waiters");
         let waiters = fair_waiters().map(|waiter| fair.waiter_channel(waiter.as_str()));
         let channels: BTreeSet<_> = targets.iter().map(|target| Arc::clone(&target.channel)).collect();
-        let queued = || targets.iter().filter(|target| target.spec.hands_off_remotely());
+        let queued = || targets.iter().filter(|target| target.hands_off_remotely());
         let ears: BTreeSet<_> = queued().map(|target| target.process_channel(PROCESS)).collect();
         let queues: BTreeSet<_> = queued().map(|target| target.channel_of(&Topic::Queue)).collect();
         for channel in &channels

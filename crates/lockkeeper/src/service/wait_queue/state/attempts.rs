@@ -144,7 +144,7 @@ impl QueueState {
     /// Keeps an ungranted attempt for its queue entry, or revokes it if necessary. Returns whether it was kept.
     pub(crate) fn keep_entry(&mut self, attempt: &Arc<Attempt>) -> bool {
         // An unresolved attempt may hold some nodes of a quorum. Keeping those would block the other clients.
-        let keep = attempt.has_entry() && (self.target.spec.keeps_entries() || !attempt.is_unresolved());
+        let keep = attempt.has_entry() && (self.target.keeps_entries() || !attempt.is_unresolved());
         self.commands.revoke = if keep {
             self.dispatcher.entry.replace(Arc::clone(attempt))
         } else {

@@ -168,7 +168,7 @@ impl QueueState {
         if needs_signals && self.wanted_channel().is_none() {
             return DispatcherStep::Subscribe(self.wanted_topic());
         }
-        let will_hand_off = self.target.spec.hands_off_locally()
+        let will_hand_off = self.target.hands_off_locally()
             && waiter.request.spec.max_hold.is_none()
             && (self.is_contended || self.waiters.len() > 1);
         let block = if will_hand_off { settings.handoff.block() } else { 1 };
@@ -193,7 +193,7 @@ impl QueueState {
     /// The topic whose signals wake the head of the queue.
     fn wanted_topic(&self) -> Topic {
         let entry = self.dispatcher.entry.as_ref();
-        let entry = entry.filter(|_| self.target.spec.wakes_each_waiter());
+        let entry = entry.filter(|_| self.target.wakes_each_waiter());
         Topic::Change {
             member: self.busy_member(),
             waiter: entry.map(|entry| entry.step.owner.clone()),

@@ -167,7 +167,7 @@ impl Model {
             Event::Signal => self.subscription.channel().signal(),
             Event::Unlock => {
                 let hold = self.guards.pop_front().unwrap();
-                self.hand_off_or_release(&hold, self.bench.target.spec.hands_off_locally() && hold.is_live());
+                self.hand_off_or_release(&hold, self.bench.target.hands_off_locally() && hold.is_live());
             }
             Event::ReleaseReply => {
                 self.releases -= 1;

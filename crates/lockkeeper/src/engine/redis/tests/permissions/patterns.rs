@@ -33,7 +33,7 @@ pub(super) fn channels(object: &str) -> BTreeSet<String> {
         let part = &target.parts()[0];
         let channels = [part.channel.to_string(), part.queue_key.clone()];
         // The fair mutex reads that queue, but has a channel for each waiter instead.
-        let is_used = |channel: &String| *channel != part.queue_key || !spec.wakes_each_waiter();
+        let is_used = |channel: &String| *channel != part.queue_key || !part.wakes_each_waiter();
         channels.map(|channel| keys.contains(&channel).then_some(channel).filter(is_used))
     });
     starts(channels.flatten())

@@ -130,7 +130,7 @@ impl Moves {
             .filter(|_| self.random.bool())
             .cloned()
         {
-            Some((owner, queue_entry)) if target.spec.hands_off_remotely() => Step::Release(Release {
+            Some((owner, queue_entry)) if target.hands_off_remotely() => Step::Release(Release {
                 queue_entry: Some(queue_entry),
                 ..Release::new(&target, &owner)
             }),

@@ -1,0 +1,360 @@
+//! The task that looks after the entries of one owner id, from its first request until none of them is left.
+//!
+//! The servers expire only whole sessions, so an entry that is forgotten in a live session would block its name for
+//! good. The task therefore finishes each request even if the caller is gone, ends the hold when its lease expires, and
+//! retries a removal until it is certain.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::select_all;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep;
+
+use super::ConsensusEngine;
+use super::session::{Change, Committed, Session, SessionFuture, WatchEvent};
+use super::snapshot::{Entry, Snapshot};
+use crate::base::backoff::Backoff;
+use crate::base::clock::Moment;
+use crate::engine::{Acquire, Acquired, Busy, Cooldown, Message, Released, Renewed, StepError};
+use crate::error::Effect;
+
+/// How long a repeated acquire gets the last result, without a request. This covers the retry after a signal.
+const RESULT_TTL: Duration = Duration::from_millis(100);
+
+/// The pause before a failed watch is reported, so that watches which always fail become polling.
+pub(super) const WATCH_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) type ReplySender<T> = oneshot::Sender<Result<T, StepError>>;
+
+/// A step for a contender, with the channel for its reply.
+#[derive(Debug)]
+pub(super) enum ContenderStep {
+    Acquire(ReplySender<Acquired>),
+    /// Extends the lease. Unless it `must_read`, the step relies on the watch of the entries.
+    Renew {
+        lease: Duration,
+        must_read: bool,
+        reply: ReplySender<Renewed>,
+    },
+    Release(Option<Cooldown>, ReplySender<Released>),
+}
+
+#[derive(Debug)]
+pub(super) enum Standing {
+    /// Neither waiting nor holding. Any entries that are left must be removed.
+    Idle,
+    /// With `is_next`, the removal of the watched entry grants the lock.
+    Waiting { busy: Busy, is_next: bool },
+    /// Holding, with one token for each name.
+    Holding(Box<[u64]>),
+}
+
+pub(super) struct Contender {
+    pub(super) engine: Arc<ConsensusEngine>,
+    pub(super) step: Acquire,
+    /// The session of the entries.
+    pub(super) session: Arc<dyn Session>,
+    pub(super) entries: Vec<Entry>,
+    pub(super) watch: Option<SessionFuture<'static, WatchEvent>>,
+    standing: Standing,
+    /// When the servers last confirmed `standing`.
+    confirmed: Moment,
+    /// Whether a failed write may have left, or may still leave, other entries than `entries`.
+    is_unresolved: bool,
+    /// When the entries are removed.
+    expires: Moment,
+}
+
+/// Performs the steps of one owner id in order, until it has neither steps nor entries.
+pub(super) async fn run(
+    engine: Arc<ConsensusEngine>,
+    step: Acquire,
+    mut steps: mpsc::UnboundedReceiver<ContenderStep>,
+) {
+    loop {
+        match engine.session().await {
+            Ok(session) => Contender::new(&engine, &step, session).serve(&mut steps).await,
+            Err(error) => match steps.try_recv() {
+                Ok(ContenderStep::Acquire(reply)) => drop(reply.send(Err(error))),
+                Ok(ContenderStep::Renew { reply, .. }) => drop(reply.send(Ok(Renewed::Gone))),
+                Ok(ContenderStep::Release(_, reply)) => drop(reply.send(Ok(Released::NotThere))),
+                Err(_) => {}
+            },
+        }
+        // Steps are sent under this lock, so none is lost.
+        let mut contenders = engine.contenders();
+        if steps.is_empty() {
+            contenders.remove(&step.owner);
+            return;
+        }
+    }
+}
+
+impl Contender {
+    fn new(engine: &Arc<ConsensusEngine>, step: &Acquire, session: Arc<dyn Session>) -> Self {
+        Self {
+            engine: Arc::clone(engine),
+            step: step.clone(),
+            session,
+            entries: Vec::new(),
+            watch: None,
+            standing: Standing::Idle,
+            confirmed: Moment::from_nanos(0),
+            is_unresolved: false,
+            expires: Moment::MAX,
+        }
+    }
+
+    /// Runs until no entry is left in the session.
+    async fn serve(mut self, steps: &mut mpsc::UnboundedReceiver<ContenderStep>) {
+        let (mut backoff, mut lost_sessions) = (Backoff::reconnecting(), self.engine.lost_sessions.subscribe());
+        loop {
+            let left = self.expires.since(self.engine.now());
+            let watched = async {
+                let Some(watch) = &mut self.watch else {
+                    return pending().await;
+                };
+                watch.await
+            };
+            tokio::select! {
+                biased;
+                Some(step) = steps.recv() => self.perform(step).await,
+                event = watched => self.changed(event).await,
+                _ = lost_sessions.changed() => {}
+                () = sleep(left), if self.expires < Moment::MAX => {
+                    if self.expires <= self.engine.now() && self.leave().await.is_err() {
+                        self.expires = self.engine.now().plus(backoff.next());
+                    }
+                }
+            }
+            if self.entries.is_empty() && !self.is_unresolved {
+                return;
+            }
+            if !self.engine.is_alive(&*self.session) {
+                return self.wake_waiter();
+            }
+        }
+    }
+
+    async fn perform(&mut self, step: ContenderStep) {
+        match step {
+            ContenderStep::Acquire(reply) if reply.is_closed() => {}
+            ContenderStep::Acquire(reply) => drop(reply.send(self.acquire().await)),
+            ContenderStep::Renew { reply, .. } if reply.is_closed() => {}
+            ContenderStep::Renew {
+                lease,
+                must_read,
+                reply,
+            } => drop(reply.send(self.renew(lease, must_read).await)),
+            ContenderStep::Release(cooldown, reply) => drop(reply.send(self.release(cooldown).await)),
+        }
+    }
+
+    async fn acquire(&mut self) -> Result<Acquired, StepError> {
+        let is_fresh = self.engine.now().since(self.confirmed) < RESULT_TTL;
+        let is_known = match self.standing {
+            Standing::Idle => false,
+            Standing::Waiting { busy, .. } => is_fresh && self.watch.is_some() && busy.time_left.is_none(),
+            Standing::Holding(_) => is_fresh || self.check_entries().await?,
+        };
+        if !is_known {
+            self.contend().await?;
+        }
+        Ok(match &self.standing {
+            Standing::Idle => Acquired::Busy(Busy::until(None)),
+            Standing::Waiting { busy, .. } => Acquired::Busy(*busy),
+            Standing::Holding(tokens) => {
+                self.expires = self.engine.now().plus(Duration::from_millis(self.step.lease));
+                Acquired::InSession {
+                    tokens: tokens.clone(),
+                    session: Arc::clone(self.session.proof()),
+                }
+            }
+        })
+    }
+
+    /// Asks the servers for the object. A waiter keeps its position if that only fails to read.
+    async fn contend(&mut self) -> Result<(), StepError> {
+        if matches!(self.standing, Standing::Idle) {
+            self.leave().await?;
+        }
+        self.watch = None;
+        // A multi mutex may have moved to another queue before it fails.
+        let keeps_position = self.step.target.members.is_empty();
+        let standing = match self.step.from.clone() {
+            Some(from) => self.convert(&from).await,
+            None => self.enqueue().await,
+        };
+        match standing {
+            Ok(standing) => self.set_standing(standing),
+            Err(error) if error.is_transient() && keeps_position && self.queued_at().is_some() => return Err(error),
+            Err(error) if self.is_unresolved => return Err(error),
+            Err(error) => return self.leave().await.and(Err(error)),
+        }
+        Ok(())
+    }
+
+    /// The index of the name in whose queue the owner id waits.
+    pub(super) fn queued_at(&self) -> Option<usize> {
+        let Standing::Waiting { busy, .. } = self.standing else {
+            return None;
+        };
+        (!self.entries.is_empty()).then_some(busy.member)
+    }
+
+    fn set_standing(&mut self, standing: Standing) {
+        self.confirmed = self.engine.now();
+        self.expires = match standing {
+            Standing::Idle => {
+                self.watch = None;
+                self.confirmed
+            }
+            Standing::Waiting { .. } => Moment::MAX,
+            Standing::Holding(_) => self.confirmed.plus(Duration::from_millis(self.step.lease)),
+        };
+        self.standing = standing;
+    }
+
+    /// Reacts to the end of the watch.
+    async fn changed(&mut self, event: Result<WatchEvent, StepError>) {
+        self.watch = None;
+        // A holder reads its entries at its next renewal.
+        let Standing::Waiting { is_next, .. } = self.standing else {
+            return;
+        };
+        match event {
+            Ok(WatchEvent::FirstRemoved { revision }) if is_next => {
+                let tokens = self.entries.iter().map(|entry| entry.token.unwrap_or(revision));
+                self.set_standing(Standing::Holding(tokens.collect()));
+            }
+            // If this fails, the waiter's own request reports why.
+            Ok(_) => drop(self.contend().await),
+            Err(_) => sleep(WATCH_RETRY_PAUSE).await,
+        }
+        self.wake_waiter();
+    }
+
+    fn wake_waiter(&self) {
+        let channel = self.step.target.waiter_channel(self.step.owner.as_str());
+        self.engine.waiter_signals.publish(&channel, &Message::Number(0));
+    }
+
+    async fn renew(&mut self, lease: Duration, must_read: bool) -> Result<Renewed, StepError> {
+        let is_watched = self.watch.is_some() && !must_read;
+        if !matches!(self.standing, Standing::Holding(_)) || !(is_watched || self.check_entries().await?) {
+            return Ok(Renewed::Gone);
+        }
+        self.expires = self.expires.max(self.engine.now().plus(lease));
+        Ok(Renewed::Held)
+    }
+
+    /// Returns whether the entries of a hold still exist, and watches them from then on.
+    async fn check_entries(&mut self) -> Result<bool, StepError> {
+        let (mut watches, mut found) = (Vec::new(), 0);
+        for snapshot in self.read_all().await? {
+            let own = self.own_entries(&snapshot);
+            found += own.len();
+            watches.push(Arc::clone(&self.session).watch(snapshot, own));
+        }
+        self.watch = Some(select_all(watches).map(|(event, ..)| event).boxed());
+        if found < self.entries.len() {
+            self.set_standing(Standing::Idle);
+        }
+        Ok(found >= self.entries.len())
+    }
+
+    async fn release(&mut self, cooldown: Option<Cooldown>) -> Result<Released, StepError> {
+        let is_held = matches!(self.standing, Standing::Holding(_));
+        let left_ms = cooldown.map_or(0, |cooldown| cooldown.until.saturating_sub(self.engine.time() / 1_000));
+        if let ([entry], true) = (&self.entries[..], is_held && left_ms > 0) {
+            let length = Duration::from_millis(left_ms);
+            // Until the cooldown is stored, the entry itself keeps the name reserved.
+            self.expires = self.engine.now().plus(length);
+            let Some(entry) = self.session.cool_down(entry, length).await? else {
+                return self.leave().await.map(|_| Released::NotThere);
+            };
+            self.entries.clear();
+            self.engine.end_cooldown_after(entry, length);
+            return Ok(Released::Cooldown {
+                time_left: Some(left_ms),
+            });
+        }
+        let all_existed = self.leave().await?;
+        Ok(Released::of((is_held && all_existed).then_some(0)))
+    }
+
+    /// Removes everything that the owner id has or may still get. Returns whether all known entries existed.
+    pub(super) async fn leave(&mut self) -> Result<bool, StepError> {
+        self.set_standing(Standing::Idle);
+        if self.is_unresolved {
+            self.session.settle().await?;
+            let snapshots = self.read_all().await?;
+            self.entries = snapshots
+                .iter()
+                .flat_map(|snapshot| self.own_entries(snapshot))
+                .collect();
+            self.is_unresolved = false;
+        }
+        self.remove(self.entries.clone()).await
+    }
+
+    /// Removes some entries of the owner id. Returns whether they all existed.
+    pub(super) async fn remove(&mut self, entries: Vec<Entry>) -> Result<bool, StepError> {
+        if entries.is_empty() {
+            return Ok(true);
+        }
+        let removed = self.session.remove(&entries).await;
+        // A late removal could end a hold, so these entries must never become one.
+        let removed = removed.inspect_err(|_| self.set_standing(Standing::Idle))?;
+        self.entries
+            .retain(|own| entries.iter().all(|gone| gone.key != own.key));
+        Ok(removed == entries.len())
+    }
+
+    /// Commits changes, and learns the entries of the owner id. The changes must cover each name that has one.
+    pub(super) async fn commit(&mut self, changes: &[Change]) -> Result<Committed, StepError> {
+        let committed = self.session.commit(changes).await.inspect_err(|error| {
+            if error.effect == Effect::Possible && changes.iter().any(|change| !change.add.is_empty()) {
+                self.is_unresolved = true;
+                self.set_standing(Standing::Idle);
+            }
+        })?;
+        let found = committed
+            .snapshots
+            .iter()
+            .flat_map(|snapshot| self.own_entries(snapshot));
+        // A known entry is kept, because a later read may lack its token.
+        let known = |entry: Entry| {
+            self.entries
+                .iter()
+                .find(|own| own.key == entry.key)
+                .cloned()
+                .unwrap_or(entry)
+        };
+        self.entries = found.map(known).collect();
+        Ok(committed)
+    }
+
+    async fn read_all(&mut self) -> Result<Vec<Snapshot>, StepError> {
+        let names: Vec<_> = self
+            .step
+            .target
+            .parts()
+            .iter()
+            .map(|part| Change::of(&part.name))
+            .collect();
+        Ok(self.session.commit(&names).await?.snapshots)
+    }
+
+    fn own_entries(&self, snapshot: &Snapshot) -> Vec<Entry> {
+        snapshot
+            .entries
+            .iter()
+            .filter(|entry| entry.belongs_to(&self.step.owner))
+            .cloned()
+            .collect()
+    }
+}

@@ -1,0 +1,71 @@
+//! Opens the keeper's session when it is needed, and keeps it alive.
+
+use std::sync::Arc;
+
+use tokio::time::{sleep, timeout};
+
+use super::session::Session;
+use super::{ConsensusEngine, inspect};
+use crate::base::backoff::Backoff;
+use crate::engine::{StepError, task};
+
+/// On ZooKeeper each heartbeat proves the one before it, so the proof is then at most a third of the timeout old.
+const HEARTBEATS_PER_TIMEOUT: u32 = 6;
+
+impl ConsensusEngine {
+    /// Returns the current session, or opens one. Callers that wait for the same attempt share its result.
+    pub(super) async fn session(self: &Arc<Self>) -> Result<Arc<dyn Session>, StepError> {
+        let asked = self.now();
+        let mut last_opening = self.last_opening.lock().await;
+        match &*last_opening {
+            Some((Ok(session), _)) if self.is_alive(&**session) => return Ok(Arc::clone(session)),
+            Some((Err(error), ended)) if *ended > asked => return Err(error.clone()),
+            _ => {}
+        }
+        // Whatever became of the session, the step that needs it was not sent.
+        let opened = self.ensemble.open().await.map_err(|error| StepError::none(error.cause));
+        if let Ok(session) = &opened {
+            task::spawn(&self.runtime, Arc::clone(self).keep_alive(Arc::clone(session)));
+            inspect::record_process(self, &**session).await;
+        }
+        *last_opening = Some((opened.clone(), self.now()));
+        opened
+    }
+
+    /// Whether the session is still proven. If not, it never is again, because its entries are no longer looked after.
+    pub(super) fn is_alive(&self, session: &dyn Session) -> bool {
+        let has_lapsed = session.proof().time_left(self.now()).is_zero();
+        if has_lapsed {
+            session.proof().abandon();
+        }
+        !has_lapsed
+    }
+
+    /// Sends heartbeats until the session is gone or its proof has run out.
+    async fn keep_alive(self: Arc<Self>, session: Arc<dyn Session>) {
+        let proof = session.proof();
+        let interval = proof.timeout / HEARTBEATS_PER_TIMEOUT;
+        let (mut backoff, mut due) = (Backoff::reconnecting(), self.now().plus(interval));
+        loop {
+            sleep(due.since(self.now())).await;
+            if !self.is_alive(&*session) {
+                break;
+            }
+            due = self.now().plus(interval);
+            match timeout(proof.time_left(self.now()), session.heartbeat()).await {
+                Ok(Ok(())) => backoff.reset(),
+                failure => {
+                    tracing::debug!(?failure, "retrying a heartbeat");
+                    due = self.now().plus(backoff.next().min(interval / 4));
+                }
+            }
+        }
+        tracing::warn!("session lost");
+        self.lost_sessions.send_modify(|count| *count += 1);
+        // A new leader restarts all timeouts, so the servers may still have entries that no caller relies on.
+        let give_up = self.now().plus(proof.timeout);
+        while !proof.is_gone() && self.now() < give_up && session.close().await.is_err() {
+            sleep(backoff.next()).await;
+        }
+    }
+}

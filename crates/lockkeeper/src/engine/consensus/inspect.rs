@@ -1,0 +1,102 @@
+//! The operator's steps: inspecting a name, finding a holder's process, and releasing by force.
+
+use super::ConsensusEngine;
+use super::session::{Change, NewEntry, Session};
+use super::snapshot::{Entry, Role, Snapshot};
+use crate::base::name::Name;
+use crate::base::owner::{Owner, OwnerSource};
+use crate::base::process::{Process, ProcessId, label};
+use crate::base::token::Token;
+use crate::engine::{Holder, Inspection, ProcessList, QueuedWaiter, StepError, Target};
+
+pub(super) fn inspection(mut snapshot: Snapshot) -> Inspection {
+    snapshot.entries.retain(|entry| !entry.has_expired());
+    let mut found = Inspection {
+        kind: snapshot.entries.first().map(|first| first.role.kind()),
+        ..Inspection::default()
+    };
+    for entry in &snapshot.entries {
+        let (owner, time_left) = (entry.owner.as_str().to_owned(), entry.time_left);
+        if entry.role == Role::Cooldown {
+            found.cooldown = time_left;
+        } else if snapshot.is_holder(entry) {
+            let writes = entry.role == Role::Writer;
+            found.holders.push(Holder {
+                time_left,
+                writes,
+                ..Holder::new(owner, None)
+            });
+            if matches!(entry.role, Role::Mutex | Role::Candidate) {
+                found.token = entry.token.map(Token::new);
+            }
+            if entry.role == Role::Candidate {
+                found.candidate = Some(entry.text.clone().unwrap_or_default());
+            }
+        } else {
+            found.waiting.push(QueuedWaiter { owner, time_left });
+        }
+    }
+    found
+}
+
+/// Ends the holds of `owner`, or all holds and any cooldown. Returns whether there was one.
+pub(super) async fn force_release(
+    session: &dyn Session,
+    target: &Target,
+    owner: Option<&Owner>,
+) -> Result<bool, StepError> {
+    let (role, mut holders) = (Role::of(target.spec), Vec::new());
+    for part in target.parts() {
+        let snapshot = session.read(&part.name).await?;
+        if owner.is_none() {
+            snapshot.check_kind(role.kind())?;
+        }
+        let is_meant = |entry: &&Entry| match owner {
+            Some(owner) => entry.belongs_to(owner) && entry.role != Role::Cooldown,
+            None => entry.role == role || !matches!(role, Role::Reader | Role::Writer),
+        };
+        holders.extend(
+            snapshot
+                .entries
+                .iter()
+                .filter(is_meant)
+                .filter(|entry| snapshot.is_holder(entry))
+                .cloned(),
+        );
+    }
+    Ok(!holders.is_empty() && session.remove(&holders).await? > 0)
+}
+
+/// Stores the description of this process, which then lasts as long as the session's holds.
+pub(super) async fn record_process(engine: &ConsensusEngine, session: &dyn Session) {
+    let Some(id) = engine.recorded_process else { return };
+    let Process { host, pid, program, .. } = Process::current();
+    let program = engine.client_name.as_deref().map_or(program, label);
+    let mut change = Change::of(&record_name(id));
+    change.add.push(NewEntry {
+        text: Some(format!("{host} {pid} {program}").into()),
+        ..NewEntry::new(&OwnerSource::of(id).next(), Role::Process)
+    });
+    if let Err(error) = session.commit(&[change]).await {
+        tracing::debug!(?error, "cannot write the process record");
+    }
+}
+
+pub(super) async fn read_process(session: &dyn Session, id: ProcessId) -> Result<ProcessList, StepError> {
+    let parse = |entry: &Entry| {
+        let mut words = entry.text.as_ref()?.split(' ');
+        let process = Process::new(words.next()?, words.next()?.parse().ok()?, words.next()?);
+        Some(ProcessList::of(id, process, false))
+    };
+    Ok(session
+        .inspect(&record_name(id))
+        .await?
+        .entries
+        .iter()
+        .find_map(parse)
+        .unwrap_or_default())
+}
+
+fn record_name(id: ProcessId) -> Name {
+    Name::new(&format!("lockkeeper_process:{id}")).expect("the name is short and has no braces")
+}

@@ -1,0 +1,149 @@
+//! Acquires a lock: add an entry to the queue, and wait until no entry ahead of it is in the way.
+//!
+//! Mutexes, read-write locks, elections and job locks all work like this.
+
+use std::sync::Arc;
+
+use super::contender::{Contender, Standing};
+use super::session::{Change, NewEntry};
+use super::snapshot::{Entry, Role, Snapshot};
+use crate::base::kind::ObjectKind;
+use crate::base::lease::whole_milliseconds;
+use crate::base::owner::Owner;
+use crate::engine::{Busy, Cause, Release, StepError};
+
+/// The most transactions for one step. Only a multi mutex that keeps losing races needs more than three.
+const MAX_ROUNDS: usize = 8;
+
+/// The pause after that many transactions, in milliseconds.
+const PAUSE_AFTER_ROUNDS_MS: u64 = 10;
+
+impl Contender {
+    /// Acquires all names, or waits in the queue of one that is busy.
+    ///
+    /// A multi mutex has no entry under its other names while it waits, so it blocks no name that is free.
+    pub(super) async fn enqueue(&mut self) -> Result<Standing, StepError> {
+        let (all, owner) = (0..self.step.target.parts().len(), self.step.owner.clone());
+        let mut queued_at = self.queued_at();
+        let mut members = queued_at.map_or(all.clone(), |member| member..member + 1);
+        for _ in 0..MAX_ROUNDS {
+            let will_wait = self.step.waiting.is_some() && members.len() == 1;
+            let change = |member| self.change(member, queued_at != Some(member), will_wait);
+            let changes: Vec<_> = members.clone().map(change).collect();
+            let snapshots = self.commit(&changes).await?.snapshots;
+            let found = || members.clone().zip(&snapshots);
+            found().try_for_each(|(member, snapshot)| self.check_kind(member, snapshot))?;
+            let blocked = found().find(|(_, snapshot)| snapshot.blockers(snapshot.entry_of(&owner)).next().is_some());
+            if blocked.is_none() && self.entries.len() == all.len() {
+                return Ok(self.holding(&snapshots));
+            }
+
+            let (member, snapshot) = blocked.unwrap_or((members.start, &snapshots[0]));
+            let own = snapshot.entry_of(&owner);
+            let is_elsewhere = |entry: &&Entry| own.is_none_or(|own| own.key != entry.key);
+            self.remove(self.entries.iter().filter(is_elsewhere).cloned().collect())
+                .await?;
+            queued_at = own.map(|_| member);
+            members = all.clone();
+            let blockers: Vec<_> = snapshot.blockers(own).collect();
+            let Some(&last) = blockers.last() else { continue };
+            if blockers[0].has_expired() {
+                self.session.remove(&[blockers[0].clone()]).await?;
+                continue;
+            }
+            // No event marks the end of a cooldown, so its waiters need a timer.
+            let time_left = blockers[0].time_left.map(whole_milliseconds);
+            let busy = Busy {
+                member,
+                ..Busy::until(time_left)
+            };
+            if self.step.waiting.is_none() {
+                return self.give_up(busy).await;
+            }
+            if let Some(own) = own {
+                let watched = vec![last.clone(), own.clone()];
+                self.watch = Some(Arc::clone(&self.session).watch(snapshot.clone(), watched));
+                // The last blocker of other objects may be replaced, as in a downgrade or a cooldown.
+                let kinds = [ObjectKind::Mutex, ObjectKind::FairMutex, ObjectKind::Election];
+                let is_next = blockers.len() == 1 && kinds.contains(&self.step.target.spec.kind);
+                return Ok(Standing::Waiting { busy, is_next });
+            }
+            members = member..member + 1;
+        }
+        let retry_after = Some(PAUSE_AFTER_ROUNDS_MS);
+        self.give_up(Busy {
+            retry_after,
+            ..Busy::until(None)
+        })
+        .await
+    }
+
+    /// Upgrades or downgrades the hold of `from`. The new entry takes the same position before the old one is removed.
+    ///
+    /// An upgrade is refused if there is any other reader, even one that waits. A new reader either appears in the
+    /// second snapshot, or finds the writer ahead of it.
+    pub(super) async fn convert(&mut self, from: &Owner) -> Result<Standing, StepError> {
+        let (target, owner) = (Arc::clone(&self.step.target), self.step.owner.clone());
+        let role = Role::of(target.spec);
+        let mut change = [Change::of(&target.name)];
+        for _ in 0..2 {
+            let snapshots = self.commit(&change).await?.snapshots;
+            let Some(old) = snapshots[0].entry_of(from) else { break };
+            let is_other_reader = |entry: &Entry| entry.role == Role::Reader && entry.key != old.key;
+            if role == Role::Writer && snapshots[0].entries.iter().any(is_other_reader) {
+                return self.give_up(Busy::until(None)).await;
+            }
+            if !self.entries.is_empty() {
+                // If this fails, the contender of the old hold keeps trying.
+                drop(self.engine.release(Release::new(&target, from)).await);
+                return Ok(self.holding(&snapshots));
+            }
+            change[0].add = vec![NewEntry {
+                position: Some(old.position),
+                ..NewEntry::new(&owner, role)
+            }];
+        }
+        Err(StepError::none(Cause::NotHeld))
+    }
+
+    /// The change that reads one member, after adding an entry if the owner id `needs_entry` there.
+    fn change(&self, member: usize, needs_entry: bool, will_wait: bool) -> Change {
+        let role = Role::of(self.step.target.spec);
+        let mut change = Change::of(self.step.target.name_of(member));
+        if needs_entry {
+            change.if_empty = !will_wait && role != Role::Reader;
+            change.add.push(NewEntry {
+                text: self.step.candidate.clone(),
+                ..NewEntry::new(&self.step.owner, role)
+            });
+        }
+        change
+    }
+
+    fn check_kind(&self, member: usize, snapshot: &Snapshot) -> Result<(), StepError> {
+        let spec = self.step.target.spec;
+        snapshot
+            .check_kind(Role::of(spec).kind())
+            .map_err(|error| match error.cause {
+                Cause::WrongKind(found) if spec.member.is_some() => StepError::none(Cause::WrongMember(member, found)),
+                _ => error,
+            })
+    }
+
+    /// The grant that `snapshots` confirm. There is one entry for each of them.
+    fn holding(&self, snapshots: &[Snapshot]) -> Standing {
+        let token = |(entry, snapshot): (&Entry, &Snapshot)| match entry.role {
+            Role::Reader => 0,
+            // An upgrade overtakes waiting writers, so a token that was fixed earlier could be lower than the last.
+            Role::Writer => snapshot.revision,
+            _ => entry.token.unwrap_or(snapshot.revision),
+        };
+        Standing::Holding(self.entries.iter().zip(snapshots).map(token).collect())
+    }
+
+    /// Leaves the queue, and reports the object as busy.
+    pub(super) async fn give_up(&mut self, busy: Busy) -> Result<Standing, StepError> {
+        self.leave().await?;
+        Ok(Standing::Waiting { busy, is_next: false })
+    }
+}

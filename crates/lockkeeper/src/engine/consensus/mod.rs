@@ -1,0 +1,338 @@
+//! The engine for etcd and ZooKeeper, where a majority of servers agrees on every change.
+//!
+//! Neither has scripts, and neither expires single keys. Both have sessions, ordered entries that end with their
+//! session, and watches. [`session`] describes that common ground, and the other modules build the objects on it.
+
+pub(crate) mod config;
+mod contender;
+mod heartbeat;
+mod inspect;
+mod lock;
+pub(crate) mod session;
+pub(crate) mod snapshot;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::{FutureExt, TryFutureExt};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::AbortHandle;
+use tokio::time::{sleep, timeout};
+
+use self::config::ConsensusConfig;
+use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
+use self::session::{Ensemble, Session, SessionFuture};
+use self::snapshot::Entry;
+use super::{
+    Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, ObjectSpec, ProcessFuture,
+    ProcessList, ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalChange, SignalTable, Step, StepError,
+    StepFuture, Subscription, Target, Topic, task,
+};
+use crate::base::clock::{Clock, Moment};
+use crate::base::kind::ObjectKind;
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+use crate::base::process::ProcessId;
+use crate::error::Error;
+
+/// The use-by time of every request. An answered release is always final here, so this is before any answer's time.
+const USE_BY: u64 = 1;
+
+type Contenders = HashMap<Owner, mpsc::UnboundedSender<ContenderStep>>;
+
+/// The result of opening a session, and when it was known.
+type SessionOpening = (Result<Arc<dyn Session>, StepError>, Moment);
+
+#[derive(Debug)]
+pub(crate) struct ConsensusEngine {
+    this: Weak<Self>,
+    ensemble: Box<dyn Ensemble>,
+    clock: Arc<dyn Clock>,
+    /// The keeper's thread, on which all requests run.
+    runtime: Handle,
+    /// The id of this process, if it stores its description.
+    recorded_process: Option<ProcessId>,
+    client_name: Option<String>,
+    last_opening: tokio::sync::Mutex<Option<SessionOpening>>,
+    lost_sessions: watch::Sender<u64>,
+    contenders: Mutex<Contenders>,
+    /// One channel for each waiter, which its contender signals.
+    waiter_signals: Arc<SignalTable>,
+    /// One channel for each name that is observed, with a task that watches the name.
+    name_signals: Arc<SignalTable>,
+}
+
+impl ConsensusEngine {
+    pub(crate) fn new(
+        ensemble: Box<dyn Ensemble>,
+        config: &ConsensusConfig,
+        recorded_process: Option<ProcessId>,
+        clock: Arc<dyn Clock>,
+        runtime: Handle,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
+            ensemble,
+            clock,
+            runtime,
+            recorded_process,
+            client_name: config.client_name.clone(),
+            last_opening: tokio::sync::Mutex::default(),
+            lost_sessions: watch::Sender::new(0),
+            contenders: Mutex::default(),
+            waiter_signals: Arc::new(SignalTable::new(|_| {})),
+            name_signals: Arc::new(name_signals(Weak::clone(this))),
+        })
+    }
+
+    fn shared(&self) -> Arc<Self> {
+        self.this.upgrade().expect("the engine is in use")
+    }
+
+    fn now(&self) -> Moment {
+        Moment::of(&*self.clock)
+    }
+
+    /// The time of an answer in microseconds. The servers report none, so it is local and must never be stored.
+    fn time(&self) -> u64 {
+        self.now().as_nanos() / 1_000 + USE_BY + 1
+    }
+
+    fn contenders(&self) -> MutexGuard<'_, Contenders> {
+        self.contenders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts work with the session on the keeper's thread. Dropping the future does not cancel it.
+    fn in_session<T: Send + 'static, F: Future<Output = Result<T, StepError>> + Send>(
+        &self,
+        work: impl FnOnce(Arc<dyn Session>) -> F + Send + 'static,
+    ) -> SessionFuture<'static, T> {
+        let engine = self.shared();
+        reply_of(task::run_on(&self.runtime, async move {
+            work(engine.session().await?).await
+        }))
+    }
+
+    /// Waits for a reply, at most for `limit`. The caller needs no runtime.
+    fn within<'a, T: 'a>(&self, limit: Duration, reply: SessionFuture<'a, T>) -> SessionFuture<'a, T> {
+        let _context = self.runtime.enter();
+        let no_reply = move |_| Err(StepError::possible(Cause::NoReply("answer", limit)));
+        timeout(limit, reply).unwrap_or_else(no_reply).boxed()
+    }
+
+    /// Sends a step to the contender of an owner id, if it has one.
+    fn send<T: Send + 'static>(
+        &self,
+        owner: &Owner,
+        step: impl FnOnce(ReplySender<T>) -> ContenderStep,
+    ) -> Option<SessionFuture<'static, T>> {
+        let (sender, reply) = oneshot::channel();
+        self.contenders().get(owner)?.send(step(sender)).ok()?;
+        Some(reply_of(reply))
+    }
+
+    async fn acquire(&self, step: Acquire) -> Result<Acquired, StepError> {
+        let request = step.requests.sending(self.now(), USE_BY);
+        let (sender, reply) = oneshot::channel();
+        let start = || {
+            let (sender, steps) = mpsc::unbounded_channel();
+            task::spawn(&self.runtime, contender::run(self.shared(), step.clone(), steps));
+            sender
+        };
+        drop(
+            self.contenders()
+                .entry(step.owner.clone())
+                .or_insert_with(start)
+                .send(ContenderStep::Acquire(sender)),
+        );
+        let result = reply_of(reply).await;
+        match &result {
+            Ok(_) => request.answered(),
+            Err(error) if error.is_final() => request.refused(error.effect),
+            Err(_) => {}
+        }
+        result
+    }
+
+    async fn renew(&self, step: Renew, lane: Lane, limit: Duration) -> Result<Renewed, StepError> {
+        let (lease, must_read) = (Duration::from_millis(step.lease), lane == Lane::Foreground);
+        match self.send(&step.owner, |reply| ContenderStep::Renew {
+            lease,
+            must_read,
+            reply,
+        }) {
+            Some(reply) => self.within(limit, reply).await,
+            None => Ok(Renewed::Gone),
+        }
+    }
+
+    fn release(&self, step: Release) -> SessionFuture<'static, Released> {
+        if let Some(reply) = self.send(&step.owner, |reply| ContenderStep::Release(step.cooldown, reply)) {
+            return reply;
+        }
+        // The owner id may be that of another process.
+        self.in_session(async move |session| {
+            let was_held = inspect::force_release(&*session, &step.target, Some(&step.owner)).await?;
+            Ok(Released::of(was_held.then_some(0)))
+        })
+    }
+
+    /// Removes a cooldown on time if this process still runs then. It would also end without that, but less exactly.
+    fn end_cooldown_after(&self, entry: Entry, length: Duration) {
+        let engine = self.shared();
+        task::spawn(&self.runtime, async move {
+            sleep(length).await;
+            if let Ok(session) = engine.session().await {
+                drop(session.remove(&[entry]).await);
+            }
+        });
+    }
+
+    async fn reply(&self, lane: Lane, step: Step, limit: Duration) -> Result<Reply, StepError> {
+        let reply = match step {
+            Step::Renew(holds) => {
+                let replies = holds.into_iter().map(|hold| self.renew(hold, lane, limit));
+                return Ok(Reply::Renewed(join_all(replies).await));
+            }
+            Step::Acquire(step) => self.acquire(step).map_ok(Reply::Acquired).boxed(),
+            Step::Release(step) => self.release(step).map_ok(Reply::Released).boxed(),
+            Step::ForceRelease(step) => self.in_session(async move |session| {
+                inspect::force_release(&*session, &step.0, None)
+                    .await
+                    .map(Reply::ForceReleased)
+            }),
+            Step::Inspect(step) => self.in_session(async move |session| {
+                Ok(Reply::Inspected(Box::new(inspect::inspection(
+                    session.inspect(&step.0).await?,
+                ))))
+            }),
+            Step::Operate(step) => return Err(StepError::not_offered(&step.target)),
+        };
+        self.within(limit, reply).await
+    }
+
+    /// Signals each change of the channel's name, until the task is aborted.
+    async fn watch_name(self: Arc<Self>, channel: Arc<Channel>) {
+        let Ok(name) = Name::new(channel.name()) else { return };
+        loop {
+            let changed = async {
+                let session = self.in_session(async |session| Ok(session)).await?;
+                let seen = session.read(&name).await?;
+                // Subscribers read after this signal, and the watch covers every later change.
+                channel.set_live(true);
+                channel.signal();
+                session.watch(seen, Vec::new()).await
+            };
+            if changed.await.is_err() {
+                channel.set_live(false);
+                sleep(WATCH_RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// A table that watches each name for as long as it has subscribers.
+fn name_signals(engine: Weak<ConsensusEngine>) -> SignalTable {
+    let tasks = Mutex::<HashMap<Arc<str>, AbortHandle>>::default();
+    SignalTable::new(move |change| {
+        let mut tasks = tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        match (change, engine.upgrade()) {
+            (SignalChange::First(channel), Some(engine)) => {
+                let task = engine
+                    .runtime
+                    .spawn(engine.shared().watch_name(Arc::clone(&channel)).boxed());
+                tasks.insert(Arc::clone(channel.name()), task.abort_handle());
+            }
+            (SignalChange::First(_), None) => {}
+            (SignalChange::Last(channel), _) => tasks.remove(channel.name()).iter().for_each(AbortHandle::abort),
+        }
+    })
+}
+
+fn reply_of<T: Send + 'static>(reply: oneshot::Receiver<Result<T, StepError>>) -> SessionFuture<'static, T> {
+    let ended = |_| {
+        Err(StepError::possible(Cause::Unreachable(
+            "the keeper's thread has ended".to_owned(),
+        )))
+    };
+    reply.unwrap_or_else(ended).boxed()
+}
+
+impl Engine for ConsensusEngine {
+    fn clock(&self) -> &Arc<dyn Clock> {
+        &self.clock
+    }
+
+    fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
+        let opened = self.in_session(async |_| Ok(()));
+        opened.map_err(|error| error.into_nameless_error("connecting")).boxed()
+    }
+
+    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
+        let sent = self.now();
+        let answer = move |reply| Answer {
+            reply,
+            sent,
+            server_time: self.time(),
+        };
+        self.reply(lane, step, limit).map_ok(answer).boxed()
+    }
+
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
+        let prefix = pattern
+            .split(['*', '?', '[', '\\'])
+            .next()
+            .unwrap_or_default()
+            .to_owned();
+        self.within(
+            limit,
+            self.in_session(async move |session| session.list(&prefix, cursor).await),
+        )
+    }
+
+    fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
+        let ProcessRequest::Read(id) = request else {
+            return Box::pin(async { Ok(ProcessList::default()) });
+        };
+        self.within(
+            limit,
+            self.in_session(async move |session| inspect::read_process(&*session, id).await),
+        )
+    }
+
+    fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
+        let name = match topic {
+            Topic::Change { member, waiter: None } => target.name_of(*member),
+            _ => {
+                let subscription = self.waiter_signals.subscribe(&target.channel_of(topic));
+                subscription.channel().set_live(true);
+                return subscription;
+            }
+        };
+        self.name_signals.subscribe(&name.as_str().into())
+    }
+
+    fn supports(&self, spec: &ObjectSpec) -> Result<(), &'static str> {
+        Err(match spec.kind {
+            _ if spec.layout == Layout::Plain => "the plain layout is a format of Redis; leave the layout unset",
+            ObjectKind::FencedMutex => "it shares tokens with Redisson; use an ordinary mutex, which has tokens too",
+            ObjectKind::CountingSemaphore => "its permits belong to no session; use a semaphore with leased permits",
+            _ => return Ok(()),
+        })
+    }
+
+    fn has_sessions(&self) -> bool {
+        true
+    }
+
+    fn failovers(&self) -> Option<watch::Receiver<u64>> {
+        Some(self.lost_sessions.subscribe())
+    }
+
+    fn round_trips(&self) -> u64 {
+        self.ensemble.round_trips()
+    }
+}

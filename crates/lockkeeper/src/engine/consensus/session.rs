@@ -1,0 +1,144 @@
+//! What the engine needs from etcd or ZooKeeper.
+//!
+//! All calls run on the keeper's thread. Each of them but a watch ends by itself within the configured limits, and
+//! after a failure the next call uses another member if there is one. Any future may be dropped.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use super::snapshot::{Entry, Role, Snapshot};
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+use crate::engine::{Cursor, Page, SessionProof, StepError};
+
+/// The future of a call to the servers.
+pub(crate) type SessionFuture<'a, T> = BoxFuture<'a, Result<T, StepError>>;
+
+/// The members of one etcd cluster or ZooKeeper ensemble.
+pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
+    /// Connects to a member and opens a new session.
+    fn open(&self) -> SessionFuture<'_, Arc<dyn Session>>;
+
+    /// Counts the requests of all sessions, except heartbeats.
+    fn round_trips(&self) -> u64;
+}
+
+/// A lease on etcd or a session on ZooKeeper. The servers remove its entries when it ends.
+pub(crate) trait Session: fmt::Debug + Send + Sync + 'static {
+    /// The proof of this session. Any call that learns of the session's end marks it as gone.
+    fn proof(&self) -> &Arc<SessionProof>;
+
+    /// Sends a sign of life, and confirms in the proof whatever the reply proves.
+    fn heartbeat(&self) -> SessionFuture<'_, ()>;
+
+    /// Makes all changes or none, and then reads their names. Changes that write nothing only read.
+    ///
+    /// The snapshots include every write that was answered before the call, to any client.
+    fn commit<'a>(&'a self, changes: &'a [Change]) -> SessionFuture<'a, Committed>;
+
+    /// Removes entries of any session. Returns how many of them existed.
+    fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize>;
+
+    /// Makes sure that no failed or dropped [`commit`](Self::commit) of this session can take effect any more.
+    fn settle(&self) -> SessionFuture<'_, ()>;
+
+    /// Replaces an entry by a [`Role::Cooldown`] in the same position, which outlives the session.
+    ///
+    /// The cooldown lasts at least `length`. Returns it, or `None` if the entry was gone.
+    fn cool_down<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, Option<Entry>>;
+
+    /// Waits for a change after `seen`: of the given entries, or of anything under the name if none are given.
+    ///
+    /// It may also end without a change. It fails when the connection breaks or stops responding.
+    fn watch(self: Arc<Self>, seen: Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent>;
+
+    /// Reads a name like [`commit`](Self::commit), with the optional fields of its entries as far as they are known.
+    fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
+
+    /// Returns the next page of the names that start with `prefix`. It may include other names.
+    fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page>;
+
+    /// Ends the session on the servers.
+    fn close(&self) -> SessionFuture<'_, ()>;
+}
+
+impl dyn Session {
+    pub(super) async fn read(&self, name: &Name) -> Result<Snapshot, StepError> {
+        Ok(self.commit(&[Change::of(name)]).await?.snapshots.remove(0))
+    }
+}
+
+/// The part of a transaction that concerns one name.
+#[derive(Clone, Debug)]
+pub(crate) struct Change {
+    pub(crate) name: Name,
+    /// Allows the session to refuse the transaction if anything is stored under the name, which saves removing the new
+    /// entries again. ZooKeeper cannot check that.
+    pub(crate) if_empty: bool,
+    /// Refuses the transaction unless the record has this version, where `Some(None)` stands for no record.
+    pub(crate) if_record: Option<Option<u64>>,
+    pub(crate) add: Vec<NewEntry>,
+    /// The transaction is refused if one of these entries is gone.
+    pub(crate) remove: Vec<Entry>,
+    /// The new text of the record, where `Some(None)` deletes it. It requires `if_record`.
+    pub(crate) record: Option<Option<String>>,
+}
+
+impl Change {
+    /// A change that writes nothing.
+    pub(super) fn of(name: &Name) -> Self {
+        Self {
+            name: name.clone(),
+            if_empty: false,
+            if_record: None,
+            add: Vec::new(),
+            remove: Vec::new(),
+            record: None,
+        }
+    }
+}
+
+/// An entry to add. Its key is new even if the owner id had an entry before, so that a late removal cannot hit it.
+#[derive(Clone, Debug)]
+pub(crate) struct NewEntry {
+    /// An owner id, or the id of a single permit.
+    pub(crate) owner: Owner,
+    pub(crate) role: Role,
+    /// The candidate of an election, or the description of a process.
+    pub(crate) text: Option<Arc<str>>,
+    /// For an upgrade or downgrade, the position of the old entry. Other entries go to the end of the queue.
+    pub(crate) position: Option<i64>,
+}
+
+impl NewEntry {
+    pub(super) fn new(owner: &Owner, role: Role) -> Self {
+        Self {
+            owner: owner.clone(),
+            role,
+            text: None,
+            position: None,
+        }
+    }
+}
+
+/// The reply to a transaction.
+#[derive(Debug)]
+pub(crate) struct Committed {
+    /// False if a condition refused the transaction.
+    pub(crate) is_applied: bool,
+    /// One for each change, in their order.
+    pub(crate) snapshots: Vec<Snapshot>,
+}
+
+/// Why a watch ended.
+#[derive(Debug)]
+pub(crate) enum WatchEvent {
+    /// The first watched entry was removed, and the others still existed then. The revision is that of the removal. It
+    /// may be 0 if the other entries have tokens of their own.
+    FirstRemoved { revision: u64 },
+    /// Anything else, so the name must be read again.
+    Changed,
+}

@@ -1,0 +1,154 @@
+//! What is stored under a name, and the rules that say which entries hold it.
+
+use std::time::Duration;
+
+use crate::base::kind::ObjectKind;
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+use crate::engine::{Cause, ObjectSpec, READER, StepError};
+
+/// The state of one name: a queue of entries that belong to sessions, and a record that belongs to none.
+#[derive(Clone, Debug)]
+pub(crate) struct Snapshot {
+    pub(crate) name: Name,
+    /// A number that rises with every change of the entries, also after the name was unused.
+    pub(crate) revision: u64,
+    /// Ordered by position.
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) record: Option<ObjectRecord>,
+}
+
+/// The lasting state of a semaphore, a latch or a barrier.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ObjectRecord {
+    /// Starts with the name of the object's kind, followed by a space.
+    pub(crate) text: String,
+    /// Rises with every write, also after the record was deleted.
+    pub(crate) version: u64,
+}
+
+/// A holder or a waiter: a key on etcd, an ephemeral node on ZooKeeper.
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    /// The whole key or path.
+    pub(crate) key: String,
+    /// The owner id. For an entry of another library, this is the last part of its key.
+    pub(crate) owner: Owner,
+    /// Whether another library wrote the entry.
+    pub(crate) is_foreign: bool,
+    pub(crate) role: Role,
+    /// The position in the queue. Only the two entries of an upgrade or downgrade share one.
+    pub(crate) position: i64,
+    /// The fencing token, if it was fixed when the entry was added. Otherwise the token is the revision at the grant.
+    ///
+    /// Only the commit that adds the entry and an inspection report it reliably.
+    pub(crate) token: Option<u64>,
+    /// The stored text. Only an inspection reports it reliably.
+    pub(crate) text: Option<String>,
+    /// The time until the entry expires. It is always known for a cooldown, and zero only if that has surely ended.
+    pub(crate) time_left: Option<Duration>,
+}
+
+/// What an entry stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// A caller of any kind of mutex, or of a job lock.
+    Mutex,
+    /// The cooldown of a job lock.
+    Cooldown,
+    Candidate,
+    Reader,
+    Writer,
+    /// A caller that waits for this many permits. Curator's callers wait for one.
+    Applicant(u32),
+    /// One permit of a semaphore.
+    Permit,
+    /// A participant of a barrier.
+    Participant,
+    /// The description of a keeper's process.
+    Process,
+}
+
+impl Role {
+    /// The role of a caller that acquires this object.
+    pub(super) fn of(spec: &ObjectSpec) -> Self {
+        match spec.kind {
+            ObjectKind::RwLock if *spec == READER => Self::Reader,
+            ObjectKind::RwLock => Self::Writer,
+            ObjectKind::Election => Self::Candidate,
+            ObjectKind::Semaphore => Self::Permit,
+            _ => Self::Mutex,
+        }
+    }
+
+    pub(super) const fn kind(self) -> ObjectKind {
+        match self {
+            Self::Mutex | Self::Cooldown => ObjectKind::Mutex,
+            Self::Candidate => ObjectKind::Election,
+            Self::Reader | Self::Writer => ObjectKind::RwLock,
+            Self::Applicant(_) | Self::Permit => ObjectKind::Semaphore,
+            Self::Participant => ObjectKind::Barrier,
+            Self::Process => ObjectKind::Other("process"),
+        }
+    }
+}
+
+impl Entry {
+    /// Whether the entry has this owner id, or the id of one of its permits.
+    pub(super) fn belongs_to(&self, owner: &Owner) -> bool {
+        match self.role {
+            Role::Applicant(_) | Role::Permit if !self.is_foreign => {
+                owner.permits().any(|id| id == self.owner.as_str())
+            }
+            _ => self.owner == *owner,
+        }
+    }
+
+    /// Whether this is a cooldown that has ended. The next caller removes it.
+    pub(super) fn has_expired(&self) -> bool {
+        self.role == Role::Cooldown && self.time_left == Some(Duration::ZERO)
+    }
+}
+
+impl Snapshot {
+    pub(super) fn entry_of(&self, owner: &Owner) -> Option<&Entry> {
+        self.entries.iter().find(|entry| entry.owner == *owner)
+    }
+
+    /// The entries that `own` waits for, or that a new entry would wait for.
+    pub(super) fn blockers<'a>(&'a self, own: Option<&'a Entry>) -> impl Iterator<Item = &'a Entry> {
+        let is_reader = own.is_some_and(|own| own.role == Role::Reader);
+        let ahead = self
+            .entries
+            .iter()
+            .take_while(move |other| own.is_none_or(|own| other.position < own.position));
+        ahead.filter(move |other| !(is_reader && other.role == Role::Reader))
+    }
+
+    pub(super) fn is_holder(&self, entry: &Entry) -> bool {
+        match entry.role {
+            Role::Permit => true,
+            Role::Applicant(_) | Role::Participant | Role::Process => false,
+            _ => self.blockers(Some(entry)).next().is_none(),
+        }
+    }
+
+    /// Fails if the name is in use for another kind of object. The record decides that, or else the oldest entry.
+    pub(super) fn check_kind(&self, wanted: ObjectKind) -> Result<(), StepError> {
+        let is_exclusive = |kind| matches!(kind, ObjectKind::Mutex | ObjectKind::Election);
+        let found = match (&self.record, self.entries.first()) {
+            (Some(record), _) => record.text.split(' ').next().unwrap_or_default(),
+            // Other libraries store a mutex and an election alike.
+            (_, Some(first)) if first.is_foreign && is_exclusive(first.role.kind()) && is_exclusive(wanted) => {
+                wanted.name()
+            }
+            (_, Some(first)) if !first.has_expired() => first.role.kind().name(),
+            _ => wanted.name(),
+        };
+        if found == wanted.name() {
+            Ok(())
+        } else {
+            Err(StepError::none(Cause::WrongKind(found.to_owned())))
+        }
+    }
+}
