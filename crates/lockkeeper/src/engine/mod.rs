@@ -28,6 +28,7 @@ pub(crate) mod object;
 pub(crate) mod quorum;
 pub(crate) mod redis;
 pub(crate) mod task;
+pub(crate) mod url;
 
 #[cfg(test)]
 mod tests;

@@ -146,13 +146,14 @@ pub enum UrlError {
     Parameter(String),
     /// This build or version does not support the URL's scheme.
     #[error(
-        "the scheme \"{0}\" is not supported here; use redis://, unix://, redis+sentinel://, redis+cluster:// or \
-         quorum://, or for TLS rediss://, rediss+sentinel://, rediss+cluster:// or rediss+quorum://"
+        "the scheme \"{0}\" is not supported here; use redis://, unix://, redis+sentinel://, redis+cluster://, \
+         quorum://, etcd:// or zookeeper://, or for TLS rediss://, rediss+sentinel://, rediss+cluster://, \
+         rediss+quorum://, etcds:// or zookeepers://"
     )]
     Scheme(String),
-    /// The URL is `rediss://`, but the program was built without the feature `tls`.
-    #[error("rediss:// needs TLS, but this program was built without it; enable Lockkeeper's cargo feature \"tls\"")]
-    WithoutTls,
+    /// The URL's scheme needs this cargo feature: `tls`, `etcd` or `zookeeper`.
+    #[error("this program was built without support for the scheme; enable Lockkeeper's cargo feature \"{0}\"")]
+    MissingFeature(&'static str),
     /// A TLS setting was given for an unencrypted connection, or only one of two settings that belong together.
     #[error("{0}")]
     Tls(&'static str),

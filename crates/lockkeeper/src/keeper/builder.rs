@@ -3,20 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-
 use super::Keeper;
-use crate::base::clock::{Clock, SystemClock};
+use super::servers::ServerConfigs;
+use crate::base::clock::Clock;
 use crate::base::process::ProcessId;
 use crate::engine::embedded::EmbeddedEngine;
-use crate::engine::quorum::QuorumEngine;
-use crate::engine::redis::cluster::ClusterEngine;
-use crate::engine::redis::{Deployment, QuorumConfig, RedisConfig, RedisEngine};
-use crate::engine::{Credentials, CredentialsSource, Engine};
-use crate::error::{Error, UrlError};
-use crate::service::executor::Executor;
-use crate::service::manual_clock::ManualClock;
-use crate::service::{Core, HandoffBudget, Settings};
+use crate::engine::redis::{QuorumConfig, RedisConfig};
+use crate::engine::{Credentials, CredentialsSource};
+use crate::error::Error;
+use crate::service::{HandoffBudget, Settings};
 
 /// Configures and creates a [`Keeper`].
 ///
@@ -32,33 +27,17 @@ use crate::service::{Core, HandoffBudget, Settings};
 #[derive(Clone, Debug, Default)]
 #[must_use = "a builder does nothing until it builds"]
 pub struct KeeperBuilder {
-    settings: Settings,
-    clock: Option<Arc<dyn Clock>>,
-    flush: Option<Duration>,
+    pub(super) settings: Settings,
+    pub(super) clock: Option<Arc<dyn Clock>>,
+    pub(super) flush: Option<Duration>,
     pub(super) password: Option<Credentials>,
     pub(super) credentials: Option<Arc<CredentialsSource>>,
-    response_limit: Option<Duration>,
-    replicas: Option<u32>,
-    quarantine: Option<Duration>,
+    pub(super) response_limit: Option<Duration>,
+    pub(super) replicas: Option<u32>,
+    pub(super) quarantine: Option<Duration>,
+    pub(super) session_timeout: Option<Duration>,
     /// Chosen when connecting, because a builder can be cloned.
-    process: ProcessId,
-}
-
-/// The servers to connect to.
-pub(super) enum ServerConfigs {
-    One(Box<RedisConfig>),
-    Cluster(Vec<RedisConfig>),
-    Quorum(QuorumConfig),
-}
-
-impl ServerConfigs {
-    pub(super) fn from_url(url: &str) -> Result<Self, Error> {
-        Ok(match Deployment::of(url) {
-            Deployment::Cluster => Self::Cluster(RedisConfig::from_cluster_url(url)?),
-            Deployment::Quorum => Self::Quorum(QuorumConfig::from_url(url)?),
-            Deployment::One => Self::One(Box::new(RedisConfig::from_url(url)?)),
-        })
-    }
+    pub(super) process: ProcessId,
 }
 
 impl KeeperBuilder {
@@ -141,7 +120,7 @@ impl KeeperBuilder {
         self
     }
 
-    /// Replaces the system clock in tests. A [`ManualClock`] works only with [`embedded`](Self::embedded).
+    /// Replaces the system clock in tests. A [`ManualClock`](crate::ManualClock) works only with [`embedded`](Self::embedded).
     pub fn clock(mut self, clock: impl Clock) -> Self {
         self.clock = Some(Arc::new(clock));
         self
@@ -192,6 +171,15 @@ impl KeeperBuilder {
     /// instead. Mark nodes that persist every write with [`RedisConfig::durable`], and they count again at once.
     pub const fn quarantine(mut self, longest_lease: Duration) -> Self {
         self.quarantine = Some(longest_lease);
+        self
+    }
+
+    /// Sets how long etcd or ZooKeeper keeps the locks of a keeper that has gone silent.
+    ///
+    /// A crashed holder blocks others for this long, whatever its lease. The default is the URL parameter
+    /// `session-timeout`, or else 30 seconds. The servers may adjust the value. Other engines ignore it.
+    pub const fn session_timeout(mut self, timeout: Duration) -> Self {
+        self.session_timeout = Some(timeout);
         self
     }
 
@@ -268,24 +256,6 @@ impl KeeperBuilder {
         self.open(ServerConfigs::Quorum(QuorumConfig::new(nodes)?)).await
     }
 
-    /// Applies the builder's overrides to a node's configuration, and warns if it then lacks credentials.
-    fn with_settings(&self, mut config: RedisConfig) -> Result<RedisConfig, Error> {
-        if let Some(fixed) = &self.password {
-            config = config.password(&fixed.password);
-        }
-        config.credentials = self.credentials.clone().or(config.credentials);
-        config.warn_if_anonymous();
-        if let Some(replicas) = self.replicas {
-            config = config.replicas(replicas);
-        }
-        config.process = self.process;
-        config.quarantine = self.quarantine.or(config.quarantine);
-        match self.response_limit {
-            Some(limit) => Ok(config.response_limit(limit)?),
-            None => Ok(config),
-        }
-    }
-
     /// Connects with Redis-specific settings, such as heartbeat, connect limit and client name.
     ///
     /// # Errors
@@ -307,112 +277,5 @@ impl KeeperBuilder {
     pub async fn connect_client(self, client: &::redis::Client) -> Result<Keeper, Error> {
         let config = RedisConfig::from_client_info(client.get_connection_info().clone())?;
         self.connect_with(config).await
-    }
-
-    fn open(self, servers: ServerConfigs) -> BoxFuture<'static, Result<Keeper, Error>> {
-        Box::pin(async move {
-            let keeper = self.build(servers)?;
-            keeper.core.engine.ready().await?;
-            keeper.core.record_process().await;
-            Ok(keeper)
-        })
-    }
-
-    /// Validates the configuration and creates the keeper, without waiting for any server.
-    pub(super) fn build(mut self, servers: ServerConfigs) -> Result<Keeper, Error> {
-        self.process = ProcessId::random();
-        let executor = keeper_thread()?;
-        let runtime = executor.handle().clone();
-        let clock = self.clock.take().unwrap_or_else(|| Arc::new(SystemClock));
-        if ManualClock::of(&*clock).is_some() {
-            return Err(UrlError::Limit("a server cannot follow a ManualClock; use the embedded engine").into());
-        }
-        let mut optimistic = None;
-        let (response_limit, engine): (_, Arc<dyn Engine>) = match servers {
-            ServerConfigs::One(config) => {
-                let config = self.with_settings(*config)?;
-                let limit = config.response_limit;
-                let engine = RedisEngine::new(config, clock, runtime)?;
-                optimistic = Some(engine.updates().clone());
-                (Some(limit), engine)
-            }
-            ServerConfigs::Cluster(mut nodes) => {
-                for node in &mut nodes {
-                    *node = self.with_settings(node.clone())?;
-                    node.check_for_cluster()?;
-                }
-                let limit = nodes.first().map(|node| node.response_limit);
-                (limit, ClusterEngine::new(&nodes, &clock, &runtime)?)
-            }
-            ServerConfigs::Quorum(mut config) => {
-                if let Some(quarantine) = self.quarantine.take() {
-                    config.quarantine = quarantine;
-                }
-                for node in &mut config.nodes {
-                    *node = self.with_settings(node.clone())?;
-                }
-                let limit = config.nodes.iter().map(|node| node.response_limit).max();
-                (limit, QuorumEngine::new(config, clock, runtime)?)
-            }
-        };
-        self.settings.response_limit = response_limit.unwrap_or(self.settings.response_limit);
-        let core = Core::of_process(self.process, engine, executor, self.settings);
-        core.executor.spawn(Arc::clone(&core.renewal).drive());
-        Ok(Keeper::new(core, None, optimistic, self.flush))
-    }
-}
-
-fn keeper_thread() -> Result<Executor, Error> {
-    Executor::thread().map_err(|error| Error::Unreachable {
-        doing: "starting the keeper's thread",
-        detail: error.to_string(),
-        effect: crate::error::Effect::None,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use lockkeeper_testkit::{RedisCluster, RedisServer};
-
-    use super::*;
-
-    const fn ms(count: u64) -> Duration {
-        Duration::from_millis(count)
-    }
-
-    #[tokio::test]
-    async fn the_builder_overrides_the_url_and_the_url_overrides_the_default() {
-        let server = RedisServer::start();
-        let url = format!("{}?response-limit=700ms&client-name=from%20url", server.url());
-        for (builder, url, limit) in [
-            (Keeper::builder(), &server.url(), ms(2_000)),
-            (Keeper::builder(), &url, ms(700)),
-            (Keeper::builder().response_limit(ms(300)), &url, ms(300)),
-        ] {
-            let keeper = builder.connect(url).await.unwrap();
-            assert_eq!(keeper.core.settings.response_limit, limit, "{url}");
-        }
-        let keeper = Keeper::connect(&url).await.unwrap();
-        let names: Vec<_> = server
-            .client_list()
-            .await
-            .iter()
-            .map(|client| client.name().to_owned())
-            .collect();
-        assert!(names.iter().any(|name| name.starts_with("from_url@")), "{names:?}");
-        drop(keeper);
-        let too_long = Keeper::builder().response_limit(ms(2_001)).connect(&url).await;
-        assert!(matches!(too_long, Err(Error::Url(UrlError::Limit(_)))), "{too_long:?}");
-    }
-
-    #[tokio::test]
-    async fn a_cluster_takes_its_limits_from_its_url() {
-        let cluster = RedisCluster::start(1, false).await;
-        let keeper = Keeper::connect(&format!("{}?response-limit=700ms", cluster.url()))
-            .await
-            .unwrap();
-        assert_eq!(keeper.core.settings.response_limit, ms(700));
-        let refused = Keeper::connect(&format!("{}?quarantine=1m", cluster.url())).await;
-        assert!(matches!(refused, Err(Error::Url(UrlError::Limit(_)))), "{refused:?}");
     }
 }

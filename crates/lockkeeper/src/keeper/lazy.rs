@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use super::builder::ServerConfigs;
+use super::servers::ServerConfigs;
 use super::{Keeper, KeeperBuilder};
 use crate::base::backoff::Backoff;
 use crate::engine::redis::{QuorumConfig, RedisConfig};

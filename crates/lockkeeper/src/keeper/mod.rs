@@ -1,11 +1,13 @@
 //! The client. Its methods that create objects are defined next to those objects.
 
+mod assembly;
 mod builder;
 mod closing;
 mod credentials;
 mod inspection;
 mod lazy;
 mod scan;
+mod servers;
 mod stats;
 
 use std::sync::Arc;

@@ -8,6 +8,7 @@ mod contender;
 mod heartbeat;
 mod inspect;
 mod lock;
+pub(crate) mod path;
 pub(crate) mod session;
 pub(crate) mod snapshot;
 

@@ -28,10 +28,10 @@ use self::tls::Tls;
 pub(crate) use self::url::Deployment;
 use crate::base::process::{Process, ProcessId, label};
 use crate::engine::CredentialsSource;
+use crate::engine::url::{
+    DEFAULT_CONNECT_LIMIT, MAX_RESPONSE_LIMIT, check_connect_limit, check_response_limit, unreadable,
+};
 use crate::error::UrlError;
-
-/// The longest time after sending in which a request may still take effect on the server.
-const MAX_RESPONSE_LIMIT: Duration = Duration::from_secs(2);
 
 /// The address, credentials and time limits for one Redis or Valkey server.
 ///
@@ -111,7 +111,7 @@ impl RedisConfig {
             ));
         }
         if !cfg!(feature = "tls") && matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
-            return Err(UrlError::WithoutTls);
+            return Err(UrlError::MissingFeature("tls"));
         }
         if info.redis_settings().db() < 0 {
             return Err(unreadable("Invalid database number"));
@@ -125,7 +125,7 @@ impl RedisConfig {
             client_name: Process::current().program,
             process: ProcessId::default(),
             response_limit: MAX_RESPONSE_LIMIT,
-            connect_limit: Duration::from_secs(2),
+            connect_limit: DEFAULT_CONNECT_LIMIT,
             heartbeat: Duration::from_secs(1),
             quorum_quarantine: None,
             durable: false,
@@ -181,12 +181,7 @@ impl RedisConfig {
     /// # Errors
     /// [`UrlError::Limit`] if it is shorter than a millisecond or longer than 2 seconds.
     pub fn response_limit(mut self, limit: Duration) -> Result<Self, UrlError> {
-        if limit < Duration::from_millis(1) || limit > MAX_RESPONSE_LIMIT {
-            return Err(UrlError::Limit(
-                "the response limit must be between 1 millisecond and 2 seconds",
-            ));
-        }
-        self.response_limit = limit;
+        self.response_limit = check_response_limit(limit)?;
         Ok(self)
     }
 
@@ -197,10 +192,7 @@ impl RedisConfig {
     /// # Errors
     /// [`UrlError::Limit`] if it is zero.
     pub fn connect_limit(mut self, limit: Duration) -> Result<Self, UrlError> {
-        if limit.is_zero() {
-            return Err(UrlError::Limit("the connect limit must not be zero"));
-        }
-        self.connect_limit = limit;
+        self.connect_limit = check_connect_limit(limit)?;
         Ok(self)
     }
 
@@ -355,10 +347,6 @@ impl fmt::Debug for RedisConfig {
             .field("database", &self.database())
             .finish()
     }
-}
-
-fn unreadable(message: &str) -> UrlError {
-    UrlError::Unreadable(message.to_owned())
 }
 
 /// Selects RESP3 and sets the library name that `CLIENT LIST` shows.

@@ -1,12 +1,9 @@
-//! Parses the query string of a URL.
-//!
-//! Error messages never quote the input. The part after a `?` may be the end of a password that was not escaped.
+//! Applies the query string of a URL.
 
-use std::time::Duration;
+use form_urlencoded::Serializer;
 
-use form_urlencoded::{Serializer, parse};
-
-use super::{RedisConfig, unreadable};
+use super::RedisConfig;
+use crate::engine::url::{self, UrlParameters, invalid};
 use crate::error::UrlError;
 
 /// The parameters that the driver parses. Lockkeeper overrides `protocol` afterwards.
@@ -33,59 +30,24 @@ const KNOWN: [&str; 17] = [
     "batching",
 ];
 
-/// The names and decoded values of the parameters in a URL.
-pub(super) struct UrlParameters(Vec<(&'static str, String)>);
+/// Parses the query string. Also returns the URL with only the driver's parameters left.
+pub(super) fn split(url: &str) -> Result<(String, UrlParameters), UrlError> {
+    let (address, parameters) = UrlParameters::split(url, &KNOWN, &OF_DRIVER)?;
+    let of_driver = parameters.0.iter().filter(|(name, _)| OF_DRIVER.contains(name));
+    let query = Serializer::new(String::new()).extend_pairs(of_driver).finish();
+    let separator = if query.is_empty() { "" } else { "?" };
+    Ok((format!("{address}{separator}{query}"), parameters))
+}
 
 impl UrlParameters {
-    /// Parses the query string. Also returns the URL with only the driver's parameters left.
-    pub(super) fn split(url: &str) -> Result<(String, Self), UrlError> {
-        let (url, fragment) = url.split_once('#').unwrap_or((url, ""));
-        if fragment == "insecure" {
-            return Err(unreadable(
-                "certificates are always verified; trust your own certificate authority with tls-ca=FILE",
-            ));
-        }
-        if !fragment.is_empty() {
-            return Err(unreadable("nothing may follow a #; in a password, write it as %23"));
-        }
-        let (address, query) = url.split_once('?').unwrap_or((url, ""));
-        let unknown = || invalid(&format!("unknown parameter; the known ones are {}", KNOWN.join(", ")));
-        let mut parameters = Self(Vec::new());
-        for (name, value) in parse(query.as_bytes()) {
-            let name = OF_DRIVER.into_iter().chain(KNOWN).find(|known| *known == name);
-            let name = name.ok_or_else(unknown)?;
-            if parameters.get(name).is_some() {
-                return Err(invalid(&format!("{name} is given twice")));
-            }
-            parameters.0.push((name, value.into_owned()));
-        }
-        let of_driver = parameters.0.iter().filter(|(name, _)| OF_DRIVER.contains(name));
-        let query = Serializer::new(String::new()).extend_pairs(of_driver).finish();
-        let separator = if query.is_empty() { "" } else { "?" };
-        Ok((format!("{address}{separator}{query}"), parameters))
-    }
-
-    fn get(&self, wanted: &str) -> Option<&str> {
-        let (_, value) = self.0.iter().find(|(name, _)| *name == wanted)?;
-        Some(value)
-    }
-
     /// Calls the setter of each parameter.
     pub(super) fn apply(&self, mut config: RedisConfig) -> Result<RedisConfig, UrlError> {
         if self.get("sentinel_user").is_some() && self.get("sentinel_password").is_none() {
             return Err(invalid("sentinel_user needs a sentinel_password"));
         }
-        if self.get("tls-cert").is_some() != self.get("tls-key").is_some() {
-            return Err(UrlError::Tls("tls-cert and tls-key belong together: give both or none"));
-        }
         for (name, value) in &self.0 {
             let expected = |what: &str| invalid(&format!("{name} must be {what}"));
-            let time = || duration(value).ok_or_else(|| expected("a number with a unit, as in 250ms, 2s, 5m or 1h"));
-            let flag = || match value.as_str() {
-                "yes" | "true" => Ok(true),
-                "no" | "false" => Ok(false),
-                _ => Err(expected("yes, no, true or false")),
-            };
+            let (time, flag) = (|| url::time(name, value), || url::flag(name, value));
             config = match *name {
                 "response-limit" => config.response_limit(time()?)?,
                 "connect-limit" => config.connect_limit(time()?)?,
@@ -122,30 +84,15 @@ impl UrlParameters {
     }
 }
 
-/// Parses `250ms`, `2s`, `5m` or `1h`. A number without a unit is ambiguous, and is rejected.
-fn duration(value: &str) -> Option<Duration> {
-    let (number, unit) = value.split_at(value.bytes().take_while(u8::is_ascii_digit).count());
-    let unit_ms: u64 = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return None,
-    };
-    unit_ms.checked_mul(number.parse().ok()?).map(Duration::from_millis)
-}
-
-fn invalid(message: &str) -> UrlError {
-    UrlError::Parameter(message.to_owned())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
     fn only_the_drivers_parameters_stay_in_the_url() {
-        let for_driver = |url| UrlParameters::split(url).unwrap().0;
+        let for_driver = |url| split(url).unwrap().0;
         let url = "rediss://user:p%40ss@host:1/2?tls-ca=/etc/my%20ca.pem&protocol=resp3&tls-cert=/c&tls-key=/k\
                    &tls-server-name=redis.internal&require-auth=yes&scripts=preloaded";
         assert_eq!(for_driver(url), "rediss://user:p%40ss@host:1/2?protocol=resp3");
@@ -159,7 +106,7 @@ mod tests {
         let socket = "unix:///r.sock?db=1&pass=a%2Bb&scripts=loaded";
         assert_eq!(for_driver(socket), "unix:///r.sock?db=1&pass=a%2Bb");
         assert!(!RedisConfig::from_url(socket).unwrap().preloaded_scripts);
-        let (url, UrlParameters(parameters)) = UrlParameters::split("redis://host").unwrap();
+        let (url, UrlParameters(parameters)) = split("redis://host").unwrap();
         assert_eq!((url.as_str(), parameters.len()), ("redis://host", 0));
     }
 

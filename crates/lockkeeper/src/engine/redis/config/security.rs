@@ -1,10 +1,9 @@
 //! Security settings: credentials and preloaded scripts.
 
-use std::net::IpAddr;
-
 use redis::{AsyncConnectionConfig, Client, ConnectionAddr};
 
 use super::RedisConfig;
+use crate::engine::url::{is_loopback, warn_of_anonymous};
 use crate::engine::{Credentials, CredentialsResult, CredentialsSource, StepError};
 use crate::error::UrlError;
 
@@ -92,10 +91,7 @@ impl RedisConfig {
     /// Logs a warning for a remote server without credentials, unless that is an error anyway.
     pub(crate) fn warn_if_anonymous(&self) {
         if self.is_remote_and_anonymous() && !self.require_auth {
-            tracing::warn!(
-                server = %self.server(),
-                "connecting without a password: any client that reaches this server can acquire and release every lock"
-            );
+            warn_of_anonymous(&self.server());
         }
     }
 
@@ -137,13 +133,6 @@ impl RedisConfig {
 }
 
 pub(super) const NEEDS_REDISS: UrlError = UrlError::Tls("TLS settings need a rediss:// URL: this one is in plain text");
-
-fn is_loopback(host: &str) -> bool {
-    match host.parse::<IpAddr>() {
-        Ok(address) => address.to_canonical().is_loopback(),
-        Err(_) => host.eq_ignore_ascii_case("localhost"),
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,8 @@ use std::fmt;
 
 use redis::RedisConnectionInfo;
 
-use super::{unreadable, with_protocol};
+use super::with_protocol;
+use crate::engine::url::{host_and_port, unreadable};
 use crate::error::UrlError;
 
 const DEFAULT_PORT: u16 = 26379;
@@ -29,7 +30,7 @@ impl SentinelConfig {
         }
         let mut known: Vec<(String, u16)> = Vec::new();
         for host in hosts {
-            let host = host_and_port(host.as_ref())
+            let host = host_and_port(host.as_ref(), DEFAULT_PORT)
                 .ok_or_else(|| unreadable("invalid sentinel address; the form is host, host:port or [::1]:port"))?;
             // One sentinel must not have two votes.
             if known.contains(&host) {
@@ -65,23 +66,6 @@ impl fmt::Display for SentinelConfig {
         let hosts: Vec<String> = self.hosts.iter().map(|(host, port)| format!("{host}:{port}")).collect();
         write!(f, "{} of {}", self.master, hosts.join(","))
     }
-}
-
-fn host_and_port(address: &str) -> Option<(String, u16)> {
-    let (host, port) = match address.strip_prefix('[') {
-        Some(rest) => match rest.split_once(']')? {
-            (host, "") => (host, ""),
-            (host, port) => (host, port.strip_prefix(':')?),
-        },
-        None => address.split_once(':').unwrap_or((address, "")),
-    };
-    let is_host = !host.is_empty() && !host.contains(|sign: char| sign.is_whitespace() || sign == '/' || sign == '@');
-    let port = if port.is_empty() {
-        DEFAULT_PORT
-    } else {
-        port.parse().ok()?
-    };
-    (is_host && port > 0).then(|| (host.to_owned(), port))
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@
 
 use redis::IntoConnectionInfo;
 
-use super::parameters::UrlParameters;
-use super::{QuorumConfig, RedisConfig, SentinelConfig, unreadable};
+use super::{QuorumConfig, RedisConfig, SentinelConfig, parameters};
+use crate::engine::url::{scheme_of, split_at_hosts, unreadable};
 use crate::error::UrlError;
 
 impl RedisConfig {
@@ -43,7 +43,7 @@ impl RedisConfig {
     ///
     /// # Errors
     /// - [`UrlError::Scheme`] for an unsupported scheme.
-    /// - [`UrlError::WithoutTls`] for `rediss` without the feature.
+    /// - [`UrlError::MissingFeature`] for `rediss` without the feature.
     /// - [`UrlError::Tls`] for TLS parameters with another scheme.
     /// - [`UrlError::Parameter`] for a parameter that is unknown, repeated or has an invalid value.
     /// - [`UrlError::Limit`] for a time that is out of range.
@@ -60,10 +60,10 @@ impl RedisConfig {
             "redis" | "valkey" => {}
             "unix" | "redis+unix" | "valkey+unix" if !has_sentinels => {}
             "rediss" | "valkeys" if cfg!(feature = "tls") => {}
-            "rediss" | "valkeys" => return Err(UrlError::WithoutTls),
+            "rediss" | "valkeys" => return Err(UrlError::MissingFeature("tls")),
             _ => return Err(UrlError::Scheme(scheme.to_owned())),
         }
-        let (url, parameters) = UrlParameters::split(url)?;
+        let (url, parameters) = parameters::split(url)?;
         if !has_sentinels {
             return parameters.apply(Self::from_driver_url(&url)?);
         }
@@ -155,14 +155,6 @@ impl RedisConfig {
     }
 }
 
-/// Returns the credentials with their `@`, the list of hosts, and everything after it.
-fn split_at_hosts(url: &str) -> (&str, &str, &str) {
-    let (_, rest) = url.split_once("://").unwrap_or_default();
-    let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let (credentials, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
-    (credentials, hosts, path)
-}
-
 /// The kind of deployment that the scheme of a URL selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Deployment {
@@ -180,12 +172,4 @@ impl Deployment {
             _ => Self::One,
         }
     }
-}
-
-/// Returns the scheme in lower case, if it is valid. In a mistyped URL the part before `://` could be a password.
-fn scheme_of(url: &str) -> Option<String> {
-    let (scheme, _) = url.split_once("://")?;
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
-    let starts_with_letter = scheme.starts_with(|first: char| first.is_ascii_alphabetic());
-    (scheme.len() <= 24 && starts_with_letter && scheme.bytes().all(is_allowed)).then(|| scheme.to_ascii_lowercase())
 }

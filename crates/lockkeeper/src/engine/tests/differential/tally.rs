@@ -58,6 +58,7 @@ impl Tally {
         let rwlock = match (step, outcome) {
             (Step::Acquire(acquire), Ok(Reply::Acquired(acquired))) if acquire.from.is_some() => {
                 match (acquire.target.spec, acquired) {
+                    (_, Acquired::InSession { .. }) => unreachable!("neither engine has sessions"),
                     (spec, Acquired::Granted { .. }) if spec == &READER => Some("downgraded"),
                     (_, Acquired::Granted { .. } | Acquired::GrantedAll { .. }) => Some("upgraded"),
                     (_, Acquired::Busy(_)) => Some("not upgraded"),
@@ -82,6 +83,7 @@ impl Tally {
         }
         let mut count = |what| *self.replies.entry(what).or_default() += 1;
         match outcome {
+            Ok(Reply::Acquired(Acquired::InSession { .. })) => unreachable!("neither engine has sessions"),
             Ok(Reply::Acquired(Acquired::Granted { .. })) => count("granted"),
             Ok(Reply::Acquired(Acquired::GrantedAll { .. })) => count("all granted"),
             Ok(Reply::Acquired(Acquired::Busy(_))) => count("busy"),

@@ -1,0 +1,54 @@
+//! Turns a name into one part of a key or path, and back.
+//!
+//! Both stores treat everything below `a/` as entries of `a`, so the name `a/b` must not lie there.
+
+use percent_encoding::{percent_decode_str, percent_encode_byte};
+
+/// Percent-encodes `%`, `/`, the characters that ZooKeeper rejects, and the names `.` and `..`.
+pub(crate) fn escape(name: &str) -> String {
+    let mut part = String::with_capacity(name.len());
+    for character in name.chars() {
+        if character == '%' || is_forbidden(character) || matches!(name, "." | "..") {
+            part.extend(character.encode_utf8(&mut [0; 4]).bytes().map(percent_encode_byte));
+        } else {
+            part.push(character);
+        }
+    }
+    part
+}
+
+/// Returns the name that is stored as `part`, if there is one.
+pub(crate) fn unescape(part: &str) -> Option<String> {
+    let name = percent_decode_str(part).decode_utf8().ok()?;
+    (escape(&name) == part).then(|| name.into_owned())
+}
+
+/// Whether both stores accept `part` between two slashes.
+pub(super) fn is_valid_part(part: &str) -> bool {
+    !matches!(part, "" | "." | "..") && !part.contains(is_forbidden)
+}
+
+fn is_forbidden(character: char) -> bool {
+    character.is_control() || matches!(character, '/' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_name_has_exactly_one_valid_part() {
+        for (name, part) in [
+            ("{größe}: 1.0", "{größe}: 1.0"),
+            ("a/b", "a%2Fb"),
+            ("a%2Fb", "a%252Fb"),
+            ("..", "%2E%2E"),
+            ("\0\u{1f512}", "%00%F0%9F%94%92"),
+        ] {
+            assert_eq!(escape(name), part);
+            assert_eq!(unescape(part).as_deref(), Some(name));
+            assert!(is_valid_part(part));
+        }
+        assert_eq!(["%41", "100%", "%FF"].map(unescape), [None, None, None]);
+    }
+}
