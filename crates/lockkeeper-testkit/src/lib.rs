@@ -10,8 +10,10 @@
 //! | [`replicated`] | a master with replicas and sentinels: fail over, cut replication, find the master |
 //! | [`cluster`] | start, kill, freeze and inspect a cluster of masters and replicas |
 //! | [`independent`] | independent masters for a quorum |
+//! | [`ensemble`] | start, kill, freeze and isolate etcd and ZooKeeper servers |
 //! | [`certificates`] | create a certificate authority and valid or invalid certificates |
 //! | [`proxy`] | delay, hold, lose, repeat and cut traffic at an exact request or reply |
+//! | [`relay`] | hold back or cut the traffic of any protocol |
 //! | [`process`] | run worker programs and kill or freeze them |
 //! | [`browser`] | open pages in a real headless browser |
 //! | [`history`] | record which process held which lock when, and check the record |
@@ -28,6 +30,7 @@ pub mod browser;
 pub mod certificates;
 pub mod clock;
 pub mod cluster;
+pub mod ensemble;
 pub mod history;
 pub mod independent;
 pub mod port;
@@ -35,6 +38,7 @@ pub mod process;
 pub mod proxy;
 pub mod real_time;
 pub mod register;
+pub mod relay;
 pub mod replicated;
 pub mod server;
 pub mod wait;
@@ -46,10 +50,12 @@ mod watchdog;
 pub use certificates::{Authority, Identity};
 pub use clock::boot_time_ns;
 pub use cluster::RedisCluster;
+pub use ensemble::{Ensemble, EnsembleBuilder, Store};
 pub use independent::independent_masters;
 pub use port::free_address;
 pub use process::Process;
 pub use proxy::{Matcher, Proxy, Rule};
+pub use relay::Relay;
 pub use replicated::ReplicatedGroup;
 pub use server::{RedisServer, ServerBuilder, ServerVersion};
 pub use wait::wait_until;

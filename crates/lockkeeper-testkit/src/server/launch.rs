@@ -13,7 +13,6 @@ use tempfile::TempDir;
 
 use super::builder::{BINARY_VARIABLE, ServerBuilder};
 use super::{RedisServer, Running, ServerVersion, wall_clock};
-use crate::watchdog::Watchdog;
 use crate::{free_address, signal};
 
 /// How many ports to try before giving up.
@@ -194,9 +193,7 @@ fn launch(builder: &ServerBuilder, folder: &Path) -> Result<Running, Failure> {
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|error| missing(&builder.binary, error))?;
-    let watchdog = Watchdog::over(&child, Some(folder));
-    let mut running = Running { child, watchdog: None };
-    running.watchdog = Some(watchdog?);
+    let mut running = Running::watched(child, folder)?;
     wait_for_answer(&mut running.child, builder.password.as_deref(), folder)?;
     Ok(running)
 }

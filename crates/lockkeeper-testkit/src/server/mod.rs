@@ -32,12 +32,19 @@ const STOP_LIMIT: Duration = Duration::from_secs(10);
 
 /// The server's process while there is one.
 #[derive(Debug)]
-struct Running {
-    child: Child,
+pub(crate) struct Running {
+    pub(crate) child: Child,
     watchdog: Option<Watchdog>,
 }
 
 impl Running {
+    /// Takes over `child`, which is killed and loses its `folder` if this process dies.
+    pub(crate) fn watched(child: Child, folder: &Path) -> io::Result<Self> {
+        let mut running = Self { child, watchdog: None };
+        running.watchdog = Some(Watchdog::over(&running.child, Some(folder))?);
+        Ok(running)
+    }
+
     /// Stops the watchdog before the pid can be reused, then collects the exit status.
     fn reap(&mut self) {
         self.watchdog = None;

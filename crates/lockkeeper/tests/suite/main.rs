@@ -9,6 +9,7 @@ mod cluster_mixed;
 mod cluster_multi;
 mod conformance;
 mod connecting;
+mod consensus;
 mod fairness;
 mod faults;
 mod holders;

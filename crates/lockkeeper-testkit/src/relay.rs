@@ -1,0 +1,242 @@
+//! A TCP relay that holds back or cuts traffic, whatever its protocol.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+
+use crate::free_address;
+
+/// Runs all relays, so that they work from any runtime and outlive it.
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    runtime.expect("a runtime for the relays")
+});
+
+#[derive(Clone, Debug, Default)]
+struct Controls {
+    hold_requests: bool,
+    hold_replies: bool,
+    /// Processes whose connections are held in both directions.
+    held_processes: Vec<u32>,
+    /// How often each of these was called.
+    cuts: u64,
+    strandings: u64,
+    releases: u64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    controls: watch::Sender<Controls>,
+    /// How many bytes were held back since the last release.
+    held: AtomicUsize,
+}
+
+/// A relay in front of one server. Dropping it closes its connections.
+#[derive(Debug)]
+pub struct Relay {
+    address: SocketAddr,
+    state: Arc<State>,
+    task: JoinHandle<()>,
+}
+
+impl Relay {
+    /// Starts a relay to `server` on a free port.
+    #[must_use]
+    pub fn start(server: SocketAddr) -> Self {
+        Self::between(free_address(), server)
+    }
+
+    pub(crate) fn between(address: SocketAddr, server: SocketAddr) -> Self {
+        let listener = std::net::TcpListener::bind(address).expect("the relay's port is free");
+        listener.set_nonblocking(true).expect("a socket option");
+        let state = Arc::<State>::default();
+        let task = RUNTIME.spawn(accept(listener, server, Arc::clone(&state)));
+        Self { address, state, task }
+    }
+
+    /// The address for clients.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Holds back what clients send, on new connections too.
+    pub fn hold_requests(&self) {
+        self.change(|controls| controls.hold_requests = true);
+    }
+
+    /// Holds back what the server sends, on new connections too.
+    pub fn hold_replies(&self) {
+        self.change(|controls| controls.hold_replies = true);
+    }
+
+    /// Holds back both directions, like a silent network.
+    pub fn hold(&self) {
+        self.partition(true, &[]);
+    }
+
+    /// Holds back all connections, or only those opened by `processes`.
+    pub(crate) fn partition(&self, all: bool, processes: &[u32]) {
+        self.change(|controls| {
+            (controls.hold_requests, controls.hold_replies) = (all, all);
+            controls.held_processes = processes.to_vec();
+        });
+    }
+
+    /// How many bytes were held back since the last [`release`](Self::release).
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        self.state.held.load(Ordering::SeqCst)
+    }
+
+    /// Delivers what was held back, and stops holding.
+    pub fn release(&self) {
+        self.change(|controls| {
+            (controls.hold_requests, controls.hold_replies) = (false, false);
+            controls.releases += 1;
+        });
+        self.state.held.store(0, Ordering::SeqCst);
+    }
+
+    /// Closes all connections and discards what was held back. Clients can connect again.
+    pub fn cut(&self) {
+        self.change(|controls| controls.cuts += 1);
+    }
+
+    /// Closes only the clients' side of all connections, and lets new connections work.
+    ///
+    /// The requests that were held back reach the server late, at the next [`release`](Self::release).
+    pub fn strand(&self) {
+        self.change(|controls| {
+            (controls.hold_requests, controls.hold_replies) = (false, false);
+            controls.strandings += 1;
+        });
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Controls)) {
+        self.state.controls.send_modify(change);
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+async fn accept(listener: std::net::TcpListener, server: SocketAddr, state: Arc<State>) {
+    let listener = TcpListener::from_std(listener).expect("a runtime with sockets");
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => if let Ok((client, _)) = accepted {
+                connections.spawn(serve(client, server, Arc::clone(&state)));
+            },
+            Some(_) = connections.join_next() => {}
+        }
+    }
+}
+
+/// Waits briefly for a server that is about to listen, such as a new leader. Its clients would retry a refused
+/// connection, but not one that the relay has accepted and closed.
+async fn connect(server: SocketAddr) -> std::io::Result<TcpStream> {
+    for _ in 0..25 {
+        match TcpStream::connect(server).await {
+            Ok(stream) => return Ok(stream),
+            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+        }
+    }
+    TcpStream::connect(server).await
+}
+
+/// Relays one connection until either side closes it.
+async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> std::io::Result<()> {
+    let mut changes = state.controls.subscribe();
+    let first = changes.borrow().clone();
+    let mut server = connect(server).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    let (mut requests, mut replies) = (Vec::new(), Vec::new());
+    let mut releases = first.releases;
+    let (mut processes, mut silent) = (Vec::new(), false);
+    loop {
+        let now = changes.borrow_and_update().clone();
+        if now.cuts != first.cuts {
+            return Ok(());
+        } else if now.strandings != first.strandings {
+            break;
+        }
+        releases = now.releases;
+        if processes != now.held_processes {
+            processes = now.held_processes;
+            silent = processes.iter().any(|pid| was_opened_by(&client, *pid));
+        }
+        let held = |direction: bool| (silent || direction).then_some(&state.held);
+        let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
+        let ended = tokio::select! {
+            biased;
+            _ = changes.changed() => false,
+            ended = forward(from_client, &mut requests, to_server, held(now.hold_requests)) => ended?,
+            ended = forward(from_server, &mut replies, to_client, held(now.hold_replies)) => ended?,
+        };
+        if ended {
+            return Ok(());
+        }
+    }
+    drop(client);
+    let _ = changes.wait_for(|now| now.releases != releases).await;
+    server.write_all(&requests).await?;
+    // The connection stays open, or the server would cancel the requests.
+    tokio::io::copy(&mut server, &mut tokio::io::sink()).await.map(drop)
+}
+
+/// Reads or writes once, and returns whether the sender has closed. A held direction only reads, and never returns.
+async fn forward(
+    mut from: ReadHalf<'_>,
+    buffer: &mut Vec<u8>,
+    mut to: WriteHalf<'_>,
+    held: Option<&AtomicUsize>,
+) -> std::io::Result<bool> {
+    buffer.reserve(16 << 10);
+    if let Some(held) = held {
+        while let Ok(count @ 1..) = from.read_buf(buffer).await {
+            held.fetch_add(count, Ordering::SeqCst);
+        }
+        return std::future::pending().await;
+    }
+    if buffer.is_empty() {
+        return Ok(from.read_buf(buffer).await? == 0);
+    }
+    let count = to.write(buffer).await?;
+    buffer.drain(..count);
+    Ok(false)
+}
+
+/// Whether the process has the other end of an accepted connection.
+fn was_opened_by(client: &TcpStream, pid: u32) -> bool {
+    let (Ok(from), Ok(to)) = (client.peer_addr(), client.local_addr()) else {
+        return false;
+    };
+    let [from, to] = [from, to].map(|address| format!(":{:04X}", address.port()));
+    // The kernel can skip a line while the table changes.
+    let socket = (0..5).find_map(|_| {
+        let table = fs::read_to_string("/proc/net/tcp").expect("Linux lists its sockets");
+        table.lines().filter(|line| line.contains(&from)).find_map(|line| {
+            let fields: Vec<_> = line.split_whitespace().collect();
+            (fields[1].ends_with(&from) && fields[2].ends_with(&to)).then(|| format!("socket:[{}]", fields[9]))
+        })
+    });
+    let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    socket.is_some_and(|socket| {
+        files.any(|file| fs::read_link(file.path()).is_ok_and(|link| link.as_os_str() == &*socket))
+    })
+}
