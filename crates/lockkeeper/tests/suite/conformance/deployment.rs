@@ -6,7 +6,9 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use lockkeeper_testkit::{Authority, Identity, RedisCluster, RedisServer, ReplicatedGroup, independent_masters};
+use lockkeeper_testkit::{
+    Authority, Ensemble, Identity, RedisCluster, RedisServer, ReplicatedGroup, Store, independent_masters,
+};
 use redis::{Value, cmd};
 
 use crate::security::tls_parameters;
@@ -30,6 +32,14 @@ pub(crate) enum Topology {
     TlsCluster,
     /// Three independent masters. Supports only the mutex and the multi mutex.
     Quorum,
+    /// One etcd server.
+    Etcd,
+    /// Three etcd members.
+    EtcdThree,
+    /// One ZooKeeper server.
+    ZooKeeper,
+    /// Three ZooKeeper members.
+    ZooKeeperThree,
 }
 
 impl Topology {
@@ -44,6 +54,10 @@ impl Topology {
             Ok("cluster") => Self::Cluster,
             Ok("tls-cluster") => Self::TlsCluster,
             Ok("quorum") => Self::Quorum,
+            Ok("etcd") => Self::Etcd,
+            Ok("etcd-3") => Self::EtcdThree,
+            Ok("zookeeper") => Self::ZooKeeper,
+            Ok("zookeeper-3") => Self::ZooKeeperThree,
             Ok(other) => panic!("LOCKKEEPER_TOPOLOGY is {other}, which is none: see deployment.rs"),
         }
     }
@@ -69,10 +83,20 @@ enum Servers {
     Group(Box<ReplicatedGroup>),
     Cluster(RedisCluster),
     Masters(Vec<RedisServer>),
+    /// etcd or ZooKeeper, on which each case has a path of its own.
+    Shared,
 }
 
 impl Deployment {
     async fn start(topology: Topology) -> Self {
+        // The session must not limit the longest lease of a case.
+        let shared = |ensemble: &Ensemble| {
+            (
+                Servers::Shared,
+                format!("{}?session-timeout=2m", ensemble.fresh_url()),
+                None,
+            )
+        };
         let (servers, url, files) = match topology {
             Topology::Single | Topology::Unix => {
                 let server = RedisServer::start();
@@ -118,6 +142,10 @@ impl Deployment {
                 let (masters, url) = independent_masters(3);
                 (Servers::Masters(masters), url, None)
             }
+            Topology::Etcd => shared(Ensemble::shared(Store::Etcd).await),
+            Topology::EtcdThree => shared(Ensemble::shared_three(Store::Etcd).await),
+            Topology::ZooKeeper => shared(Ensemble::shared(Store::ZooKeeper).await),
+            Topology::ZooKeeperThree => shared(Ensemble::shared_three(Store::ZooKeeper).await),
         };
         Self {
             topology,
@@ -135,12 +163,17 @@ impl Deployment {
         self.topology == Topology::Quorum
     }
 
+    pub(crate) fn has_sessions(&self) -> bool {
+        matches!(self.servers, Servers::Shared)
+    }
+
     fn masters(&self) -> Vec<&RedisServer> {
         match &self.servers {
             Servers::One(server) => vec![server],
             Servers::Group(group) => vec![&group.nodes()[0]],
             Servers::Cluster(cluster) => cluster.nodes().collect(),
             Servers::Masters(masters) => masters.iter().collect(),
+            Servers::Shared => Vec::new(),
         }
     }
 
@@ -197,11 +230,11 @@ impl Deref for Checkout {
 
 impl Drop for Checkout {
     fn drop(&mut self) {
-        // Do not pool single servers, which start quickly, or servers that a failed case may have broken.
+        // Do not pool single servers, which start quickly, shared ones, or servers that a failed case may have broken.
         let deployment = self
             .0
             .take()
-            .filter(|one| one.topology != Topology::Single && !thread::panicking());
+            .filter(|one| one.topology != Topology::Single && !one.has_sessions() && !thread::panicking());
         if let Some(deployment) = deployment {
             FREE.lock().unwrap_or_else(PoisonError::into_inner).push(deployment);
         }

@@ -8,7 +8,7 @@ on_both_engines!(
     the_plain_layout_has_no_fenced_mutex,
     a_spin_mutex_excludes_and_waits_by_asking,
 );
-on_every_topology!(
+on_every_topology!(redis:
     fenced_locks_exclude_and_their_tokens_rise,
     a_spin_mutex_excludes_and_waits_by_asking
 );

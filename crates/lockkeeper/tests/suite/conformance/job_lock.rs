@@ -59,7 +59,7 @@ async fn a_run_keeps_others_out_for_its_least_time(stage: Stage) {
     let found = second.inspect("job").await.unwrap();
     assert_eq!(
         (found.kind, found.layout),
-        (Some(ObjectKind::Mutex), Some(stage.layout()))
+        (Some(ObjectKind::Mutex), stage.stored_layout())
     );
     assert!(found.holders.is_empty() && !found.is_held());
     assert!(found.cooldown.is_some_and(|left| left <= LEAST), "{found:?}");

@@ -49,9 +49,10 @@ macro_rules! on_every_stage {
 }
 pub(crate) use on_every_stage;
 
-/// Runs each named case over TLS, with sentinels, with confirming replicas and on a cluster.
+/// Runs each named case over TLS, with sentinels, with confirming replicas, on a cluster, on etcd and on ZooKeeper.
 ///
-/// The prefix `quorum:` adds a quorum. Each object lists only a few cases here; `./test --topologies` runs all.
+/// The prefix `quorum:` adds a quorum, and `redis:` leaves out the last two. Each object lists only a few cases here.
+/// `./test --topologies` and `./test --consensus` run all.
 macro_rules! on_every_topology {
     (quorum: $($case:ident),* $(,)?) => {
         mod independent_masters {
@@ -59,13 +60,20 @@ macro_rules! on_every_topology {
         }
         $crate::conformance::on_every_topology!($($case),*);
     };
-    ($($case:ident),* $(,)?) => {
+    (redis: $($case:ident),* $(,)?) => {
         mod topologies {
             $crate::conformance::on_topology!(tls, Tls, $($case),*);
             $crate::conformance::on_topology!(sentinel, Sentinel, $($case),*);
             $crate::conformance::on_topology!(replicas, Replicas, $($case),*);
             $crate::conformance::on_topology!(cluster, Cluster, $($case),*);
         }
+    };
+    ($($case:ident),* $(,)?) => {
+        mod sessions {
+            $crate::conformance::on_topology!(etcd, Etcd, $($case),*);
+            $crate::conformance::on_topology!(zookeeper, ZooKeeper, $($case),*);
+        }
+        $crate::conformance::on_every_topology!(redis: $($case),*);
     };
 }
 pub(crate) use on_every_topology;

@@ -216,7 +216,7 @@ async fn inspection_reports_the_holder(stage: Stage) {
     let guard = stage.mutex(&keeper, "seen").lock().await.unwrap();
     let held = other.inspect("seen").await.unwrap();
     assert_eq!(held.kind, Some(ObjectKind::Mutex));
-    assert_eq!(held.layout, Some(stage.layout()));
+    assert_eq!(held.layout, stage.stored_layout());
     assert_eq!(held.token, Some(guard.token()));
     let [holder] = held.holders.as_slice() else {
         panic!("{held:?}")

@@ -24,6 +24,12 @@ use Number::{Counting, Latch, Semaphore};
 
 const ALL: [Number; 3] = [Semaphore, Counting, Latch];
 
+fn offered<const N: usize>(stage: &Stage, kinds: [Number; N]) -> impl Iterator<Item = Number> {
+    kinds
+        .into_iter()
+        .filter(|kind| *kind != Counting || !stage.has_sessions())
+}
+
 impl Number {
     const fn kind(self) -> ObjectKind {
         match self {
@@ -124,10 +130,10 @@ impl Number {
 
 async fn calls_of_another_kind_are_refused_and_change_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
-    for there in ALL {
+    for there in offered(&stage, ALL) {
         let name = &there.kind().to_string();
         assert!(there.make(&keeper, name).await);
-        for other in ALL.into_iter().filter(|other| *other != there) {
+        for other in offered(&stage, ALL).filter(|other| *other != there) {
             other.is_refused(&keeper, name, there).await;
         }
         assert_eq!(there.count(&keeper, name).await, Ok(3), "{there:?}");
@@ -141,7 +147,7 @@ async fn held_permits_are_no_other_number(stage: Stage) {
     let semaphore = keeper.semaphore("held");
     semaphore.set_permits(2).await.unwrap();
     let permit = semaphore.acquire_many(2).await.unwrap();
-    for other in [Counting, Latch] {
+    for other in offered(&stage, [Counting, Latch]) {
         other.is_refused(&keeper, "held", Semaphore).await;
     }
     assert_eq!(
@@ -153,8 +159,8 @@ async fn held_permits_are_no_other_number(stage: Stage) {
 
 async fn a_name_is_free_for_another_kind_once_it_is_given_up(stage: Stage) {
     let keeper = stage.keeper().await;
-    for before in ALL {
-        for after in ALL {
+    for before in offered(&stage, ALL) {
+        for after in offered(&stage, ALL) {
             let name = "turns";
             assert!(before.make(&keeper, name).await, "{before:?}");
             assert!(before.remove(&keeper, name).await, "{before:?}");
@@ -165,7 +171,7 @@ async fn a_name_is_free_for_another_kind_once_it_is_given_up(stage: Stage) {
     }
     // Opening a latch frees its name too.
     let latch = keeper.latch("opens");
-    for after in [Semaphore, Counting] {
+    for after in offered(&stage, [Semaphore, Counting]) {
         latch.try_set_count(1).await.unwrap();
         assert_eq!(latch.count_down().await, Ok(0));
         assert!(after.make(&keeper, "opens").await);

@@ -47,7 +47,7 @@ async fn take_turns(keeper: &Keeper, ways: &[Way]) {
 }
 
 async fn an_attempt_after_a_drop_succeeds_across_kinds(stage: Stage) {
-    let ways = ways! {
+    let mut ways = Vec::from(ways! {
         "mutex": |keeper| keeper.mutex("a").try_lock().await?;
         "fair mutex": |keeper| keeper.fair_mutex("a").try_lock().await?;
         "fenced mutex": |keeper| keeper.fenced_mutex("a").try_lock().await?;
@@ -56,7 +56,8 @@ async fn an_attempt_after_a_drop_succeeds_across_kinds(stage: Stage) {
             let run = keeper.job_lock("a").try_start().await?;
             run.ok_or_else(|| Error::Busy { name: "a".to_owned(), time_left: None })?
         };
-    };
+    });
+    ways.retain(|way| way.name != "fenced mutex" || !stage.has_sessions());
     take_turns(&stage.keeper().await, &ways).await;
 }
 

@@ -76,6 +76,16 @@ impl Stage {
         matches!(&self.engine, Engine::Redis(deployment) if deployment.is_quorum())
     }
 
+    /// Whether this is etcd or ZooKeeper. They store no leases and no layouts, and lack two of Redisson's objects.
+    pub(crate) fn has_sessions(&self) -> bool {
+        matches!(&self.engine, Engine::Redis(deployment) if deployment.has_sessions())
+    }
+
+    /// The layout that an inspection reports.
+    pub(crate) fn stored_layout(&self) -> Option<Layout> {
+        (!self.has_sessions()).then_some(self.layout)
+    }
+
     pub(crate) const fn layout(&self) -> Layout {
         self.layout
     }
