@@ -26,6 +26,9 @@ pub(crate) struct Cursor {
     pub(crate) masters: Vec<(String, u16)>,
     /// How many unreachable nodes of a quorum were skipped.
     pub(crate) skipped: usize,
+    /// The key at which the next page starts on etcd.
+    #[cfg(feature = "etcd")]
+    pub(crate) next_key: Vec<u8>,
 }
 
 impl Cursor {

@@ -24,6 +24,8 @@ mod target;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod consensus;
 pub(crate) mod embedded;
+#[cfg(feature = "etcd")]
+pub(crate) mod etcd;
 pub(crate) mod object;
 pub(crate) mod quorum;
 pub(crate) mod redis;

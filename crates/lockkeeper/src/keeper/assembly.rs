@@ -69,8 +69,9 @@ impl KeeperBuilder {
                 (limit, QuorumEngine::new(config, clock, runtime)?)
             }
             #[cfg(feature = "etcd")]
-            // ServerConfigs::Etcd(config) => self.consensus_engine(*config, crate::engine::etcd::EtcdCluster::new, clock, runtime)?,
-            ServerConfigs::Etcd(_) => return Err(UrlError::MissingFeature("etcd").into()),
+            ServerConfigs::Etcd(config) => {
+                self.consensus_engine(*config, crate::engine::etcd::EtcdCluster::new, clock, runtime)?
+            }
             #[cfg(feature = "zookeeper")]
             // ServerConfigs::ZooKeeper(config) => self.consensus_engine(*config, crate::engine::zookeeper::ZooKeeperEnsemble::new, clock, runtime)?,
             ServerConfigs::ZooKeeper(_) => return Err(UrlError::MissingFeature("zookeeper").into()),

@@ -225,8 +225,10 @@ impl Contender {
         let Standing::Waiting { is_next, .. } = self.standing else {
             return;
         };
+        let has_one_name = self.step.target.members.is_empty();
+        let is_granted = is_next || (has_one_name && matches!(event, Ok(WatchEvent::AllAheadRemoved { .. })));
         match event {
-            Ok(WatchEvent::FirstRemoved { revision }) if is_next => {
+            Ok(WatchEvent::FirstRemoved { revision } | WatchEvent::AllAheadRemoved { revision }) if is_granted => {
                 let tokens = self.entries.iter().map(|entry| entry.token.unwrap_or(revision));
                 self.set_standing(Standing::Holding(tokens.collect()));
             }

@@ -139,6 +139,9 @@ pub(crate) enum WatchEvent {
     /// The first watched entry was removed, and the others still existed then. The revision is that of the removal. It
     /// may be 0 if the other entries have tokens of their own.
     FirstRemoved { revision: u64 },
+    /// Like `FirstRemoved`, and no entry is left ahead of the last watched one.
+    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "ZooKeeper watches single nodes"))]
+    AllAheadRemoved { revision: u64 },
     /// Anything else, so the name must be read again.
     Changed,
 }

@@ -67,6 +67,8 @@ use super::{
 };
 use crate::base::clock::Clock;
 use crate::error::Error;
+#[cfg(all(feature = "tls", feature = "etcd"))]
+pub(crate) use config::tls;
 
 /// Keeps the state on one Redis or Valkey server.
 ///

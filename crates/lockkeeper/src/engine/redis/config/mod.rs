@@ -11,7 +11,7 @@ mod scrub;
 mod security;
 mod sentinel;
 #[cfg(feature = "tls")]
-pub(super) mod tls;
+pub(crate) mod tls;
 mod url;
 
 use std::fmt;

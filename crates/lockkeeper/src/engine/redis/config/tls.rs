@@ -103,7 +103,7 @@ impl Tls {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, UrlError> {
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, UrlError> {
     let text = std::fs::read(path).map_err(|error| UrlError::Certificate(format!("{}: {error}", path.display())))?;
     if text.is_ascii() && !text.is_empty() {
         return Ok(text);
@@ -164,7 +164,7 @@ pub(crate) fn fault(error: &RedisError) -> Option<TlsFault> {
     inside.downcast_ref().map(classify)
 }
 
-fn classify(error: &rustls::Error) -> TlsFault {
+pub(crate) fn classify(error: &rustls::Error) -> TlsFault {
     match error {
         rustls::Error::InvalidCertificate(problem) => match problem {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => TlsFault::UnknownIssuer,

@@ -1,0 +1,108 @@
+//! Keeps an unanswered transaction from taking effect later.
+//!
+//! A frozen member may propose a transaction long after the client gave up. So each transaction requires that the
+//! session's fence key was not written after a revision, and writing that key invalidates all earlier ones. The key
+//! exists only in a session that has needed it.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use super::client::EtcdClient;
+use super::messages::{Compare, RangeRequest, RequestOp, TxnRequest, TxnResponse};
+use crate::engine::StepError;
+
+/// How often a transaction is sent if the fence keeps moving because of other requests.
+const MAX_SENDS: usize = 4;
+
+#[derive(Debug)]
+pub(super) struct SessionFence {
+    key: String,
+    lease: i64,
+    /// The revision of the key's last known write, or 0.
+    written: AtomicI64,
+    /// The highest value of `written` with which a transaction went unanswered, or -1.
+    unanswered: AtomicI64,
+}
+
+/// Marks a transaction as unanswered if it is dropped while `is_open`.
+struct FencedRequest<'a> {
+    fence: &'a SessionFence,
+    written: i64,
+    is_open: bool,
+}
+
+impl FencedRequest<'_> {
+    fn finish<T>(mut self, result: &Result<T, StepError>) {
+        self.is_open = result.as_ref().is_err_and(|error| !error.is_final());
+    }
+}
+
+impl Drop for FencedRequest<'_> {
+    fn drop(&mut self) {
+        if self.is_open {
+            self.fence.unanswered.fetch_max(self.written, Ordering::Relaxed);
+        }
+    }
+}
+
+impl SessionFence {
+    pub(super) fn new(client: &EtcdClient, lease: i64) -> Self {
+        Self {
+            key: client.root.fence(lease),
+            lease,
+            written: AtomicI64::new(0),
+            unanswered: AtomicI64::new(-1),
+        }
+    }
+
+    /// Makes the `writes` if all `conditions` hold, and then the `reads` in any case.
+    pub(super) async fn transact(
+        &self,
+        client: &EtcdClient,
+        conditions: &[Compare],
+        writes: &[RequestOp],
+        reads: &[RequestOp],
+    ) -> Result<TxnResponse, StepError> {
+        for _ in 0..MAX_SENDS {
+            let written = self.written.load(Ordering::Relaxed);
+            let request = FencedRequest {
+                fence: self,
+                written,
+                is_open: true,
+            };
+            let result = client.write(self.request(written, conditions, writes, reads)).await;
+            request.finish(&result);
+            let mut response = result?;
+            if response.succeeded || self.learn(&mut response) <= written {
+                return Ok(response);
+            }
+        }
+        Err(StepError::not_sent("other requests of the session keep failing"))
+    }
+
+    /// Invalidates all transactions that went unanswered. A late copy of this request has no effect either.
+    pub(super) async fn settle(&self, client: &EtcdClient) -> Result<(), StepError> {
+        let written = self.written.load(Ordering::Relaxed);
+        if self.unanswered.load(Ordering::Relaxed) == written {
+            let writes = [RequestOp::put(self.key.clone(), "", self.lease), self.read()];
+            self.learn(&mut client.write(self.request(written, &[], &writes, &[])).await?);
+        }
+        Ok(())
+    }
+
+    fn request(&self, written: i64, conditions: &[Compare], writes: &[RequestOp], reads: &[RequestOp]) -> TxnRequest {
+        let conditions = [conditions, &[Compare::not_written_after(&self.key, written)]].concat();
+        TxnRequest::new(conditions, [writes, reads].concat(), [reads, &[self.read()]].concat())
+    }
+
+    fn read(&self) -> RequestOp {
+        RequestOp::read(RangeRequest::key(&self.key))
+    }
+
+    /// Takes the fence key from the end of a response, and returns when it was written.
+    fn learn(&self, response: &mut TxnResponse) -> i64 {
+        let stored = response.responses.pop().and_then(|last| last.range?.kvs.pop());
+        let written = stored.map_or(0, |stored| stored.mod_revision);
+        self.written.fetch_max(written, Ordering::Relaxed);
+        written
+    }
+}

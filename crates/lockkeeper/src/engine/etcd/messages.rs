@@ -1,0 +1,260 @@
+//! The messages of etcd's gRPC API, with only the fields in use.
+//!
+//! A `oneof` is written as optional fields, which are the same on the wire.
+
+use prost::Message;
+
+/// A request with one response.
+pub(super) trait Rpc: Message + Clone + 'static {
+    type Response: Message + Default + 'static;
+    const PATH: &'static str;
+}
+
+macro_rules! rpcs {
+    ($($path:literal: $request:ty => $response:ty,)*) => {
+        $(impl Rpc for $request {
+            type Response = $response;
+            const PATH: &'static str = concat!("/etcdserverpb.", $path);
+        })*
+    };
+}
+
+rpcs! {
+    "KV/Range": RangeRequest => RangeResponse,
+    "KV/DeleteRange": DeleteRequest => DeleteResponse,
+    "KV/Txn": TxnRequest => TxnResponse,
+    "Lease/LeaseGrant": GrantRequest => LeaseResponse,
+    "Lease/LeaseRevoke": RevokeRequest => (),
+    // This is a stream, which the client ends after one request.
+    "Lease/LeaseKeepAlive": KeepAliveRequest => LeaseResponse,
+    "Lease/LeaseTimeToLive": TimeToLiveRequest => TimeToLiveResponse,
+    "Auth/Authenticate": AuthenticateRequest => AuthenticateResponse,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct ResponseHeader {
+    #[prost(int64, tag = "3")]
+    pub(super) revision: i64,
+    #[prost(uint64, tag = "4")]
+    pub(super) raft_term: u64,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct KeyValue {
+    #[prost(bytes, tag = "1")]
+    pub(super) key: Vec<u8>,
+    #[prost(int64, tag = "2")]
+    pub(super) create_revision: i64,
+    #[prost(int64, tag = "3")]
+    pub(super) mod_revision: i64,
+    #[prost(bytes, tag = "5")]
+    pub(super) value: Vec<u8>,
+    #[prost(int64, tag = "6")]
+    pub(super) lease: i64,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct RangeRequest {
+    #[prost(bytes, tag = "1")]
+    pub(super) key: Vec<u8>,
+    #[prost(bytes, tag = "2")]
+    pub(super) range_end: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub(super) limit: i64,
+    #[prost(bool, tag = "8")]
+    pub(super) keys_only: bool,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct RangeResponse {
+    #[prost(message, required, tag = "1")]
+    pub(super) header: ResponseHeader,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) kvs: Vec<KeyValue>,
+    #[prost(bool, tag = "3")]
+    pub(super) more: bool,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct PutRequest {
+    #[prost(string, tag = "1")]
+    pub(super) key: String,
+    #[prost(string, tag = "2")]
+    pub(super) value: String,
+    #[prost(int64, tag = "3")]
+    pub(super) lease: i64,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct DeleteRequest {
+    #[prost(string, tag = "1")]
+    pub(super) key: String,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct DeleteResponse {
+    #[prost(int64, tag = "2")]
+    pub(super) deleted: i64,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct Compare {
+    #[prost(int32, tag = "1")]
+    pub(super) result: i32,
+    #[prost(int32, tag = "2")]
+    pub(super) target: i32,
+    #[prost(bytes, tag = "3")]
+    pub(super) key: Vec<u8>,
+    #[prost(int64, optional, tag = "5")]
+    pub(super) create_revision: Option<i64>,
+    #[prost(int64, optional, tag = "6")]
+    pub(super) mod_revision: Option<i64>,
+    #[prost(bytes, tag = "64")]
+    pub(super) range_end: Vec<u8>,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct RequestOp {
+    #[prost(message, optional, tag = "1")]
+    pub(super) range: Option<RangeRequest>,
+    #[prost(message, optional, tag = "2")]
+    pub(super) put: Option<PutRequest>,
+    #[prost(message, optional, tag = "3")]
+    pub(super) delete: Option<DeleteRequest>,
+    #[prost(message, optional, tag = "4")]
+    pub(super) txn: Option<TxnRequest>,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct ResponseOp {
+    #[prost(message, optional, tag = "1")]
+    pub(super) range: Option<RangeResponse>,
+    #[prost(message, optional, tag = "3")]
+    pub(super) delete: Option<DeleteResponse>,
+    #[prost(message, optional, tag = "4")]
+    pub(super) txn: Option<TxnResponse>,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct TxnRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) compare: Vec<Compare>,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) success: Vec<RequestOp>,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) failure: Vec<RequestOp>,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct TxnResponse {
+    #[prost(message, required, tag = "1")]
+    pub(super) header: ResponseHeader,
+    #[prost(bool, tag = "2")]
+    pub(super) succeeded: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) responses: Vec<ResponseOp>,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct GrantRequest {
+    #[prost(int64, tag = "1")]
+    pub(super) ttl: i64,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct RevokeRequest {
+    #[prost(int64, tag = "1")]
+    pub(super) id: i64,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct KeepAliveRequest {
+    #[prost(int64, tag = "1")]
+    pub(super) id: i64,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct LeaseResponse {
+    #[prost(message, required, tag = "1")]
+    pub(super) header: ResponseHeader,
+    #[prost(int64, tag = "2")]
+    pub(super) id: i64,
+    #[prost(int64, tag = "3")]
+    pub(super) ttl: i64,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct TimeToLiveRequest {
+    #[prost(int64, tag = "1")]
+    pub(super) id: i64,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct TimeToLiveResponse {
+    #[prost(int64, tag = "3")]
+    pub(super) ttl: i64,
+    #[prost(int64, tag = "4")]
+    pub(super) granted_ttl: i64,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct AuthenticateRequest {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+    #[prost(string, tag = "2")]
+    pub(super) password: String,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct AuthenticateResponse {
+    #[prost(string, tag = "2")]
+    pub(super) token: String,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct WatchRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(super) create: Option<WatchCreateRequest>,
+    #[prost(message, optional, tag = "2")]
+    pub(super) cancel: Option<WatchCancelRequest>,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct WatchCreateRequest {
+    #[prost(bytes, tag = "1")]
+    pub(super) key: Vec<u8>,
+    #[prost(bytes, tag = "2")]
+    pub(super) range_end: Vec<u8>,
+    #[prost(int32, repeated, tag = "5")]
+    pub(super) filters: Vec<i32>,
+    #[prost(int64, tag = "7")]
+    pub(super) watch_id: i64,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct WatchCancelRequest {
+    #[prost(int64, tag = "1")]
+    pub(super) watch_id: i64,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct WatchResponse {
+    #[prost(message, required, tag = "1")]
+    pub(super) header: ResponseHeader,
+    #[prost(int64, tag = "2")]
+    pub(super) watch_id: i64,
+    #[prost(bool, tag = "3")]
+    pub(super) created: bool,
+    #[prost(bool, tag = "4")]
+    pub(super) canceled: bool,
+    #[prost(string, tag = "6")]
+    pub(super) cancel_reason: String,
+    #[prost(message, repeated, tag = "11")]
+    pub(super) events: Vec<KeyEvent>,
+}
+
+#[derive(Clone, Message)]
+pub(super) struct KeyEvent {
+    #[prost(message, required, tag = "2")]
+    pub(super) kv: KeyValue,
+}

@@ -1,0 +1,54 @@
+//! Sessions, entries and watches on etcd 3.4 and later, for the [consensus engine](super::consensus).
+
+mod client;
+mod connection;
+mod feed;
+mod fence;
+mod keys;
+mod messages;
+mod read;
+mod session;
+mod status;
+#[cfg(feature = "tls")]
+mod tls;
+mod txn;
+mod watch;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use self::client::EtcdClient;
+use self::session::EtcdSession;
+use super::consensus::config::ConsensusConfig;
+use super::consensus::session::{Ensemble, Session, SessionFuture};
+use crate::base::clock::Clock;
+use crate::error::Error;
+
+/// The members of an etcd cluster. All sessions share one connection.
+#[derive(Debug)]
+pub(crate) struct EtcdCluster {
+    client: Arc<EtcdClient>,
+    clock: Arc<dyn Clock>,
+}
+
+impl EtcdCluster {
+    /// Checks the addresses and the TLS files, without connecting.
+    pub(crate) fn new(config: &ConsensusConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
+        for member in 0..config.members.len() {
+            connection::endpoint(config, member)?;
+        }
+        let client = Arc::new(EtcdClient::new(config));
+        Ok(Self { client, clock })
+    }
+}
+
+impl Ensemble for EtcdCluster {
+    fn open(&self) -> SessionFuture<'_, Arc<dyn Session>> {
+        let opening = EtcdSession::open(Arc::clone(&self.client), Arc::clone(&self.clock));
+        Box::pin(async move { Ok(Arc::new(opening.await?) as _) })
+    }
+
+    fn round_trips(&self) -> u64 {
+        self.client.round_trips.load(Ordering::Relaxed)
+    }
+}

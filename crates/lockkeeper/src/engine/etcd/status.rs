@@ -1,0 +1,88 @@
+//! Turns a gRPC status into an error that says what to do.
+
+use std::error::Error;
+use std::iter::successors;
+
+use tonic::{Code, ConnectError, Status};
+
+use crate::engine::{Cause, StepError};
+use crate::error::{Effect, Refusal};
+
+const LEASE_NOT_FOUND: &str = "requested lease not found";
+
+/// Whether a new token may help: the old one has expired, or the users or permissions have changed.
+pub(super) fn needs_login(status: &Status) -> bool {
+    let texts = [
+        "invalid auth token",
+        "revision of auth store is old",
+        "revision in header is old",
+        "user name is empty",
+    ];
+    texts.iter().any(|text| status.message().ends_with(text))
+}
+
+pub(super) fn is_lease_gone(error: &StepError) -> bool {
+    matches!(&error.cause, Cause::Refused(_, text) if text.contains(LEASE_NOT_FOUND))
+}
+
+/// Whether another member may do better.
+pub(super) fn is_member_fault(error: &StepError) -> bool {
+    error.is_unanswered() || matches!(error.cause, Cause::Tls(..))
+}
+
+/// Converts the failure of a request to `member`.
+pub(super) fn to_error(member: &str, status: &Status) -> StepError {
+    if let Some(source) = status.source() {
+        return transport_error(member, source);
+    }
+    let message = status.message();
+    let text = message.trim_start_matches("etcdserver: ");
+    let unreachable = || Cause::Unreachable(format!("{member}: {text}"));
+    let refused = |refusal, advice: &str| Cause::Refused(refusal, format!("{member}: {text}; {advice}"));
+    let denied = |advice| StepError::none(refused(Refusal::Permission, advice));
+    match (status.code(), text) {
+        (_, "no leader" | "rpc not supported for learner") => StepError::none(unreachable()),
+        (_, LEASE_NOT_FOUND) => StepError::none(refused(Refusal::NotReady, "the next request opens a new session")),
+        (_, "too many requests") => StepError::none(refused(Refusal::NotReady, "the cluster is overloaded")),
+        (_, "user name is empty") => denied("put a user and a password into the URL"),
+        _ if text.starts_with("authentication failed") => denied("check the user and the password"),
+        _ if needs_login(status) => StepError::none(refused(Refusal::NotReady, "the next request logs in again")),
+        (Code::PermissionDenied, _) => denied(
+            "grant the user's role readwrite on the prefix in the URL, or else on the prefixes NAME/ and lockkeeper_",
+        ),
+        // The write that exceeds the quota may still be applied.
+        (_, "mvcc: database space exceeded") => StepError::possible(refused(
+            Refusal::OutOfMemory,
+            "run etcdctl compaction, defrag and alarm disarm, and start etcd with --auto-compaction-retention",
+        )),
+        (_, "too many operations in txn request") => StepError::none(refused(
+            Refusal::Other,
+            "use fewer names or permits in one call, or raise etcd's --max-txn-ops",
+        )),
+        (Code::Unimplemented, _) => StepError::none(refused(
+            Refusal::TooOld,
+            "check that this is the client port of etcd 3.4 or later",
+        )),
+        (Code::InvalidArgument, _) => StepError::none(refused(Refusal::Other, "check the server's limits")),
+        (Code::OutOfRange | Code::ResourceExhausted | Code::DataLoss, _) => {
+            StepError::possible(refused(Refusal::Other, "check the server's log"))
+        }
+        _ => StepError::possible(unreachable()),
+    }
+}
+
+/// Converts a failure of the connection to `member`.
+pub(super) fn transport_error(member: &str, error: &(dyn Error + 'static)) -> StepError {
+    let chain = || successors(Some(error), |&error| error.source());
+    let detail = format!("{member}: {}", chain().last().unwrap_or(error));
+    let is_unsent = chain().any(|error| error.is::<ConnectError>());
+    let effect = if is_unsent { Effect::None } else { Effect::Possible };
+    #[cfg(feature = "tls")]
+    if let Some(cause) = chain().find_map(|error| super::tls::cause(error, &detail)) {
+        return StepError { cause, effect };
+    }
+    StepError {
+        cause: Cause::Unreachable(detail),
+        effect,
+    }
+}

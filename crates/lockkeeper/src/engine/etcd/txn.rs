@@ -1,0 +1,149 @@
+//! Builds transactions and reads their responses.
+
+use super::messages::{
+    Compare, DeleteRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+};
+
+/// The default of `--max-txn-ops`. It limits the longest list of a transaction plus that of a nested one.
+pub(super) const MAX_OPERATIONS: usize = 128;
+
+// Values of `Compare::result`.
+const EQUAL: i32 = 0;
+const GREATER: i32 = 1;
+const LESS: i32 = 2;
+
+// Values of `Compare::target`.
+const CREATE_REVISION: i32 = 1;
+const MOD_REVISION: i32 = 2;
+
+/// The first key after all keys that start with `prefix`. For an empty prefix, this is etcd's mark for no end.
+pub(super) fn end_of(prefix: &str) -> Vec<u8> {
+    match prefix.as_bytes() {
+        // UTF-8 has no byte 255.
+        [start @ .., last] => [start, &[last + 1]].concat(),
+        [] => vec![0],
+    }
+}
+
+impl RangeRequest {
+    pub(super) fn key(key: &str) -> Self {
+        Self {
+            key: key.into(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn prefix(prefix: &str) -> Self {
+        Self {
+            range_end: end_of(prefix),
+            ..Self::key(prefix)
+        }
+    }
+}
+
+/// Both revisions of a missing key are 0.
+impl Compare {
+    pub(super) fn created_at(key: &str, revision: i64) -> Self {
+        Self {
+            result: EQUAL,
+            target: CREATE_REVISION,
+            key: key.into(),
+            create_revision: Some(revision),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn exists(key: &str) -> Self {
+        Self {
+            result: GREATER,
+            ..Self::created_at(key, 0)
+        }
+    }
+
+    pub(super) fn nothing_under(prefix: &str) -> Self {
+        Self {
+            range_end: end_of(prefix),
+            ..Self::created_at(prefix, 0)
+        }
+    }
+
+    pub(super) fn written_at(key: &str, revision: i64) -> Self {
+        Self {
+            result: EQUAL,
+            target: MOD_REVISION,
+            key: key.into(),
+            mod_revision: Some(revision),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn not_written_after(key: &str, revision: i64) -> Self {
+        Self {
+            result: LESS,
+            ..Self::written_at(key, revision + 1)
+        }
+    }
+}
+
+impl RequestOp {
+    pub(super) fn read(range: RangeRequest) -> Self {
+        Self {
+            range: Some(range),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn put(key: String, value: &str, lease: i64) -> Self {
+        let value = value.to_owned();
+        Self {
+            put: Some(PutRequest { key, value, lease }),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn delete(key: &str) -> Self {
+        Self {
+            delete: Some(DeleteRequest { key: key.to_owned() }),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn nested(compare: Vec<Compare>, success: Vec<Self>) -> Self {
+        Self {
+            txn: Some(TxnRequest::new(compare, success, Vec::new())),
+            ..Self::default()
+        }
+    }
+}
+
+impl TxnRequest {
+    /// Builds a transaction. Too many operations for one list are nested, which makes room for about 4,000.
+    pub(super) fn new(compare: Vec<Compare>, mut success: Vec<RequestOp>, failure: Vec<RequestOp>) -> Self {
+        let longest = compare.len().max(failure.len()).max(MAX_OPERATIONS / 2);
+        if success.len() > MAX_OPERATIONS && longest < MAX_OPERATIONS {
+            let groups = success.chunks(MAX_OPERATIONS - longest);
+            success = groups
+                .map(|group| RequestOp::nested(Vec::new(), group.to_vec()))
+                .collect();
+        }
+        Self {
+            compare,
+            success,
+            failure,
+        }
+    }
+}
+
+impl TxnResponse {
+    /// The responses to all operations in order, including the nested ones.
+    pub(super) fn flatten(self) -> Vec<ResponseOp> {
+        let mut all = Vec::with_capacity(self.responses.len());
+        for response in self.responses {
+            match response.txn {
+                Some(nested) => all.extend(nested.flatten()),
+                None => all.push(response),
+            }
+        }
+        all
+    }
+}
