@@ -188,16 +188,16 @@ impl CountDownLatch {
                 let heard = watch.signal_counts();
                 let answer = watch.query(Action::AwaitLatch { since }).await?;
                 let seen = answer.reply;
-                let time_left = match seen {
-                    Outcome::Latch { time_left, .. } => time_left,
-                    _ => None,
+                let (time_left, version) = match seen {
+                    Outcome::Latch { time_left, version, .. } => (time_left, version),
+                    _ => (None, None),
                 };
                 match (seen.number(), closed) {
                     (LATCH_OPENED, _) | (LATCH_GONE, None) => return Ok(LatchEnd::Open),
                     (LATCH_REMOVED, _) => return Ok(LatchEnd::Removed),
                     (LATCH_GONE, Some(closed)) => return self.end_from_messages(&watch, closed).await,
                     _ => {
-                        since = answer.server_time;
+                        since = version.unwrap_or(answer.server_time);
                         closed = heard;
                     }
                 }

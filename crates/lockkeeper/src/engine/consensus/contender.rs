@@ -18,6 +18,7 @@ use super::session::{Change, Committed, Session, SessionFuture, WatchEvent};
 use super::snapshot::{Entry, Snapshot};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
+use crate::base::kind::ObjectKind;
 use crate::engine::{Acquire, Acquired, Busy, Cooldown, Message, Released, Renewed, StepError};
 use crate::error::Effect;
 
@@ -186,6 +187,7 @@ impl Contender {
         let keeps_position = self.step.target.members.is_empty();
         let standing = match self.step.from.clone() {
             Some(from) => self.convert(&from).await,
+            None if self.step.target.spec.kind == ObjectKind::Semaphore => self.acquire_permits().await,
             None => self.enqueue().await,
         };
         match standing {
@@ -205,7 +207,7 @@ impl Contender {
         (!self.entries.is_empty()).then_some(busy.member)
     }
 
-    fn set_standing(&mut self, standing: Standing) {
+    pub(super) fn set_standing(&mut self, standing: Standing) {
         self.confirmed = self.engine.now();
         self.expires = match standing {
             Standing::Idle => {

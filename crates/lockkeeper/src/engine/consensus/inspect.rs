@@ -1,16 +1,41 @@
 //! The operator's steps: inspecting a name, finding a holder's process, and releasing by force.
 
-use super::ConsensusEngine;
+use super::record::{self, RecordFields};
 use super::session::{Change, NewEntry, Session};
 use super::snapshot::{Entry, Role, Snapshot};
+use super::{ConsensusEngine, barrier, latch, semaphore};
+use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::base::process::{Process, ProcessId, label};
 use crate::base::token::Token;
 use crate::engine::{Holder, Inspection, ProcessList, QueuedWaiter, StepError, Target};
 
-pub(super) fn inspection(mut snapshot: Snapshot) -> Inspection {
+pub(super) async fn inspect(session: &dyn Session, name: &Name) -> Result<Inspection, StepError> {
+    let mut snapshot = session.inspect(name).await?;
+    if record::has_expired(&snapshot) {
+        // A listing thus removes what crashed clients have left. An operator may lack the permission for that.
+        drop(record::purge(session, snapshot).await);
+        return Ok(Inspection::default());
+    }
     snapshot.entries.retain(|entry| !entry.has_expired());
+    Ok(inspect_record(&snapshot).unwrap_or_else(|_| ObjectKind::Other("string").into()))
+}
+
+/// Inspects the entries together with the record. Fails if that is malformed.
+fn inspect_record(snapshot: &Snapshot) -> Result<Inspection, StepError> {
+    let (record, mut found) = (RecordFields::of(snapshot)?, inspect_entries(snapshot));
+    found.kind = record.as_ref().map(|record| record.kind).or(found.kind);
+    match (found.kind, record.as_ref()) {
+        (Some(ObjectKind::Semaphore), record) => semaphore::inspect(record, snapshot, &mut found)?,
+        (Some(ObjectKind::Latch), Some(record)) => latch::inspect(record, &mut found)?,
+        (Some(ObjectKind::Barrier), Some(record)) => barrier::inspect(record, snapshot, &mut found)?,
+        _ => {}
+    }
+    Ok(found)
+}
+
+fn inspect_entries(snapshot: &Snapshot) -> Inspection {
     let mut found = Inspection {
         kind: snapshot.entries.first().map(|first| first.role.kind()),
         ..Inspection::default()
@@ -47,8 +72,8 @@ pub(super) async fn force_release(
 ) -> Result<bool, StepError> {
     let (role, mut holders) = (Role::of(target.spec), Vec::new());
     for part in target.parts() {
-        let snapshot = session.read(&part.name).await?;
-        if owner.is_none() {
+        let snapshot = record::purge(session, session.read(&part.name).await?).await?;
+        if owner.is_none() || role == Role::Permit {
             snapshot.check_kind(role.kind())?;
         }
         let is_meant = |entry: &&Entry| match owner {

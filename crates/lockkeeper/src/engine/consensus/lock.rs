@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use super::contender::{Contender, Standing};
+use super::record;
 use super::session::{Change, NewEntry};
 use super::snapshot::{Entry, Role, Snapshot};
 use crate::base::kind::ObjectKind;
@@ -31,6 +32,12 @@ impl Contender {
             let change = |member| self.change(member, queued_at != Some(member), will_wait);
             let changes: Vec<_> = members.clone().map(change).collect();
             let snapshots = self.commit(&changes).await?.snapshots;
+            if let Some(expired) = snapshots.iter().find(|snapshot| record::has_expired(snapshot)) {
+                self.leave().await?;
+                record::purge(&*self.session, expired.clone()).await?;
+                (queued_at, members) = (None, all.clone());
+                continue;
+            }
             let found = || members.clone().zip(&snapshots);
             found().try_for_each(|(member, snapshot)| self.check_kind(member, snapshot))?;
             let blocked = found().find(|(_, snapshot)| snapshot.blockers(snapshot.entry_of(&owner)).next().is_some());
@@ -70,6 +77,11 @@ impl Contender {
             }
             members = member..member + 1;
         }
+        self.give_up_for_now().await
+    }
+
+    /// Leaves the queue after too many lost races. A waiter retries soon.
+    pub(super) async fn give_up_for_now(&mut self) -> Result<Standing, StepError> {
         let retry_after = Some(PAUSE_AFTER_ROUNDS_MS);
         self.give_up(Busy {
             retry_after,

@@ -3,12 +3,18 @@
 //! Neither has scripts, and neither expires single keys. Both have sessions, ordered entries that end with their
 //! session, and watches. [`session`] describes that common ground, and the other modules build the objects on it.
 
+mod barrier;
 pub(crate) mod config;
 mod contender;
+mod draft;
 mod heartbeat;
 mod inspect;
+mod latch;
 mod lock;
+mod operation;
 pub(crate) mod path;
+mod record;
+mod semaphore;
 pub(crate) mod session;
 pub(crate) mod snapshot;
 
@@ -25,6 +31,7 @@ use tokio::time::{sleep, timeout};
 
 use self::config::ConsensusConfig;
 use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
+use self::operation::RecordWriters;
 use self::session::{Ensemble, Session, SessionFuture};
 use self::snapshot::Entry;
 use super::{
@@ -60,6 +67,7 @@ pub(crate) struct ConsensusEngine {
     last_opening: tokio::sync::Mutex<Option<SessionOpening>>,
     lost_sessions: watch::Sender<u64>,
     contenders: Mutex<Contenders>,
+    record_writers: Mutex<RecordWriters>,
     /// One channel for each waiter, which its contender signals.
     waiter_signals: Arc<SignalTable>,
     /// One channel for each name that is observed, with a task that watches the name.
@@ -84,6 +92,7 @@ impl ConsensusEngine {
             last_opening: tokio::sync::Mutex::default(),
             lost_sessions: watch::Sender::new(0),
             contenders: Mutex::default(),
+            record_writers: Mutex::default(),
             waiter_signals: Arc::new(SignalTable::new(|_| {})),
             name_signals: Arc::new(name_signals(Weak::clone(this))),
         })
@@ -206,11 +215,9 @@ impl ConsensusEngine {
                     .map(Reply::ForceReleased)
             }),
             Step::Inspect(step) => self.in_session(async move |session| {
-                Ok(Reply::Inspected(Box::new(inspect::inspection(
-                    session.inspect(&step.0).await?,
-                ))))
+                Ok(Reply::Inspected(Box::new(inspect::inspect(&*session, &step.0).await?)))
             }),
-            Step::Operate(step) => return Err(StepError::not_offered(&step.target)),
+            Step::Operate(step) => self.operate(step).map_ok(Reply::Operated).boxed(),
         };
         self.within(limit, reply).await
     }

@@ -14,6 +14,9 @@ use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 
+/// How many entries one transaction adds or removes. By default etcd allows 128 operations, including the reads.
+pub(super) const MAX_ENTRIES_PER_COMMIT: usize = 100;
+
 /// The future of a call to the servers.
 pub(crate) type SessionFuture<'a, T> = BoxFuture<'a, Result<T, StepError>>;
 
@@ -85,6 +88,8 @@ pub(crate) struct Change {
     pub(crate) remove: Vec<Entry>,
     /// The new text of the record, where `Some(None)` deletes it. It requires `if_record`.
     pub(crate) record: Option<Option<String>>,
+    /// Whether the new record ends with this session, unless it is written again.
+    pub(crate) is_record_ephemeral: bool,
 }
 
 impl Change {
@@ -97,6 +102,15 @@ impl Change {
             add: Vec::new(),
             remove: Vec::new(),
             record: None,
+            is_record_ephemeral: false,
+        }
+    }
+
+    /// A change that is refused if the record is no longer that of the snapshot.
+    pub(super) fn based_on(snapshot: &Snapshot) -> Self {
+        Self {
+            if_record: Some(snapshot.record.as_ref().map(|record| record.version)),
+            ..Self::of(&snapshot.name)
         }
     }
 }

@@ -63,9 +63,9 @@ pub(crate) enum Role {
     Applicant(u32),
     /// One permit of a semaphore.
     Permit,
-    /// A participant of a barrier.
+    /// A participant of a barrier, or a process that waits for a latch.
     Participant,
-    /// The description of a keeper's process.
+    /// The description of a keeper's process, or the receipt for one of its writes.
     Process,
 }
 
@@ -115,6 +115,10 @@ impl Snapshot {
         self.entries.iter().find(|entry| entry.owner == *owner)
     }
 
+    pub(super) fn with_role(&self, role: Role) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().filter(move |entry| entry.role == role)
+    }
+
     /// The entries that `own` waits for, or that a new entry would wait for.
     pub(super) fn blockers<'a>(&'a self, own: Option<&'a Entry>) -> impl Iterator<Item = &'a Entry> {
         let is_reader = own.is_some_and(|own| own.role == Role::Reader);
@@ -142,6 +146,7 @@ impl Snapshot {
             (_, Some(first)) if first.is_foreign && is_exclusive(first.role.kind()) && is_exclusive(wanted) => {
                 wanted.name()
             }
+            (_, Some(first)) if first.role == Role::Participant && wanted == ObjectKind::Latch => wanted.name(),
             (_, Some(first)) if !first.has_expired() => first.role.kind().name(),
             _ => wanted.name(),
         };

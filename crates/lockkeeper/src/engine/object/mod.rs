@@ -2,7 +2,7 @@
 //!
 //! The embedded steps are the specification. The differential test checks that the scripts give the same replies.
 
-mod barrier;
+pub(super) mod barrier;
 pub(crate) mod calls;
 mod counting_semaphore;
 mod election;
@@ -17,7 +17,7 @@ pub(super) mod plain_mutex;
 mod rwlock;
 #[cfg(test)]
 pub(crate) mod samples;
-mod semaphore;
+pub(super) mod semaphore;
 mod steps;
 
 use std::sync::Arc;
@@ -125,6 +125,8 @@ pub(crate) enum Outcome {
     Latch {
         count: i64,
         time_left: Option<u64>,
+        /// Stands in for the server time as the waiter's next `since`, if the servers report no time.
+        version: Option<u64>,
     },
     /// For a participant of a barrier.
     ParticipantState(ParticipantState),

@@ -2,7 +2,7 @@
 
 mod action;
 mod embedded;
-mod record;
+pub(crate) mod record;
 mod redis;
 
 pub use self::action::BarrierState;
@@ -23,7 +23,7 @@ pub(crate) static BARRIER: ObjectSpec = ObjectSpec {
 const MODE: &str = "barrier";
 
 /// How long a barrier outlives the leases of its participants, in milliseconds.
-const BARRIER_IDLE_TTL: u64 = 60 * 60 * 1000;
+pub(crate) const BARRIER_IDLE_TTL: u64 = 60 * 60 * 1000;
 
 /// How many broken rounds a barrier records. Every round before those counts as broken.
 const MAX_BROKEN_ROUNDS: usize = 32;

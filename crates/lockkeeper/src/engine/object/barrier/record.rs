@@ -29,7 +29,7 @@ pub(crate) fn read(store: &mut Store<'_>, target: &Target) -> Result<Option<Barr
         .transpose()
 }
 
-fn parse(fields: &BTreeMap<String, String>) -> Option<BarrierRecord> {
+pub(crate) fn parse(fields: &BTreeMap<String, String>) -> Option<BarrierRecord> {
     let number = |field: &str| fields.get(field)?.parse().ok().filter(|number| *number < NUMBER_LIMIT);
     let rounds = fields.get("broken_rounds").map_or("", String::as_str);
     Some(BarrierRecord {

@@ -41,7 +41,11 @@ impl Steps for LatchSteps {
                     None => LATCH_GONE,
                 };
                 let time_left = store.ttl(key).filter(|_| count > 0);
-                return Ok(Outcome::Latch { count, time_left });
+                return Ok(Outcome::Latch {
+                    count,
+                    time_left,
+                    version: None,
+                });
             }
             _ => 0,
         }))

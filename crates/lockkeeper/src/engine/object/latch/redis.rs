@@ -40,6 +40,7 @@ impl Calls for LatchSteps {
             [Value::Int(count), Value::Int(left)] => Some(Outcome::Latch {
                 count: *count,
                 time_left: u64::try_from(*left).ok(),
+                version: None,
             }),
             _ => None,
         }

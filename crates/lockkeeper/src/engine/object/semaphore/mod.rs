@@ -1,7 +1,7 @@
 //! Redisson's expirable semaphore: a counter of available permits, and the ids of the held ones with their expiries.
 
 mod embedded;
-mod permits;
+pub(crate) mod permits;
 mod redis;
 
 pub(crate) use self::permits::{add, has_expired};

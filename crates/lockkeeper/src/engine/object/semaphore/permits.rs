@@ -11,7 +11,7 @@ use crate::engine::store::{Now, Store, Value, signed};
 use crate::engine::{Action, Cause, Operation, Outcome, StepError, Target};
 use crate::error::Refusal;
 
-pub(super) const OUT_OF_RANGE: &str = "the number of permits must stay between -2^53 and 2^53";
+pub(crate) const OUT_OF_RANGE: &str = "the number of permits must stay between -2^53 and 2^53";
 
 /// A copy of the leased permits: each id with its expiry.
 pub(super) fn leased(store: &mut Store<'_>, target: &Target) -> BTreeMap<String, i64> {

@@ -1,0 +1,88 @@
+//! The next state of a name, which a batch of operations computes without a request.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Weak;
+
+use super::record::RecordFields;
+use super::session::{Change, NewEntry};
+use super::snapshot::{Role, Snapshot};
+use crate::base::owner::Owner;
+use crate::engine::{BarrierSeat, InFlightRequests, Outcome, StepError};
+
+/// The result of an operation on a draft. `None` repeats the operation once the draft is stored.
+pub(super) type DraftOutcome = Result<Option<Outcome>, StepError>;
+
+pub(super) struct RecordDraft<'a> {
+    pub(super) snapshot: &'a Snapshot,
+    /// The record in the snapshot.
+    pub(super) stored: Option<RecordFields>,
+    pub(super) record: Option<RecordFields>,
+    /// Whether the new record ends with this keeper's session.
+    pub(super) is_ephemeral: bool,
+    /// The participants to add.
+    pub(super) joining: Vec<Owner>,
+    pub(super) waiters: LocalWaiters,
+}
+
+/// The callers of this keeper that wait at one latch or barrier.
+#[derive(Clone, Default)]
+pub(super) struct LocalWaiters {
+    /// The participants of a barrier, by their idempotency keys.
+    pub(super) seats: HashMap<Owner, LocalSeat>,
+    /// The entry that all waiters of a latch share.
+    pub(super) latch_entry: Option<Owner>,
+    /// How the latch last ended, and its last version before that.
+    pub(super) latch_end: Option<(i64, u64)>,
+}
+
+#[derive(Clone)]
+pub(super) struct LocalSeat {
+    pub(super) seat: BarrierSeat,
+    pub(super) entry: Owner,
+    /// Lives as long as the participant can send steps.
+    pub(super) caller: Weak<InFlightRequests>,
+}
+
+impl LocalWaiters {
+    /// The owner ids of the entries that are still needed.
+    pub(super) fn entries(&self) -> HashSet<&Owner> {
+        let seats = self.seats.values().map(|seat| &seat.entry);
+        seats.chain(&self.latch_entry).collect()
+    }
+}
+
+impl<'a> RecordDraft<'a> {
+    pub(super) fn new(snapshot: &'a Snapshot, waiters: LocalWaiters) -> Result<Self, StepError> {
+        let stored = RecordFields::of(snapshot)?;
+        Ok(Self {
+            snapshot,
+            record: stored.clone(),
+            stored,
+            is_ephemeral: false,
+            joining: Vec::new(),
+            waiters,
+        })
+    }
+
+    /// The version of the stored record, or 0. The draft gets a higher one.
+    pub(super) fn version(&self) -> u64 {
+        self.snapshot.record.as_ref().map_or(0, |record| record.version)
+    }
+
+    pub(super) fn has_participants(&self) -> bool {
+        !self.joining.is_empty() || self.snapshot.with_role(Role::Participant).next().is_some()
+    }
+
+    /// The change that stores the draft, if it differs from the snapshot.
+    ///
+    /// A new participant always rewrites the record, so that no client deletes it without having seen the participant.
+    pub(super) fn change(&self) -> Option<Change> {
+        let entry = |owner| NewEntry::new(owner, Role::Participant);
+        (self.record != self.stored || !self.joining.is_empty()).then(|| Change {
+            add: self.joining.iter().map(entry).collect(),
+            record: Some(self.record.as_ref().map(RecordFields::to_string)),
+            is_record_ephemeral: self.is_ephemeral,
+            ..Change::based_on(self.snapshot)
+        })
+    }
+}

@@ -1,0 +1,112 @@
+//! The latch: a record with the count, and one entry for each process that waits.
+//!
+//! A latch that ends is deleted as soon as it has no entries. Until then, its record says how it ended.
+
+use std::time::Duration;
+
+use super::draft::{DraftOutcome, RecordDraft};
+use super::record::RecordFields;
+use crate::base::kind::ObjectKind;
+use crate::base::owner::Owner;
+use crate::engine::{Action, Inspection, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome, StepError};
+
+pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> Vec<DraftOutcome> {
+    remember_end(draft);
+    let outcomes = operations.iter().map(|operation| apply(draft, operation)).collect();
+    if count_of(draft.record.as_ref()) == Ok(0) {
+        draft.waiters.latch_entry = None;
+        if !draft.has_participants() {
+            draft.record = None;
+        }
+    }
+    outcomes
+}
+
+fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
+    let count = count_of(draft.record.as_ref())?;
+    Ok(Some(Outcome::Number(match operation.action {
+        Action::SetCount(wanted) if count == 0 && wanted > 0 => {
+            record(draft).set("count", wanted);
+            record(draft).persist();
+            1
+        }
+        Action::CountDown if count > 1 => {
+            record(draft).set("count", count - 1);
+            count - 1
+        }
+        Action::CountDown if count == 1 => {
+            end(draft, LATCH_OPENED);
+            0
+        }
+        Action::RemoveLatch if count > 0 => {
+            end(draft, LATCH_REMOVED);
+            1
+        }
+        Action::Count => count,
+        // A waiter needs the version of the state that it sees.
+        Action::AwaitLatch { .. } if draft.record != draft.stored => return Ok(None),
+        Action::AwaitLatch { since } => {
+            return Ok(Some(Outcome::Latch {
+                count: wait(draft, &operation.idempotency_key, count, since)?,
+                time_left: None,
+                version: Some(draft.version()),
+            }));
+        }
+        _ => 0,
+    })))
+}
+
+/// Returns the count, or how the latch ended after the waiter saw its version `since`.
+fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: u64) -> Result<i64, StepError> {
+    // The first query leaves no entry, because the caller may not wait at all.
+    if since == 0 {
+        return Ok(count);
+    }
+    if let Some((how, _)) = draft.waiters.latch_end.filter(|(_, after)| *after >= since) {
+        return Ok(how);
+    }
+    if count == 0 || record(draft).get::<u64>("created")? > since {
+        return Ok(LATCH_GONE);
+    }
+    let entry = draft.waiters.latch_entry.as_ref();
+    if draft.joining.is_empty() && entry.and_then(|owner| draft.snapshot.entry_of(owner)).is_none() {
+        draft.waiters.latch_entry = Some(waiter.clone());
+        draft.joining.push(waiter.clone());
+    }
+    Ok(count)
+}
+
+fn end(draft: &mut RecordDraft<'_>, how: i64) {
+    let (version, record) = (draft.version(), record(draft));
+    record.set("count", 0);
+    record.set("end", how);
+    record.set("end_after", version);
+    record.expire_after(Duration::ZERO);
+    remember_end(draft);
+}
+
+/// Copies the last end from the record, for local waiters that ask after it is deleted.
+fn remember_end(draft: &mut RecordDraft<'_>) {
+    if let Some(record) = &draft.record
+        && let (Ok(how), Ok(after)) = (record.get("end"), record.get("end_after"))
+        && draft.waiters.latch_end.is_none_or(|(_, known)| known < after)
+    {
+        draft.waiters.latch_end = Some((how, after));
+    }
+}
+
+fn record<'a>(draft: &'a mut RecordDraft<'_>) -> &'a mut RecordFields {
+    draft.record.get_or_insert(RecordFields::new(ObjectKind::Latch))
+}
+
+fn count_of(record: Option<&RecordFields>) -> Result<i64, StepError> {
+    record.map_or(Ok(0), |record| record.get::<u32>("count").map(i64::from))
+}
+
+pub(super) fn inspect(record: &RecordFields, found: &mut Inspection) -> Result<(), StepError> {
+    match count_of(Some(record))? {
+        0 => *found = Inspection::default(),
+        count => found.counts.extend([("count", count)]),
+    }
+    Ok(())
+}
