@@ -31,6 +31,8 @@ pub(crate) mod quorum;
 pub(crate) mod redis;
 pub(crate) mod task;
 pub(crate) mod url;
+#[cfg(feature = "zookeeper")]
+pub(crate) mod zookeeper;
 
 #[cfg(test)]
 mod tests;

@@ -73,8 +73,12 @@ impl KeeperBuilder {
                 self.consensus_engine(*config, crate::engine::etcd::EtcdCluster::new, clock, runtime)?
             }
             #[cfg(feature = "zookeeper")]
-            // ServerConfigs::ZooKeeper(config) => self.consensus_engine(*config, crate::engine::zookeeper::ZooKeeperEnsemble::new, clock, runtime)?,
-            ServerConfigs::ZooKeeper(_) => return Err(UrlError::MissingFeature("zookeeper").into()),
+            ServerConfigs::ZooKeeper(config) => self.consensus_engine(
+                *config,
+                crate::engine::zookeeper::ZooKeeperEnsemble::new,
+                clock,
+                runtime,
+            )?,
         };
         self.settings.response_limit = response_limit.unwrap_or(self.settings.response_limit);
         let core = Core::of_process(self.process, engine, executor, self.settings);

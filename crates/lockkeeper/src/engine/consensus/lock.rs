@@ -122,6 +122,8 @@ impl Contender {
     fn change(&self, member: usize, needs_entry: bool, will_wait: bool) -> Change {
         let role = Role::of(self.step.target.spec);
         let mut change = Change::of(self.step.target.name_of(member));
+        // An older state of the queue never grants too early, and the watch reports what came after it.
+        change.may_lag = !needs_entry;
         if needs_entry {
             change.if_empty = !will_wait && role != Role::Reader;
             change.add.push(NewEntry {

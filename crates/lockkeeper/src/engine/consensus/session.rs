@@ -81,6 +81,8 @@ pub(crate) struct Change {
     /// Allows the session to refuse the transaction if anything is stored under the name, which saves removing the new
     /// entries again. ZooKeeper cannot check that.
     pub(crate) if_empty: bool,
+    /// Allows a read to miss the latest writes of other clients, though nothing that this session has seen.
+    pub(crate) may_lag: bool,
     /// Refuses the transaction unless the record has this version, where `Some(None)` stands for no record.
     pub(crate) if_record: Option<Option<u64>>,
     pub(crate) add: Vec<NewEntry>,
@@ -98,6 +100,7 @@ impl Change {
         Self {
             name: name.clone(),
             if_empty: false,
+            may_lag: false,
             if_record: None,
             add: Vec::new(),
             remove: Vec::new(),
@@ -128,7 +131,7 @@ pub(crate) struct NewEntry {
 }
 
 impl NewEntry {
-    pub(super) fn new(owner: &Owner, role: Role) -> Self {
+    pub(crate) fn new(owner: &Owner, role: Role) -> Self {
         Self {
             owner: owner.clone(),
             role,

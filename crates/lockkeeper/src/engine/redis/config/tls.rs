@@ -114,7 +114,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, UrlError> {
 /// Installs a default crypto provider unless the program has chosen one.
 ///
 /// The driver uses the process-wide provider, and would panic if two are compiled in and none is installed.
-fn choose_provider() {
+pub(crate) fn choose_provider() {
     if rustls::crypto::CryptoProvider::get_default().is_none() {
         // This fails only if another thread has just installed one.
         drop(rustls::crypto::ring::default_provider().install_default());

@@ -1,0 +1,48 @@
+//! Converts the driver's errors.
+
+use zookeeper_client::Error as DriverError;
+
+use crate::engine::{Cause, StepError};
+use crate::error::Refusal;
+
+pub(super) type DriverResult<T> = Result<T, DriverError>;
+
+/// Turns the error for a missing node into `None`.
+pub(super) fn if_present<T>(result: DriverResult<T>) -> DriverResult<Option<T>> {
+    match result {
+        Err(DriverError::NoNode) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Classifies the failure of a request to the member at `address`. Any unknown error counts as a lost reply.
+pub(super) fn step_error(error: &DriverError, address: &str) -> StepError {
+    let (refusal, remedy) = match error {
+        DriverError::NoAuth | DriverError::InvalidAcl => (
+            Refusal::Permission,
+            "check the user and the password, and that the ACLs of the URL's path and its children grant them cdrwa",
+        ),
+        DriverError::AuthFailed => (
+            Refusal::Permission,
+            "use a password (the digest scheme) or a client certificate; SASL is not supported",
+        ),
+        DriverError::Unimplemented => (Refusal::TooOld, "use ZooKeeper 3.6 or later"),
+        DriverError::Throttled => (Refusal::NotReady, "retry later"),
+        DriverError::QuotaExceeded => (Refusal::Other, "raise the quota with setquota"),
+        DriverError::BadArguments(_) => (Refusal::Other, "use fewer or shorter names, or fewer permits"),
+        DriverError::NoChildrenForEphemerals
+        | DriverError::NoNode
+        | DriverError::NodeExists
+        | DriverError::NotEmpty => (
+            Refusal::Other,
+            "another program uses this node, so choose another name or path",
+        ),
+        // The driver reports this for the requests of a connection that the client has closed.
+        DriverError::UnexpectedError(_) => return step_error(&DriverError::ConnectionLoss, address),
+        DriverError::ConnectionLoss => {
+            return StepError::possible(Cause::Unreachable(format!("{address}: the connection was lost")));
+        }
+        _ => return StepError::possible(Cause::Unreachable(format!("{address}: {error}"))),
+    };
+    StepError::none(Cause::Refused(refusal, format!("{error}: {remedy}")))
+}

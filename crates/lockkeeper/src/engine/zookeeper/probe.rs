@@ -1,0 +1,65 @@
+//! Opens and closes a session of the shortest timeout, before the real session is sent to a member.
+//!
+//! The probe has three purposes:
+//! - It bounds the tick, which ZooKeeper does not report: by default the shortest timeout is two ticks.
+//! - It shows that the member has a leader. A frozen member must never be asked to resume a session. On waking it would
+//!   take the session back, and could then apply a write that the client has already ruled out.
+//! - It says why a member is unusable.
+//!
+//! The driver can do none of this. It hides connection errors, and takes its time limits from the session timeout.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+const PASSWORD_BYTES: u32 = 16;
+
+/// The length of a connect request: version, last zxid, timeout, session id, password and read-only flag.
+const REQUEST_BYTES: u32 = 4 + 8 + 4 + 8 + (4 + PASSWORD_BYTES) + 1;
+
+/// The reply has the same fields except the zxid.
+const REPLY_BYTES: u32 = REQUEST_BYTES - 8;
+
+/// The length, the request number and the operation code of `closeSession`.
+const CLOSE_SESSION: [i32; 3] = [8, 1, -11];
+
+/// Returns the shortest session timeout that the member grants.
+pub(super) async fn shortest_timeout(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<Duration> {
+    let timeout_ms = 1;
+    let mut request = [REQUEST_BYTES, 0, 0, 0, timeout_ms, 0, 0, PASSWORD_BYTES]
+        .map(u32::to_be_bytes)
+        .concat();
+    request.resize(4 + REQUEST_BYTES as usize, 0);
+    stream.write_all(&request).await?;
+    stream.flush().await?;
+
+    if stream.read_u32().await? != REPLY_BYTES {
+        return Err(io::Error::other(
+            "the reply is not ZooKeeper's; check the port, and use zookeepers:// for TLS",
+        ));
+    }
+    let mut reply = [0; REPLY_BYTES as usize];
+    stream.read_exact(&mut reply).await?;
+    let granted_ms = (&reply[4..]).read_u32().await?;
+    if granted_ms == 0 {
+        return Err(ErrorKind::UnexpectedEof.into());
+    }
+
+    stream.write_all(&CLOSE_SESSION.map(i32::to_be_bytes).concat()).await?;
+    stream.flush().await?;
+    // The server would log a warning if the client closed first.
+    drop(stream.read(&mut reply).await);
+    Ok(Duration::from_millis(granted_ms.into()))
+}
+
+/// Explains why a probe failed.
+pub(super) fn describe(error: &io::Error) -> String {
+    match error.kind() {
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
+            "the server closed the connection (it has no quorum, has reached maxClientCnxns, or needs other TLS settings)"
+                .to_owned()
+        }
+        _ => error.to_string(),
+    }
+}

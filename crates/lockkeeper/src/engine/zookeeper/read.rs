@@ -1,0 +1,181 @@
+//! Reads the nodes of a name into a snapshot.
+
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use zookeeper_client::{Client, CreateMode, Error as DriverError, MultiReadResult, MultiWriteResult, Stat};
+
+use super::connection::empty_write;
+use super::error::{DriverResult, if_present};
+use super::node::{self, APPLICANTS, LAST_NUMBER, PERMITS, RECORD};
+use super::tree::{NodeTree, or_slash};
+use crate::base::name::Name;
+use crate::engine::consensus::path::unescape;
+use crate::engine::consensus::snapshot::{ObjectRecord, Role, Snapshot};
+
+/// The children of a name's node whose contents belong to its snapshot.
+const FOLDERS: [&str; 3] = [PERMITS, APPLICANTS, RECORD];
+
+/// A node that exists only within the transaction that reads the leader's clock. No name is stored like this.
+const CLOCK: &str = "%clock";
+
+pub(super) struct NodeContents {
+    pub(super) data: Vec<u8>,
+    pub(super) stat: Stat,
+    pub(super) children: Vec<String>,
+}
+
+/// Reads several nodes at the same instant.
+pub(super) async fn read_nodes(client: &Client, paths: &[String]) -> DriverResult<Vec<Option<NodeContents>>> {
+    let mut reader = client.new_multi_reader();
+    for path in paths {
+        reader.add_get_data(path)?;
+        reader.add_get_children(path)?;
+    }
+    let mut results = reader.commit().await?.into_iter();
+    let next = |_| match (results.next(), results.next()) {
+        (Some(MultiReadResult::Data { data, stat }), Some(MultiReadResult::Children { children })) => {
+            Ok(Some(NodeContents { data, stat, children }))
+        }
+        (Some(MultiReadResult::Error { err }), _) => if_present(Err(err)),
+        _ => Err(DriverError::MarshallingError),
+    };
+    paths.iter().map(next).collect()
+}
+
+pub(super) fn empty_snapshot(name: &Name) -> Snapshot {
+    Snapshot {
+        name: name.clone(),
+        revision: 0,
+        entries: Vec::new(),
+        record: None,
+    }
+}
+
+impl NodeTree {
+    /// Reads the record and the names of the entries, as far as the member knows them. The entries are not ordered.
+    pub(super) async fn list(&self, client: &Client, name: &Name) -> DriverResult<Snapshot> {
+        let (path, mut snapshot) = (self.path_of(name), empty_snapshot(name));
+        let folders = FOLDERS.map(|folder| [&path, folder].join("/"));
+        if !folders.iter().any(|folder| self.is_known(folder)) {
+            let found = if_present(client.get_children(&path).await)?;
+            self.set_known(&path, found.is_some());
+            let Some((children, stat)) = found else {
+                return Ok(snapshot);
+            };
+            if !children.iter().any(|child| FOLDERS.contains(&child.as_str())) {
+                self.add_children(&mut snapshot, &path, None, &children, &stat);
+                return Ok(snapshot);
+            }
+            self.count_round_trip();
+        }
+        let paths: Vec<_> = folders.into_iter().chain([path]).collect();
+        for (index, found) in read_nodes(client, &paths).await?.into_iter().enumerate() {
+            self.set_known(&paths[index], found.is_some());
+            let Some(NodeContents { data, stat, children }) = found else {
+                continue;
+            };
+            match FOLDERS.get(index).copied() {
+                Some(RECORD) => {
+                    let (text, version) = (String::from_utf8_lossy(&data).into_owned(), stat.mzxid.cast_unsigned());
+                    snapshot.revision = snapshot.revision.max(version);
+                    snapshot.record = Some(ObjectRecord { text, version });
+                }
+                folder => self.add_children(&mut snapshot, &paths[index], folder, &children, &stat),
+            }
+        }
+        Ok(snapshot)
+    }
+
+    fn add_children(
+        &self,
+        snapshot: &mut Snapshot,
+        parent: &str,
+        folder: Option<&str>,
+        children: &[String],
+        stat: &Stat,
+    ) {
+        snapshot.revision = snapshot.revision.max(stat.pzxid.cast_unsigned());
+        let parse = |child: &String| node::parse(parent, folder, child, self.uses_selector);
+        snapshot.entries.extend(children.iter().filter_map(parse));
+    }
+
+    /// Orders the entries. It first reads the nodes whose names do not say enough, and those that are `wanted`.
+    pub(super) async fn complete(
+        &self,
+        client: &Client,
+        snapshot: &mut Snapshot,
+        is_wanted: &(dyn Fn(&str) -> bool + Sync),
+    ) -> DriverResult<()> {
+        let mut reads = Vec::new();
+        for entry in &mut snapshot.entries {
+            if entry.role == Role::Cooldown || entry.position == LAST_NUMBER || is_wanted(&entry.key) {
+                reads.push(async move { (client.get_data(&entry.key).await, entry) });
+            }
+        }
+        if !reads.is_empty() {
+            self.count_round_trip();
+        }
+        for (found, entry) in join_all(reads).await {
+            // An entry that is gone by now stays in the snapshot, because another may have taken its position.
+            let Some((data, stat)) = if_present(found)? else {
+                entry.time_left = (entry.role == Role::Cooldown).then_some(Duration::ZERO);
+                continue;
+            };
+            let text = String::from_utf8_lossy(&data);
+            if entry.role == Role::Cooldown {
+                let end_ms = stat.ctime.saturating_add(text.parse().unwrap_or(0));
+                entry.time_left = Some(self.time_until(client, end_ms).await?);
+            }
+            if entry.position == LAST_NUMBER {
+                entry.position = LAST_NUMBER.saturating_add(stat.czxid);
+            }
+            entry.token = Some(stat.czxid.cast_unsigned());
+            entry.text = Some(text.into_owned());
+        }
+        snapshot.entries.sort_by_key(|entry| entry.position);
+        Ok(())
+    }
+
+    /// The time until the leader's clock has passed `end_ms`, a Unix time.
+    async fn time_until(&self, client: &Client, end_ms: i64) -> DriverResult<Duration> {
+        // A write below the name would wake its watchers, which would then read the clock too.
+        let (path, mut writer) = (format!("{}/{CLOCK}", self.root), client.new_multi_writer());
+        writer.add_create(&path, &[], &self.options(CreateMode::Persistent))?;
+        writer.add_set_data(&path, &[], None)?;
+        writer.add_delete(&path, None)?;
+        self.count_round_trip();
+        let since_epoch = |ms: i64| Duration::from_millis(ms.max(0).cast_unsigned());
+        let end = since_epoch(end_ms.saturating_add(1));
+        match writer.commit().await.map_err(DriverError::from).as_deref() {
+            Ok([_, MultiWriteResult::SetData { stat }, _]) => Ok(end.saturating_sub(since_epoch(stat.mtime))),
+            Ok(_) => Err(DriverError::MarshallingError),
+            // A user who may only read gets an estimate, which never ends the cooldown.
+            Err(DriverError::NoAuth) => {
+                let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+                Ok(end.saturating_sub(now).max(Duration::from_secs(1)))
+            }
+            Err(error) => Err(error.clone()),
+        }
+    }
+
+    pub(super) async fn inspect(&self, client: &Client, name: &Name) -> DriverResult<Snapshot> {
+        self.count_round_trip();
+        let caught_up = empty_write(client);
+        let mut snapshot = self.list(client, name).await?;
+        caught_up.await?;
+        self.complete(client, &mut snapshot, &|_| true).await?;
+        snapshot.entries.retain(|entry| entry.token.is_some());
+        Ok(snapshot)
+    }
+
+    /// Returns all names that start with `prefix`. ZooKeeper cannot list children in pages.
+    pub(super) async fn names(&self, client: &Client, prefix: &str) -> DriverResult<Vec<String>> {
+        self.count_round_trip();
+        let caught_up = empty_write(client);
+        let children = if_present(client.list_children(or_slash(&self.root)).await)?.unwrap_or_default();
+        caught_up.await?;
+        let names = children.iter().filter_map(|child| unescape(child));
+        Ok(names.filter(|name| name.starts_with(prefix)).collect())
+    }
+}

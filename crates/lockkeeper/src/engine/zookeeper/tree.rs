@@ -1,0 +1,100 @@
+//! The nodes below the URL's path: where they are, who may use them, and which of them probably exist.
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, CreateOptions, Permission};
+
+use super::error::{DriverResult, if_present};
+use crate::base::name::Name;
+use crate::engine::consensus::config::ConsensusConfig;
+use crate::engine::consensus::path::escape;
+
+const MAX_KNOWN_PATHS: usize = 16_384;
+
+pub(super) struct NodeTree {
+    /// Empty, or a path without a trailing slash.
+    pub(super) root: String,
+    pub(super) uses_selector: bool,
+    /// The ACL of every new node.
+    acl: Vec<Acl>,
+    /// The parents that existed when they were last read. A wrong guess costs one round trip.
+    known_paths: Mutex<HashSet<String>>,
+    next_serial: AtomicU64,
+    round_trips: Arc<AtomicU64>,
+}
+
+impl NodeTree {
+    /// Takes the ACL for new nodes from the root, because ZooKeeper does not pass it down.
+    ///
+    /// A root that does not exist yet will belong to the user of the password, or else be open to all.
+    pub(super) async fn open(
+        client: &Client,
+        config: &ConsensusConfig,
+        round_trips: Arc<AtomicU64>,
+    ) -> DriverResult<Self> {
+        let found = if_present(client.get_acl(or_slash(&config.root)).await)?;
+        let has_login = config.login.is_some() || config.credentials.is_some();
+        let own = Acl::new(
+            Permission::ALL,
+            if has_login { AuthId::authed() } else { AuthId::anyone() },
+        );
+        let mut acl = found.map(|(acl, _)| acl).unwrap_or_default();
+        // The server hides password hashes from a user without the ADMIN permission.
+        let is_hidden = |entry: &Acl| entry.scheme() == "digest" && entry.id().ends_with(":x");
+        if acl.is_empty() || (has_login && acl.iter().any(is_hidden)) {
+            acl.push(own);
+        }
+        Ok(Self {
+            root: config.root.clone(),
+            uses_selector: config.uses_selector,
+            acl,
+            known_paths: Mutex::default(),
+            // An owner id may have had entries in an earlier session.
+            next_serial: AtomicU64::new(fastrand::u32(..).into()),
+            round_trips,
+        })
+    }
+
+    pub(super) fn path_of(&self, name: &Name) -> String {
+        format!("{}/{}", self.root, escape(name.as_str()))
+    }
+
+    pub(super) fn options(&self, mode: CreateMode) -> CreateOptions<'_> {
+        mode.with_acls(Acls::new(&self.acl))
+    }
+
+    pub(super) fn next_serial(&self) -> u64 {
+        self.next_serial.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Counts requests that are sent without waiting for each other.
+    pub(super) fn count_round_trip(&self) {
+        self.round_trips.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_known(&self, path: &str) -> bool {
+        self.known_paths().contains(path)
+    }
+
+    pub(super) fn set_known(&self, path: &str, exists: bool) {
+        let mut known = self.known_paths();
+        if !exists {
+            known.remove(path);
+        } else if !known.contains(path) {
+            if known.len() == MAX_KNOWN_PATHS {
+                known.clear();
+            }
+            known.insert(path.to_owned());
+        }
+    }
+
+    fn known_paths(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.known_paths.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) const fn or_slash(path: &str) -> &str {
+    if path.is_empty() { "/" } else { path }
+}

@@ -1,0 +1,328 @@
+//! Writes entries and records.
+//!
+//! Parents are containers, which the servers delete some time after their last child. A container that never had a
+//! child would stay, so each is created in the same transaction as its first child.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures_util::future::{OptionFuture, join_all, try_join_all};
+use zookeeper_client::{Client, CreateMode, Error as DriverError, MultiWriteError, MultiWriteResult, MultiWriter};
+
+use super::connection::empty_write;
+use super::error::{DriverResult, if_present};
+use super::node::{self, RECORD, STAMP};
+use super::read::{empty_snapshot, read_nodes};
+use super::tree::NodeTree;
+use crate::base::lease::whole_milliseconds;
+use crate::engine::consensus::session::{Change, Committed, NewEntry};
+use crate::engine::consensus::snapshot::{Entry, Role, Snapshot};
+use crate::error::Effect;
+
+/// How often a transaction is sent while its parents appear or disappear.
+const MAX_ATTEMPTS: usize = 16;
+
+/// The default of `jute.maxbuffer`, rounded down. The server drops the connection after a longer request.
+const MAX_REQUEST_BYTES: usize = 1_000_000;
+
+/// An allowance for the header and the ACL of one operation.
+const OPERATION_BYTES: usize = 100;
+
+/// One operation of a transaction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NodeWrite<'a> {
+    Create(CreateMode, &'a str),
+    /// Requires that the node exists.
+    Check,
+    Delete,
+}
+
+const ANY_VERSION: i32 = -1;
+
+const NEW_PARENT: NodeWrite<'_> = NodeWrite::Create(CreateMode::Container, "");
+
+/// The operations of a transaction, each with its path.
+type NodeWrites<'a> = Vec<(String, NodeWrite<'a>)>;
+
+impl NodeTree {
+    /// Makes the changes and reads their names. `effect` says at any time whether something may have been written.
+    pub(super) async fn commit(
+        &self,
+        client: &Client,
+        changes: &[Change],
+        effect: &mut Effect,
+    ) -> DriverResult<Committed> {
+        let only_reads = |change: &Change| change.add.is_empty() && change.remove.is_empty() && change.record.is_none();
+        if changes.iter().all(only_reads) {
+            let mut committed = self.read(client, changes).await?;
+            committed.is_applied = changes.iter().zip(&committed.snapshots).all(|(change, snapshot)| {
+                let found = snapshot.record.as_ref().map(|record| record.version);
+                change.if_record.is_none_or(|expected| expected == found)
+            });
+            return Ok(committed);
+        }
+        for _ in 0..MAX_ATTEMPTS {
+            let mut writes = Vec::new();
+            for change in changes {
+                if !self.plan_record(client, change, &mut writes).await? {
+                    return self.read(client, changes).await;
+                }
+                self.plan_entries(change, &mut writes);
+            }
+            let written = self.transaction(client, &writes)?.commit();
+            *effect = Effect::Possible;
+            self.count_round_trip();
+            let (written, listed) = if let ([change], [(path, NEW_PARENT), _]) = (changes, &writes[..]) {
+                let written = written.await;
+                match written
+                    .as_deref()
+                    .ok()
+                    .and_then(|results| self.first_entry(change, path, results))
+                {
+                    Some(snapshot) => (written, Ok(vec![snapshot])),
+                    None => {
+                        self.count_round_trip();
+                        (written, self.list_all(client, changes).await)
+                    }
+                }
+            } else {
+                let listed = self.list_all(client, changes).await;
+                (written.await, listed)
+            };
+            let (index, error) = match written {
+                Ok(results) => return self.committed(client, listed?, &results).await,
+                Err(MultiWriteError::OperationFailed { index, source }) => (index, source),
+                Err(MultiWriteError::RequestFailed { source }) => return Err(source),
+            };
+            *effect = Effect::None;
+            // The listing has corrected the guesses about the parents.
+            let ((path, write), snapshots) = (writes.get(index).ok_or(DriverError::MarshallingError)?, listed?);
+            match (write, error) {
+                (&NEW_PARENT, DriverError::NoNode) if parent_of(path) == self.root => {
+                    self.count_round_trip();
+                    client.mkdir(&self.root, &self.options(CreateMode::Persistent)).await?;
+                }
+                (&NEW_PARENT, DriverError::NodeExists) | (NodeWrite::Create(..), DriverError::NoNode) => {}
+                (&NEW_PARENT, DriverError::NoAuth) if self.is_known(path) => {}
+                (_, DriverError::NoNode | DriverError::NodeExists | DriverError::BadVersion) => {
+                    return self.committed(client, snapshots, &[]).await;
+                }
+                (_, error) => return Err(error),
+            }
+        }
+        Err(DriverError::NoNode)
+    }
+
+    /// Reads the names without changing them.
+    async fn read(&self, client: &Client, changes: &[Change]) -> DriverResult<Committed> {
+        self.count_round_trip();
+        let caught_up = changes
+            .iter()
+            .any(|change| !change.may_lag)
+            .then(|| empty_write(client));
+        let snapshots = self.list_all(client, changes).await?;
+        OptionFuture::from(caught_up).await.transpose()?;
+        self.committed(client, snapshots, &[]).await
+    }
+
+    async fn list_all(&self, client: &Client, changes: &[Change]) -> DriverResult<Vec<Snapshot>> {
+        try_join_all(changes.iter().map(|change| self.list(client, &change.name))).await
+    }
+
+    /// The snapshot after a transaction that created a name's node and one entry. It needs no listing.
+    fn first_entry(&self, change: &Change, parent: &str, results: &[MultiWriteResult]) -> Option<Snapshot> {
+        let [_, MultiWriteResult::Create { path, stat }] = results else {
+            return None;
+        };
+        let entry = node::parse(parent, None, path.rsplit('/').next()?, self.uses_selector)?;
+        self.set_known(parent, true);
+        (!stat.is_invalid()).then(|| Snapshot {
+            revision: stat.czxid.cast_unsigned(),
+            entries: vec![entry],
+            ..empty_snapshot(&change.name)
+        })
+    }
+
+    /// Completes the snapshots with the tokens of the new entries. A refused transaction has no `results`.
+    async fn committed(
+        &self,
+        client: &Client,
+        mut snapshots: Vec<Snapshot>,
+        results: &[MultiWriteResult],
+    ) -> DriverResult<Committed> {
+        let mut tokens = HashMap::new();
+        for result in results {
+            if let MultiWriteResult::Create { path, stat } = result {
+                // Older servers return no status from a transaction.
+                tokens.insert(
+                    path.as_str(),
+                    (!stat.is_invalid()).then_some(stat.czxid.cast_unsigned()),
+                );
+            }
+        }
+        let lacks_token = |path: &str| tokens.get(path) == Some(&None);
+        for snapshot in &mut snapshots {
+            for entry in &mut snapshot.entries {
+                entry.token = tokens.get(entry.key.as_str()).copied().flatten();
+            }
+            self.complete(client, snapshot, &lacks_token).await?;
+            snapshot
+                .entries
+                .retain(|entry| entry.token.is_some() || !lacks_token(&entry.key));
+        }
+        Ok(Committed {
+            is_applied: !results.is_empty(),
+            snapshots,
+        })
+    }
+
+    /// Adds the operations that compare and write the record. Returns false if it is known to differ.
+    async fn plan_record<'a>(
+        &self,
+        client: &Client,
+        change: &'a Change,
+        writes: &mut NodeWrites<'a>,
+    ) -> DriverResult<bool> {
+        let Some(expected) = change.if_record else {
+            return Ok(true);
+        };
+        let parent = self.path_of(&change.name);
+        let path = format!("{parent}/{RECORD}");
+        let text = change.record.as_ref().and_then(Option::as_deref);
+        if let Some(expected) = expected {
+            self.count_round_trip();
+            let found = read_nodes(client, &[parent.clone(), path.clone()]).await?;
+            let siblings = match &found[..] {
+                [Some(node), Some(record)] if record.stat.mzxid.cast_unsigned() == expected => &node.children,
+                _ => return Ok(false),
+            };
+            self.set_known(&parent, true);
+            let write = if change.record.is_some() {
+                NodeWrite::Delete
+            } else {
+                NodeWrite::Check
+            };
+            let old = siblings
+                .iter()
+                .filter(|child| *child == RECORD || child.starts_with(STAMP));
+            writes.extend(old.map(|child| (format!("{parent}/{child}"), write)));
+        } else {
+            self.plan_parent(&parent, writes);
+            if text.is_none() {
+                // No operation checks that a node is missing.
+                writes.push((path.clone(), NodeWrite::Create(CreateMode::Persistent, "")));
+                writes.push((path.clone(), NodeWrite::Delete));
+            }
+        }
+        if let Some(text) = text {
+            let mode = if change.is_record_ephemeral {
+                CreateMode::Ephemeral
+            } else {
+                CreateMode::Persistent
+            };
+            let stamp = format!("{parent}/{STAMP}{}-{}", client.session_id(), self.next_serial());
+            writes.extend([
+                (path, NodeWrite::Create(mode, text)),
+                (stamp, NodeWrite::Create(mode, "")),
+            ]);
+        }
+        Ok(true)
+    }
+
+    fn plan_entries<'a>(&self, change: &'a Change, writes: &mut NodeWrites<'a>) {
+        for entry in &change.add {
+            let mut parent = self.path_of(&change.name);
+            self.plan_parent(&parent, writes);
+            if let Some(folder) = node::folder_of(entry.role) {
+                parent = format!("{parent}/{folder}");
+                self.plan_parent(&parent, writes);
+            }
+            let mode = entry
+                .position
+                .map_or(CreateMode::EphemeralSequential, |_| CreateMode::Ephemeral);
+            let child = node::name_of(entry, self.next_serial(), self.uses_selector);
+            let text = entry.text.as_deref().unwrap_or_default();
+            writes.push((format!("{parent}/{child}"), NodeWrite::Create(mode, text)));
+        }
+        writes.extend(change.remove.iter().map(|entry| (entry.key.clone(), NodeWrite::Delete)));
+    }
+
+    fn plan_parent(&self, path: &str, writes: &mut NodeWrites<'_>) {
+        if !self.is_known(path) && writes.iter().all(|(planned, _)| planned != path) {
+            writes.push((path.to_owned(), NEW_PARENT));
+        }
+    }
+
+    fn transaction<'a>(&self, client: &'a Client, writes: &[(String, NodeWrite<'_>)]) -> DriverResult<MultiWriter<'a>> {
+        let (mut writer, mut bytes) = (client.new_multi_writer(), 0);
+        for (path, write) in writes {
+            bytes += OPERATION_BYTES + path.len();
+            if let NodeWrite::Create(_, text) = write {
+                bytes += text.len();
+            }
+            match *write {
+                NodeWrite::Create(mode, text) => writer.add_create(path, text.as_bytes(), &self.options(mode)),
+                NodeWrite::Check => writer.add_check_version(path, ANY_VERSION),
+                NodeWrite::Delete => writer.add_delete(path, None),
+            }?;
+        }
+        if bytes > MAX_REQUEST_BYTES {
+            return Err(DriverError::BadArguments(
+                &"the transaction exceeds ZooKeeper's limit of 1 MB",
+            ));
+        }
+        Ok(writer)
+    }
+
+    pub(super) async fn remove(&self, client: &Client, entries: &[Entry]) -> DriverResult<usize> {
+        self.count_round_trip();
+        let results = join_all(entries.iter().map(|entry| client.delete(&entry.key, None))).await;
+        results
+            .into_iter()
+            .map(|result| Ok(usize::from(if_present(result)?.is_some())))
+            .sum()
+    }
+
+    /// Replaces an entry by a persistent node, whose data is its lifetime in milliseconds.
+    pub(super) async fn cool_down(
+        &self,
+        client: &Client,
+        entry: &Entry,
+        length: Duration,
+    ) -> DriverResult<Option<Entry>> {
+        let cooldown = NewEntry {
+            position: Some(entry.position),
+            ..NewEntry::new(&entry.owner, Role::Cooldown)
+        };
+        // A repeated call uses the same path, and so finds the result of one whose reply was lost.
+        let child = node::name_of(&cooldown, entry.token.unwrap_or_default(), self.uses_selector);
+        let (parent, length_ms) = (parent_of(&entry.key), whole_milliseconds(length).to_string());
+        let writes = [
+            (
+                format!("{parent}/{child}"),
+                NodeWrite::Create(CreateMode::Persistent, &length_ms),
+            ),
+            (entry.key.clone(), NodeWrite::Delete),
+        ];
+        self.count_round_trip();
+        match self
+            .transaction(client, &writes)?
+            .commit()
+            .await
+            .map_err(DriverError::from)
+        {
+            Ok(_) | Err(DriverError::NodeExists) => {
+                let stored = node::parse(parent, None, &child, self.uses_selector);
+                Ok(stored.map(|stored| Entry {
+                    time_left: Some(length),
+                    ..stored
+                }))
+            }
+            Err(error) => if_present(Err(error)),
+        }
+    }
+}
+
+fn parent_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(parent, _)| parent)
+}
