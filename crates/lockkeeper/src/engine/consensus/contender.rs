@@ -272,7 +272,12 @@ impl Contender {
 
     async fn release(&mut self, cooldown: Option<Cooldown>) -> Result<Released, StepError> {
         let is_held = matches!(self.standing, Standing::Holding(_));
-        let left_ms = cooldown.map_or(0, |cooldown| cooldown.until.saturating_sub(self.engine.time() / 1_000));
+        let left_ms = cooldown.map_or(0, |cooldown| {
+            cooldown
+                .until
+                .saturating_sub(self.engine.time() / 1_000)
+                .min(cooldown.longest)
+        });
         if let ([entry], true) = (&self.entries[..], is_held && left_ms > 0) {
             let length = Duration::from_millis(left_ms);
             // Until the cooldown is stored, the entry itself keeps the name reserved.

@@ -163,6 +163,10 @@ impl Deployment {
         self.topology == Topology::Quorum
     }
 
+    pub(crate) fn is_etcd(&self) -> bool {
+        matches!(self.topology, Topology::Etcd | Topology::EtcdThree)
+    }
+
     pub(crate) fn has_sessions(&self) -> bool {
         matches!(self.servers, Servers::Shared)
     }

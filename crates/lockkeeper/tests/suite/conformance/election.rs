@@ -81,11 +81,7 @@ async fn any_client_can_read_the_leader(stage: Stage) {
     let leadership = election.try_campaign().await.unwrap();
     let leader = second.election("known").leader().await.unwrap().unwrap();
     assert_eq!((leader.candidate.as_str(), leader.term), ("node-7", leadership.term()));
-    assert!(
-        leader
-            .time_left
-            .is_some_and(|left| left > SOON && left <= lease.duration())
-    );
+    stage.check_ttl(leader.time_left, SOON..=lease.duration());
     let found = second.inspect("known").await.unwrap();
     assert_eq!(
         (found.kind, found.candidate.as_deref()),
@@ -200,13 +196,15 @@ async fn an_election_and_a_lock_refuse_each_other(stage: Stage) {
         other => panic!("{other:?}"),
     };
     let leadership = keeper.election("both").campaign().await.unwrap();
-    for (mutex, word) in [
-        (keeper.mutex("both"), "mutex"),
+    let of_redis = stage.only_redis([
         (keeper.mutex("both").layout(lockkeeper::Layout::Plain), "mutex"),
         (keeper.fenced_mutex("both"), "fenced mutex"),
+    ]);
+    for (mutex, word) in of_redis.chain([
+        (keeper.mutex("both"), "mutex"),
         (keeper.spin_mutex("both"), "mutex"),
         (keeper.fair_mutex("both"), "fair mutex"),
-    ] {
+    ]) {
         wrong(mutex.try_lock().await.map(drop), word, "election");
         wrong(soon("no wait", mutex.lock()).await.map(drop), word, "election");
         wrong(mutex.force_unlock().await.map(drop), word, "election");
@@ -220,9 +218,10 @@ async fn an_election_and_a_lock_refuse_each_other(stage: Stage) {
 
     let guard = keeper.mutex("both").lock().await.unwrap();
     let election = keeper.election("both");
-    wrong(election.try_campaign().await.map(drop), "election", "hash");
-    wrong(soon("no wait", election.campaign()).await.map(drop), "election", "hash");
-    wrong(election.depose().await.map(drop), "election", "hash");
+    let found = if stage.has_sessions() { "mutex" } else { "hash" };
+    wrong(election.try_campaign().await.map(drop), "election", found);
+    wrong(soon("no wait", election.campaign()).await.map(drop), "election", found);
+    wrong(election.depose().await.map(drop), "election", found);
     wrong(election.leader().await.map(drop), "election", "mutex");
     wrong(election.observe().changed().await.map(drop), "election", "mutex");
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));

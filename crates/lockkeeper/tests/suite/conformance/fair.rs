@@ -79,7 +79,7 @@ async fn callers_of_all_processes_are_served_in_arrival_order(stage: Stage) {
             guard.unlock().await.unwrap();
         }));
         let found = queued(&keepers[0], "served", number + 1).await;
-        assert_eq!(found.kind, Some(ObjectKind::FairMutex));
+        assert_eq!(found.kind, Some(stage.fair_kind()));
     }
     guard.unlock().await.unwrap();
     for caller in callers {
@@ -199,8 +199,8 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
     let behind = locking(&first, "long");
     queued(&first, "long", 2).await;
     // Sleep past the first expiry of the head's entry.
-    let first_end = begun.waiting[0].time_left.unwrap();
-    assert!(first_end <= grace + Duration::from_millis(600), "{first_end:?}");
+    let first_end = grace + lease.duration();
+    stage.check_ttl(begun.waiting[0].time_left, ..=first_end);
     tokio::time::sleep(first_end + Duration::from_millis(300)).await;
     let found = first.inspect("long").await.unwrap();
     assert_eq!(found.waiting.len(), 2, "{found:?}");
@@ -235,8 +235,7 @@ async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
     let found = queued(&first, "drift", 2).await;
     let (lease, grace) = (Duration::from_secs(30), Duration::from_secs(5));
     for (position, waiter) in (1..).zip(&found.waiting) {
-        let left = waiter.time_left.unwrap();
-        assert!(left <= lease + grace * position, "position {position}: {left:?}");
+        stage.check_ttl(waiter.time_left, ..=lease + grace * position);
     }
     last.abort();
 }

@@ -237,6 +237,9 @@ async fn bad_times_and_other_kinds_are_reported(stage: Stage) {
         _ => Layout::Plain,
     };
     let refused = keeper.job_lock("a").layout(other).try_start().await;
-    assert!(matches!(refused, Err(Error::WrongKind { .. })), "{refused:?}");
+    match (refused, stage.has_sessions()) {
+        (Err(Error::WrongKind { .. }), false) | (Err(Error::Unsupported { .. }), true) => {}
+        other => panic!("{other:?}"),
+    }
     guard.unlock().await.unwrap();
 }

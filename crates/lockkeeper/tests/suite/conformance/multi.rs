@@ -73,7 +73,7 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
         let found = second.inspect(name).await.unwrap();
         assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Mutex), 1));
         assert_eq!(found.holders[0].owner, guard.owner());
-        assert_eq!(found.token, guard.token(name));
+        assert_eq!(found.token, stage.stored_token(guard.token(name).unwrap()));
         for keeper in [&first, &second] {
             let refused = keeper.mutex(name).try_lock().await;
             assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
@@ -118,7 +118,7 @@ async fn a_busy_name_keeps_the_others_free_and_is_reported(stage: Stage) {
         match second.multi_mutex(NAMES).try_lock().await {
             Err(Error::Busy { name, time_left }) => {
                 assert_eq!(name, busy);
-                assert!(time_left > Some(Duration::from_secs(20)), "{time_left:?}");
+                stage.check_ttl(time_left, Duration::from_secs(20)..);
             }
             other => panic!("{other:?}"),
         }
@@ -353,7 +353,7 @@ async fn extending_lengthens_all(stage: Stage) {
     assert!(guard.remaining() > Duration::from_secs(50));
     for name in NAMES {
         let found = keeper.inspect(name).await.unwrap();
-        assert!(found.holders[0].time_left > Some(Duration::from_secs(50)), "{found:?}");
+        stage.check_ttl(found.holders[0].time_left, Duration::from_secs(50)..);
     }
     guard.unlock().await.unwrap();
 }
@@ -393,23 +393,25 @@ async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
 
 async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let plain = first.mutex("b").layout(lockkeeper::Layout::Plain).lock().await.unwrap();
+    let (_other, kind): (Box<dyn Send>, _) = if stage.has_sessions() {
+        (Box::new(first.rwlock("b").read().await.unwrap()), ObjectKind::RwLock)
+    } else {
+        let plain = first.mutex("b").layout(lockkeeper::Layout::Plain);
+        (Box::new(plain.lock().await.unwrap()), ObjectKind::Other("string"))
+    };
     for refused in [
         second.multi_mutex(NAMES).try_lock().await,
         second.multi_mutex(NAMES).lock().await,
     ] {
         match refused {
             Err(Error::WrongKind { name, wanted, found }) => {
-                assert_eq!(
-                    (&*name, wanted, found),
-                    ("b", ObjectKind::Mutex, ObjectKind::Other("string"))
-                );
+                assert_eq!((&*name, wanted, found), ("b", ObjectKind::Mutex, kind));
             }
             other => panic!("{other:?}"),
         }
     }
     assert!(is_free(&second, "a").await && is_free(&second, "c").await);
-    plain.unlock().await.unwrap();
+    assert!(second.inspect("b").await.unwrap().is_held());
 }
 
 async fn run_gives_the_tokens_and_frees(stage: Stage) {

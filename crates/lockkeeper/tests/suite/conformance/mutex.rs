@@ -217,12 +217,12 @@ async fn inspection_reports_the_holder(stage: Stage) {
     let held = other.inspect("seen").await.unwrap();
     assert_eq!(held.kind, Some(ObjectKind::Mutex));
     assert_eq!(held.layout, stage.stored_layout());
-    assert_eq!(held.token, Some(guard.token()));
+    assert_eq!(held.token, stage.stored_token(guard.token()));
     let [holder] = held.holders.as_slice() else {
         panic!("{held:?}")
     };
     assert_eq!((holder.owner.as_str(), holder.holds), (guard.owner(), 1));
-    assert!(holder.time_left.unwrap() > Duration::from_secs(28));
+    stage.check_ttl(holder.time_left, Duration::from_secs(28)..);
     guard.unlock().await.unwrap();
     assert!(!other.inspect("seen").await.unwrap().is_held());
 }

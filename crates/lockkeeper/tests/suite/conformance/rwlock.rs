@@ -281,7 +281,9 @@ async fn tokens_rise_from_writer_to_writer(stage: Stage) {
         assert_eq!(reader.handle().token().get(), 0);
         reader.unlock().await.unwrap();
     }
-    assert_eq!(stage.keeper().await.inspect("tokens").await.unwrap().token, last);
+    // etcd and ZooKeeper store nothing for a free name.
+    let stored = last.filter(|_| !stage.has_sessions());
+    assert_eq!(stage.keeper().await.inspect("tokens").await.unwrap().token, stored);
 }
 
 async fn a_lost_hold_is_not_converted(stage: Stage) {
@@ -335,12 +337,8 @@ async fn other_kinds_are_refused_and_kept(stage: Stage) {
 
     let (reader, twin) = (lock.read().await.unwrap(), keeper.mutex("one"));
     let writer = other.rwlock("two").write().await.unwrap();
-    for mutex in [
-        twin,
-        keeper.mutex("two"),
-        keeper.fair_mutex("two"),
-        keeper.fenced_mutex("one"),
-    ] {
+    let fenced = stage.only_redis([keeper.fenced_mutex("one")]);
+    for mutex in fenced.chain([twin, keeper.mutex("two"), keeper.fair_mutex("two")]) {
         assert!(matches!(mutex.try_lock().await, Err(Error::WrongKind { .. })));
         assert!(matches!(mutex.force_unlock().await, Err(Error::WrongKind { .. })));
     }
@@ -390,11 +388,10 @@ async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
     for (reader, seconds) in readers.iter().zip([60, 20]) {
         let holder = found.holders.iter().find(|holder| holder.owner == reader.owner());
         let holder = holder.expect("each reader");
-        let left = holder.time_left.expect("a TTL");
         assert!(!holder.writes && holder.holds == 1);
-        assert!(
-            left <= Duration::from_secs(seconds) && left > Duration::from_secs(seconds - 10),
-            "{left:?}"
+        stage.check_ttl(
+            holder.time_left,
+            Duration::from_secs(seconds - 10)..=Duration::from_secs(seconds),
         );
     }
     let writing = tokio::spawn(async move { second.write().await.unwrap() });
@@ -407,7 +404,7 @@ async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
     assert!(found.waiting.is_empty());
     assert_eq!(found.holders.len(), 1);
     assert!(found.holders[0].writes && found.holders[0].owner == writer.owner());
-    assert_eq!(found.token, Some(writer.token()));
+    assert_eq!(found.token, (!stage.has_sessions()).then(|| writer.token()));
     writer.unlock().await.unwrap();
     assert!(!keeper.inspect("shown").await.unwrap().is_held());
 }

@@ -219,5 +219,11 @@ async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
     writer.unlock().await.unwrap();
     soon("the reader", reader).await.unwrap();
     soon("the next writer", next).await.unwrap();
-    assert_eq!(*order.lock().unwrap(), ["reader", "writer"]);
+    // etcd and ZooKeeper keep both in one queue, in arrival order.
+    let expected = if stage.has_sessions() {
+        ["writer", "reader"]
+    } else {
+        ["reader", "writer"]
+    };
+    assert_eq!(*order.lock().unwrap(), expected);
 }

@@ -26,18 +26,13 @@ fn kinds(found: &BTreeMap<String, Inspection>) -> Vec<(&str, String)> {
 async fn every_kind_is_found_by_its_layout(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let mutex = keeper.mutex("all:mutex").lock().await.unwrap();
-    let plain = keeper.mutex("all:plain").layout(Layout::Plain).lock().await.unwrap();
     let tagged = keeper.mutex("all:{tag}:mutex").lock().await.unwrap();
-    let fenced = keeper.fenced_mutex("all:fenced").lock().await.unwrap();
     let fair = keeper.fair_mutex("all:fair").lock().await.unwrap();
     let reader = keeper.rwlock("all:read").read().await.unwrap();
     let writer = keeper.rwlock("all:write").write().await.unwrap();
     let semaphore = keeper.semaphore("all:permits");
     assert!(semaphore.try_set_permits(2).await.unwrap());
     let permit = semaphore.acquire().await.unwrap();
-    let counting = keeper.counting_semaphore("all:semaphore");
-    assert!(counting.try_set_permits(3).await.unwrap());
-    counting.acquire(1).await.unwrap();
     assert!(keeper.latch("all:latch").try_set_count(2).await.unwrap());
     let leader = keeper
         .election("all:election")
@@ -62,35 +57,31 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
         [
             ("all:barrier", "barrier".to_owned()),
             ("all:election", "election".to_owned()),
-            ("all:fair", "fair mutex".to_owned()),
-            ("all:fenced", "mutex".to_owned()),
+            ("all:fair", stage.fair_kind().to_string()),
             ("all:latch", "latch".to_owned()),
             ("all:mutex", "mutex".to_owned()),
             ("all:permits", "semaphore".to_owned()),
-            ("all:plain", "mutex".to_owned()),
             ("all:read", "read-write lock".to_owned()),
-            ("all:semaphore", "counting semaphore".to_owned()),
             ("all:write", "read-write lock".to_owned()),
             ("all:{tag}:mutex", "mutex".to_owned()),
         ]
     );
     assert_eq!(found["all:mutex"].holders[0].owner, mutex.owner());
-    assert_eq!(found["all:plain"].layout, Some(Layout::Plain));
     assert!(found["all:write"].holders[0].writes);
     assert_eq!(
         listed(&keeper, "*").await.keys().collect::<Vec<_>>(),
         found.keys().collect::<Vec<_>>()
     );
     assert_eq!(
-        kinds(&listed(&keeper, "all:f*").await),
+        kinds(&listed(&keeper, "all:*x").await),
         [
-            ("all:fair", "fair mutex".to_owned()),
-            ("all:fenced", "mutex".to_owned())
+            ("all:mutex", "mutex".to_owned()),
+            ("all:{tag}:mutex", "mutex".to_owned())
         ]
     );
     assert!(listed(&keeper, "none:*").await.is_empty());
 
-    for guard in [mutex, plain, tagged, fenced, fair] {
+    for guard in [mutex, tagged, fair] {
         guard.unlock().await.unwrap();
     }
     soon("the waiter", waiting)
@@ -103,6 +94,25 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
     drop((reader, writer, permit));
     leader.resign().await.unwrap();
     participant.abort();
+}
+
+async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let _plain = keeper.mutex("plain").layout(Layout::Plain).lock().await.unwrap();
+    let _fenced = keeper.fenced_mutex("fenced").lock().await.unwrap();
+    let counting = keeper.counting_semaphore("counting");
+    assert!(counting.try_set_permits(3).await.unwrap());
+    counting.acquire(1).await.unwrap();
+    let found = listed(&keeper, "*").await;
+    assert_eq!(
+        kinds(&found),
+        [
+            ("counting", "counting semaphore".to_owned()),
+            ("fenced", "mutex".to_owned()),
+            ("plain", "mutex".to_owned())
+        ]
+    );
+    assert_eq!(found["plain"].layout, Some(Layout::Plain));
 }
 
 async fn a_pattern_that_is_none_is_refused(stage: Stage) {
@@ -126,6 +136,7 @@ async fn all_of_many_names_are_found(stage: Stage) {
 
 super::on_both_engines!(
     every_kind_is_found_by_its_layout,
+    plain_and_fenced_mutexes_and_counting_semaphores_are_found,
     a_pattern_that_is_none_is_refused,
     all_of_many_names_are_found,
 );

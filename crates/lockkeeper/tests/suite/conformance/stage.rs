@@ -1,6 +1,7 @@
+use std::ops::RangeBounds;
 use std::time::Duration;
 
-use lockkeeper::{Keeper, Layout, Mutex};
+use lockkeeper::{Keeper, Layout, Mutex, ObjectKind, Token};
 
 use super::deployment::{Checkout, Topology};
 
@@ -84,6 +85,34 @@ impl Stage {
     /// The layout that an inspection reports.
     pub(crate) fn stored_layout(&self) -> Option<Layout> {
         (!self.has_sessions()).then_some(self.layout)
+    }
+
+    /// The token that an inspection reports for a held mutex. etcd does not store it.
+    pub(crate) fn stored_token(&self, token: Token) -> Option<Token> {
+        (!matches!(&self.engine, Engine::Redis(deployment) if deployment.is_etcd())).then_some(token)
+    }
+
+    /// The kind that an inspection reports for a fair mutex with waiters. With sessions, every mutex has such a queue.
+    pub(crate) fn fair_kind(&self) -> ObjectKind {
+        if self.has_sessions() {
+            ObjectKind::Mutex
+        } else {
+            ObjectKind::FairMutex
+        }
+    }
+
+    /// Checks the time for which the server keeps a hold or a queue entry, if it stores one.
+    #[track_caller]
+    pub(crate) fn check_ttl(&self, left: Option<Duration>, expected: impl RangeBounds<Duration>) {
+        assert!(
+            self.has_sessions() || left.is_some_and(|left| expected.contains(&left)),
+            "{left:?}"
+        );
+    }
+
+    /// Returns `items` unless this is etcd or ZooKeeper, which refuse them.
+    pub(crate) fn only_redis<T, const N: usize>(&self, items: [T; N]) -> impl Iterator<Item = T> {
+        items.into_iter().filter(|_| !self.has_sessions())
     }
 
     pub(crate) const fn layout(&self) -> Layout {
