@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber;
+use tracing::subscriber::NoSubscriber;
 use zookeeper_client::{Client, Connector, Error as DriverError, MultiWriteError, SessionState};
 
 use super::error::{DriverResult, step_error};
@@ -98,15 +99,18 @@ impl ZooKeeperConnection {
     /// Runs the driver's task, and proves the request for the session, which was `sent` then.
     pub(super) async fn establish(
         client: Client,
-        driver: DriverTask,
+        mut driver: DriverTask,
         terms: MemberTerms,
         sent: Moment,
     ) -> Result<Self, StepError> {
         let (is_closed, mut state) = (watch::Sender::new(false), client.state_watcher());
         let closing = is_closed.clone();
         task::spawn(&Handle::current(), async move {
-            // The driver logs every path, and paths contain owner ids.
-            let mut driver = driver.with_subscriber(Dispatch::none());
+            // The driver logs every path, and paths contain owner ids. Without a subscriber this must be left alone,
+            // because setting any makes `tracing` stop forwarding to `log` in the whole process.
+            if !tracing::dispatcher::get_default(Dispatch::is::<NoSubscriber>) {
+                driver = Box::pin(driver.with_subscriber(Dispatch::none()));
+            }
             tokio::select! {
                 biased;
                 () = closed(&closing) => {}

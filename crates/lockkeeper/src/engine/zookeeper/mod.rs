@@ -14,6 +14,7 @@ mod session;
 #[cfg(feature = "tls")]
 mod tls;
 mod tree;
+mod uncontended;
 mod watch;
 mod write;
 

@@ -109,6 +109,10 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_select
     })
 }
 
+pub(super) fn parent_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(parent, _)| parent)
+}
+
 fn strip_marker(stem: &str) -> Option<(&str, Role)> {
     FOREIGN_MARKERS
         .iter()

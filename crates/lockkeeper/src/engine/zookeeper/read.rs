@@ -52,12 +52,20 @@ pub(super) fn empty_snapshot(name: &Name) -> Snapshot {
     }
 }
 
+fn folders_of(path: &str) -> [String; 3] {
+    FOLDERS.map(|folder| [path, folder].join("/"))
+}
+
 impl NodeTree {
+    /// Whether a name's node had a record or the folders of a semaphore when it was last read.
+    pub(super) fn has_folders(&self, path: &str) -> bool {
+        folders_of(path).iter().any(|folder| self.is_known(folder))
+    }
+
     /// Reads the record and the names of the entries, as far as the member knows them. The entries are not ordered.
     pub(super) async fn list(&self, client: &Client, name: &Name) -> DriverResult<Snapshot> {
         let (path, mut snapshot) = (self.path_of(name), empty_snapshot(name));
-        let folders = FOLDERS.map(|folder| [&path, folder].join("/"));
-        if !folders.iter().any(|folder| self.is_known(folder)) {
+        if !self.has_folders(&path) {
             let found = if_present(client.get_children(&path).await)?;
             self.set_known(&path, found.is_some());
             let Some((children, stat)) = found else {
@@ -69,7 +77,7 @@ impl NodeTree {
             }
             self.count_round_trip();
         }
-        let paths: Vec<_> = folders.into_iter().chain([path]).collect();
+        let paths: Vec<_> = folders_of(&path).into_iter().chain([path]).collect();
         for (index, found) in read_nodes(client, &paths).await?.into_iter().enumerate() {
             self.set_known(&paths[index], found.is_some());
             let Some(NodeContents { data, stat, children }) = found else {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, CreateOptions, Permission};
 
 use super::error::{DriverResult, if_present};
+use super::uncontended::SoleEntries;
 use crate::base::name::Name;
 use crate::engine::consensus::config::ConsensusConfig;
 use crate::engine::consensus::path::escape;
@@ -21,6 +22,7 @@ pub(super) struct NodeTree {
     acl: Vec<Acl>,
     /// The parents that existed when they were last read. A wrong guess costs one round trip.
     known_paths: Mutex<HashSet<String>>,
+    sole_entries: Mutex<SoleEntries>,
     next_serial: AtomicU64,
     round_trips: Arc<AtomicU64>,
 }
@@ -51,6 +53,7 @@ impl NodeTree {
             uses_selector: config.uses_selector,
             acl,
             known_paths: Mutex::default(),
+            sole_entries: Mutex::default(),
             // An owner id may have had entries in an earlier session.
             next_serial: AtomicU64::new(fastrand::u32(..).into()),
             round_trips,
@@ -88,6 +91,10 @@ impl NodeTree {
             }
             known.insert(path.to_owned());
         }
+    }
+
+    pub(super) fn sole_entries(&self) -> MutexGuard<'_, SoleEntries> {
+        self.sole_entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn known_paths(&self) -> MutexGuard<'_, HashSet<String>> {

@@ -7,13 +7,16 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join_all, try_join_all};
-use zookeeper_client::{Client, CreateMode, Error as DriverError, MultiWriteError, MultiWriteResult, MultiWriter};
+use zookeeper_client::{
+    Client, CreateMode, Error as DriverError, MultiWriteError, MultiWriteResult, MultiWriter, Stat,
+};
 
 use super::connection::empty_write;
 use super::error::{DriverResult, if_present};
-use super::node::{self, RECORD, STAMP};
+use super::node::{self, RECORD, STAMP, parent_of};
 use super::read::{empty_snapshot, read_nodes};
 use super::tree::NodeTree;
+use super::uncontended::SoleEntry;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::consensus::session::{Change, Committed, NewEntry};
 use crate::engine::consensus::snapshot::{Entry, Role, Snapshot};
@@ -72,19 +75,14 @@ impl NodeTree {
             let written = self.transaction(client, &writes)?.commit();
             *effect = Effect::Possible;
             self.count_round_trip();
-            let (written, listed) = if let ([change], [(path, NEW_PARENT), _]) = (changes, &writes[..]) {
+            let (written, listed) = if let Some(previous) = self.expects_to_be_alone(changes, &writes) {
                 let written = written.await;
-                match written
-                    .as_deref()
-                    .ok()
-                    .and_then(|results| self.first_entry(change, path, results))
-                {
-                    Some(snapshot) => (written, Ok(vec![snapshot])),
-                    None => {
-                        self.count_round_trip();
-                        (written, self.list_all(client, changes).await)
-                    }
+                let added = written.as_deref().ok().and_then(|results| self.last_added(results));
+                if let Some(entry) = added.filter(|entry| previous.is_none_or(|sole| sole.vouches_for(entry))) {
+                    return Ok(self.committed_alone(&changes[0], entry));
                 }
+                self.count_round_trip();
+                (written, self.list_all(client, changes).await)
             } else {
                 let listed = self.list_all(client, changes).await;
                 (written.await, listed)
@@ -129,18 +127,50 @@ impl NodeTree {
         try_join_all(changes.iter().map(|change| self.list(client, &change.name))).await
     }
 
-    /// The snapshot after a transaction that created a name's node and one entry. It needs no listing.
-    fn first_entry(&self, change: &Change, parent: &str, results: &[MultiWriteResult]) -> Option<Snapshot> {
-        let [_, MultiWriteResult::Create { path, stat }] = results else {
+    /// Returns `Some` if the transaction only adds one entry, either to a new parent or after a sole entry.
+    fn expects_to_be_alone(&self, changes: &[Change], writes: &NodeWrites<'_>) -> Option<Option<SoleEntry>> {
+        let (
+            [change],
+            [
+                parents @ ..,
+                (path, NodeWrite::Create(CreateMode::EphemeralSequential, _)),
+            ],
+        ) = (changes, &writes[..])
+        else {
             return None;
         };
-        let entry = node::parse(parent, None, path.rsplit('/').next()?, self.uses_selector)?;
-        self.set_known(parent, true);
-        (!stat.is_invalid()).then(|| Snapshot {
-            revision: stat.czxid.cast_unsigned(),
+        match parents {
+            _ if change.add.iter().any(|entry| node::folder_of(entry.role).is_some()) => None,
+            [] => self.sole_entries().take_removed(parent_of(path)).map(Some),
+            [(_, NEW_PARENT)] => Some(None),
+            _ => None,
+        }
+    }
+
+    /// The entry that a transaction ended with, if the reply has its token.
+    fn last_added(&self, results: &[MultiWriteResult]) -> Option<Entry> {
+        let MultiWriteResult::Create { path, stat } = results.last()? else {
+            return None;
+        };
+        let (parent, child) = path.rsplit_once('/')?;
+        Some(Entry {
+            token: Some(token_of(stat)?),
+            ..node::parse(parent, None, child, self.uses_selector)?
+        })
+    }
+
+    fn committed_alone(&self, change: &Change, entry: Entry) -> Committed {
+        self.set_known(parent_of(&entry.key), true);
+        self.sole_entries().insert(entry.clone());
+        let snapshot = Snapshot {
+            revision: entry.token.unwrap_or_default(),
             entries: vec![entry],
             ..empty_snapshot(&change.name)
-        })
+        };
+        Committed {
+            is_applied: true,
+            snapshots: vec![snapshot],
+        }
     }
 
     /// Completes the snapshots with the tokens of the new entries. A refused transaction has no `results`.
@@ -153,11 +183,7 @@ impl NodeTree {
         let mut tokens = HashMap::new();
         for result in results {
             if let MultiWriteResult::Create { path, stat } = result {
-                // Older servers return no status from a transaction.
-                tokens.insert(
-                    path.as_str(),
-                    (!stat.is_invalid()).then_some(stat.czxid.cast_unsigned()),
-                );
+                tokens.insert(path.as_str(), token_of(stat));
             }
         }
         let lacks_token = |path: &str| tokens.get(path) == Some(&None);
@@ -169,6 +195,13 @@ impl NodeTree {
             snapshot
                 .entries
                 .retain(|entry| entry.token.is_some() || !lacks_token(&entry.key));
+            if let [entry] = &snapshot.entries[..]
+                && matches!(tokens.get(entry.key.as_str()), Some(Some(_)))
+                && snapshot.record.is_none()
+                && !self.has_folders(&self.path_of(&snapshot.name))
+            {
+                self.sole_entries().insert(entry.clone());
+            }
         }
         Ok(Committed {
             is_applied: !results.is_empty(),
@@ -277,10 +310,14 @@ impl NodeTree {
     pub(super) async fn remove(&self, client: &Client, entries: &[Entry]) -> DriverResult<usize> {
         self.count_round_trip();
         let results = join_all(entries.iter().map(|entry| client.delete(&entry.key, None))).await;
-        results
-            .into_iter()
-            .map(|result| Ok(usize::from(if_present(result)?.is_some())))
-            .sum()
+        let mut existed = 0;
+        for (entry, result) in entries.iter().zip(results) {
+            if if_present(result)?.is_some() {
+                self.sole_entries().mark_removed(&entry.key);
+                existed += 1;
+            }
+        }
+        Ok(existed)
     }
 
     /// Replaces an entry by a persistent node, whose data is its lifetime in milliseconds.
@@ -323,6 +360,7 @@ impl NodeTree {
     }
 }
 
-fn parent_of(path: &str) -> &str {
-    path.rsplit_once('/').map_or("", |(parent, _)| parent)
+/// The token of a new node. Older servers do not report it in the reply to a transaction.
+fn token_of(stat: &Stat) -> Option<u64> {
+    (!stat.is_invalid()).then_some(stat.czxid.cast_unsigned())
 }

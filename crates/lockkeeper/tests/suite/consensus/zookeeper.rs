@@ -1,0 +1,386 @@
+//! What is particular to ZooKeeper: its nodes, containers, sessions, ACLs and TLS.
+
+use std::time::Duration;
+
+use lockkeeper::{Credentials, Effect, Error, HoldState, Keeper, MutexGuard, Refusal, TlsFault};
+use lockkeeper_testkit::{Authority, Ensemble, Store, free_address, wait_until};
+use tokio::sync::OnceCell;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error as DriverError, Permission};
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A path on a shared server that deletes empty containers at once, and a plain client for looking at it.
+struct Bed {
+    ensemble: &'static Ensemble,
+    root: String,
+    client: Client,
+}
+
+impl Bed {
+    async fn new() -> Self {
+        static SERVER: OnceCell<Ensemble> = OnceCell::const_new();
+        let builder = Ensemble::builder(Store::ZooKeeper).option("-Dznode.container.checkIntervalMs", 20);
+        let ensemble = SERVER.get_or_init(|| builder.start()).await;
+        let connector = Client::connector().with_session_timeout(PATIENCE);
+        Self {
+            ensemble,
+            root: ensemble.fresh_root() + "/locks",
+            client: connector.connect(&ensemble.address(0).to_string()).await.unwrap(),
+        }
+    }
+
+    fn url(&self, login: &str) -> String {
+        format!("zookeeper://{login}{}{}", self.ensemble.address(0), self.root)
+    }
+
+    async fn keeper(&self) -> Keeper {
+        connect(&self.url("")).await
+    }
+
+    fn path(&self, rest: &str) -> String {
+        format!("{}/{rest}", self.root)
+    }
+
+    async fn wait_for_no_nodes(&self) {
+        let is_empty = async || self.client.list_children(&self.root).await.unwrap().is_empty();
+        wait_until("the root is empty", PATIENCE, is_empty).await;
+    }
+
+    async fn wait_for_watches(&self, count: usize) {
+        let agrees = async || self.ensemble.ask(0, "wchp").await.matches(&self.root).count() == count;
+        wait_until("the server has the expected watches", PATIENCE, agrees).await;
+    }
+}
+
+async fn connect(url: &str) -> Keeper {
+    Keeper::builder().record_process(false).connect(url).await.unwrap()
+}
+
+fn spawn_waiter(keeper: &Keeper, name: &str) -> JoinHandle<MutexGuard> {
+    let mutex = keeper.mutex(name);
+    tokio::spawn(async move { timeout(PATIENCE, mutex.lock()).await.unwrap().unwrap() })
+}
+
+#[track_caller]
+fn assert_forbidden(error: &Error) {
+    assert!(
+        matches!(
+            error,
+            Error::Refused {
+                refusal: Refusal::Permission,
+                ..
+            }
+        ),
+        "{error:?}"
+    );
+    assert_eq!(error.effect(), Effect::None);
+    assert!(!format!("{error} {error:?}").contains("sesame"));
+}
+
+#[tokio::test]
+async fn tokens_rise_although_a_deleted_container_restarts_its_numbers() {
+    let bed = Bed::new().await;
+    let (keeper, mut last) = (bed.keeper().await, None);
+    for _ in 0..3 {
+        let guard = keeper.mutex("a").try_lock().await.unwrap();
+        let children = bed.client.list_children(&bed.path("a")).await.unwrap();
+        assert!(
+            matches!(&children[..], [only] if only.ends_with("-lock-0000000000")),
+            "{children:?}"
+        );
+        assert!(last.replace(guard.token()) < Some(guard.token()));
+        guard.unlock().await.unwrap();
+        bed.wait_for_no_nodes().await;
+    }
+}
+
+#[tokio::test]
+async fn the_next_number_under_a_new_container_does_not_grant_the_lock() {
+    let bed = Bed::new().await;
+    let (keeper, other) = (bed.keeper().await, bed.keeper().await);
+    keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
+    bed.wait_for_no_nodes().await;
+    let _guard = other.mutex("a").try_lock().await.unwrap();
+    assert!(matches!(keeper.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+}
+
+#[tokio::test]
+#[ignore = "needs a server of its own"]
+async fn an_uncontended_name_takes_one_request_to_lock_and_one_to_unlock() {
+    let builder = Ensemble::builder(Store::ZooKeeper).option("-Dznode.container.checkIntervalMs", 600_000);
+    let ensemble = builder.start().await;
+    let keeper = connect(&(ensemble.url() + "?session-timeout=600s")).await;
+    let received = async || -> u32 {
+        let status = ensemble.ask(0, "srvr").await;
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix("Received: ")?.parse().ok())
+            .unwrap()
+    };
+    let before = received().await;
+    for name in ["a", "a", "a", "b", "c"] {
+        keeper.mutex(name).lock().await.unwrap().unlock().await.unwrap();
+    }
+    // The status request counts too.
+    assert_eq!(received().await - before, 5 * 2 + 1);
+}
+
+#[tokio::test]
+async fn odd_names_are_separate_locks() {
+    let bed = Bed::new().await;
+    let (keeper, other) = (bed.keeper().await, bed.keeper().await);
+    let mut names = [
+        "a",
+        "a/locks",
+        "a%2Flocks",
+        "/",
+        ".",
+        "..",
+        "%clock",
+        "\0\n",
+        "ä \u{1f512}\u{e000}",
+    ];
+    let mut guards = Vec::new();
+    for name in names {
+        guards.push(keeper.mutex(name).try_lock().await.unwrap());
+        assert!(matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. })));
+    }
+    let (mut scan, mut found) = (other.scan("*").unwrap(), Vec::new());
+    while let Some(inspection) = scan.next().await.unwrap() {
+        found.push(inspection.name);
+    }
+    found.sort();
+    names.sort_unstable();
+    assert_eq!(found, names);
+}
+
+#[tokio::test]
+async fn waiters_and_observers_leave_no_watch_and_no_node() {
+    let bed = Bed::new().await;
+    let (keeper, other) = (bed.keeper().await, bed.keeper().await);
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    let third = bed.keeper().await;
+    let (cancelled, granted) = (spawn_waiter(&third, "a"), spawn_waiter(&other, "a"));
+    bed.wait_for_watches(3).await;
+    cancelled.abort();
+    bed.wait_for_watches(2).await;
+    guard.unlock().await.unwrap();
+    granted.await.unwrap().unlock().await.unwrap();
+    bed.wait_for_watches(0).await;
+
+    let mut observation = other.election("b").observe();
+    let observer = tokio::spawn(async move { (observation.changed().await, observation.changed().await) });
+    bed.wait_for_watches(1).await;
+    observer.abort();
+    bed.wait_for_watches(0).await;
+    bed.wait_for_no_nodes().await;
+}
+
+#[tokio::test]
+async fn a_node_of_another_program_keeps_its_data_and_children() {
+    let bed = Bed::new().await;
+    let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
+    bed.client.mkdir(&bed.path("a/settings"), &options).await.unwrap();
+    bed.client.set_data(&bed.path("a"), b"data", None).await.unwrap();
+    let keeper = bed.keeper().await;
+    keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
+    let (data, stat) = bed.client.get_data(&bed.path("a")).await.unwrap();
+    assert_eq!((&data[..], stat.version, stat.num_children), (&b"data"[..], 1, 1));
+}
+
+#[tokio::test]
+async fn nodes_past_the_last_sequence_number_are_ordered_by_creation() {
+    let bed = Bed::new().await;
+    let children = [
+        "z-lock-2147483646",
+        "y-lock-2147483647",
+        "x-lock--2147483648",
+        "w-lock-2147483647",
+    ];
+    let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
+    for child in children {
+        bed.client
+            .mkdir(&bed.path(&format!("a/{child}")), &options)
+            .await
+            .unwrap();
+    }
+    let found = bed.keeper().await.inspect("a").await.unwrap();
+    assert_eq!(
+        found.waiting.iter().map(|waiter| &*waiter.owner).collect::<Vec<_>>(),
+        children[1..]
+    );
+}
+
+#[tokio::test]
+async fn a_cooldown_outlives_its_keeper_and_then_ends() {
+    let bed = Bed::new().await;
+    let (keeper, other) = (bed.keeper().await, bed.keeper().await);
+    for (name, seconds) in [("long", 3_600), ("short", 1)] {
+        let job = keeper.job_lock(name).at_least(Duration::from_secs(seconds));
+        job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+    }
+    keeper.close().await;
+    drop(keeper);
+    assert!(
+        other
+            .job_lock("short")
+            .wait(PATIENCE)
+            .try_start()
+            .await
+            .unwrap()
+            .is_some()
+    );
+    assert!(other.job_lock("long").try_start().await.unwrap().is_none());
+    let left = other.inspect("long").await.unwrap().cooldown.unwrap();
+    assert!((3_500..3_600).contains(&left.as_secs()), "{left:?}");
+}
+
+#[tokio::test]
+async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
+    let bed = Bed::new().await;
+    let relays = [bed.ensemble.relay(0), bed.ensemble.relay(0)];
+    relays[1].hold();
+    let members = bed.ensemble.url_of(&[relays[0].address(), relays[1].address()]);
+    let keeper = connect(&format!("{members}{}?session-timeout=4s", bed.root)).await;
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    let other = bed.keeper().await;
+    let waiter = spawn_waiter(&other, "a");
+
+    relays[1].release();
+    relays[0].hold();
+    assert!(timeout(Duration::from_millis(4_500), guard.lost()).await.is_err());
+    assert!(relays[0].held_bytes() > 0 && !waiter.is_finished());
+
+    relays[1].hold();
+    let successor = waiter.await.unwrap();
+    assert!(matches!(guard.state(), HoldState::Lost(_)));
+    relays[0].release();
+    assert!(spawn_waiter(&keeper, "b").await.unwrap().token() > successor.token());
+}
+
+#[tokio::test]
+async fn a_short_session_timeout_is_raised_to_six_ticks() {
+    let bed = Bed::new().await;
+    let keeper = connect(&(bed.url("") + "?session-timeout=1s&tick=4s")).await;
+    let left = keeper.mutex("a").lock().await.unwrap().remaining();
+    assert!((12..24).contains(&left.as_secs()), "{left:?}");
+
+    let error = Keeper::connect(&(bed.url("") + "?tick=1800s")).await.unwrap_err();
+    assert!(error.to_string().contains("maxSessionTimeout"), "{error}");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
+    let ensemble = Ensemble::builder(Store::ZooKeeper)
+        .tick(Duration::from_secs(1))
+        .start()
+        .await;
+    let keeper = connect(&(ensemble.url() + "?session-timeout=1s")).await;
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    for round in 0..100 {
+        sleep(Duration::from_millis(100)).await;
+        // The latest heartbeat, which is less than a tick old, must not count.
+        assert!(round < 10 || guard.remaining() < Duration::from_secs(5));
+        assert_eq!(guard.state(), HoldState::Held);
+    }
+}
+
+#[tokio::test]
+async fn each_unusable_member_is_named_with_its_reason() {
+    let (bed, dead) = (Bed::new().await, free_address());
+    let silent = bed.ensemble.relay(0);
+    silent.hold();
+    let members = [dead, silent.address(), bed.ensemble.address(0)];
+    connect(&bed.ensemble.url_of(&members)).await;
+    let url = bed.ensemble.url_of(&members[..2]) + "?connect-limit=300ms";
+    let text = Keeper::connect(&url).await.unwrap_err().to_string();
+    assert!(text.contains(&format!("{dead}: Connection refused")), "{text}");
+    assert!(text.contains(&format!("{}: timed out", silent.address())), "{text}");
+}
+
+#[tokio::test]
+async fn a_new_root_belongs_to_the_user_who_created_it() {
+    let bed = Bed::new().await;
+    let keeper = connect(&bed.url("shop:sesame@")).await;
+    let _guard = keeper.mutex("a").lock().await.unwrap();
+    assert_eq!(bed.client.list_children(&bed.path("a")).await, Err(DriverError::NoAuth));
+    for login in ["", "shop:sesame2@"] {
+        assert_forbidden(&Keeper::connect(&bed.url(login)).await.unwrap_err());
+    }
+    let builder = Keeper::builder().credentials(async || Ok(Credentials::password("sesame")));
+    let other = builder.connect(&bed.url("shop@")).await.unwrap();
+    assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+}
+
+#[tokio::test]
+async fn new_nodes_get_the_acl_of_the_root() {
+    let bed = Bed::new().await;
+    for login in ["shop:sesame", "office:sesame"] {
+        bed.client.auth("digest", login.as_bytes()).await.unwrap();
+    }
+    let acl = [
+        Acl::new(Permission::ALL, AuthId::authed()),
+        Acl::new(Permission::READ, AuthId::anyone()),
+    ];
+    bed.client
+        .mkdir(&bed.root, &CreateMode::Persistent.with_acls(Acls::new(&acl)))
+        .await
+        .unwrap();
+    let (shop, office) = (
+        connect(&bed.url("shop:sesame@")).await,
+        connect(&bed.url("office:sesame@")).await,
+    );
+    let job = shop.job_lock("a").at_least(Duration::from_secs(3_600));
+    job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+
+    let reader = Keeper::connect(&bed.url("")).await.unwrap();
+    assert!(reader.inspect("a").await.unwrap().cooldown.is_some());
+    assert_forbidden(&reader.mutex("a").force_unlock().await.unwrap_err());
+    assert_forbidden(&reader.mutex("b").try_lock().await.unwrap_err());
+    assert!(office.mutex("a").force_unlock().await.unwrap());
+}
+
+#[tokio::test]
+async fn tls_checks_both_certificates() {
+    let (authority, stranger) = (Authority::new(), Authority::new());
+    let (server, client) = (authority.issue(&["127.0.0.1"]), authority.issue(&["client"]));
+    let ensemble = Ensemble::builder(Store::ZooKeeper)
+        .tls(&server, &authority)
+        .client_certificates()
+        .start()
+        .await;
+    let url = |ca: &Authority| format!("{}?connect-limit=20s&tls-ca={}", ensemble.url(), ca.file().display());
+    let identity = format!(
+        "&tls-cert={}&tls-key={}",
+        client.certificate().display(),
+        client.key().display()
+    );
+    let good = url(&authority) + &identity;
+    let keeper = connect(&good).await;
+    keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
+
+    for (url, expected) in [
+        (url(&stranger) + &identity, TlsFault::UnknownIssuer),
+        (good.replace("127.0.0.1", "localhost"), TlsFault::WrongName),
+        (url(&authority), TlsFault::ClientCertificate),
+    ] {
+        let error = Keeper::connect(&url).await.unwrap_err();
+        assert!(
+            matches!(error, Error::Tls { fault, .. } if fault == expected),
+            "{error:?}"
+        );
+    }
+    let plain = Bed::new().await.ensemble.address(0).to_string();
+    for (url, advice) in [
+        (ensemble.url(), "tls-ca"),
+        (good.clone() + "&tls-server-name=a", "tls-server-name"),
+        (ensemble.url().replace("zookeepers", "zookeeper"), "TLS"),
+        (good.replace(&ensemble.address(0).to_string(), &plain), "TLS"),
+    ] {
+        let error = Keeper::connect(&url).await.unwrap_err();
+        assert!(error.to_string().contains(advice), "{error}");
+    }
+}
