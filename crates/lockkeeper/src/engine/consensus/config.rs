@@ -79,6 +79,10 @@ pub(crate) struct ConsensusConfig {
 
 /// The files and names for TLS.
 #[derive(Clone, Debug, Default)]
+#[cfg_attr(
+    not(feature = "tls"),
+    expect(dead_code, reason = "nothing is encrypted in this build")
+)]
 pub(crate) struct ConsensusTls {
     pub(crate) ca: Option<PathBuf>,
     /// The client's certificate and its key.
