@@ -73,8 +73,8 @@ function chips(locks) {
   for (const box of container.querySelectorAll("input")) box.nextElementSibling.querySelector("small").textContent = count(counts.get(box.value) ?? 0);
 }
 
-const who = ({ process, owner }) => visible(process ? `${process.program} on ${process.host} (pid ${process.pid})` : owner.replace(/:write$/, ""));
-const connection = ({ connected }) => (connected === null ? "connection unknown" : connected ? "connected" : "not connected");
+const who = ({ process, address, owner }) => visible(process ? `${process.program} on ${process.host} (pid ${process.pid})` : address ?? owner.replace(/:write$/, ""));
+const connection = ({ connected, session }) => session ?? (connected === null ? "connection unknown" : connected ? "connected" : "not connected");
 
 function details(one) {
   const line = make("span", undefined, "details");
@@ -101,8 +101,8 @@ function holder(lock, one) {
   if (one.holds !== 1) owner.append(make("small", `${count(one.holds)} holds`));
   line.append(owner);
   if (one.ttl_ms === null) {
-    // Without an expiry, the lock stays held even if its holder has crashed.
-    line.append(make("span", "no expiry", "left soon"), details(one));
+    // Without an expiry or a session, the lock stays held even if its holder has crashed.
+    line.append(one.session ? make("span", "expires with its session", "left") : make("span", "no expiry", "left soon"), details(one));
     return line;
   }
   line.append(make("span", `${time(one.ttl_ms)} left`, one.ttl_ms < EXPIRY_WARNING_MS ? "left soon" : "left"));

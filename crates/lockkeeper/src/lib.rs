@@ -117,6 +117,7 @@ pub use base::kind::ObjectKind;
 pub use base::lease::Lease;
 pub use base::process::Process;
 pub use base::token::Token;
+pub use engine::diagnosis::{Diagnosis, Finding, Guarantee, Severity};
 pub use engine::{
     BarrierState, Credentials, CredentialsResult, Holder, Inspection, Layout, NodeInspection, QueuedWaiter,
 };

@@ -1,8 +1,7 @@
 //! Redis-specific features: connection settings, diagnosis, script loading and optimistic updates.
 
 pub use crate::engine::redis::{
-    Diagnosis, Finding, Guarantee, Loaded, LuaScript, RedisConfig, Severity, diagnose, diagnose_all, load_scripts,
-    load_scripts_everywhere, scripts,
+    Loaded, LuaScript, RedisConfig, diagnose, diagnose_all, load_scripts, load_scripts_everywhere, scripts,
 };
 
 pub mod optimistic {

@@ -106,6 +106,11 @@ fn without_parameters(url: &str) -> String {
     })
 }
 
+/// Whether the URL sets a query parameter.
+pub(super) fn has_parameter(url: &str, wanted: &str) -> bool {
+    with_parameters(url, |name| decoded(name).is_some_and(|name| name == wanted)).contains('?')
+}
+
 /// The URL with only those query parameters whose names `keeps` accepts.
 fn with_parameters(url: &str, keeps: impl Fn(&str) -> bool) -> String {
     let Some((address, query)) = url.split_once('?') else {

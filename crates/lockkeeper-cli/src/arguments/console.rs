@@ -31,7 +31,9 @@ These paths are for monitoring. The two for probes need neither the password nor
   /health       200 if the lock server replies, otherwise 503
   /health/live  200 while the console runs
   /metrics      held locks, waiters and the age of the oldest hold for each
-                --metrics-pattern, in the format of Prometheus";
+                --metrics-pattern, in the format of Prometheus
+
+On etcd and ZooKeeper, the age of a hold is unknown, so /metrics reports it as 0.";
 
 /// `lockkeeper console`.
 #[derive(Debug, Args)]

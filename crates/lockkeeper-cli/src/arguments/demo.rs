@@ -57,7 +57,7 @@ pub struct DemoArguments {
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
     pub work: Duration,
 
-    /// The server's URL [default: the embedded engine]
+    /// The URL of a Redis server [default: the embedded engine]
     #[arg(long, value_name = "URL")]
     pub redis: Option<String>,
 

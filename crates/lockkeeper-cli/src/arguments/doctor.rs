@@ -12,7 +12,8 @@ pub struct DoctorArguments {
     #[command(flatten)]
     pub server: ServerArguments,
 
-    /// A lock name that this user may use; permissions are checked on its keys, without writing them
+    /// A lock name that this user may use; on Redis, permissions are checked on its keys without writing them; on etcd
+    /// and ZooKeeper, by locking NAME with a random suffix
     #[arg(long, value_name = "NAME", default_value = "lockkeeper")]
     pub name: String,
 

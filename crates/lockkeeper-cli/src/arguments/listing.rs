@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// Notes for `ls --help`, `watch --help` and the manual.
 pub const LISTING_NOTES: &str = "\
-Locks and synchronizers are recognized by their layout, so the list includes those of Lockkeeper, of Redisson and of \
+On Redis, objects are recognized by their layout, so the list includes those of Lockkeeper, of Redisson and of \
 hand-written SET NX PX locks. Keys are read by SCAN in small batches, on every master of a cluster; the user needs \
 +scan. A key that exists during the whole scan is found. A key that is created or deleted meanwhile may be missed. A \
 free lock has no key and is not listed.
@@ -17,7 +17,12 @@ connected. That last check needs +client|list. A process that is not connected m
 The digits in brackets are the field \"owner\" in the holder's log.
 
 Some layouts are ambiguous. An integer without an expiry may be a semaphore, a latch or any other counter. A short \
-string with an expiry may be a plain lock or a cache entry. Choose a PATTERN that excludes unrelated keys.";
+string with an expiry may be a plain lock or a cache entry. Choose a PATTERN that excludes unrelated keys.
+
+On etcd and ZooKeeper, the list has the names directly below the URL's path, including the locks of etcdctl, Go, \
+Curator and kazoo. Their holders are shown with their lease or session. The time left is that of the holder's lease \
+on etcd. ZooKeeper does not report it, so the list says \"in session\". The age of a hold and the state of its \
+connection are unknown on both.";
 
 /// The options that select which locks are listed.
 #[derive(Debug, Args)]

@@ -42,7 +42,7 @@ use clap_complete::Shell;
 #[command(
     name = "lockkeeper",
     version,
-    about = "Run commands under a distributed lock on Redis or Valkey, and inspect locks",
+    about = "Run commands under a distributed lock on Redis, Valkey, etcd or ZooKeeper, and inspect locks",
     after_help = crate::exit::TABLE,
     max_term_width = 100,
     disable_help_subcommand = true
@@ -73,7 +73,7 @@ pub enum Command {
     Unlock(UnlockArguments),
     /// Report which guarantees locks have on this server, and what weakens them
     Doctor(DoctorArguments),
-    /// List the Lua scripts, or load them for users who lack the permission
+    /// List the Lua scripts for Redis, or load them for users who lack the permission
     Scripts(ScriptsArguments),
     /// Sell tickets to many buyers at once, with and without a lock
     Demo(DemoArguments),

@@ -72,6 +72,10 @@ exits, lockkeeper waits up to five seconds for the release. If that fails, the l
 exits, the name stays in cooldown for the rest of the period. If COMMAND cannot be started, there is no cooldown. If \
 the machine crashes, the lock expires with its lease. Use --fixed --lease to limit the duration of a run.
 
+On etcd and ZooKeeper, a killed lockkeeper keeps its lock, or its position in the queue, until its session expires. \
+The session timeout is --lease, unless the URL sets session-timeout. It counts from the last heartbeat, even with \
+--fixed. With the servers' default settings, it is at least 2s on etcd, and between 12s and 40s on ZooKeeper.
+
 Pass the password in LOCKKEEPER_PASSWORD or with --password-file, because other users can read command lines with ps. \
 A password in --url is moved to the environment at startup, but is visible until then. COMMAND does not inherit the \
 password: LOCKKEEPER_PASSWORD is unset, and passwords are removed from LOCKKEEPER_URL. A COMMAND that calls lockkeeper \
@@ -112,7 +116,7 @@ pub struct RunArguments {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MAX_PERMITS))]
     pub permits: Option<u32>,
 
-    /// How the lock is stored
+    /// How the lock is stored on Redis
     #[arg(long, value_enum, default_value = "redisson")]
     pub layout: Layout,
 

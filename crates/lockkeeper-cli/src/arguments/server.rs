@@ -1,6 +1,6 @@
 //! The server's URL and password. The password must never appear in `ps`, logs or errors.
 
-use super::address::Address;
+use super::address::{Address, has_parameter};
 use clap::Args;
 use lockkeeper::{Credentials, CredentialsResult};
 use std::ffi::{OsStr, OsString};
@@ -22,7 +22,7 @@ pub struct ServerArguments {
     /// The server's address.
     #[arg(
         long,
-        help = "The server's URL: redis[s]://[user@]host[:port][/database][?tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host or quorum://host,host,host",
+        help = "The server's URL: redis[s]://[user@]host[:port][/database][?tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host, quorum://host,host,host, etcd[s]://[user@]host,host,host[/prefix] or zookeeper[s]://[user@]host,host,host[/root]",
         env = URL_VARIABLE,
         hide_env_values = true,
         value_name = "URL",
@@ -139,6 +139,17 @@ impl Server {
             password,
             password_file: password_file.filter(|path| path.is_file()).map(Path::to_owned),
         })
+    }
+
+    /// Whether the URL names etcd or ZooKeeper.
+    pub(crate) fn has_sessions(&self) -> bool {
+        let scheme = self.url.split(':').next().unwrap_or_default().to_ascii_lowercase();
+        matches!(&*scheme, "etcd" | "etcds" | "zookeeper" | "zookeepers")
+    }
+
+    /// Whether the URL has the parameter `session-timeout`.
+    pub(crate) fn sets_session_timeout(&self) -> bool {
+        has_parameter(&self.url, "session-timeout")
     }
 
     /// Returns a credentials function that reads the password file again, or `None` if the password is fixed.
@@ -264,6 +275,8 @@ mod tests {
             "redis://:canary@host",
             "quorum://a:canary@one,b:canary@two,c:canary@three",
             "redis+sentinel://one/m?sentinel_password=canary",
+            "etcd://u:canary@one,two/locks",
+            "zookeepers://u:canary@one,two?session-timeout=9s",
         ] {
             let server = Server::resolve(address, None).expect("an address");
             assert!(!format!("{server:?}").contains("canary"), "{server:?}");

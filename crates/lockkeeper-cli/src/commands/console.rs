@@ -1,6 +1,6 @@
 //! `lockkeeper console`.
 
-use super::server::{connect_eventually, exit_for, resolve};
+use super::server::{close, connect_eventually, exit_for, resolve};
 use super::{print_document, print_error};
 use crate::arguments::{ConsoleArguments, Server};
 use crate::console::{Console, ConsoleError};
@@ -46,7 +46,7 @@ async fn serve(arguments: &ConsoleArguments, server: &Server) -> Result<(), Cons
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let keeper = connect_eventually(server).await?;
-    let console = Console::start(arguments, server.redacted.clone(), keeper).await?;
+    let console = Console::start(arguments, server.redacted.clone(), keeper.clone()).await?;
     let mut banner = format!("{URL_PREFIX}{}\n", console.address());
     if let Some(token) = console.new_token() {
         banner.push_str(&format!("force-unlock token: {token}\n"));
@@ -57,5 +57,6 @@ async fn serve(arguments: &ConsoleArguments, server: &Server) -> Result<(), Cons
         _ = terminate.recv() => {}
     }
     console.stop().await;
+    close(&keeper).await;
     Ok(())
 }

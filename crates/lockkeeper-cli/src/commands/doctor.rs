@@ -2,12 +2,11 @@
 
 use std::io;
 
-use lockkeeper::Error;
-use lockkeeper::redis::{Diagnosis, Severity, diagnose_all};
+use lockkeeper::{Diagnosis, Severity};
 
 use super::exit_for_output;
-use super::server::{nodes, resolve, run_request};
-use crate::arguments::{DoctorArguments, Server};
+use super::server::{resolve, run_request, settings};
+use crate::arguments::DoctorArguments;
 use crate::exit::Exit;
 use crate::output::{DiagnosisReport, FindingReport, GuaranteeReport, Paint, write_diagnoses};
 
@@ -16,7 +15,7 @@ pub(super) fn doctor(arguments: &DoctorArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
-    let diagnoses = match run_request(diagnose(&server, &arguments.name)) {
+    let diagnoses = match run_request(settings(&server).diagnose(&server.url, &arguments.name)) {
         Ok(diagnoses) => diagnoses,
         Err(exit) => return exit,
     };
@@ -26,10 +25,6 @@ pub(super) fn doctor(arguments: &DoctorArguments) -> Exit {
         Exit::Success => verdict(&diagnoses),
         failed => failed,
     }
-}
-
-async fn diagnose(server: &Server, name: &str) -> Result<Vec<Diagnosis>, Error> {
-    diagnose_all(nodes(server)?, name).await
 }
 
 fn verdict(diagnoses: &[Diagnosis]) -> Exit {

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::exit_for_output;
-use super::server::{connect, resolve, run_request};
+use super::server::{resolve, run_request, with_keeper};
 use crate::arguments::ListArguments;
 use crate::exit::Exit;
 use crate::observation::Snapshot;
@@ -15,10 +15,9 @@ pub(super) fn list(arguments: &ListArguments) -> Exit {
         Err(exit) => return exit,
     };
     let limit = usize::try_from(arguments.filter.limit).unwrap_or(usize::MAX);
-    let snapshot = run_request(async {
-        let keeper = connect(&server).await?;
-        Snapshot::read(&keeper, &arguments.filter.pattern, limit).await
-    });
+    let snapshot = run_request(with_keeper(&server, async |keeper| {
+        Snapshot::read(keeper, &arguments.filter.pattern, limit).await
+    }));
     match snapshot {
         Ok(snapshot) => exit_for_output(write_list(
             &mut io::stdout().lock(),

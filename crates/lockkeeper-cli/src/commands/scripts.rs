@@ -36,6 +36,10 @@ fn load(arguments: &ServerArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
+    if server.has_sessions() {
+        print_error("only Redis and Valkey run scripts; etcd and ZooKeeper need none");
+        return Exit::Usage;
+    }
     let servers = match run_request(async { load_scripts_everywhere(nodes(&server)?).await }) {
         Ok(servers) => servers,
         Err(exit) => return exit,

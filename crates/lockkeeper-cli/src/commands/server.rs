@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::redis::RedisConfig;
-use lockkeeper::{Error, Keeper, KeeperBuilder};
+use lockkeeper::{Error, Keeper, KeeperBuilder, Lease};
 
 use super::print_error;
 use crate::arguments::{Layout, Server, ServerArguments};
@@ -12,6 +12,11 @@ use crate::runtime::block_on_and_shut_down;
 
 /// Timeout for one reply from the server.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The shortest session timeout that is derived from a lease. By default, neither etcd nor ZooKeeper grants less.
+const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The library's limit for both sessions and leases. A longer lease is thus reported as an invalid lease.
+const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Resolves the server options. Prints the error if they are invalid.
 pub(crate) fn resolve(arguments: &ServerArguments) -> Result<Server, Exit> {
@@ -26,6 +31,22 @@ pub(crate) async fn connect(server: &Server) -> Result<Keeper, Error> {
     settings(server).record_process(false).connect(&server.url).await
 }
 
+/// Connects, runs `work` and closes the keeper.
+pub(super) async fn with_keeper<T>(
+    server: &Server,
+    work: impl AsyncFnOnce(&Keeper) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let keeper = connect(server).await?;
+    let outcome = work(&keeper).await;
+    close(&keeper).await;
+    outcome
+}
+
+/// Closes a keeper that holds no lock, so that its session on etcd or ZooKeeper does not outlive the program.
+pub(super) async fn close(keeper: &Keeper) {
+    keeper.close_within(REPLY_TIMEOUT).await;
+}
+
 /// Like [`connect`], but continues in the background if the server is down. A wrong password is still an error.
 #[cfg(feature = "console")]
 pub(super) async fn connect_eventually(server: &Server) -> Result<Keeper, Error> {
@@ -38,12 +59,17 @@ pub(super) async fn connect_eventually(server: &Server) -> Result<Keeper, Error>
 }
 
 /// Connects, and makes calls give up on an unreachable server after `wait`. Zero allows the time for one reply.
-pub(super) async fn connect_for(server: &Server, wait: Option<Duration>) -> Result<Keeper, Error> {
-    let settings = match wait {
+///
+/// The lease also serves as the session timeout, which frees the lock after a crash on etcd and ZooKeeper.
+pub(super) async fn connect_for(server: &Server, wait: Option<Duration>, lease: Lease) -> Result<Keeper, Error> {
+    let mut settings = match wait {
         Some(Duration::ZERO) => settings(server).unreachable_after(REPLY_TIMEOUT),
         Some(wait) => settings(server).unreachable_after(wait),
         None => settings(server),
     };
+    if !server.sets_session_timeout() {
+        settings = settings.session_timeout(lease.duration().clamp(MIN_SESSION_TIMEOUT, MAX_SESSION_TIMEOUT));
+    }
     settings.connect(&server.url).await
 }
 
@@ -58,7 +84,8 @@ pub(super) fn nodes(server: &Server) -> Result<Vec<RedisConfig>, Error> {
     Ok(with_password.collect())
 }
 
-fn settings(server: &Server) -> KeeperBuilder {
+/// A builder with the server's password.
+pub(super) fn settings(server: &Server) -> KeeperBuilder {
     match (server.credentials(), &server.password) {
         (Some(function), _) => Keeper::builder().credentials(function),
         (None, Some(password)) => Keeper::builder().password(password.reveal()),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lockkeeper::{Error, Holder, Inspection, Keeper, ObjectKind};
 
-use super::server::{connect, layout_name, resolve, run_request};
+use super::server::{layout_name, resolve, run_request, with_keeper};
 use super::{exit_for_output, print_error};
 use crate::arguments::ShowArguments;
 use crate::exit::Exit;
@@ -16,7 +16,9 @@ pub(super) fn show(arguments: &ShowArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
-    let found = run_request(async { inspect(&connect(&server).await?, &arguments.name).await });
+    let found = run_request(with_keeper(&server, async |keeper| {
+        inspect(keeper, &arguments.name).await
+    }));
     match found {
         Ok(found) => {
             let report = report(&found);
@@ -62,9 +64,11 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
             held_ms: holder.held_for.map(milliseconds),
             connected: is_connected(holder),
             description: match is_connected(holder) {
-                Some(_) => holder.to_string(),
-                None => format!("{holder}, connection unknown"),
+                None if holder.session.is_none() => format!("{holder}, connection unknown"),
+                _ => holder.to_string(),
             },
+            session: holder.session.clone(),
+            address: holder.address,
             mode: is_rwlock.then_some(if holder.writes { "write" } else { "read" }),
             candidate: found.candidate.clone(),
         })

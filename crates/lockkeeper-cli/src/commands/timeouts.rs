@@ -62,7 +62,7 @@ pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -
     let mut retries = Retries::default();
     let mut last = None;
     let keeper = loop {
-        let error = match with_deadline(deadline, connect_for(server, request.wait)).await {
+        let error = match with_deadline(deadline, connect_for(server, request.wait, request.lease)).await {
             Some(Ok(keeper)) => break keeper,
             Some(Err(error)) => error,
             None => return Err(last.unwrap_or_else(|| no_reply("connecting", Effect::None))),

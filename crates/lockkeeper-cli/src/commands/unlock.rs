@@ -4,7 +4,7 @@ use std::io;
 
 use lockkeeper::{Inspection, ObjectKind};
 
-use super::server::{connect, resolve, run_request};
+use super::server::{resolve, run_request, with_keeper};
 use super::show::{inspect, report, warn_of_another_kind};
 use super::{exit_for_output, print_error};
 use crate::arguments::UnlockArguments;
@@ -16,15 +16,14 @@ pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
-    let outcome = run_request(async {
-        let keeper = connect(&server).await?;
-        let found = inspect(&keeper, &arguments.name).await?;
+    let outcome = run_request(with_keeper(&server, async |keeper| {
+        let found = inspect(keeper, &arguments.name).await?;
         let freed = match advice_for(&found) {
             Some(_) => None,
             None => Some(keeper.force_unlock(&found).await?),
         };
         Ok((found, freed))
-    });
+    }));
     match outcome {
         Ok((found, None)) => {
             print_error(advice_for(&found).unwrap_or_default());

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use lockkeeper::Error;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::server::{connect, resolve, run_request};
+use super::server::{close, connect, resolve, run_request};
 use super::{exit_for_output, print_error};
 use crate::arguments::{Server, WatchArguments};
 use crate::exit::Exit;
@@ -25,8 +25,9 @@ async fn follow(arguments: &WatchArguments, server: &Server) -> Result<io::Resul
     else {
         return Ok(Err(io::Error::other("cannot install the signal handlers")));
     };
+    let mut keeper = None;
     let polling = async {
-        let keeper = connect(server).await?;
+        let keeper = keeper.insert(connect(server).await?).clone();
         let filter = &arguments.filter;
         let mut observation = Observation::new(keeper, &filter.pattern, filter.limit, arguments.every)?;
         let mut printer = Printer::new(arguments.json);
@@ -43,11 +44,15 @@ async fn follow(arguments: &WatchArguments, server: &Server) -> Result<io::Resul
             observation.pause().await;
         }
     };
-    tokio::select! {
+    let outcome = tokio::select! {
         outcome = polling => outcome,
         _ = interrupt.recv() => Ok(Ok(())),
         _ = terminate.recv() => Ok(Ok(())),
+    };
+    if let Some(keeper) = &keeper {
+        close(keeper).await;
     }
+    outcome
 }
 
 /// Prints snapshots. It redraws a terminal, and appends to any other output.

@@ -4,7 +4,7 @@ use super::pollers::PollResult;
 use super::problem::Problem;
 use super::unlock::UnlockRequest;
 use super::{ConsoleState, access, assets};
-use crate::output::{LockReport, abbreviated, sanitized, to_json};
+use crate::output::{LockReport, abbreviation_for, sanitized, to_json};
 use crate::runtime::spawn;
 use axum::extract::{DefaultBodyLimit, FromRequest, Query, Request};
 use axum::http::{Method, StatusCode, Uri, header};
@@ -147,6 +147,7 @@ impl LockCard {
     fn new(lock: LockReport, read_only: bool) -> Self {
         let (waiters_heading, waiters_ordered) = match lock.kind {
             Some(ObjectKind::Mutex | ObjectKind::FairMutex) => ("waiting, in this order", true),
+            _ if lock.holders.iter().any(|holder| holder.session.is_some()) => ("waiting, in this order", true),
             Some(ObjectKind::RwLock) => ("writers waiting", false),
             Some(ObjectKind::Barrier) => ("at the barrier", false),
             _ => ("waiting", false),
@@ -186,6 +187,7 @@ impl LockList {
 
 /// Abbreviates the owner ids, so that the page's data cannot be used to release a lock.
 pub(super) fn with_abbreviated_owners(mut lock: LockReport) -> LockReport {
+    let abbreviated = abbreviation_for(&lock);
     for holder in &mut lock.holders {
         holder.owner = abbreviated(&holder.owner);
         holder.candidate = holder.candidate.as_ref().map(sanitized);

@@ -16,6 +16,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_millis(750);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The name that a check inspects. Nothing is written.
 const CHECKED_NAME: &str = "lockkeeper";
+/// How Redis, etcd and ZooKeeper deny access to a key, as opposed to a login.
+const KEY_DENIALS: [&str; 3] = ["NOPERM", "permission denied", "not authorized"];
 
 /// Answers probes.
 #[derive(Debug)]
@@ -56,7 +58,7 @@ impl Health {
 async fn check(keeper: Keeper) -> (bool, Duration) {
     let is_available = match timeout(CHECK_TIMEOUT, keeper.inspect(CHECKED_NAME)).await {
         // The console's user may be restricted to other keys.
-        Ok(Err(Error::Refused { detail, .. })) => detail.contains("NOPERM"),
+        Ok(Err(Error::Refused { detail, .. })) => KEY_DENIALS.iter().any(|text| detail.contains(text)),
         reply => matches!(reply, Ok(Ok(_))),
     };
     (is_available, CHECK_INTERVAL)

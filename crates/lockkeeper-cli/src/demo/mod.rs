@@ -68,6 +68,12 @@ pub fn run(arguments: &DemoArguments) -> Exit {
             return Exit::Usage;
         }
     };
+    if server.as_ref().is_some_and(Server::has_sessions) {
+        print_error(
+            "the demo keeps its stock in Redis, so it cannot use etcd or ZooKeeper; give a redis:// URL or none",
+        );
+        return Exit::Usage;
+    }
     if arguments.processes > 1 && server.is_none() {
         print_error("--processes needs --redis: the embedded engine lives inside one process");
         return Exit::Usage;

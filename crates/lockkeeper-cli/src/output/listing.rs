@@ -103,8 +103,8 @@ fn row(lock: &LockReport) -> Vec<Cell> {
         LockState::Set => ("set", Color::Reset),
     };
     let holders = lock.holders.iter().map(|holder| {
-        // Other libraries reveal only their owner id.
-        let mut text = if holder.process.is_none() && holder.held_ms.is_none() {
+        // On Redis, other libraries reveal only their owner id.
+        let mut text = if holder.process.is_none() && holder.held_ms.is_none() && holder.session.is_none() {
             abbreviated(&holder.owner)
         } else {
             sanitized(&holder.description)
@@ -130,12 +130,21 @@ fn row(lock: &LockReport) -> Vec<Cell> {
     });
     let counts = lock.counts.iter().map(|(what, number)| format!("{number} {what}"));
     let held_by = join_truncated(holders.chain(counts), lock.holders.len() + lock.counts.len());
-    let ends = lock.holders.iter().map(|holder| left(holder.ttl_ms));
+    let ends = lock
+        .holders
+        .iter()
+        .map(|holder| match (holder.ttl_ms, &holder.session) {
+            (None, Some(_)) => "in session".to_owned(),
+            (milliseconds, _) => left(milliseconds),
+        });
     let ends = ends.chain(lock.cooldown_ms.map(|cooldown| left(Some(cooldown))));
     let ends = Cell::new(ends.take(MAX_ENTRIES_PER_ROW).collect::<Vec<_>>().join("\n"));
     // Without an expiry, the lock stays held even if its holder has crashed.
-    let never_expires = lock.holders.iter().any(|holder| holder.ttl_ms.is_none());
-    let waiters = lock.waiters.iter().map(|waiter| abbreviated(&waiter.owner));
+    let never_expires = lock
+        .holders
+        .iter()
+        .any(|holder| holder.ttl_ms.is_none() && holder.session.is_none());
+    let waiters = lock.waiters.iter().map(|waiter| abbreviation_for(lock)(&waiter.owner));
     let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();
     vec![
         Cell::new(sanitized(&lock.name)),
@@ -168,9 +177,21 @@ fn left(milliseconds: Option<u64>) -> String {
     }
 }
 
-/// Abbreviates an owner id to the start of its UUID and the start of its number.
+/// Returns the function that abbreviates the owner ids of a lock.
 #[must_use]
-pub fn abbreviated(owner: &str) -> String {
+pub fn abbreviation_for(lock: &LockReport) -> fn(&str) -> String {
+    if lock.holders.iter().all(|holder| holder.session.is_none()) {
+        return abbreviated;
+    }
+    // Other libraries end their keys with a counter. All leases of one etcd member start with the same digits.
+    |owner| match owner.char_indices().nth_back(OWNER_PREFIX_CHARS - 1) {
+        Some((cut @ 1.., _)) if !owner.contains(':') => format!("…{}", sanitized(&owner[cut..])),
+        _ => abbreviated(owner),
+    }
+}
+
+/// Abbreviates an owner id to the start of its UUID and the start of its number.
+fn abbreviated(owner: &str) -> String {
     let owner = sanitized_within(MAX_OWNER_CHARS, owner);
     let Some((cut, _)) = owner.char_indices().nth(OWNER_PREFIX_CHARS) else {
         return owner;

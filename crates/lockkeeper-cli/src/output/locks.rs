@@ -6,6 +6,7 @@ use lockkeeper::ObjectKind;
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::net::IpAddr;
 
 /// The state of a lock or synchronizer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -28,7 +29,7 @@ pub struct HolderReport {
     pub owner: String,
     /// The hold count. It exceeds 1 if the client counts re-entry on the server, as Redisson does.
     pub holds: u64,
-    /// The time left in milliseconds, or `None` if the key has no expiry.
+    /// The time left in milliseconds, or `None` if the key has no expiry or the time of its session is unknown.
     pub ttl_ms: Option<u64>,
     /// The hash of the owner id, as in the holder's log.
     pub owner_hash: String,
@@ -41,6 +42,12 @@ pub struct HolderReport {
     /// The process, the age and the connection in words.
     #[serde(skip)]
     pub description: String,
+    /// The etcd lease or ZooKeeper session with which the hold ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<String>,
+    /// The address that a holder of another library has stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<IpAddr>,
     /// `read` or `write`, for a read-write lock.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<&'static str>,
@@ -77,7 +84,7 @@ pub struct LockReport {
     /// The kind of object, or `None` if the key does not exist.
     #[serde(serialize_with = "as_text")]
     pub kind: Option<ObjectKind>,
-    /// `redisson` or `plain`. Unknown for a free lock.
+    /// `redisson` or `plain`. `None` for a free lock, and on etcd and ZooKeeper.
     pub layout: Option<String>,
     /// The lock's state.
     pub state: LockState,
@@ -183,9 +190,11 @@ pub fn write_unlock(out: &mut dyn Write, unlock: &UnlockReport, json: bool, pain
 }
 
 fn write_holder(out: &mut dyn Write, holder: &HolderReport, label: &str) -> io::Result<()> {
-    let left = match holder.ttl_ms {
-        Some(milliseconds) => format!("{} left", seconds(milliseconds)),
-        None => "no expiry".to_owned(),
+    let left = match (holder.ttl_ms, &holder.session) {
+        (Some(milliseconds), None) => format!("{} left", seconds(milliseconds)),
+        (Some(milliseconds), Some(session)) => format!("{} left in {session}", seconds(milliseconds)),
+        (None, Some(session)) => format!("expires with {session}"),
+        (None, None) => "no expiry".to_owned(),
     };
     let holds = if holder.holds == 1 {
         "1 hold".to_owned()

@@ -11,7 +11,7 @@ mod text;
 
 pub use colour::{Paint, colour_wanted};
 pub use diagnosis::{DiagnosisReport, FindingReport, GuaranteeReport, write_diagnoses};
-pub use listing::{abbreviated, write_changes, write_list};
+pub use listing::{abbreviation_for, write_changes, write_list};
 pub use locks::{
     HolderReport, LockReport, LockState, ProcessReport, UnlockReport, WaiterReport, write_lock, write_unlock,
 };

@@ -94,3 +94,35 @@ fn the_manual_page_has_every_command() {
         assert!(page.contains(part), "{part}");
     }
 }
+
+#[test]
+fn commands_that_need_redis_say_so() {
+    for url in ["etcd://u:canary@127.0.0.1:1", "zookeepers://u:canary@127.0.0.1:1"] {
+        for words in [&["scripts", "load", "--url", url][..], &["demo", "--redis", url]] {
+            let output = lockkeeper(words);
+            let message = text(&output.stderr);
+            assert_eq!(output.status.code(), Some(64), "{message}");
+            assert!(message.contains("Redis") && !message.contains("canary"), "{message}");
+        }
+    }
+}
+
+#[test]
+fn a_store_is_either_unreachable_or_its_feature_is_named() {
+    for (store, is_built) in [
+        ("etcd", cfg!(feature = "etcd")),
+        ("zookeeper", cfg!(feature = "zookeeper")),
+    ] {
+        for command in ["ls", "doctor"] {
+            let output = lockkeeper(&[command, "--url", &format!("{store}://u:canary@127.0.0.1:1")]);
+            let message = text(&output.stderr);
+            assert_eq!(output.status.code(), Some(if is_built { 69 } else { 64 }), "{message}");
+            assert_eq!(
+                message.contains(&format!("feature \"{store}\"")),
+                !is_built,
+                "{message}"
+            );
+            assert!(!message.contains("canary"), "{message}");
+        }
+    }
+}

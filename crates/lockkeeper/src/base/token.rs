@@ -4,9 +4,11 @@ use std::fmt;
 
 /// A fencing token, with which a resource rejects late writes of former holders.
 ///
-/// The tokens of a name strictly increase from grant to grant, across all processes. They are based on the server's
-/// time in microseconds, so they keep increasing even if the counter is lost. Store the highest token seen with your
-/// data, and reject any write with a lower token.
+/// The tokens of a name strictly increase from grant to grant, across all processes. Store the highest token seen with
+/// your data, and reject any write with a lower token.
+///
+/// On Redis, tokens are based on the server's time in microseconds, so they keep increasing even if the counter is
+/// lost. On etcd and ZooKeeper they are transaction numbers, which are far lower.
 ///
 /// SQL databases have signed integers, so bind `i64::from(token)`. With the feature `serde`, a token is serialized as a
 /// number.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use super::Layout;
@@ -25,7 +26,7 @@ pub struct Inspection {
     /// are both stored as integers. Their kind is known if Lockkeeper set them within the last day, or if leased
     /// permits are held. Otherwise the kind is [`ObjectKind::Number`].
     pub kind: Option<ObjectKind>,
-    /// The layout of a lock.
+    /// The layout of a lock. `None` on etcd and ZooKeeper.
     pub layout: Option<Layout>,
     /// The holders. A semaphore with leased permits has one entry per permit, with the permit id as the owner.
     pub holders: Vec<Holder>,
@@ -38,7 +39,7 @@ pub struct Inspection {
     /// - Read-write lock: one entry per process with a waiting writer, unordered.
     /// - Barrier: the participants, unordered.
     ///
-    /// The server has no record of other waiters.
+    /// Redis has no record of other waiters. etcd and ZooKeeper have a queue for every object with holders.
     pub waiting: Vec<QueuedWaiter>,
     /// The [candidate string](crate::Election::candidate) of an election's leader.
     pub candidate: Option<String>,
@@ -49,6 +50,8 @@ pub struct Inspection {
     /// - Barrier: `parties`, `waiting` and `broken` (0 or 1).
     pub counts: BTreeMap<&'static str, i64>,
     /// The last fencing token on record. For an election with a leader, the current term.
+    ///
+    /// ZooKeeper has one only for a held mutex or election, and etcd only for an election.
     pub token: Option<Token>,
     /// The state on each node of a quorum, empty on other deployments. The other fields show the majority's view.
     pub nodes: Vec<NodeInspection>,
@@ -78,7 +81,14 @@ pub struct Holder {
     ///
     /// Zero for a reader that has expired but is still listed, which does not block Lockkeeper's writers. If a lock has
     /// more than 1000 read holds, each shows the expiry of the whole lock.
+    ///
+    /// For a holder with a [`session`](Self::session), this is the remaining time of that session. `None` then means
+    /// that the server does not report it, as on ZooKeeper.
     pub time_left: Option<Duration>,
+    /// The etcd lease or ZooKeeper session with which the hold ends, as `lease 694d9b3c1f2a0e05` or `session 0x1000a`.
+    pub session: Option<String>,
+    /// The address that a holder of another library has stored about itself, as Curator does.
+    pub address: Option<IpAddr>,
     /// Whether this holder is the writer of a read-write lock.
     pub writes: bool,
     /// The holder's process. `None` if the holder uses another library, or its record is missing or unreadable.
@@ -86,6 +96,7 @@ pub struct Holder {
     /// The time since the grant, by the server's clock.
     ///
     /// It is derived from the fencing token, so it is `None` for readers, permits and the holders of other libraries.
+    /// It is also `None` on etcd and ZooKeeper, whose tokens are not times.
     pub held_for: Option<Duration>,
 }
 
@@ -162,6 +173,8 @@ impl Holder {
             owner,
             holds: 1,
             time_left: time_left_ms.map(Duration::from_millis),
+            session: None,
+            address: None,
             writes: false,
             process: None,
             held_for: None,
@@ -179,9 +192,11 @@ impl Holder {
 
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.process {
-            Some(process) => write!(f, "{process}")?,
-            None => write!(f, "an unidentified client (owner {})", self.owner_hash())?,
+        match (&self.process, &self.session, self.address) {
+            (Some(process), ..) => write!(f, "{process}")?,
+            (None, Some(session), Some(address)) => write!(f, "a client at {address} ({session})")?,
+            (None, Some(session), None) => write!(f, "an unidentified client ({session})")?,
+            (None, None, _) => write!(f, "an unidentified client (owner {})", self.owner_hash())?,
         }
         match self.held_for.map(|age| age.as_secs()) {
             None => {}

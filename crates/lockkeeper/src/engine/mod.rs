@@ -23,6 +23,7 @@ mod target;
 
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod consensus;
+pub(crate) mod diagnosis;
 pub(crate) mod embedded;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
@@ -161,6 +162,16 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     /// Whether holds belong to a session. Every waiter then has an entry on the server, and is woken by itself.
     fn has_sessions(&self) -> bool {
         false
+    }
+
+    /// Diagnoses the members, and locks an unused name. Redis is diagnosed without an engine.
+    fn diagnose(&self, _unused: Name) -> BoxFuture<'_, Result<Vec<diagnosis::Diagnosis>, StepError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Tries once to end the session, and opens no other. It runs on the keeper's thread, after the last release.
+    fn close_session(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
     }
 
     /// Counts failovers or lost sessions, after which some holds may be gone. `None` if there are never any.

@@ -3,6 +3,8 @@
 use std::fmt;
 
 /// The class of an error reply from the server.
+///
+/// The codes in brackets are those of Redis. The errors of etcd and ZooKeeper get the nearest class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Refusal {

@@ -87,7 +87,7 @@ impl KeeperBuilder {
     }
 
     /// Applies the builder's overrides to a node's configuration, and warns if it then lacks credentials.
-    fn with_settings(&self, mut config: RedisConfig) -> Result<RedisConfig, Error> {
+    pub(super) fn with_settings(&self, mut config: RedisConfig) -> Result<RedisConfig, Error> {
         if let Some(fixed) = &self.password {
             config = config.password(&fixed.password);
         }

@@ -43,7 +43,7 @@ pub struct KeeperBuilder {
 impl KeeperBuilder {
     /// Sets the time limit of one request. The default and maximum is 2 seconds.
     ///
-    /// After this time the outcome counts as unknown and the request is retried. The limit is also sent to the server,
+    /// After this time the outcome counts as unknown and the request is retried. The limit is also sent to Redis,
     /// which rejects a request that arrives too late.
     ///
     /// This setting overrides the URL and [`RedisConfig`].
@@ -81,7 +81,7 @@ impl KeeperBuilder {
 
     /// Enables or disables local hand-off. It is enabled by default.
     ///
-    /// Without it, every unlock releases the lock on the server.
+    /// Without it, every unlock releases the lock on the server. That is always so on etcd and ZooKeeper.
     pub fn local_handoff(mut self, on: bool) -> Self {
         self.settings.handoff = if on {
             HandoffBudget::default()
@@ -110,6 +110,8 @@ impl KeeperBuilder {
     /// more request instead.
     ///
     /// The default is 5 seconds. The value is clamped to between 2 seconds and a day.
+    ///
+    /// On etcd and ZooKeeper, the [session timeout](Self::session_timeout) applies instead.
     pub const fn fair_grace(mut self, grace: Duration) -> Self {
         const MAX_GRACE_SECS: u64 = 24 * 60 * 60;
         self.settings.fair_grace = match grace.as_secs() {
@@ -129,7 +131,7 @@ impl KeeperBuilder {
     /// Makes dropping the keeper's last clone wait for pending releases.
     ///
     /// The drop blocks for up to `limit`. Without this setting, a lock whose guard is dropped just before the process
-    /// exits may stay held until its lease expires.
+    /// exits may stay held until its lease or session expires.
     pub const fn flush_on_drop(mut self, limit: Duration) -> Self {
         self.flush = Some(limit);
         self
@@ -146,8 +148,8 @@ impl KeeperBuilder {
     /// Pass the number of replicas in the deployment, not the number connected at the moment. While one is missing,
     /// acquiring fails with [`Error::Unconfirmed`], and held locks expire because they cannot be renewed.
     ///
-    /// Requests that await confirmation use separate connections, so they do not delay others. The embedded engine
-    /// ignores this setting.
+    /// Requests that await confirmation use separate connections, so they do not delay others. The embedded engine,
+    /// etcd and ZooKeeper ignore this setting.
     pub const fn replicas(mut self, count: u32) -> Self {
         self.replicas = Some(count);
         self
@@ -164,7 +166,8 @@ impl KeeperBuilder {
     /// During the quarantine, calls wait if their time limit allows, and otherwise fail with [`Error::Quarantined`]. A
     /// server that has never been used with this setting is treated as if it had lost its data.
     ///
-    /// The setting works on a single server and with Sentinel, but not on a cluster. The embedded engine ignores it.
+    /// The setting works on a single server and with Sentinel, but not on a cluster. The embedded engine, etcd and
+    /// ZooKeeper ignore it.
     ///
     /// On a [quorum](Self::connect_quorum), it sets how long a *restarted node* is excluded while the other nodes
     /// continue. The default there is 32 seconds. If this keeper has requested a longer lease, that lease applies

@@ -1,13 +1,15 @@
 //! Closing a keeper, and flushing its releases on drop.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 
 use super::Keeper;
+use crate::engine::task;
 use crate::error::LossReason;
 use crate::service::Core;
+use crate::service::in_flight::TaskCount;
 use crate::service::wait_queue::WaitQueue;
 
 /// The result of [`Keeper::close`].
@@ -16,7 +18,7 @@ use crate::service::wait_queue::WaitQueue;
 pub struct CloseReport {
     /// The names that were released, including those whose release had already started.
     pub freed: Vec<String>,
-    /// The names whose release was not confirmed in time. They expire with their leases.
+    /// The names whose release was not confirmed in time. They expire with their leases or their session.
     pub unconfirmed: Vec<String>,
     /// Whether the time limit was reached with requests still unanswered. Anything left on the server, such as a queue
     /// entry, expires by itself.
@@ -51,6 +53,8 @@ impl Keeper {
     /// Waiting calls fail with [`Error::Closed`](crate::Error::Closed). Live guards become lost with
     /// [`LossReason::KeeperClosed`]. If the server does not reply, this waits for up to ten seconds, even if only a
     /// queue entry is left to remove. Use [`close_within`](Self::close_within) for another limit.
+    ///
+    /// On etcd and ZooKeeper, the keeper then ends its session. Cooldowns, latches and the totals of semaphores stay.
     ///
     /// The loss cancels carried work. To let it finish, call [`wait_for_carried`](Self::wait_for_carried) first.
     ///
@@ -102,11 +106,19 @@ impl Keeper {
                 }
             }
             let deadline = core.clock_now().plus(limit);
-            let timed_out = tokio::select! {
-                biased;
-                () = settled(core, &mut closing) => false,
-                () = core.sleep_until(deadline) => true,
+            let session_closed = core.engine.has_sessions().then(|| {
+                let (shared, mut closing) = (Arc::clone(core), closing.clone());
+                // This task outlasts the call. The releases go first, because they may have cooldowns to store.
+                task::run_on(core.executor.handle(), async move {
+                    settled(&shared, &mut closing).await;
+                    shared.engine.close_session().await;
+                })
+            });
+            let closed = async {
+                settled(core, &mut closing).await;
+                OptionFuture::from(session_closed).await
             };
+            let timed_out = core.timeout_at(deadline, closed).await.is_none();
             let mut report = CloseReport {
                 timed_out,
                 ..CloseReport::default()
@@ -132,6 +144,7 @@ impl Keeper {
 }
 
 /// A queue that had requests in flight when the keeper closed.
+#[derive(Clone)]
 struct ClosingQueue {
     queue: Arc<WaitQueue>,
     /// Whether the queue had a hold to release.
@@ -160,14 +173,14 @@ async fn settled(core: &Core, closing: &mut [ClosingQueue]) {
 /// Blocks the thread that drops the last handle until pending releases are sent.
 #[derive(Debug)]
 pub(super) struct FlushOnDrop {
-    core: Weak<Core>,
+    revocations: Arc<TaskCount>,
     limit: Duration,
 }
 
 impl FlushOnDrop {
     pub(super) fn new(core: &Arc<Core>, limit: Duration) -> Self {
         Self {
-            core: Arc::downgrade(core),
+            revocations: Arc::clone(&core.revocations),
             limit,
         }
     }
@@ -175,8 +188,6 @@ impl FlushOnDrop {
 
 impl Drop for FlushOnDrop {
     fn drop(&mut self) {
-        if let Some(core) = self.core.upgrade() {
-            core.revocations.wait_blocking(self.limit);
-        }
+        self.revocations.wait_blocking(self.limit);
     }
 }

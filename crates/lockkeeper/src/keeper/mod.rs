@@ -4,6 +4,7 @@ mod assembly;
 mod builder;
 mod closing;
 mod credentials;
+mod diagnosis;
 mod inspection;
 mod lazy;
 mod scan;
@@ -171,7 +172,7 @@ impl Keeper {
 
     /// Returns the API for optimistic updates of keys on this keeper's server.
     ///
-    /// Returns `None` on a cluster, a quorum or the embedded engine.
+    /// Returns `None` on a cluster, a quorum, etcd, ZooKeeper or the embedded engine.
     #[must_use]
     pub fn optimistic(&self) -> Option<Updates> {
         self.extras.optimistic.clone()

@@ -50,7 +50,7 @@ impl Keeper {
     /// might miss objects.
     ///
     /// # What it recognises
-    /// Objects are recognised by their layout, regardless of which client created them:
+    /// On Redis, objects are recognised by their layout, regardless of which client created them:
     ///
     /// - A hash with an owner id `uuid:number`, as Redisson and Lockkeeper write it, is a mutex. With a `mode` field it
     ///   is a read-write lock.
@@ -65,6 +65,9 @@ impl Keeper {
     ///
     /// The Redis user needs `+scan`, which reveals all key names regardless of the user's key patterns. See the guide's
     /// chapter on [security](crate::guide::security).
+    ///
+    /// On etcd and ZooKeeper, the scan covers the names directly below the URL's path. It also finds the locks of
+    /// `etcdctl`, Go's `concurrency` package, Curator and kazoo there.
     ///
     /// Keys that start with `lockkeeper_` and contain a colon count as helper keys.
     ///
@@ -86,7 +89,7 @@ impl Keeper {
     pub fn scan(&self, pattern: impl AsRef<str>) -> Result<Scan, Error> {
         let pattern = Pattern::new(pattern.as_ref())?;
         let mut passes = VecDeque::from([(pattern.clone(), Cursor::default())]);
-        if !pattern.is_everything() {
+        if !pattern.is_everything() && !self.core.engine.has_sessions() {
             passes.push_back((Pattern::new(&format!("{FAIR_QUEUE_PREFIX}*"))?, Cursor::default()));
         }
         Ok(Scan {
@@ -193,6 +196,8 @@ fn is_recognised(found: &Inspection) -> bool {
             let mut holders = found.holders.iter();
             holders.all(|holder| may_be_plain(&holder.owner, holder.time_left.is_some()))
         }
+        // Only Redis has layouts. On etcd and ZooKeeper, the owner ids of other libraries have any shape.
+        (Some(ObjectKind::Mutex | ObjectKind::RwLock), None) => true,
         (Some(ObjectKind::Mutex), _) => found.holders.len() == 1 && are_owners(),
         (Some(ObjectKind::RwLock), _) => are_owners() && found.holders.len() + found.waiting.len() > 0,
         (None | Some(ObjectKind::Other(_)), _) => false,

@@ -35,6 +35,9 @@ const MAX_PARTIES: u32 = 10_000;
 /// A waiting participant counts as alive while its process runs, even if its future is not polled. After a **failover**
 /// to a replica that had not received an arrival, the round is broken.
 ///
+/// On **etcd and ZooKeeper**, a round survives the loss of any minority of the members. A crashed participant breaks
+/// the barrier after its session's [timeout](crate::KeeperBuilder::session_timeout).
+///
 /// A barrier expires after an hour without use.
 ///
 /// ```

@@ -53,6 +53,10 @@ impl Keeper {
                     OwnerIds::Permits => self.semaphore(&found.name).force_release_all().await? > 0,
                     _ => force_release(&self.core, &self.core.queue(spec, name.clone()).target).await?,
                 };
+                // On etcd and ZooKeeper, the readers that waited for this writer are holders by now.
+                if was_held && self.core.engine.has_sessions() && found.holders.iter().all(|holder| holder.writes) {
+                    break;
+                }
             }
             Ok(was_held)
         })

@@ -28,7 +28,7 @@ use crate::service::watch::{SignalCounts, Watch};
 ///
 /// # Failover
 /// A replica that missed recent writes may have a higher count, or no latch at all. Waiters read the latch again after
-/// each reconnect, and act on that state.
+/// each reconnect, and act on that state. etcd and ZooKeeper lose no write with a minority of their members.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

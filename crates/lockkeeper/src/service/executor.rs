@@ -11,8 +11,8 @@ use tokio::task::JoinHandle;
 
 /// Runs renewals, revocations and dispatchers.
 ///
-/// For Redis it has its own thread, so that neither blocking user code nor the end of the user's runtime can stop these
-/// tasks. The embedded engine does not need that. It uses the runtime in which it was created, whose clock may be
+/// With a server it has its own thread, so that neither blocking user code nor the end of the user's runtime can stop
+/// these tasks. The embedded engine does not need that. It uses the runtime in which it was created, whose clock may be
 /// paused.
 #[derive(Debug)]
 pub(crate) struct Executor {
@@ -56,6 +56,15 @@ impl Executor {
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         // Boxed, so that tokio's task code is compiled once instead of once per future type.
         self.handle.spawn(work.boxed());
+    }
+
+    /// Spawns the last task. The thread then ends with that task, instead of with the executor.
+    pub(super) fn stop_after(&mut self, work: impl Future<Output = ()> + Send + 'static) {
+        let successor = Self {
+            handle: self.handle.clone(),
+            stop: self.stop.take(),
+        };
+        self.spawn(work.map(|()| drop(successor)));
     }
 
     /// Spawns the user's code on the caller's runtime, or on another thread if the caller has none.

@@ -10,7 +10,7 @@ pub(crate) mod executor;
 pub(crate) mod force;
 pub(crate) mod hold;
 mod holder_lookup;
-mod in_flight;
+pub(crate) mod in_flight;
 pub(crate) mod manual_clock;
 pub(crate) mod meters;
 pub(crate) mod operation;
@@ -59,7 +59,7 @@ pub(crate) struct Core {
     pub(crate) executor: Executor,
     pub(crate) queues: QueueRegistry,
     pub(crate) renewal: Arc<Renewal>,
-    /// The background tasks that are revoking an owner id or leaving a barrier.
+    /// The background tasks that are revoking an owner id, leaving a barrier or closing the session.
     pub(crate) revocations: Arc<TaskCount>,
     /// The heartbeat tasks of barrier participants. They leave their barriers when the keeper closes.
     pub(crate) barrier_waits: Arc<TaskCount>,
@@ -266,6 +266,19 @@ impl Core {
     /// Waits until the keeper closes.
     pub(crate) async fn closes(&self) {
         self.closed.wait().await;
+    }
+}
+
+impl Drop for Core {
+    /// Guards and revocations keep the core alive, so no hold relies on the session any more.
+    fn drop(&mut self) {
+        if self.engine.has_sessions() {
+            let (engine, running) = (Arc::clone(&self.engine), self.revocations.begin());
+            self.executor.stop_after(async move {
+                engine.close_session().await;
+                drop(running);
+            });
+        }
     }
 }
 

@@ -3,9 +3,9 @@
 mod crowds;
 mod deployments;
 mod http;
-mod listing;
+pub(crate) mod listing;
 mod monitoring;
 mod page;
-mod stage;
-mod unlock;
-mod watching;
+pub(crate) mod stage;
+pub(crate) mod unlock;
+pub(crate) mod watching;

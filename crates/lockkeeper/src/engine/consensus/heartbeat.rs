@@ -1,4 +1,4 @@
-//! Opens the keeper's session when it is needed, and keeps it alive.
+//! Opens the keeper's session when it is needed, keeps it alive and closes it.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 use super::session::Session;
 use super::{ConsensusEngine, inspect};
 use crate::base::backoff::Backoff;
+use crate::base::clock::Moment;
 use crate::engine::{StepError, task};
 
 /// On ZooKeeper each heartbeat proves the one before it, so the proof is then at most a third of the timeout old.
@@ -32,6 +33,16 @@ impl ConsensusEngine {
         opened
     }
 
+    /// Ends the session, and makes every later step fail. Without a reply, the session expires after its timeout.
+    pub(super) async fn close(&self) {
+        let closed = (Err(StepError::not_sent("the keeper is closed")), Moment::MAX);
+        let mut last_opening = self.last_opening.lock().await;
+        if let Some((Ok(session), _)) = last_opening.replace(closed) {
+            let _ = self.closed.set(());
+            drop(session.close().await);
+        }
+    }
+
     /// Whether the session is still proven. If not, it never is again, because its entries are no longer looked after.
     pub(super) fn is_alive(&self, session: &dyn Session) -> bool {
         let has_lapsed = session.proof().time_left(self.now()).is_zero();
@@ -41,13 +52,16 @@ impl ConsensusEngine {
         !has_lapsed
     }
 
-    /// Sends heartbeats until the session is gone or its proof has run out.
+    /// Sends heartbeats until the session is closed or gone, or its proof has run out.
     async fn keep_alive(self: Arc<Self>, session: Arc<dyn Session>) {
         let proof = session.proof();
         let interval = proof.timeout / HEARTBEATS_PER_TIMEOUT;
         let (mut backoff, mut due) = (Backoff::reconnecting(), self.now().plus(interval));
         loop {
             sleep(due.since(self.now())).await;
+            if self.closed.initialized() {
+                return;
+            }
             if !self.is_alive(&*session) {
                 break;
             }

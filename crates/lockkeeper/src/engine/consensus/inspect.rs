@@ -49,6 +49,12 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
             found.holders.push(Holder {
                 time_left,
                 writes,
+                session: entry.session.clone(),
+                address: entry
+                    .text
+                    .as_ref()
+                    .filter(|_| entry.is_foreign)
+                    .and_then(|text| text.parse().ok()),
                 ..Holder::new(owner, None)
             });
             if matches!(entry.role, Role::Mutex | Role::Candidate) {
@@ -96,7 +102,7 @@ pub(super) async fn force_release(
 pub(super) async fn record_process(engine: &ConsensusEngine, session: &dyn Session) {
     let Some(id) = engine.recorded_process else { return };
     let Process { host, pid, program, .. } = Process::current();
-    let program = engine.client_name.as_deref().map_or(program, label);
+    let program = engine.config.client_name.as_deref().map_or(program, label);
     let mut change = Change::of(&record_name(id));
     change.add.push(NewEntry {
         text: Some(format!("{host} {pid} {program}").into()),

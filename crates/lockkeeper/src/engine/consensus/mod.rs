@@ -6,6 +6,7 @@
 mod barrier;
 pub(crate) mod config;
 mod contender;
+mod diagnosis;
 mod draft;
 mod heartbeat;
 mod inspect;
@@ -25,7 +26,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{SetOnce, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
@@ -34,6 +35,7 @@ use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
 use self::operation::RecordWriters;
 use self::session::{Ensemble, Session, SessionFuture};
 use self::snapshot::Entry;
+use super::diagnosis::Diagnosis;
 use super::{
     Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, ObjectSpec, ProcessFuture,
     ProcessList, ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalChange, SignalTable, Step, StepError,
@@ -63,9 +65,10 @@ pub(crate) struct ConsensusEngine {
     runtime: Handle,
     /// The id of this process, if it stores its description.
     recorded_process: Option<ProcessId>,
-    client_name: Option<String>,
+    config: ConsensusConfig,
     last_opening: tokio::sync::Mutex<Option<SessionOpening>>,
     lost_sessions: watch::Sender<u64>,
+    closed: SetOnce<()>,
     contenders: Mutex<Contenders>,
     record_writers: Mutex<RecordWriters>,
     /// One channel for each waiter, which its contender signals.
@@ -88,9 +91,10 @@ impl ConsensusEngine {
             clock,
             runtime,
             recorded_process,
-            client_name: config.client_name.clone(),
+            config: config.clone(),
             last_opening: tokio::sync::Mutex::default(),
             lost_sessions: watch::Sender::new(0),
+            closed: SetOnce::new(),
             contenders: Mutex::default(),
             record_writers: Mutex::default(),
             waiter_signals: Arc::new(SignalTable::new(|_| {})),
@@ -334,6 +338,14 @@ impl Engine for ConsensusEngine {
 
     fn has_sessions(&self) -> bool {
         true
+    }
+
+    fn diagnose(&self, unused: Name) -> SessionFuture<'_, Vec<Diagnosis>> {
+        task::request_on(&self.runtime, self.shared().diagnose_members(unused))
+    }
+
+    fn close_session(&self) -> BoxFuture<'_, ()> {
+        self.close().boxed()
     }
 
     fn failovers(&self) -> Option<watch::Receiver<u64>> {

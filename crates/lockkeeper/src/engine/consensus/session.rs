@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use super::snapshot::{Entry, Role, Snapshot};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
+use crate::engine::diagnosis::Findings;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 
 /// How many entries one transaction adds or removes. By default etcd allows 128 operations, including the reads.
@@ -25,8 +26,47 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     /// Connects to a member and opens a new session.
     fn open(&self) -> SessionFuture<'_, Arc<dyn Session>>;
 
+    /// Asks the member at this index in the URL about itself. Fails unless it has a leader. The caller limits the time.
+    fn survey(&self, member: usize) -> SessionFuture<'_, MemberFacts>;
+
     /// Counts the requests of all sessions, except heartbeats.
     fn round_trips(&self) -> u64;
+}
+
+/// What a member reports about itself and its ensemble, as far as it lets this user know.
+#[derive(Default)]
+pub(crate) struct MemberFacts {
+    /// The program and its version.
+    pub(crate) version: String,
+    /// The store's row in the guide's table of guarantees.
+    pub(crate) guarantee_id: &'static str,
+    pub(crate) role: Option<MemberRole>,
+    /// The number of members that count towards a majority.
+    pub(crate) voters: Option<usize>,
+    pub(crate) cluster_id: Option<u64>,
+    /// The findings that are specific to the store.
+    pub(crate) findings: Findings,
+}
+
+impl MemberFacts {
+    pub(crate) fn new(program: &str, guarantee_id: &'static str) -> Self {
+        Self {
+            version: program.to_owned(),
+            guarantee_id,
+            ..Self::default()
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemberRole {
+    Leader,
+    Follower,
+    #[cfg_attr(
+        not(feature = "zookeeper"),
+        expect(dead_code, reason = "etcd's learners serve no client")
+    )]
+    Observer,
 }
 
 /// A lease on etcd or a session on ZooKeeper. The servers remove its entries when it ends.

@@ -45,6 +45,8 @@ pub(crate) struct Entry {
     pub(crate) token: Option<u64>,
     /// The stored text. Only an inspection reports it reliably.
     pub(crate) text: Option<String>,
+    /// The lease or session, as the store's own tools print it. Only an inspection reports it reliably.
+    pub(crate) session: Option<String>,
     /// The time until the entry expires. It is always known for a cooldown, and zero only if that has surely ended.
     pub(crate) time_left: Option<Duration>,
 }

@@ -140,6 +140,7 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
         position: position.unwrap_or(stored.create_revision),
         token: (role == Role::Candidate).then_some(stored.create_revision.cast_unsigned()),
         text: Some(text).filter(|text| !text.is_empty()),
+        session: None,
         time_left,
         key,
     })

@@ -9,6 +9,7 @@ mod messages;
 mod read;
 mod session;
 mod status;
+mod survey;
 #[cfg(feature = "tls")]
 mod tls;
 mod txn;
@@ -20,7 +21,7 @@ use std::sync::atomic::Ordering;
 use self::client::EtcdClient;
 use self::session::EtcdSession;
 use super::consensus::config::ConsensusConfig;
-use super::consensus::session::{Ensemble, Session, SessionFuture};
+use super::consensus::session::{Ensemble, MemberFacts, Session, SessionFuture};
 use crate::base::clock::Clock;
 use crate::error::Error;
 
@@ -46,6 +47,10 @@ impl Ensemble for EtcdCluster {
     fn open(&self) -> SessionFuture<'_, Arc<dyn Session>> {
         let opening = EtcdSession::open(Arc::clone(&self.client), Arc::clone(&self.clock));
         Box::pin(async move { Ok(Arc::new(opening.await?) as _) })
+    }
+
+    fn survey(&self, member: usize) -> SessionFuture<'_, MemberFacts> {
+        Box::pin(survey::survey(Arc::clone(&self.client.config), member))
     }
 
     fn round_trips(&self) -> u64 {

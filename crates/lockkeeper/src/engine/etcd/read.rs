@@ -38,7 +38,10 @@ impl EtcdClient {
         for stored in keys {
             let lease = stored.lease;
             match keys::parse(&prefix, stored) {
-                ParsedKey::Entry(entry) => entries.push((entry, lease)),
+                ParsedKey::Entry(entry) => {
+                    let session = is_inspection.then(|| format!("lease {lease:016x}"));
+                    entries.push((Entry { session, ..entry }, lease));
+                }
                 ParsedKey::Record(found) => record = Some(found),
                 // No object accepts this kind of record.
                 ParsedKey::Unrelated => {

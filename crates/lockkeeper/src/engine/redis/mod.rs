@@ -54,7 +54,7 @@ use tokio::time::Instant;
 pub use self::config::RedisConfig;
 pub(crate) use self::config::{Deployment, QuorumConfig};
 use self::confirming::ConfirmingPool;
-pub use self::diagnosis::{Diagnosis, Finding, Guarantee, Severity, diagnose, diagnose_all};
+pub use self::diagnosis::{diagnose, diagnose_all};
 use self::hedging::perform;
 pub use self::loading::{Loaded, LuaScript, load_scripts, load_scripts_everywhere, scripts};
 use self::reconnecting::ReconnectingConnection;

@@ -30,7 +30,7 @@ const SILENCES_PER_TIMEOUT: u32 = 4;
 #[derive(Debug)]
 pub(super) struct ZooKeeperMembers {
     pub(super) config: ConsensusConfig,
-    clock: Arc<dyn Clock>,
+    pub(super) clock: Arc<dyn Clock>,
     addresses: Vec<String>,
     /// The member to try first: the one after that of the last connection.
     next: AtomicUsize,

@@ -11,6 +11,7 @@ mod node;
 mod probe;
 mod read;
 mod session;
+mod survey;
 #[cfg(feature = "tls")]
 mod tls;
 mod tree;
@@ -24,7 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use self::members::ZooKeeperMembers;
 use self::session::ZooKeeperSession;
 use super::consensus::config::ConsensusConfig;
-use super::consensus::session::{Ensemble, Session, SessionFuture};
+use super::consensus::session::{Ensemble, MemberFacts, Session, SessionFuture};
 use crate::base::clock::Clock;
 use crate::error::Error;
 
@@ -50,6 +51,10 @@ impl Ensemble for ZooKeeperEnsemble {
             let session = ZooKeeperSession::open(Arc::clone(&self.members), Arc::clone(&self.round_trips)).await?;
             Ok(Arc::new(session) as _)
         })
+    }
+
+    fn survey(&self, member: usize) -> SessionFuture<'_, MemberFacts> {
+        Box::pin(survey::survey(&self.members, member))
     }
 
     fn round_trips(&self) -> u64 {

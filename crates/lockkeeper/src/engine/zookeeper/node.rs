@@ -105,6 +105,7 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_select
         position,
         token: None,
         text: None,
+        session: None,
         time_left: None,
     })
 }

@@ -139,6 +139,7 @@ impl NodeTree {
                 entry.position = LAST_NUMBER.saturating_add(stat.czxid);
             }
             entry.token = Some(stat.czxid.cast_unsigned());
+            entry.session = (stat.ephemeral_owner != 0).then(|| format!("session {:#x}", stat.ephemeral_owner));
             entry.text = Some(text.into_owned());
         }
         snapshot.entries.sort_by_key(|entry| entry.position);

@@ -35,10 +35,14 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 /// [recheck](crate::KeeperBuilder::recheck). After a **failover** to a replica that had not received the term, a second
 /// leader can be elected before the first one notices.
 ///
-/// Candidates within one process are served in arrival order. There is no order between processes.
+/// Candidates within one process are served in arrival order. Redis keeps no order between processes.
 ///
-/// Only Lockkeeper clients can take part. An election and a lock cannot share a name: whichever is second fails with
-/// [`Error::WrongKind`].
+/// On Redis, only Lockkeeper clients can take part. An election and a lock cannot share a name: whichever is second
+/// fails with [`Error::WrongKind`].
+///
+/// On **etcd and ZooKeeper**, a term survives the loss of any minority of the members, and processes are served in
+/// arrival order. A crashed leader is replaced after its session's [timeout](crate::KeeperBuilder::session_timeout).
+/// The candidates of `etcdctl elect`, Go's `concurrency` package and Curator take part too.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -108,7 +112,7 @@ impl Election {
     /// The candidate withdraws. If it is elected anyway, it resigns in the background.
     ///
     /// # Failover
-    /// The call keeps waiting on the new master. See [`Election`] for the effect on a current term.
+    /// The call keeps waiting on the new master or leader. See [`Election`] for the effect on a current term.
     pub async fn campaign(&self) -> Result<Leadership, Error> {
         self.acquire(self.options.waiting()?).await
     }

@@ -75,6 +75,8 @@ pub(super) fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<Obs
 /// is lost. A leader's crash is reported when its lease expires. A term that begins and ends between two reads is
 /// skipped. A re-elected leader is reported again, with its new term.
 ///
+/// On etcd and ZooKeeper, a watch reports the changes, and a crash is reported when the leader's session expires.
+///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// let keeper = lockkeeper::Keeper::embedded();

@@ -41,6 +41,10 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 /// expires with the lease. To rule out a second run even then, set `at_most` no shorter than `at_least`. After a
 /// **failover** to a replica that had not received the grant, another run may start.
 ///
+/// On **etcd and ZooKeeper**, a run and its cooldown survive the loss of any minority of the members. But a crashed run
+/// blocks others for its session's [timeout](crate::KeeperBuilder::session_timeout), **whatever `at_most` says**. So
+/// another run may start within the minimum interval after a crash.
+///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// use std::time::Duration;

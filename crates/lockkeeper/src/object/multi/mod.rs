@@ -31,6 +31,9 @@ const MAX_NAMES: usize = 100;
 /// `{orders}:1` and `{orders}:2`. Other names are acquired slot by slot in ascending order, and released at once if one
 /// is busy. Some names are then held briefly, which can make another caller's [`try_lock`](Self::try_lock) fail.
 ///
+/// On **etcd and ZooKeeper**, one transaction covers all names. On ZooKeeper, a failed attempt also occupies the free
+/// names briefly.
+///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// use lockkeeper::Keeper;
@@ -88,8 +91,8 @@ impl MultiMutex {
     /// The caller leaves the queue. A late grant is released in the background.
     ///
     /// # Failover
-    /// The call keeps waiting on the new master. As with a single mutex, a master that had not received a grant can
-    /// grant the lock again.
+    /// The call keeps waiting on the new master or leader. As with a single mutex, a Redis master that had not received
+    /// a grant can grant the lock again.
     pub async fn lock(&self) -> Result<MultiMutexGuard, Error> {
         let request = self.options.waiting()?;
         Ok(MultiMutexGuard(self.queue.get()?.acquire(&request).await?))

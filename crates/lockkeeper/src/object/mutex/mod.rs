@@ -28,6 +28,8 @@ pub use guard::MutexGuard;
 /// therefore send the guard's [token](MutexGuard::token) with each write, and the resource must check it. After a
 /// **failover** to a replica that had not received the grant, the lock can be granted twice.
 ///
+/// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. There is no local hand-off.
+///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// use lockkeeper::{Keeper, Lease};
@@ -61,6 +63,8 @@ impl Keeper {
     /// The tokens are stored in Redisson's token key, which never expires. They increase whichever library acquires the
     /// lock, and however long it was unused. There is no local hand-off, so every acquisition sends a request.
     ///
+    /// etcd and ZooKeeper refuse it with [`Error::Unsupported`]. Their ordinary mutex has tokens that always increase.
+    ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
@@ -79,6 +83,9 @@ impl Keeper {
     /// A waiter keeps its position however long it waits. A crashed process delays the others by one
     /// [grace period](crate::KeeperBuilder::fair_grace), however many waiters it had. [`Mutex::try_lock`] does not jump
     /// the queue. There is no local hand-off, so every unlock sends a request.
+    ///
+    /// On etcd and ZooKeeper, a crashed waiter keeps its position until its session's
+    /// [timeout](crate::KeeperBuilder::session_timeout).
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -126,7 +133,7 @@ impl Mutex {
     /// All clients of a name must use the same layout.
     ///
     /// Fair and fenced mutexes support only Redisson's layout. With another one, their calls return
-    /// [`Error::NoSuchLayout`].
+    /// [`Error::NoSuchLayout`]. etcd and ZooKeeper refuse the plain layout with [`Error::Unsupported`].
     pub fn layout(mut self, layout: Layout) -> Self {
         if let Ok(queue) = self.queue.get()
             && queue.target.spec.layout != layout
@@ -156,8 +163,8 @@ impl Mutex {
     /// The caller leaves the queue. A late grant is released in the background.
     ///
     /// # Failover
-    /// The call keeps waiting on the new master. See [the type's promises](Self#what-it-promises) for the effect on a
-    /// held lock.
+    /// The call keeps waiting on the new master or leader. See [the type's promises](Self#what-it-promises) for the
+    /// effect on a held lock.
     pub async fn lock(&self) -> Result<MutexGuard, Error> {
         let request = self.options.waiting()?;
         Ok(MutexGuard(self.queue.get()?.acquire(&request).await?))
@@ -244,7 +251,8 @@ impl Mutex {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub async fn force_unlock_from(&self, owner: &str) -> Result<bool, Error> {
-        if self.queue.get()?.target.spec.layout == Layout::Redisson && !owner.contains(':') {
+        let queue = self.queue.get()?;
+        if queue.target.spec.layout == Layout::Redisson && !queue.core.engine.has_sessions() && !owner.contains(':') {
             // Not an owner id. Other objects store their own data in hash fields without a colon.
             return Ok(false);
         }

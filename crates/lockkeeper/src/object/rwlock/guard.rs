@@ -44,7 +44,7 @@ impl RwLockReadGuard {
     /// The read guard is returned with the error.
     ///
     /// - [`Error::OtherReaders`] if there are other readers, or [`Error::SharedHold`] if other guards share the hold.
-    ///   The read lock is still held.
+    ///   The read lock is still held. On etcd and ZooKeeper, waiting readers count too.
     /// - [`Error::Lost`] if the hold is lost.
     /// - [`Error::Unreachable`] or [`Error::Refused`]. The guard's [`state`](Self::state) is held if the upgrade
     ///   certainly did not happen. Otherwise it is lost, and both locks are released in the background.

@@ -30,10 +30,13 @@ use crate::keeper::Keeper;
 /// the current holders, and for at most two more writers. Redisson clients ignore these rules and acquire the lock
 /// whenever they can. Lockkeeper clients wait for them as for any holder.
 ///
+/// On **etcd and ZooKeeper**, readers and writers instead share one queue, and are served in arrival order. A crashed
+/// caller keeps its position until its session's [timeout](crate::KeeperBuilder::session_timeout).
+///
 /// # What it promises
 /// A writer never overlaps with another holder before their deadlines, under the same conditions as for
 /// [`Mutex`](crate::Mutex). Only writers get a fencing token. After a **failover** to a replica that had not received a
-/// grant, a writer can overlap with other holders.
+/// grant, a writer can overlap with other holders. That cannot happen on etcd and ZooKeeper.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -102,8 +105,8 @@ impl RwLock {
     /// The caller stops waiting. A late grant is released in the background.
     ///
     /// # Failover
-    /// The call keeps waiting on the new master. See [the type's promises](Self#what-it-promises) for the effect on a
-    /// held lock.
+    /// The call keeps waiting on the new master or leader. See [the type's promises](Self#what-it-promises) for the
+    /// effect on a held lock.
     pub async fn read(&self) -> Result<RwLockReadGuard, Error> {
         let request = self.options.waiting()?;
         Ok(RwLockReadGuard(self.readers.get()?.acquire(&request).await?))
@@ -133,8 +136,8 @@ impl RwLock {
     /// The writer leaves the queue, which unblocks the readers behind it. A late grant is released in the background.
     ///
     /// # Failover
-    /// The call keeps waiting on the new master. See [the type's promises](Self#what-it-promises) for the effect on a
-    /// held lock.
+    /// The call keeps waiting on the new master or leader. See [the type's promises](Self#what-it-promises) for the
+    /// effect on a held lock.
     pub async fn write(&self) -> Result<RwLockWriteGuard, Error> {
         let request = self.options.waiting()?;
         Ok(RwLockWriteGuard(self.writers.get()?.acquire(&request).await?))

@@ -71,7 +71,9 @@ impl Semaphore {
             let inspect = Inspect(target.name.clone());
             let found = ask_once(core, inspect, "inspecting", &target.name, target.spec.kind).await?;
             let holders = found.holders.iter();
-            let ids: Vec<Owner> = holders.filter_map(|holder| Owner::of_permit(&holder.owner)).collect();
+            // Curator's permits have ids of another shape.
+            let id_of = |id| Owner::of_permit(id).or_else(|| core.engine.has_sessions().then(|| Owner::from_text(id)));
+            let ids: Vec<Owner> = holders.filter_map(|holder| id_of(&holder.owner)).collect();
             let mut released = 0;
             for batch in ids.chunks(MAX_CONCURRENT_RELEASES) {
                 let steps = batch.iter().map(|id| end_hold(core, target, id));

@@ -28,14 +28,17 @@ const MAX_HELD: u32 = 1_000;
 /// `RPermitExpirableSemaphore`, so Java services can share the permits.
 ///
 /// Callers within one process are served in arrival order, so small requests do not starve a large one. Only the first
-/// of them sends requests. [`try_acquire`](Self::try_acquire) bypasses the queue and takes any available permit. There
-/// is no order between processes.
+/// of them sends requests. [`try_acquire`](Self::try_acquire) bypasses the queue and takes any available permit. Redis
+/// keeps no order between processes, while etcd and ZooKeeper queue them.
 ///
 /// # What it promises
 /// No more permits are held than were set, provided that holders respect their deadlines and the server neither loses
 /// data nor steps its clock. A lowered number takes full effect once enough permits are released. After a **failover**
 /// to a replica that had not received a grant, a permit can be granted twice. There are no fencing tokens, because
 /// permits are not exclusive.
+///
+/// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. A crashed holder's permits
+/// become available after its session's [timeout](crate::KeeperBuilder::session_timeout).
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

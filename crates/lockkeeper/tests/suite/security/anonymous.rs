@@ -1,6 +1,7 @@
 //! Servers without a password.
 
-use lockkeeper::redis::{RedisConfig, Severity, diagnose};
+use lockkeeper::Severity;
+use lockkeeper::redis::{RedisConfig, diagnose};
 use lockkeeper::{Credentials, Error, Keeper, UrlError};
 use lockkeeper_testkit::RedisServer;
 

@@ -221,7 +221,7 @@ impl RedisConfig {
     }
 
     /// Marks the server as a node of a quorum.
-    pub(in crate::engine) const fn into_quorum_node(mut self, quarantine: Duration) -> Self {
+    pub(crate) const fn into_quorum_node(mut self, quarantine: Duration) -> Self {
         self.quorum_quarantine = Some(quarantine);
         // The quorum engine enforces the quarantine itself, by the uptime of each node.
         self.quarantine = None;

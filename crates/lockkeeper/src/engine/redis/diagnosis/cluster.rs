@@ -1,10 +1,10 @@
 //! Checks of a cluster as a whole.
 
 use super::facts::ServerFacts;
-use super::finding::Severity::{Serious, Warning};
-use super::finding::{Findings, counted};
 use super::{Diagnosis, diagnose_masters, guarantee};
 use crate::base::name::Name;
+use crate::engine::diagnosis::Severity::{Serious, Warning};
+use crate::engine::diagnosis::{Findings, counted};
 use crate::engine::redis::cluster::ClusterSurvey;
 use crate::engine::redis::config::RedisConfig;
 use crate::error::Error;

@@ -2,22 +2,7 @@
 
 use super::facts::ServerFacts;
 use super::replication::stops_when_isolated;
-
-/// What a kind of deployment guarantees: one row of the [guide's table](crate::guide::failover).
-///
-/// Every guarantee assumes that clocks run at the same rate and do not jump, and that the holder stops by its deadline.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Guarantee {
-    /// The identifier of the row in the guide, such as `P1`.
-    pub id: &'static str,
-    /// The kind of deployment.
-    pub deployment: &'static str,
-    /// What the deployment guarantees.
-    pub promise: &'static str,
-    /// The events that break the guarantee.
-    pub breaks: &'static str,
-}
+use crate::engine::diagnosis::Guarantee;
 
 #[cfg(test)]
 pub(super) const IDS: [&str; 10] = [

@@ -7,7 +7,6 @@
 mod clocks;
 mod cluster;
 mod facts;
-mod finding;
 mod guarantee;
 mod permissions;
 mod probe;
@@ -23,12 +22,10 @@ mod tests;
 use futures_util::future::{BoxFuture, join_all};
 
 use self::facts::ServerFacts;
-use self::finding::Findings;
-pub use self::finding::{Finding, Severity};
-pub use self::guarantee::Guarantee;
 pub(super) use self::replication::stops_when_isolated;
 use super::config::RedisConfig;
 use crate::base::name::Name;
+use crate::engine::diagnosis::{Diagnosis, Findings};
 use crate::error::{Error, Refusal};
 
 /// The checks of one server. Findings of equal severity are reported in this order.
@@ -46,40 +43,6 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
     server::check_security,
     server::check_visibility,
 ];
-
-/// The diagnosis of one server, or of a quorum or cluster as a whole.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Diagnosis {
-    /// The server's address, without credentials.
-    pub server: String,
-    /// The program and version that the server reports.
-    pub version: String,
-    /// The best guarantee that the deployment gives, or `None` if it could not be determined.
-    pub guarantee: Option<Guarantee>,
-    /// What weakens the guarantee, most severe first.
-    pub findings: Vec<Finding>,
-}
-
-impl Diagnosis {
-    /// The diagnosis of a server that could not be queried. `explain` adds the finding for `error`.
-    fn failed(config: &RedisConfig, error: &str, explain: fn(&str, &mut Findings)) -> Self {
-        let mut out = Findings::default();
-        explain(error, &mut out);
-        Self {
-            server: config.server(),
-            version: "unknown".to_owned(),
-            guarantee: None,
-            findings: out.0,
-        }
-    }
-
-    /// Returns the highest severity among the findings.
-    #[must_use]
-    pub fn worst(&self) -> Option<Severity> {
-        self.findings.iter().map(|finding| finding.severity).max()
-    }
-}
 
 /// Checks which guarantee a server gives, and what weakens it.
 ///
@@ -160,7 +123,12 @@ fn diagnose_server(config: RedisConfig, name: &Name) -> BoxFuture<'_, Result<(Di
                 refusal: Refusal::TooOld,
                 detail,
                 ..
-            }) => return Ok((Diagnosis::failed(&config, &detail, versions::report_too_old), None)),
+            }) => {
+                return Ok((
+                    Diagnosis::failed(config.server(), &detail, versions::report_too_old),
+                    None,
+                ));
+            }
             facts => facts?,
         };
         let mut out = Findings::default();
@@ -185,7 +153,12 @@ async fn diagnose_masters(
     let results = join_all(masters.iter().map(|master| diagnose_server(master.clone(), name))).await;
     let (mut diagnoses, mut reached) = (Vec::new(), Vec::new());
     for (master, result) in masters.iter().zip(results) {
-        let failed = |error: Error| (Diagnosis::failed(master, &error.to_string(), report_unreachable), None);
+        let failed = |error: Error| {
+            (
+                Diagnosis::failed(master.server(), &error.to_string(), report_unreachable),
+                None,
+            )
+        };
         let (diagnosis, facts) = result.unwrap_or_else(failed);
         diagnoses.push(diagnosis);
         reached.extend(facts);

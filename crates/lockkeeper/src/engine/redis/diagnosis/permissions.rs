@@ -1,9 +1,9 @@
 //! Checks of the user's ACL permissions.
 
 use super::facts::ServerFacts;
-use super::finding::Findings;
-use super::finding::Severity::{self, Note, Serious, Warning};
 use super::probe::ProbedPermissions;
+use crate::engine::diagnosis::Findings;
+use crate::engine::diagnosis::Severity::{self, Note, Serious, Warning};
 use crate::engine::redis::permissions::{CommandGroup, LISTING, OBJECT_NEEDS, ObjectCommands};
 
 const REMEDY: &str = "Grant these commands. The security guide lists the permissions of each object.";

@@ -1,10 +1,10 @@
 //! Checks of a quorum as a whole, and of each of its nodes.
 
 use super::facts::ServerFacts;
-use super::finding::Severity::{Serious, Warning};
-use super::finding::{Findings, counted};
 use super::{Diagnosis, diagnose_masters, guarantee};
 use crate::base::name::Name;
+use crate::engine::diagnosis::Severity::{Serious, Warning};
+use crate::engine::diagnosis::{Findings, counted};
 use crate::engine::redis::config::RedisConfig;
 
 /// Returns the diagnosis of the whole quorum, followed by those of its nodes.

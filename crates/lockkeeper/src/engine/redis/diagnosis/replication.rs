@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::facts::ServerFacts;
-use super::finding::Severity::{Note, Serious, Warning};
-use super::finding::{Findings, counted};
+use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
+use crate::engine::diagnosis::{Findings, counted};
 
 /// The highest `min-replicas-max-lag` with which an isolated master stops soon enough.
 const MAX_SAFE_LAG_SECS: u64 = 2;

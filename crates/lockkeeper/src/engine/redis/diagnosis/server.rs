@@ -1,8 +1,8 @@
 //! Checks of a single server: its address, persistence, memory and security.
 
 use super::facts::ServerFacts;
-use super::finding::Findings;
-use super::finding::Severity::{Note, Serious, Warning};
+use crate::engine::diagnosis::Findings;
+use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
 
 const DEFAULT_LEASE_SECS: u64 = 30;
 

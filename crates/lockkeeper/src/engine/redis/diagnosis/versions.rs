@@ -1,8 +1,8 @@
 //! Checks for server versions with known vulnerabilities in the Lua engine.
 
 use super::facts::ServerFacts;
-use super::finding::Findings;
-use super::finding::Severity::{Serious, Warning};
+use crate::engine::diagnosis::Severity::{Serious, Warning};
+use crate::engine::diagnosis::{Findings, parse_version};
 
 /// The first release of each series that fixes CVE-2025-49844, -46817, -46818 and -46819 (October 2025).
 const FIXED_REDIS: [(u32, u32, u32); 5] = [(6, 2, 20), (7, 2, 11), (7, 4, 6), (8, 0, 4), (8, 2, 2)];
@@ -23,8 +23,7 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
 
 /// Whether a version lacks the fixes, or `None` if it cannot be parsed.
 fn is_vulnerable(is_valkey: bool, version: &str) -> Option<bool> {
-    let mut numbers = version.split(['.', '-']).map(|number| number.parse::<u32>().ok());
-    let (major, minor, patch) = (numbers.next()??, numbers.next()??, numbers.next()??);
+    let (major, minor, patch) = parse_version(version)?;
     let fixes: &[_] = if is_valkey { &FIXED_VALKEY } else { &FIXED_REDIS };
     let of_series = fixes.iter().find(|fix| (fix.0, fix.1) == (major, minor));
     // An unlisted series is either newer than the last fix, or too old to receive one.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use lockkeeper_testkit::{RedisServer, wait_until};
 
 use super::*;
+use crate::engine::diagnosis::Severity;
 use crate::error::UrlError;
 
 mod cluster;

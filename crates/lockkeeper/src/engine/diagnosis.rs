@@ -1,6 +1,56 @@
-//! Findings, and the list in which the checks collect them.
+//! The result of diagnosing a deployment, and the list in which the checks collect their findings.
 
 use std::fmt;
+
+/// The diagnosis of one server, or of a quorum, cluster or ensemble as a whole.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Diagnosis {
+    /// The server's address, without credentials.
+    pub server: String,
+    /// The program and version that the server reports.
+    pub version: String,
+    /// The best guarantee that the deployment gives, or `None` if it could not be determined.
+    pub guarantee: Option<Guarantee>,
+    /// What weakens the guarantee, most severe first.
+    pub findings: Vec<Finding>,
+}
+
+impl Diagnosis {
+    /// The diagnosis of a server that could not be queried. `explain` adds the finding for `error`.
+    pub(super) fn failed(server: String, error: &str, explain: fn(&str, &mut Findings)) -> Self {
+        let mut out = Findings::default();
+        explain(error, &mut out);
+        Self {
+            server,
+            version: "unknown".to_owned(),
+            guarantee: None,
+            findings: out.0,
+        }
+    }
+
+    /// Returns the highest severity among the findings.
+    #[must_use]
+    pub fn worst(&self) -> Option<Severity> {
+        self.findings.iter().map(|finding| finding.severity).max()
+    }
+}
+
+/// What a kind of deployment guarantees: one row of the [guide's table](crate::guide::failover).
+///
+/// Every guarantee assumes that clocks run at the same rate and do not jump, and that the holder stops by its deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Guarantee {
+    /// The identifier of the row in the guide, such as `P1`.
+    pub id: &'static str,
+    /// The kind of deployment.
+    pub deployment: &'static str,
+    /// What the deployment guarantees.
+    pub promise: &'static str,
+    /// The events that break the guarantee.
+    pub breaks: &'static str,
+}
 
 /// How much a [`Finding`] matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,7 +82,7 @@ impl fmt::Display for Severity {
     }
 }
 
-/// One problem or observation in a [`Diagnosis`](super::Diagnosis).
+/// One problem or observation in a [`Diagnosis`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
@@ -50,7 +100,7 @@ pub struct Finding {
 
 /// Findings, most severe first. Those of equal severity stay in the order in which they were added.
 #[derive(Default)]
-pub(super) struct Findings(pub(super) Vec<Finding>);
+pub(crate) struct Findings(pub(super) Vec<Finding>);
 
 impl Findings {
     pub(super) fn add(&mut self, severity: Severity, id: &'static str, found: &str) -> FindingDraft<'_> {
@@ -86,4 +136,10 @@ impl FindingDraft<'_> {
 pub(super) fn counted(number: u64, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")
+}
+
+/// The major, minor and patch number of a version.
+pub(super) fn parse_version(version: &str) -> Option<(u32, u32, u32)> {
+    let mut numbers = version.split(['.', '-']).map(|number| number.parse().ok());
+    Some((numbers.next()??, numbers.next()??, numbers.next()??))
 }

@@ -1,0 +1,121 @@
+//! `doctor`.
+
+use lockkeeper_testkit::wait_until;
+use zookeeper_client::{Acls, CreateMode};
+
+use super::*;
+use crate::console::stage::Console;
+
+on_both_stores!(
+    a_single_member_is_a_warning,
+    #[ignore = "part of ./test --consensus"]
+    failed_members_are_counted
+);
+
+/// Repeats the diagnosis until it has all `parts`, because a busy machine may cause an election at any time.
+async fn wait_for_report(url: &str, parts: &[&str]) -> String {
+    wait_until(&parts.join(" "), TIMEOUT, async || {
+        let report = text(&run(url, &["doctor"]).stdout);
+        if parts.iter().all(|part| report.contains(part)) {
+            Ok(report)
+        } else {
+            Err(report)
+        }
+    })
+    .await
+}
+
+async fn a_single_member_is_a_warning(store: Store) {
+    let url = fresh_url(store).await;
+    let report = expect(80, &url, "doctor");
+    for part in [
+        "1 voting member, session timeout 30s",
+        "[too-few-members]",
+        &format!("{} 3.", store.scheme()),
+    ] {
+        assert_contains(&report.to_lowercase(), part);
+    }
+    assert!(!report.contains("note: "), "{report}");
+    wait_for_report(
+        &format!("{url}?session-timeout=500ms"),
+        &["instead of 500ms [session-timeout]"],
+    )
+    .await;
+}
+
+async fn failed_members_are_counted(store: Store) {
+    let ensemble = Ensemble::start(store, 3).await;
+    let url = ensemble.url();
+    let report = wait_for_report(&url, &["3 voting members", ", leader", ", follower"]).await;
+    assert!(
+        !report.contains("[too-few-members]") && !report.contains("[separate-"),
+        "{report}"
+    );
+    let mixed = [ensemble.addresses(), Ensemble::shared(store).await.addresses()].concat();
+    wait_for_report(&ensemble.url_of(&mixed), &["[separate-ensembles]"]).await;
+
+    let leader = ensemble.leader().await;
+    ensemble.kill((leader + 1) % 3);
+    wait_for_report(&url, &["[no-member-to-spare]", "[member-unavailable]"]).await;
+    ensemble.kill(leader);
+    assert_contains(&expect(81, &url, "doctor"), "[no-quorum]");
+}
+
+async fn the_console_is_healthy(url: &str) {
+    let console = Console::at(url, &[], &[]).await;
+    wait_until("the probe succeeds", TIMEOUT, async || {
+        console.request("GET", "/health", &[], None).status == 200
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restricted_user_of_etcd_is_tested_with_a_lock() {
+    let ensemble = Ensemble::builder(Store::Etcd).option("bcrypt-cost", 4).start().await;
+    for line in [
+        "user add root:secret",
+        "user add app:canary",
+        "role add app",
+        "role grant-permission --prefix app readwrite order:",
+        "role grant-permission --prefix app readwrite lockkeeper_",
+        "user grant-role app app",
+        "auth enable",
+    ] {
+        etcdctl(&ensemble, line);
+    }
+    let url = ensemble.url().replace("://", "://app:canary@");
+    assert_contains(&expect(80, &url, "doctor --name order:1"), "[cannot-list]");
+    assert_contains(&expect(81, &url, "doctor --name invoice:1"), "[permissions]");
+    assert_contains(&expect(1, &url.replace("canary", "wrong"), "doctor"), "password");
+    expect(0, &url, "ls order:*");
+    the_console_is_healthy(&url).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restricted_user_of_zookeeper_is_tested_with_a_lock() {
+    let ensemble = Ensemble::shared(Store::ZooKeeper).await;
+    let (root, client) = (ensemble.fresh_root(), zookeeper_client(ensemble).await);
+    client.auth("digest", b"app:canary").await.unwrap();
+    let private = CreateMode::Persistent.with_acls(Acls::creator_all());
+    client.mkdir(&format!("{root}/lockkeeper"), &private).await.unwrap();
+    let readable = [&*Acls::creator_all(), &*Acls::anyone_read()].concat();
+    client.set_acl(&root, &readable, None).await.unwrap();
+    let url = ensemble.url() + &root;
+    expect(80, &url.replace("://", "://app:canary@"), "doctor");
+    assert_contains(&expect(81, &url, "doctor"), "[permissions]");
+    the_console_is_healthy(&url).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_alarm_of_etcd_is_serious() {
+    let ensemble = Ensemble::builder(Store::Etcd)
+        .option("quota-backend-bytes", 100_000)
+        .start()
+        .await;
+    ensemble
+        .etcdctl()
+        .args(["put", "large", &"x".repeat(100_000)])
+        .output()
+        .unwrap();
+    wait_for_report(&ensemble.url(), &["serious: an alarm", "NOSPACE", "[cannot-lock]"]).await;
+}

@@ -1,0 +1,116 @@
+//! `show`, `ls`, `watch`, `unlock` and the console, with the holders of other libraries.
+
+use lockkeeper_testkit::wait_until;
+use zookeeper_client::{Acls, CreateMode};
+
+use super::*;
+use crate::console::stage::Console;
+use crate::console::unlock::{send, unlock_request};
+use crate::console::watching::{next, watching};
+
+on_both_stores!(
+    a_lock_is_watched_and_unlocked_in_the_console,
+    the_health_probe_follows_the_server
+);
+
+async fn a_lock_is_watched_and_unlocked_in_the_console(store: Store) {
+    let url = fresh_url(store).await.replace("://", "://app:canary@");
+    let mut watch = watching(&url, &["--json"]);
+    let console = Console::at(&url, &[], &[]).await;
+    let holder = holding(&url, "run --lease 6s job").await;
+    let (change, lock) = next(&mut watch).await;
+    assert!(
+        change == "added" && lock["holders"][0]["process"]["pid"] == holder.pid(),
+        "{lock}"
+    );
+    assert_contains(
+        &console.request("GET", "/metrics", &[], None).body,
+        "held_locks{pattern=\"*\"} 1",
+    );
+    let settings = console.request("GET", "/api/session", &[("sec-fetch-site", "same-origin")], None);
+    assert_eq!(settings.json()["server"], url.replace(":canary", ""));
+
+    let request = unlock_request(&console, "job").await;
+    assert_eq!(send(&console, &console.open(), &request, |_| {}).json()["freed"], true);
+    assert_eq!(next(&mut watch).await.0, "removed");
+    assert_eq!(exit_code(holder).await, Some(79));
+}
+
+async fn the_health_probe_follows_the_server(store: Store) {
+    let ensemble = Ensemble::shared(store).await;
+    let relay = ensemble.relay(0);
+    let console = Console::at(
+        &(ensemble.url_of(&[relay.address()]) + &ensemble.fresh_root()),
+        &[],
+        &[],
+    )
+    .await;
+    let status = || console.request("GET", "/health", &[], None).status;
+    wait_until("the probe succeeds", TIMEOUT, async || status() == 200).await;
+    relay.hold();
+    wait_until("the probe fails", TIMEOUT, async || status() == 503).await;
+    relay.release();
+    wait_until("the probe recovers", TIMEOUT, async || status() == 200).await;
+}
+
+/// Checks the tools on the name `job`, which has a holder and a waiter of another library.
+async fn is_shown_and_unlocked(url: &str, holder: &str) {
+    wait_until("the second client waits", TIMEOUT, async || {
+        show(url, "job")["waiters"].is_array()
+    })
+    .await;
+    for (code, line) in [(0, "show job"), (0, "ls"), (75, "run --wait 0 job -- true")] {
+        let printed = expect(code, url, line);
+        assert!(printed.contains(holder) && !printed.contains("no expiry"), "{printed}");
+    }
+    let console = Console::at(url, &[], &[]).await;
+    let (page, request) = (console.open(), unlock_request(&console, "job").await);
+    assert_eq!(send(&console, &page, &request, |_| {}).status, 200);
+    assert_eq!(
+        send(&console, &page, &request, |_| {}).status,
+        409,
+        "the next holder looks different"
+    );
+    assert_contains(&expect(0, url, "unlock --force job"), "freed");
+    assert_eq!(show(url, "job")["state"], "free");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcdctl_is_shown_with_its_lease() {
+    let ensemble = Ensemble::shared(Store::Etcd).await;
+    let root = ensemble.fresh_root();
+    let lock = || {
+        let mut command = ensemble.etcdctl();
+        command.args(["lock", &format!("{root}/job")]);
+        Process::from_command(command).unwrap()
+    };
+    let mut holder = lock();
+    let lease = holder
+        .line_starting_with(&format!("{root}/job/"), TIMEOUT)
+        .await
+        .unwrap();
+    let _waiter = lock();
+    is_shown_and_unlocked(&(ensemble.url() + &root), &format!("(lease {lease:0>16})")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_nodes_of_curator_are_shown_with_session_and_address() {
+    let ensemble = Ensemble::shared(Store::ZooKeeper).await;
+    let (root, client) = (ensemble.fresh_root(), zookeeper_client(ensemble).await);
+    for (parent, marker) in [("job", "lock"), ("job", "lock"), ("pool/leases", "lease")] {
+        let (parent, options) = (format!("{root}/{parent}"), |mode: CreateMode| {
+            mode.with_acls(Acls::anyone_all())
+        });
+        client.mkdir(&parent, &options(CreateMode::Persistent)).await.unwrap();
+        let path = format!("{parent}/_c_8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11-{marker}-");
+        client
+            .create(&path, b"192.0.2.7", &options(CreateMode::EphemeralSequential))
+            .await
+            .unwrap();
+    }
+    let url = ensemble.url() + &root;
+    let holder = format!("a client at 192.0.2.7 (session {:#x})", client.session_id().0);
+    assert_contains(&expect(0, &url, "unlock --force pool"), &holder);
+    assert_eq!(show(&url, "pool")["state"], "free");
+    is_shown_and_unlocked(&url, &holder).await;
+}

@@ -1,0 +1,84 @@
+//! The program on real etcd and ZooKeeper servers.
+
+use lockkeeper_testkit::{Ensemble, Process, Store};
+use serde_json::Value;
+
+use crate::console::stage::{TIMEOUT, lockkeeper, run, text};
+
+/// Runs each named case on both stores. Attributes apply to ZooKeeper, whose servers are slow to start.
+macro_rules! on_both_stores {
+    ($($(#[$attribute:meta])* $case:ident),* $(,)?) => {$(
+        mod $case {
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn etcd() { super::$case(super::Store::Etcd).await; }
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            $(#[$attribute])*
+            async fn zookeeper() { super::$case(super::Store::ZooKeeper).await; }
+        }
+    )*};
+}
+
+mod doctor;
+mod inspecting;
+mod running;
+
+async fn fresh_url(store: Store) -> String {
+    Ensemble::shared(store).await.fresh_url()
+}
+
+/// Runs a command line, checks its exit code, and returns all its output.
+#[track_caller]
+fn expect(code: i32, url: &str, line: &str) -> String {
+    let output = run(url, &line.split(' ').collect::<Vec<_>>());
+    assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+    text(&output.stdout) + &text(&output.stderr)
+}
+
+#[track_caller]
+fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "no \"{part}\" in:\n{text}");
+}
+
+fn show(url: &str, name: &str) -> Value {
+    serde_json::from_str(&expect(0, url, &format!("show --json {name}"))).unwrap()
+}
+
+/// Starts `run` or `elect` with a command that prints its token, and then runs until its input ends.
+fn start(url: &str, line: &str) -> Process {
+    let mut command = lockkeeper(url);
+    command
+        .args(line.split(' '))
+        .args(["--", "sh", "-c", "echo token ${LOCKKEEPER_TOKEN:-0}; cat"]);
+    Process::from_command(command).unwrap()
+}
+
+/// Waits until the command has started.
+async fn token(process: &mut Process) -> u64 {
+    process
+        .line_starting_with("token ", TIMEOUT)
+        .await
+        .unwrap()
+        .parse()
+        .unwrap()
+}
+
+async fn holding(url: &str, line: &str) -> Process {
+    let mut process = start(url, line);
+    token(&mut process).await;
+    process
+}
+
+async fn exit_code(mut process: Process) -> Option<i32> {
+    process.wait(TIMEOUT).await.unwrap().code()
+}
+
+fn etcdctl(ensemble: &Ensemble, line: &str) -> String {
+    let output = ensemble.etcdctl().args(line.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+    text(&output.stdout)
+}
+
+async fn zookeeper_client(ensemble: &Ensemble) -> zookeeper_client::Client {
+    let connector = zookeeper_client::Client::connector().with_session_timeout(TIMEOUT);
+    connector.connect(&ensemble.address(0).to_string()).await.unwrap()
+}

@@ -1,0 +1,145 @@
+//! `run` and `elect`, and the end of a session.
+
+use std::time::Instant;
+
+use lockkeeper::Keeper;
+use lockkeeper_testkit::wait_until;
+
+use super::*;
+use crate::console::stage::Console;
+use crate::console::watching::{next, watching};
+
+on_both_stores!(
+    every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked,
+    unlocking_a_writer_spares_the_readers_that_waited,
+    a_killed_leader_is_replaced_after_its_lease,
+    the_command_is_stopped_when_the_server_goes_silent,
+    an_orderly_end_leaves_the_cooldown_but_no_session,
+);
+
+async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store: Store) {
+    let url = fresh_url(store).await;
+    for (name, first, second) in [
+        ("a/b", "--as mutex", "--as fair"),
+        ("multi", "other", "another"),
+        ("read", "--as read", "--as write"),
+        ("write", "--as write", "--as read"),
+        ("permit", "--as permit --permits 1", "--as permit"),
+    ] {
+        let mut holder = holding(&url, &format!("run {first} {name}")).await;
+        let (pid, rival) = (
+            format!("(pid {})", holder.pid()),
+            format!("run --wait 0 {second} {name} -- true"),
+        );
+        assert_contains(&expect(75, &url, &rival), &pid);
+        assert_contains(&expect(0, &url, &format!("ls {name}")), &pid);
+        assert_contains(&expect(0, &url, &format!("unlock --force {name}")), &pid);
+        expect(0, &url, &rival);
+        holder.close_input();
+        assert_eq!(exit_code(holder).await, Some(79), "{name}");
+    }
+    assert_contains(&expect(64, &url, "run --layout plain job -- true"), "Redis");
+}
+
+async fn unlocking_a_writer_spares_the_readers_that_waited(store: Store) {
+    let url = fresh_url(store).await;
+    let _writer = holding(&url, "run --as write prices").await;
+    let mut reader = start(&url, "run --as read prices");
+    wait_until("the reader waits", TIMEOUT, async || {
+        show(&url, "prices")["waiters"].is_array()
+    })
+    .await;
+    let waiter = show(&url, "prices")["waiters"][0]["owner"].take();
+    expect(0, &url, "unlock --force prices");
+    assert_eq!(show(&url, "prices")["holders"][0]["owner"], waiter);
+    reader.close_input();
+    assert_eq!(exit_code(reader).await, Some(0));
+}
+
+async fn a_killed_leader_is_replaced_after_its_lease(store: Store) {
+    let url = fresh_url(store).await;
+    let mut lasting = holding(&format!("{url}?session-timeout=10m"), "run --lease 3s lasting").await;
+    lasting.kill().unwrap();
+    let mut leader = start(&url, "elect --lease 4s --candidate first chief");
+    let term = token(&mut leader).await;
+    let mut standby = start(&url, "elect --once chief");
+    wait_until("the standby waits", TIMEOUT, async || {
+        show(&url, "chief")["waiters"].is_array()
+    })
+    .await;
+    let found = show(&url, "chief");
+    assert!(
+        found["holders"][0]["candidate"] == "first" && found["token"] == term,
+        "{found}"
+    );
+
+    leader.kill().unwrap();
+    let killed = Instant::now();
+    assert!(token(&mut standby).await > term);
+    assert!(killed.elapsed().as_secs() < 20, "the default session timeout was used");
+    assert_eq!(show(&url, "lasting")["state"], "held", "the URL overrides the lease");
+    standby.close_input();
+    assert_eq!(exit_code(standby).await, Some(0));
+}
+
+async fn the_command_is_stopped_when_the_server_goes_silent(store: Store) {
+    let ensemble = Ensemble::shared(store).await;
+    let relay = ensemble.relay(0);
+    let holder = holding(
+        &(ensemble.url_of(&[relay.address()]) + &ensemble.fresh_root()),
+        "run --lease 3s job",
+    )
+    .await;
+    relay.hold();
+    assert_eq!(exit_code(holder).await, Some(79));
+}
+
+async fn an_orderly_end_leaves_the_cooldown_but_no_session(store: Store) {
+    let ensemble = Ensemble::start(store, 1).await;
+    let url = ensemble.url() + "?session-timeout=10m";
+    let sessions = async || match store {
+        // One line is the heading, and one lease is the cooldown's.
+        Store::Etcd => etcdctl(&ensemble, "lease list").lines().count() - 2,
+        Store::ZooKeeper => ensemble.ask(0, "dump").await.matches("\n\t0x").count(),
+    };
+    let job = "run --at-least 1h job -- true";
+    for line in [
+        job,
+        "elect --once chief -- true",
+        "show job",
+        "ls",
+        "unlock --force other",
+    ] {
+        expect(0, &url, line);
+    }
+    expect(75, &url, job);
+    expect(80, &url, "doctor");
+    let mut watch = watching(&url, &["--json"]);
+    assert_eq!(next(&mut watch).await.1["state"], "cooldown");
+    for process in [watch, Console::at(&url, &[], &[]).await.process] {
+        process.terminate();
+        assert_eq!(exit_code(process).await, Some(0));
+    }
+
+    // A guard keeps the session of a dropped keeper open.
+    let mutex = Keeper::connect(&url).await.unwrap().mutex("kept");
+    let guard = mutex.lock().await.unwrap();
+    drop(mutex);
+    wait_until("one session is left", TIMEOUT, async || sessions().await == 1).await;
+    assert_eq!(show(&url, "kept")["state"], "held");
+    drop(guard);
+    wait_until("no session is left", TIMEOUT, async || sessions().await == 0).await;
+
+    // Closing stores the cooldown before it ends the session.
+    let keeper = Keeper::connect(&url).await.unwrap();
+    let _run = keeper
+        .job_lock("closed")
+        .at_least(TIMEOUT * 10)
+        .try_start()
+        .await
+        .unwrap();
+    assert!(!keeper.close().await.timed_out);
+    assert_eq!(show(&url, "closed")["state"], "cooldown");
+    expect(0, &url, "unlock --force closed");
+    assert_eq!(show(&url, "closed")["state"], "free");
+}

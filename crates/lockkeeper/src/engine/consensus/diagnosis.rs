@@ -1,0 +1,253 @@
+//! Diagnoses etcd or ZooKeeper: each member by itself, their number, and a real lock.
+
+use std::sync::Arc;
+
+use futures_util::future::{join, join_all};
+
+use super::config::ConsensusConfig;
+use super::session::{Change, MemberFacts, MemberRole, NewEntry, Session};
+use super::snapshot::Role;
+use super::{ConsensusEngine, inspect};
+use crate::base::name::Name;
+use crate::base::owner::OwnerSource;
+use crate::base::process::ProcessId;
+use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
+use crate::engine::diagnosis::{Diagnosis, Findings, Guarantee, counted};
+use crate::engine::{Cause, Cursor, StepError};
+use crate::error::Refusal;
+
+impl ConsensusEngine {
+    /// Returns the diagnosis of the whole deployment, followed by one for each member in the URL.
+    ///
+    /// It locks `name`, which must be unused.
+    pub(super) async fn diagnose_members(self: Arc<Self>, name: Name) -> Result<Vec<Diagnosis>, StepError> {
+        let (addresses, limit) = (
+            self.config.addresses(),
+            self.config.connect_limit + self.config.response_limit,
+        );
+        let surveys = (0..addresses.len()).map(|member| self.within(limit, self.ensemble.survey(member)));
+        let (members, session) = join(join_all(surveys), self.session()).await;
+        let serving: Vec<_> = members.iter().flatten().collect();
+        let voters = serving.iter().filter_map(|facts| facts.voters).max();
+        let mut summary = voters.map_or("unknown size".to_owned(), |count| {
+            counted(count as u64, "voting member")
+        });
+
+        let mut out = Findings::default();
+        match session {
+            Ok(session) => {
+                summary = format!("{summary}, session timeout {:?}", session.proof().timeout);
+                self.check_session(&session, &name, &mut out).await;
+            }
+            Err(error) if !serving.is_empty() => report_failed_lock(error, &mut out),
+            Err(error) if addresses.len() == 1 || !error.is_transient() => return Err(error),
+            Err(_) => out
+                .add(Serious, "no-quorum", "no member serves requests")
+                .why("No lock can be acquired or renewed until a majority of the members has elected a leader.")
+                .remedy("See the findings for each member below."),
+        }
+        if let Some(voters) = voters {
+            check_size(voters, addresses.len(), serving.len(), &mut out);
+        }
+        check_unity(&serving, &mut out);
+        check_security(&self.config, &mut out);
+        let whole = Diagnosis {
+            server: format!("ensemble of {}", addresses.join(", ")),
+            version: summary,
+            guarantee: serving.first().map(|facts| guarantee(facts.guarantee_id, voters)),
+            findings: out.0,
+        };
+        Ok([whole]
+            .into_iter()
+            .chain(addresses.into_iter().zip(members).map(of_member))
+            .collect())
+    }
+
+    /// Checks the session's timeout and permissions.
+    async fn check_session(&self, session: &Arc<dyn Session>, name: &Name, out: &mut Findings) {
+        let (wanted, granted) = (self.config.session_timeout, session.proof().timeout);
+        if granted != wanted {
+            out.add(
+                Note,
+                "session-timeout",
+                &format!("the session timeout is {granted:?} instead of {wanted:?}"),
+            )
+            .why("A crashed holder blocks others for that long, and a longer outage ends every hold.")
+            .remedy("If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits.");
+        }
+        if let Err(error) = lock_once(&**session, name).await {
+            return report_failed_lock(error, out);
+        }
+        if let Err(error) = session.list("", Cursor::default()).await {
+            out.add(Note, "cannot-list", &message(error, "listing"))
+                .why("Locks work, but they cannot be listed with the pattern *.")
+                .remedy("Let the user of the operator's tools read everything below the URL's path.");
+        }
+        let Some(id) = self.recorded_process else { return };
+        if inspect::read_process(&**session, id)
+            .await
+            .unwrap_or_default()
+            .records
+            .is_empty()
+        {
+            out.add(Note, "no-process-record", "the record of this process was not stored")
+                .why("Locks work, but their holders are shown without program, host and pid.")
+                .remedy("Let this user read and write the names that start with lockkeeper_.");
+        }
+    }
+}
+
+/// Acquires and releases a mutex. After a failure, its entry ends with the session.
+async fn lock_once(session: &dyn Session, name: &Name) -> Result<(), StepError> {
+    let (owner, mut change) = (OwnerSource::of(ProcessId::random()).next(), Change::of(name));
+    change.add.push(NewEntry::new(&owner, Role::Mutex));
+    let committed = session.commit(&[change]).await?;
+    session.remove(&committed.snapshots[0].entries).await.map(drop)
+}
+
+fn message(error: StepError, doing: &'static str) -> String {
+    error.into_nameless_error(doing).to_string()
+}
+
+fn report_failed_lock(error: StepError, out: &mut Findings) {
+    let (id, remedy) = match error.cause {
+        Cause::Refused(Refusal::Permission, _) => (
+            "permissions",
+            "Grant the permission, or check a name that this user may use.",
+        ),
+        _ => (
+            "cannot-lock",
+            "See the findings for each member below, and the servers' logs.",
+        ),
+    };
+    out.add(Serious, id, &message(error, "locking"))
+        .why("This client cannot acquire and release a lock.")
+        .remedy(remedy);
+}
+
+/// Checks how many more members may fail. Of the `listed` ones in the URL, `serving` have replied.
+fn check_size(voters: usize, listed: usize, serving: usize, out: &mut Findings) {
+    let (majority, failed) = (voters / 2 + 1, listed - serving);
+    let size = format!("the ensemble has {}", counted(voters as u64, "voting member"));
+    if voters < 3 {
+        out.add(Warning, "too-few-members", &size)
+            .why("It survives no failure: while one member is down, no lock can be acquired or renewed.")
+            .remedy("Run three or five members, on separate machines.");
+    } else if voters <= majority + failed {
+        out.add(
+            Warning,
+            "no-member-to-spare",
+            &format!("{size}, with {failed} unavailable"),
+        )
+        .why("If one more member fails, no lock can be acquired or renewed.")
+        .remedy("See the findings for each member below.");
+    }
+    if listed < voters {
+        out.add(
+            Note,
+            "members-not-listed",
+            &format!("{size}, but the URL names {listed}"),
+        )
+        .why("The others were not checked, and the client cannot move to them.")
+        .remedy("Name every member in the URL, unless it leads to a load balancer.");
+    }
+}
+
+fn check_unity(serving: &[&MemberFacts], out: &mut Findings) {
+    let leaders = serving.iter().filter(|facts| facts.role == Some(MemberRole::Leader));
+    let ids: Vec<_> = serving.iter().filter_map(|facts| facts.cluster_id).collect();
+    let is_split = match ids.first() {
+        Some(first) => ids.iter().any(|id| id != first),
+        None => leaders.count() > 1,
+    };
+    if is_split {
+        out.add(
+            Serious,
+            "separate-ensembles",
+            "the members in the URL follow different leaders",
+        )
+        .why("Clients that connect to different members do not exclude each other.")
+        .remedy("Name only the members of one ensemble, and each of them once.");
+    }
+}
+
+fn check_security(config: &ConsensusConfig, out: &mut Findings) {
+    if !config.is_local() && !config.has_credentials() {
+        out.add(Warning, "no-password", "the client has no credentials")
+            .why("Any client that reaches the servers can acquire and release the same locks.")
+            .remedy("Use a password or a client certificate, and add require-auth=yes to the URL.");
+    }
+    if !config.is_local() && config.tls.is_none() {
+        out.add(Warning, "plain-text", "the connection is not encrypted")
+            .why("An eavesdropper can read passwords, and use them to release locks.")
+            .remedy("Use etcds:// or zookeepers://.");
+    }
+}
+
+const fn guarantee(id: &'static str, voters: Option<usize>) -> Guarantee {
+    match voters {
+        Some(1) => Guarantee {
+            id,
+            deployment: "a single member",
+            promise: "a lock is exclusive until the guard's deadline, and tokens increase, even across a restart",
+            breaks: "the loss of the member's data, or a restore from a backup",
+        },
+        _ => Guarantee {
+            id,
+            deployment: "several members, of which a majority agrees on each change",
+            promise: "a lock is exclusive until the guard's deadline, and tokens increase, even if any minority is lost",
+            breaks: "a member that loses synced writes and still votes, or a restore from a backup",
+        },
+    }
+}
+
+fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagnosis {
+    let facts = match facts {
+        Ok(facts) => facts,
+        Err(error) => return Diagnosis::failed(server, &message(error, "connecting"), report_unavailable),
+    };
+    let role = match facts.role {
+        Some(MemberRole::Leader) => ", leader",
+        Some(MemberRole::Follower) => ", follower",
+        Some(MemberRole::Observer) => ", observer",
+        None => "",
+    };
+    Diagnosis {
+        server,
+        version: facts.version + role,
+        guarantee: Some(Guarantee {
+            deployment: "a member of the ensemble",
+            promise: "that of the ensemble",
+            ..guarantee(facts.guarantee_id, facts.voters)
+        }),
+        findings: facts.findings.0,
+    }
+}
+
+fn report_unavailable(error: &str, out: &mut Findings) {
+    out.add(Warning, "member-unavailable", error)
+        .why("The member is down, cut off from this client, or without a leader.")
+        .remedy("Restart or reconnect the member. If it lost its data, remove it and add it as a new member.");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_size_is_judged_by_how_many_more_members_may_fail() {
+        for (voters, listed, serving, expected) in [
+            (2, 2, 2, "too-few-members"),
+            (3, 3, 3, ""),
+            (3, 1, 1, "members-not-listed"),
+            (4, 4, 3, "no-member-to-spare"),
+            (5, 5, 4, ""),
+            (5, 5, 3, "no-member-to-spare"),
+        ] {
+            let mut out = Findings::default();
+            check_size(voters, listed, serving, &mut out);
+            let ids: String = out.0.iter().map(|finding| finding.id).collect();
+            assert_eq!(ids, expected, "{serving} of {listed} of {voters}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Asks one member about itself, for a diagnosis.
+
+use std::io;
+use std::sync::Arc;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::members::ZooKeeperMembers;
+use crate::engine::StepError;
+use crate::engine::consensus::config::ConsensusConfig;
+use crate::engine::consensus::session::{MemberFacts, MemberRole};
+use crate::engine::diagnosis::Severity::{Note, Serious};
+use crate::engine::diagnosis::parse_version;
+
+const MAX_STATUS_BYTES: u64 = 4_096;
+
+pub(super) async fn survey(all: &ZooKeeperMembers, member: usize) -> Result<MemberFacts, StepError> {
+    let mut config = all.config.clone();
+    config.members = vec![config.members.swap_remove(member)];
+    let alone = ZooKeeperMembers::new(&config, Arc::clone(&all.clock));
+    let (connection, _) = alone
+        .map_err(|error| StepError::not_sent(error.to_string()))?
+        .connect(None)
+        .await?;
+    let servers = connection
+        .run(async |client| client.get_data("/zookeeper/config").await)
+        .await;
+    drop(connection.end_session().await);
+
+    let mut facts = MemberFacts::new("ZooKeeper", "P10");
+    // The node is empty on a standalone server.
+    facts.voters = servers
+        .ok()
+        .map(|(data, _)| String::from_utf8_lossy(&data).matches(":participant").count().max(1));
+    // The server may reset the connection after its reply, so an error does not matter.
+    let mut status = Vec::new();
+    drop(timeout(config.response_limit, read_status(&config, &mut status)).await);
+    add_status(&String::from_utf8_lossy(&status), &mut facts);
+    Ok(facts)
+}
+
+async fn read_status(config: &ConsensusConfig, reply: &mut Vec<u8>) -> io::Result<usize> {
+    let (host, port) = &config.members[0];
+    let stream = TcpStream::connect((&**host, *port)).await?;
+    #[cfg(feature = "tls")]
+    if let Some(files) = &config.tls {
+        let tls = super::tls::ZooKeeperTls::load(files).map_err(io::Error::other)?;
+        return ask(tls.handshake(host, stream).await?, reply).await;
+    }
+    ask(stream, reply).await
+}
+
+/// Sends the only four-letter command that is allowed by default.
+async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, reply: &mut Vec<u8>) -> io::Result<usize> {
+    stream.write_all(b"srvr").await?;
+    stream.flush().await?;
+    stream.take(MAX_STATUS_BYTES).read_to_end(reply).await
+}
+
+fn add_status(status: &str, facts: &mut MemberFacts) {
+    let field = |name| status.lines().find_map(|line| line.strip_prefix(name));
+    facts.role = field("Mode: ").map(|mode| match mode {
+        "leader" | "standalone" => MemberRole::Leader,
+        "follower" => MemberRole::Follower,
+        _ => MemberRole::Observer,
+    });
+    let out = &mut facts.findings;
+    let Some(version) = field("Zookeeper version: ").and_then(|text| text.split(['-', ',']).next()) else {
+        return out
+            .add(
+                Note,
+                "status-hidden",
+                "the command srvr returned no version of ZooKeeper",
+            )
+            .why("The member's version was not checked.")
+            .remedy("Make sure that the server is ZooKeeper 3.6 or later.");
+    };
+    facts.version = format!("ZooKeeper {version}");
+    if parse_version(version).is_some_and(|numbers| numbers < (3, 6, 0)) {
+        out.add(Serious, "too-old", &format!("ZooKeeper {version} is too old"))
+            .why("The server lacks requests that the locks rely on.")
+            .remedy("Run ZooKeeper 3.6 or later.");
+    }
+}
