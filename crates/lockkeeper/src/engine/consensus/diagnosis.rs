@@ -53,7 +53,7 @@ impl ConsensusEngine {
         check_security(&self.config, &mut out);
         let whole = Diagnosis {
             server: format!("ensemble of {}", addresses.join(", ")),
-            version: summary,
+            version: format!("({summary})"),
             guarantee: serving.first().map(|facts| guarantee(facts.guarantee_id, voters)),
             findings: out.0,
         };
@@ -195,7 +195,7 @@ const fn guarantee(id: &'static str, voters: Option<usize>) -> Guarantee {
         _ => Guarantee {
             id,
             deployment: "several members, of which a majority agrees on each change",
-            promise: "a lock is exclusive until the guard's deadline, and tokens increase, even if any minority is lost",
+            promise: "a lock is exclusive until the guard's deadline, and tokens increase, even if a minority is lost",
             breaks: "a member that loses synced writes and still votes, or a restore from a backup",
         },
     }
