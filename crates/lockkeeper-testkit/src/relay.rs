@@ -25,6 +25,8 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
 struct Controls {
     hold_requests: bool,
     hold_replies: bool,
+    /// The text of the request from which on a direction is held, and whether that is the direction of the requests.
+    trigger: Option<(&'static str, bool)>,
     /// Processes whose connections are held in both directions.
     held_processes: Vec<u32>,
     /// How often each of these was called.
@@ -77,6 +79,16 @@ impl Relay {
     /// Holds back what the server sends, on new connections too.
     pub fn hold_replies(&self) {
         self.change(|controls| controls.hold_replies = true);
+    }
+
+    /// Holds back the next request that contains `text`, and all later ones.
+    pub fn hold_requests_from(&self, text: &'static str) {
+        self.change(|controls| controls.trigger = Some((text, true)));
+    }
+
+    /// Delivers the next request that contains `text`, and holds back all replies from then on.
+    pub fn hold_replies_from(&self, text: &'static str) {
+        self.change(|controls| controls.trigger = Some((text, false)));
     }
 
     /// Holds back both directions, like a silent network.
@@ -176,6 +188,18 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
             break;
         }
         releases = now.releases;
+        if let Some((text, holds_requests)) = now.trigger
+            && requests.windows(text.len()).any(|part| part == text.as_bytes())
+        {
+            state.controls.send_modify(|controls| {
+                (controls.trigger, controls.hold_requests, controls.hold_replies) =
+                    (None, holds_requests, !holds_requests);
+            });
+            if holds_requests {
+                state.held.fetch_add(requests.len(), Ordering::SeqCst);
+            }
+            continue;
+        }
         if processes != now.held_processes {
             processes = now.held_processes;
             silent = processes.iter().any(|pid| was_opened_by(&client, *pid));

@@ -129,6 +129,7 @@ impl EtcdSession {
             ));
         }
         writes.extend(change.record.as_ref().map(|record| match record {
+            Some(text) if change.is_record_ephemeral => RequestOp::put(keys::record_key(prefix), text, self.lease),
             Some(text) => RequestOp::put(keys::record_key(prefix), text, 0),
             None => RequestOp::delete(&keys::record_key(prefix)),
         }));

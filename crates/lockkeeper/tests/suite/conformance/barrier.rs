@@ -101,9 +101,12 @@ async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     becomes(&barriers[1], 1).await;
     let found = keeper.inspect("looked at").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Barrier));
-    let left = found.waiting[0].time_left.unwrap();
+    let shows_lease = found.waiting[0]
+        .time_left
+        .is_some_and(|left| left <= lease && left > lease / 2);
+    // In a session, the servers know no lease.
     assert!(
-        found.waiting.len() == 1 && left <= lease && left > lease / 2,
+        found.waiting.len() == 1 && (shows_lease || stage.has_sessions()),
         "{found:?}"
     );
     let counts = |waiting, broken| BTreeMap::from([("parties", 3), ("waiting", waiting), ("broken", broken)]);
@@ -434,7 +437,7 @@ async fn a_name_of_another_kind_is_reported(stage: Stage) {
             Err(Error::WrongKind { name, wanted, found }) => {
                 assert_eq!(
                     (&*name, wanted, found),
-                    ("lock", ObjectKind::Barrier, ObjectKind::Other("hash"))
+                    ("lock", ObjectKind::Barrier, stage.kind_of_mutex())
                 );
             }
             other => panic!("{other:?}"),
@@ -464,6 +467,7 @@ async fn other_kinds_refuse_the_name_of_a_barrier(stage: Stage) {
     ] {
         match refused {
             Err(Error::WrongKind { name, found, .. }) => assert_eq!((&*name, found), ("taken", ObjectKind::Barrier)),
+            Err(Error::Unsupported { .. }) if stage.has_sessions() => {}
             other => panic!("{other:?}"),
         }
     }

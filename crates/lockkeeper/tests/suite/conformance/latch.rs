@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use lockkeeper::{CountDownLatch, Error, Keeper, LatchEnd, ObjectKind};
 use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
@@ -28,9 +29,14 @@ on_every_topology!(
     as_many_count_downs_as_waiters_open_it_for_all
 );
 
+/// Starts a wait, which is polled once before this returns.
 fn waiting(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
     let latch = latch.clone();
-    tokio::spawn(async move { latch.wait().await })
+    let mut wait = Box::pin(async move { latch.wait().await });
+    match (&mut wait).now_or_never() {
+        Some(end) => tokio::spawn(async { end }),
+        None => tokio::spawn(wait),
+    }
 }
 
 /// Sets the count and checks it once, which loads every script that a wait needs.
@@ -41,7 +47,12 @@ async fn set(latch: &CountDownLatch, count: u32) {
 }
 
 /// Waits until each waiter has checked twice. It then sleeps until a signal or a re-check.
-async fn all_sleep(keeper: &Keeper, before: u64, waits: u64) {
+async fn all_sleep(stage: &Stage, keeper: &Keeper, name: &str, before: u64, waits: u64) {
+    if stage.has_sessions() {
+        // The waiters of a process share their requests here, and add one entry with their second check.
+        let has_entry = async || keeper.inspect(name).await.unwrap().waiting.len() == 1;
+        return wait_until("the waiters' entry", SOON, has_entry).await;
+    }
     wait_until("sleeping waiters", SOON, async || {
         let checks = keeper.round_trips() - before;
         if checks >= 2 * waits { Ok(()) } else { Err(checks) }
@@ -92,7 +103,7 @@ async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
             tokio::task::spawn_blocking(move || keeper.block_on(latch.wait()))
         })
         .collect();
-    all_sleep(&first, before, 7).await;
+    all_sleep(&stage, &first, "all", before, 7).await;
     for left in (0..5).rev() {
         assert!(waits.iter().chain(&threads).all(|wait| !wait.is_finished()), "{left}");
         assert_eq!(other.count_down().await, Ok(left));
@@ -143,7 +154,7 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
         let latch = latch.clone();
         async move { latch.wait_timeout(SOON).await }
     });
-    all_sleep(&first, before, 1).await;
+    all_sleep(&stage, &first, "timed", before, 1).await;
     second.latch("timed").count_down().await.unwrap();
     assert_eq!(soon("a long wait", long).await.unwrap(), Ok(LatchEnd::Open));
 }
@@ -165,7 +176,7 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(stage: Stage) {
     set(&latch, 3).await;
     let before = first.round_trips();
     let waits: Vec<_> = (0..3).map(|_| waiting(&latch)).collect();
-    all_sleep(&first, before, 3).await;
+    all_sleep(&stage, &first, "removed", before, 3).await;
     assert_eq!(second.latch("removed").remove().await, Ok(true));
     for wait in waits {
         assert_eq!(soon("a waiter", wait).await.unwrap(), Ok(LatchEnd::Removed));
@@ -184,7 +195,7 @@ async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
         set(&other, 1).await;
         let before = first.round_trips();
         let wait = waiting(&latch);
-        all_sleep(&first, before, 1).await;
+        all_sleep(&stage, &first, "again", before, 1).await;
         if ended == LatchEnd::Open {
             assert_eq!(other.count_down().await, Ok(0));
         } else {
@@ -209,7 +220,7 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
         latch.wait_timeout(Duration::ZERO).await.map(drop),
     ] {
         assert!(
-            matches!(&refused, Err(Error::WrongKind { wanted: ObjectKind::Latch, found, .. }) if *found == ObjectKind::Other("hash")),
+            matches!(&refused, Err(Error::WrongKind { wanted: ObjectKind::Latch, found, .. }) if *found == stage.kind_of_mutex()),
             "{refused:?}"
         );
     }
@@ -233,7 +244,7 @@ async fn closing_ends_waits(stage: Stage) {
     set(&latch, 1).await;
     let before = keeper.round_trips();
     let wait = waiting(&latch);
-    all_sleep(&keeper, before, 1).await;
+    all_sleep(&stage, &keeper, "closing", before, 1).await;
     keeper.close().await;
     assert_eq!(soon("the waiter", wait).await.unwrap(), Err(Error::Closed));
     assert_eq!(latch.count_down().await, Err(Error::Closed));

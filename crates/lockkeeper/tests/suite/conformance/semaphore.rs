@@ -204,7 +204,7 @@ async fn a_release_wakes_a_waiter(stage: Stage) {
         let permit = here.acquire().await.unwrap();
         assert!(matches!(
             other.try_acquire().await,
-            Err(Error::Busy { time_left: Some(_), .. })
+            Err(Error::Busy { time_left, .. }) if time_left.is_some() != stage.has_sessions()
         ));
         let waiting = tokio::spawn(async move { other.acquire().await });
         tokio::task::yield_now().await;
@@ -516,7 +516,7 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
         semaphore.remove().await.map(drop),
     ] {
         assert!(
-            matches!(&refused, Err(Error::WrongKind { wanted: ObjectKind::Semaphore, found, .. }) if *found == ObjectKind::Other("hash")),
+            matches!(&refused, Err(Error::WrongKind { wanted: ObjectKind::Semaphore, found, .. }) if *found == stage.kind_of_mutex()),
             "{refused:?}"
         );
     }
@@ -528,7 +528,11 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
         keeper.counting_semaphore("other").try_acquire(1).await,
         keeper.counting_semaphore("other").release(1).await,
     ] {
-        assert!(matches!(refused, Err(Error::WrongKind { .. })), "{refused:?}");
+        let is_unsupported = stage.has_sessions() && matches!(refused, Err(Error::Unsupported { .. }));
+        assert!(
+            is_unsupported || matches!(refused, Err(Error::WrongKind { .. })),
+            "{refused:?}"
+        );
     }
     assert_eq!(counts(&semaphore).await, (1, 1, 2));
     assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
@@ -555,7 +559,8 @@ async fn inspection_reports_permits_and_holders(stage: Stage) {
     assert_eq!((found.counts["available"], found.counts["acquired"]), (3, 2));
     let holders: BTreeSet<_> = found.holders.iter().map(|holder| holder.owner.as_str()).collect();
     assert_eq!(holders, permit.ids().collect());
-    for holder in &found.holders {
+    // In a session, only the holder knows its lease.
+    for holder in found.holders.iter().filter(|_| !stage.has_sessions()) {
         let left = holder.time_left.expect("a lease");
         assert!(
             left <= Duration::from_secs(30) && left > Duration::from_secs(20),

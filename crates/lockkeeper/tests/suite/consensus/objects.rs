@@ -1,0 +1,330 @@
+//! Semaphores, latches and barriers with lost replies, competing processes and dead ones.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use futures_util::future::{join_all, poll_immediate};
+use lockkeeper::{Error, Keeper, LatchEnd};
+use lockkeeper_testkit::{Ensemble, Relay, Store, wait_until};
+
+super::on_both_stores!(
+    a_count_down_whose_reply_is_lost_counts_once,
+    a_change_that_arrives_after_its_retry_has_no_effect,
+    an_arrival_whose_reply_is_lost_takes_one_seat,
+    a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit,
+    competing_count_downs_all_succeed_and_leave_nothing,
+    competing_processes_never_exceed_the_total,
+    a_permit_is_either_drained_or_granted,
+    permits_go_to_processes_in_arrival_order,
+    a_cancelled_wait_leaves_the_latch,
+    a_large_barrier_opens_and_ends_with_its_keepers,
+    a_dead_process_breaks_its_round_and_returns_its_permits,
+    an_expired_semaphore_frees_its_name_without_its_creator,
+    #[ignore = "waits for a session to expire"]
+    a_count_down_is_not_repeated_in_a_new_session,
+);
+
+/// A generous time limit whose only purpose is to fail a hung test.
+const SOON: Duration = Duration::from_secs(30);
+
+/// Part of each request that writes a record for an operation.
+const WRITE: &str = "lockkeeper_result";
+
+/// A path of its own on the shared server, which keepers reach directly or through a relay.
+struct Site {
+    ensemble: &'static Ensemble,
+    root: String,
+    relay: Relay,
+}
+
+impl Site {
+    async fn on(store: Store) -> Self {
+        let ensemble = Ensemble::shared(store).await;
+        let (root, relay) = (ensemble.fresh_root(), ensemble.relay(0));
+        Self { ensemble, root, relay }
+    }
+
+    async fn keeper(&self) -> Keeper {
+        Keeper::connect(&(self.ensemble.url() + &self.root)).await.unwrap()
+    }
+
+    async fn keepers(&self, count: usize) -> Vec<Keeper> {
+        join_all((0..count).map(|_| self.keeper())).await
+    }
+
+    async fn relayed(&self, session_timeout: &str) -> Keeper {
+        let url = self.ensemble.url_of(&[self.relay.address()]);
+        let url = format!("{url}{}?session-timeout={session_timeout}", self.root);
+        let keeper = Keeper::connect(&url).await.unwrap();
+        // On ZooKeeper the first write under a name may fail, and only teach the client which nodes exist.
+        keeper.latch("first").try_set_count(1).await.unwrap();
+        keeper.latch("first").remove().await.unwrap();
+        self.is_without(WRITE).await;
+        keeper
+    }
+
+    fn lose_replies(&self) {
+        self.relay.cut();
+        self.relay.release();
+    }
+
+    /// Waits until nothing is stored under the names that start with `prefix`.
+    async fn is_without(&self, prefix: &str) {
+        let path = format!("{}/{prefix}", self.root);
+        wait_until("the clean-up", SOON, async || {
+            let keys = match self.ensemble.store() {
+                Store::Etcd => self.etcd_keys(&path),
+                Store::ZooKeeper => self.zookeeper_nodes(&path).await,
+            };
+            if keys.is_empty() { Ok(()) } else { Err(keys) }
+        })
+        .await;
+    }
+
+    fn etcd_keys(&self, prefix: &str) -> Vec<String> {
+        let arguments = ["get", "--prefix", "--keys-only", prefix];
+        let output = self.ensemble.etcdctl().args(arguments).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let keys = String::from_utf8_lossy(&output.stdout);
+        keys.split_whitespace().map(str::to_owned).collect()
+    }
+
+    /// Leaves out nodes that have had children. Those are containers, which the server deletes later.
+    async fn zookeeper_nodes(&self, prefix: &str) -> Vec<String> {
+        let address = self.ensemble.address(0).to_string();
+        let client = zookeeper_client::Client::connect(&address).await.unwrap();
+        let (mut paths, mut found) = (vec![self.root.clone()], Vec::new());
+        while let Some(path) = paths.pop() {
+            let (children, stat) = match client.get_children(&path).await {
+                Err(zookeeper_client::Error::NoNode) => continue,
+                listed => listed.unwrap(),
+            };
+            paths.extend(children.iter().map(|child| format!("{path}/{child}")));
+            found.extend((stat.cversion == 0 && path.starts_with(prefix)).then_some(path));
+        }
+        found
+    }
+}
+
+async fn soon<F: Future>(future: F) -> F::Output {
+    tokio::time::timeout(SOON, future).await.expect("the call ends")
+}
+
+async fn has_waiters(keeper: &Keeper, name: &str, count: usize) {
+    let found = async || keeper.inspect(name).await.unwrap().waiting.len();
+    wait_until("the waiters", SOON, async || found().await == count).await;
+}
+
+/// The record is deleted and created again before the retry, so it cannot say what happened.
+async fn a_count_down_whose_reply_is_lost_counts_once(store: Store) {
+    let site = Site::on(store).await;
+    let (latch, other) = (site.relayed("30s").await.latch("l"), site.keeper().await.latch("l"));
+    other.try_set_count(2).await.unwrap();
+    site.relay.hold_replies_from(WRITE);
+    let (left, ()) = tokio::join!(latch.count_down(), async {
+        wait_until("the write", SOON, async || other.count().await == Ok(1)).await;
+        assert_eq!(other.count_down().await, Ok(0));
+        assert_eq!(other.try_set_count(2).await, Ok(true));
+        site.lose_replies();
+    });
+    assert_eq!((left, other.count().await), (Ok(1), Ok(2)));
+    site.is_without(WRITE).await;
+}
+
+async fn a_count_down_is_not_repeated_in_a_new_session(store: Store) {
+    let site = Site::on(store).await;
+    let (latch, other) = (site.relayed("3s").await.latch("l"), site.keeper().await.latch("l"));
+    other.try_set_count(5).await.unwrap();
+    site.relay.hold_replies_from(WRITE);
+    let (left, ()) = tokio::join!(latch.count_down(), async {
+        wait_until("the write", SOON, async || other.count().await == Ok(4)).await;
+        site.relay.hold();
+        site.is_without(WRITE).await;
+        site.lose_replies();
+    });
+    assert_eq!(left.unwrap_err().effect(), lockkeeper::Effect::Possible);
+    assert_eq!(latch.count().await, Ok(4));
+}
+
+/// The late request expects no record, and finds none again.
+async fn a_change_that_arrives_after_its_retry_has_no_effect(store: Store) {
+    let site = Site::on(store).await;
+    let semaphore = site.relayed("30s").await.semaphore("s");
+    site.relay.hold_requests_from(WRITE);
+    let (added, ()) = tokio::join!(semaphore.add_permits(3), async {
+        wait_until("the request", SOON, async || site.relay.held_bytes() > 0).await;
+        site.relay.strand();
+    });
+    assert_eq!((added, semaphore.total_permits().await), (Ok(()), Ok(3)));
+    assert_eq!(semaphore.remove().await, Ok(true));
+    site.relay.release();
+    for _ in 0..20 {
+        assert_eq!(semaphore.total_permits().await, Ok(0));
+    }
+}
+
+async fn an_arrival_whose_reply_is_lost_takes_one_seat(store: Store) {
+    let site = Site::on(store).await;
+    let keeper = site.keeper().await;
+    let (barrier, other) = (site.relayed("30s").await.barrier("b", 2), keeper.barrier("b", 2));
+    other.reset().await.unwrap();
+    for index in [0, 1] {
+        site.is_without(WRITE).await;
+        site.relay.hold_replies_from(WRITE);
+        let unanswered = async {
+            has_waiters(&keeper, "b", index).await;
+            soon(barrier.wait()).await.unwrap()
+        };
+        let (unanswered, answered) = tokio::join!(unanswered, async {
+            has_waiters(&keeper, "b", 1 - index).await;
+            let round = soon(other.wait()).await.unwrap();
+            site.lose_replies();
+            round
+        });
+        assert_eq!((unanswered.round, unanswered.index as usize), (answered.round, index));
+        let state = other.state().await.unwrap();
+        assert_eq!((state.waiting, state.broken), (0, false));
+    }
+}
+
+async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(store: Store) {
+    let site = Site::on(store).await;
+    let semaphore = site.relayed("2m").await.semaphore("s").permits(3);
+    let other = site.keeper().await.semaphore("s");
+    site.relay.hold_replies_from("permit");
+    tokio::select! {
+        permit = semaphore.acquire_many(2) => panic!("{permit:?}"),
+        () = wait_until("the write", SOON, async || other.acquired_permits().await == Ok(2)) => {}
+    }
+    site.lose_replies();
+    drop(soon(other.acquire_many(3)).await.unwrap());
+}
+
+async fn competing_count_downs_all_succeed_and_leave_nothing(store: Store) {
+    let site = Site::on(store).await;
+    let keepers = site.keepers(8).await;
+    let latch = keepers[0].latch("done");
+    latch.try_set_count(1_200).await.unwrap();
+    let callers = keepers.iter().cycle().take(400).map(async |keeper| {
+        let count_down = async || keeper.latch("done").count_down().await.unwrap();
+        [count_down().await, count_down().await, count_down().await]
+    });
+    let (end, counts) = tokio::join!(soon(latch.wait()), join_all(callers));
+    let mut counts = counts.concat();
+    counts.sort_unstable();
+    assert_eq!((end, counts), (Ok(LatchEnd::Open), (0..1_200).collect()));
+    site.is_without("done").await;
+    site.is_without(WRITE).await;
+}
+
+/// All callers find the permits available at the same time.
+async fn competing_processes_never_exceed_the_total(store: Store) {
+    let keepers = Site::on(store).await.keepers(6).await;
+    let inside = AtomicU32::new(0);
+    let callers = keepers.iter().zip(0..).map(async |(keeper, number)| {
+        let semaphore = keeper.semaphore("s").permits(3);
+        for round in 0..10 {
+            let wanted = 1 + (number + round) % 3;
+            let permit = match semaphore.try_acquire_many(wanted).await {
+                Err(Error::Busy { .. }) => semaphore.acquire_many(wanted).await,
+                tried => tried,
+            };
+            assert!(inside.fetch_add(wanted, Ordering::SeqCst) + wanted <= 3);
+            semaphore.total_permits().await.unwrap();
+            inside.fetch_sub(wanted, Ordering::SeqCst);
+            permit.unwrap().unlock().await.unwrap();
+        }
+    });
+    soon(join_all(callers)).await;
+    assert_eq!(keepers[0].semaphore("s").available_permits().await, Ok(3));
+}
+
+async fn a_permit_is_either_drained_or_granted(store: Store) {
+    let site = Site::on(store).await;
+    let semaphore = site.relayed("30s").await.semaphore("s");
+    let other = site.keeper().await.semaphore("s");
+    other.set_permits(5).await.unwrap();
+    site.relay.hold_requests_from("total=0");
+    let (drained, _permit) = tokio::join!(semaphore.drain_permits(), async {
+        wait_until("the request", SOON, async || site.relay.held_bytes() > 0).await;
+        let permit = other.try_acquire_many(2).await.unwrap();
+        site.relay.release();
+        permit
+    });
+    assert_eq!((drained, other.total_permits().await), (Ok(3), Ok(2)));
+}
+
+/// The first waiter wants more than there are, and the third must not take the free permit from the second.
+async fn permits_go_to_processes_in_arrival_order(store: Store) {
+    let keepers = Site::on(store).await.keepers(4).await;
+    let held = keepers[3].semaphore("s").permits(2).acquire().await.unwrap();
+    let mut waits = Vec::new();
+    for (keeper, wanted) in keepers.iter().zip([3, 2, 1]) {
+        let semaphore = keeper.semaphore("s");
+        waits.push(tokio::spawn(async move { semaphore.acquire_many(wanted).await }));
+        has_waiters(keeper, "s", waits.len()).await;
+    }
+    drop(held);
+    for wait in waits.drain(1..) {
+        drop(soon(wait).await.unwrap().unwrap());
+    }
+    waits[0].abort();
+    has_waiters(&keepers[0], "s", 0).await;
+}
+
+async fn a_cancelled_wait_leaves_the_latch(store: Store) {
+    let keeper = Site::on(store).await.keeper().await;
+    let latch = keeper.latch("l");
+    latch.try_set_count(1).await.unwrap();
+    tokio::select! {
+        end = latch.wait() => panic!("{end:?}"),
+        () = has_waiters(&keeper, "l", 1) => {}
+    }
+    has_waiters(&keeper, "l", 0).await;
+}
+
+/// Each process has more participants than fit into one transaction.
+async fn a_large_barrier_opens_and_ends_with_its_keepers(store: Store) {
+    let site = Site::on(store).await;
+    let keepers = site.keepers(2).await;
+    let wait = async |keeper: &Keeper| keeper.barrier("b", 300).wait().await.unwrap();
+    let mut met = soon(join_all(keepers.iter().cycle().take(300).map(wait))).await;
+    met.sort_by_key(|seat| seat.index);
+    assert!(met.iter().map(|seat| seat.index).eq(0..300));
+    assert!(met.iter().all(|seat| seat.round == met[0].round));
+    join_all(keepers.iter().map(Keeper::close)).await;
+    site.is_without("b").await;
+    let next = site.keeper().await.barrier("b", 1).wait().await.unwrap();
+    assert!(next.round > met[0].round);
+}
+
+async fn a_dead_process_breaks_its_round_and_returns_its_permits(store: Store) {
+    let site = Site::on(store).await;
+    let (dying, keeper) = (site.relayed("3s").await, site.keeper().await);
+    let _permit = dying.semaphore("s").permits(1).acquire().await.unwrap();
+    let (barrier, other) = (dying.barrier("b", 3), keeper.barrier("b", 3));
+    let mut wait = Box::pin(barrier.wait());
+    assert!(poll_immediate(&mut wait).await.is_none());
+    has_waiters(&keeper, "b", 1).await;
+    site.relay.hold();
+    let semaphore = keeper.semaphore("s");
+    let (met, permit) = tokio::join!(other.wait_timeout(SOON), soon(semaphore.acquire()));
+    assert!(matches!(met, Err(Error::BarrierBroken { .. })), "{met:?}");
+    assert_eq!(permit.unwrap().permits(), 1);
+}
+
+async fn an_expired_semaphore_frees_its_name_without_its_creator(store: Store) {
+    let site = Site::on(store).await;
+    let (creator, keeper) = (site.relayed("30s").await, site.keeper().await);
+    for name in ["listed", "reused"] {
+        let ttl = Duration::from_millis(500);
+        assert_eq!(creator.semaphore(name).try_set_permits_for(1, ttl).await, Ok(true));
+    }
+    site.relay.hold();
+    wait_until("the name", SOON, async || {
+        keeper.mutex("reused").try_lock().await.is_ok()
+    })
+    .await;
+    assert_eq!(keeper.scan("listed").unwrap().next().await, Ok(None));
+    site.is_without("listed").await;
+}
