@@ -29,6 +29,7 @@ use crate::service::watch::{SignalCounts, Watch};
 /// # Failover
 /// A replica that missed recent writes may have a higher count, or no latch at all. Waiters read the latch again after
 /// each reconnect, and act on that state. etcd and ZooKeeper lose no write with a minority of their members.
+/// There, a waiter that has no session when the latch ends may get [`LatchEnd::Vanished`].
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

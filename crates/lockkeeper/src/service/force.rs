@@ -8,7 +8,7 @@ use crate::base::owner::Owner;
 use crate::engine::{ForceRelease, Release, Released, Target};
 use crate::error::Error;
 
-const DOING: &str = "freeing by force";
+pub(crate) const DOING: &str = "freeing by force";
 
 /// Logs that an operator ends all holds of an object.
 pub(crate) fn log_all_ended(target: &Target) {

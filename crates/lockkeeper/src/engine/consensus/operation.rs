@@ -7,6 +7,7 @@
 //! receipt says whether the write took effect, whatever other clients have done to the record since.
 
 use std::collections::{HashMap, HashSet};
+use std::iter::{from_fn, repeat};
 use std::mem::take;
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -120,7 +121,7 @@ impl RecordWriter {
                 let next = timeout(pause, operations.recv()).await;
                 self.queue.extend(next.ok().flatten());
             }
-            self.queue.extend(std::iter::from_fn(|| operations.try_recv().ok()));
+            self.queue.extend(from_fn(|| operations.try_recv().ok()));
             pause = CLEAN_UP_INTERVAL;
             self.forget_callers();
             self.answer_retries();
@@ -159,9 +160,11 @@ impl RecordWriter {
     /// Removes the operations from the queue that have already run, or whose callers no longer wait.
     fn answer_retries(&mut self) {
         for (operation, reply) in take(&mut self.queue) {
+            // A participant that gives up must break the barrier, however slow its arrival is.
+            let is_arrival = matches!(operation.action, Action::Barrier(BarrierAction::Arrive { .. }));
             match self.results.get(&operation.idempotency_key) {
                 Some((result, _)) => drop(reply.send(result.clone())),
-                None if reply.is_closed() => {}
+                None if reply.is_closed() && !is_arrival => {}
                 None => self.queue.push((operation, reply)),
             }
         }
@@ -199,7 +202,7 @@ impl RecordWriter {
         let session = self.engine.session().await?;
         let snapshot = self.clean_up(&*session, session.read(&self.name).await?).await?;
         self.answer_retries();
-        let operations: Vec<_> = self.queue.iter().map(|(operation, _)| operation.clone()).collect();
+        let operations = self.next_batch();
         let Some((outcomes, snapshot)) = self.write(&session, snapshot, operations).await? else {
             return Ok(false);
         };
@@ -211,6 +214,7 @@ impl RecordWriter {
         if !matches!(cleaned.await, Ok(Some(_))) {
             self.next_check = self.engine.now();
         }
+        let outcomes = outcomes.into_iter().chain(repeat(Ok(None)));
         for ((operation, reply), outcome) in take(&mut self.queue).into_iter().zip(outcomes) {
             match outcome.transpose() {
                 Some(result) => drop(reply.send(result)),
@@ -218,6 +222,16 @@ impl RecordWriter {
             }
         }
         Ok(true)
+    }
+
+    /// Moves the first operation of each caller to the front of the queue, and returns those.
+    fn next_batch(&mut self) -> Vec<Operation> {
+        let mut callers = HashSet::new();
+        let is_first = |(operation, _): &QueuedOperation| callers.insert(operation.idempotency_key.clone());
+        let (first, later): (Vec<_>, _) = self.queue.drain(..).partition(is_first);
+        let batch = first.iter().map(|(operation, _)| operation.clone()).collect();
+        self.queue.extend(first.into_iter().chain(later));
+        batch
     }
 
     /// Applies operations to a snapshot. Returns their outcomes and the new state, or `None` after a conflict.

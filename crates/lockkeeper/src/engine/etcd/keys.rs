@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `NAME/LEASE-NUMBER-ROLE-OWNER` | empty, or the entry's text | the session |
 //! | the same, as a cooldown | `cooldown MILLISECONDS` | its own |
-//! | `NAME/lockkeeper_record` | the record's text | none |
+//! | `NAME/lockkeeper_record` | the record's text | none, or the session for an unused barrier |
 //! | `lockkeeper_session:LEASE` | empty | the session |
 //!
 //! An entry's position is its create revision, as in Go's `concurrency` package. After an upgrade or downgrade it is

@@ -1,12 +1,14 @@
 //! Releasing leased permits by force.
 
+use std::sync::Arc;
+
 use futures_util::future::{BoxFuture, try_join_all};
 
 use super::Semaphore;
 use crate::base::owner::Owner;
-use crate::engine::Inspect;
+use crate::engine::{ForceRelease, Inspect};
 use crate::error::{Error, PermitsError};
-use crate::service::force::{end_hold, log_all_ended};
+use crate::service::force::{DOING, end_hold, log_all_ended};
 use crate::service::operation::ask_once;
 
 /// The number of permits that are released concurrently, each by its own request.
@@ -44,7 +46,10 @@ impl Semaphore {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub async fn force_release(&self, id: &str) -> Result<bool, Error> {
-        let id = Owner::of_permit(id).ok_or(PermitsError::Id)?;
+        // The id of a Curator client's permit is the name of its node.
+        let is_foreign = id.contains("lease-") && self.queue.get()?.target.in_session;
+        let foreign = is_foreign.then(|| Owner::from_text(id));
+        let id = Owner::of_permit(id).or(foreign).ok_or(PermitsError::Id)?;
         self.queue.force_release(Some(id)).await
     }
 
@@ -70,10 +75,14 @@ impl Semaphore {
             self.available_permits().await?;
             let inspect = Inspect(target.name.clone());
             let found = ask_once(core, inspect, "inspecting", &target.name, target.spec.kind).await?;
+            if target.in_session && found.is_held() {
+                // One step for all, because a holder that loses one permit releases its others itself.
+                let step = ForceRelease(Arc::clone(target));
+                let was_held = ask_once(core, step, DOING, &target.name, target.spec.kind).await?;
+                return Ok(if was_held { found.holders.len() as u64 } else { 0 });
+            }
             let holders = found.holders.iter();
-            // Curator's permits have ids of another shape.
-            let id_of = |id| Owner::of_permit(id).or_else(|| core.engine.has_sessions().then(|| Owner::from_text(id)));
-            let ids: Vec<Owner> = holders.filter_map(|holder| id_of(&holder.owner)).collect();
+            let ids: Vec<Owner> = holders.filter_map(|holder| Owner::of_permit(&holder.owner)).collect();
             let mut released = 0;
             for batch in ids.chunks(MAX_CONCURRENT_RELEASES) {
                 let steps = batch.iter().map(|id| end_hold(core, target, id));

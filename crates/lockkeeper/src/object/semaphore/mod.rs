@@ -39,6 +39,8 @@ const MAX_HELD: u32 = 1_000;
 ///
 /// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. A crashed holder's permits
 /// become available after its session's [timeout](crate::KeeperBuilder::session_timeout).
+/// Waiting processes are served in arrival order there. The counts may briefly include the permits of an attempt that
+/// is then refused. Curator's `InterProcessSemaphoreV2` can share the permits, and must be given the same total.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -190,7 +192,8 @@ impl Semaphore {
 
     /// Like [`try_set_permits`](Self::try_set_permits), but the semaphore expires after `ttl`.
     ///
-    /// It expires even while permits are held. Use this for names that are needed only once.
+    /// It expires even while permits are held. Use this for names that are needed only once. On etcd and ZooKeeper
+    /// the wall clocks of the clients decide when it expires.
     ///
     /// # Errors
     /// [`Error::Permits`] if `ttl` is below a millisecond or above a year, and the errors of

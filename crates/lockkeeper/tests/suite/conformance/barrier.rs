@@ -101,14 +101,8 @@ async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     becomes(&barriers[1], 1).await;
     let found = keeper.inspect("looked at").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Barrier));
-    let shows_lease = found.waiting[0]
-        .time_left
-        .is_some_and(|left| left <= lease && left > lease / 2);
-    // In a session, the servers know no lease.
-    assert!(
-        found.waiting.len() == 1 && (shows_lease || stage.has_sessions()),
-        "{found:?}"
-    );
+    assert_eq!(found.waiting.len(), 1);
+    stage.check_ttl(found.waiting[0].time_left, lease / 2..=lease);
     let counts = |waiting, broken| BTreeMap::from([("parties", 3), ("waiting", waiting), ("broken", broken)]);
     assert_eq!(found.counts, counts(1, 0));
     let second = barriers[1].wait_timeout(Duration::ZERO).await;

@@ -559,13 +559,8 @@ async fn inspection_reports_permits_and_holders(stage: Stage) {
     assert_eq!((found.counts["available"], found.counts["acquired"]), (3, 2));
     let holders: BTreeSet<_> = found.holders.iter().map(|holder| holder.owner.as_str()).collect();
     assert_eq!(holders, permit.ids().collect());
-    // In a session, only the holder knows its lease.
-    for holder in found.holders.iter().filter(|_| !stage.has_sessions()) {
-        let left = holder.time_left.expect("a lease");
-        assert!(
-            left <= Duration::from_secs(30) && left > Duration::from_secs(20),
-            "{left:?}"
-        );
+    for holder in &found.holders {
+        stage.check_ttl(holder.time_left, Duration::from_secs(20)..=Duration::from_secs(30));
     }
     drop(permit);
 }

@@ -101,6 +101,15 @@ impl Stage {
         }
     }
 
+    /// The kind that other objects report for a held mutex. Their scripts on Redis see only a hash.
+    pub(crate) fn kind_of_mutex(&self) -> ObjectKind {
+        if self.has_sessions() {
+            ObjectKind::Mutex
+        } else {
+            ObjectKind::Other("hash")
+        }
+    }
+
     /// Checks the time for which the server keeps a hold or a queue entry, if it stores one.
     #[track_caller]
     pub(crate) fn check_ttl(&self, left: Option<Duration>, expected: impl RangeBounds<Duration>) {

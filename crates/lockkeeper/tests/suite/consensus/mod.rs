@@ -1,7 +1,7 @@
 //! Tests on real etcd and ZooKeeper servers. `./test --consensus` also runs the ignored ones, which are slow.
 
-mod zookeeper;
 mod objects;
+mod zookeeper;
 
 /// Runs each named case on both stores. A case takes a `Store`, and its name may follow attributes such as `#[ignore]`.
 #[allow(unused_macros)]

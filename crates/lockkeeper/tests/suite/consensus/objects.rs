@@ -11,6 +11,7 @@ super::on_both_stores!(
     a_count_down_whose_reply_is_lost_counts_once,
     a_change_that_arrives_after_its_retry_has_no_effect,
     an_arrival_whose_reply_is_lost_takes_one_seat,
+    a_participant_that_times_out_before_its_arrival_breaks_the_barrier,
     a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit,
     competing_count_downs_all_succeed_and_leave_nothing,
     competing_processes_never_exceed_the_total,
@@ -185,6 +186,15 @@ async fn an_arrival_whose_reply_is_lost_takes_one_seat(store: Store) {
         let state = other.state().await.unwrap();
         assert_eq!((state.waiting, state.broken), (0, false));
     }
+}
+
+async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(store: Store) {
+    let site = Site::on(store).await;
+    let barrier = site.relayed("30s").await.barrier("b", 2);
+    site.relay.hold_requests();
+    assert!(barrier.wait_timeout(Duration::from_millis(200)).await.is_err());
+    site.relay.release();
+    wait_until("the break", SOON, async || barrier.is_broken().await == Ok(true)).await;
 }
 
 async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(store: Store) {

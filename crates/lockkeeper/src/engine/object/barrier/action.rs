@@ -50,7 +50,7 @@ pub(crate) struct BarrierSeat {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BarrierState {
-    /// The number of participants that a round needs. `None` if the barrier has not been used for an hour.
+    /// The number of participants that a round needs. `None` if the barrier has expired or was never used.
     pub parties: Option<u32>,
     /// The number of participants that are waiting.
     pub waiting: u32,
