@@ -181,6 +181,11 @@ impl CountDownLatch {
     fn wait_within(&self, limit: Option<Duration>) -> BoxFuture<'_, Result<LatchEnd, Error>> {
         Box::pin(async move {
             let mut watch = Watch::new(&self.core, self.target()?, limit);
+            if self.core.engine.has_sessions() && limit != Some(Duration::ZERO) {
+                // These servers keep how the latch ended only for processes that are subscribed.
+                self.core.check(self.target()?)?;
+                watch.subscribe_first();
+            }
             // The server time at which the latch was last seen closed, and the signal counts at that point if
             // subscribed.
             let mut since = 0;

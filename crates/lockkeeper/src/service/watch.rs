@@ -45,6 +45,11 @@ impl Watch {
         }
     }
 
+    /// Subscribes before the first query. The engine must signal once the subscription is confirmed.
+    pub(crate) fn subscribe_first(&mut self) {
+        self.subscription = Some(self.core.engine.subscribe(&self.target, &Topic::CHANGE));
+    }
+
     /// The signals received so far; `None` before subscribing.
     ///
     /// Read this before each query, so that a signal which overtakes the reply is not missed.

@@ -29,6 +29,8 @@ pub(super) struct RecordDraft<'a> {
 pub(super) struct LocalWaiters {
     /// The participants of a barrier, by their idempotency keys.
     pub(super) seats: HashMap<Owner, LocalSeat>,
+    /// Whether a caller is subscribed to the name.
+    pub(super) is_watched: bool,
     /// The entry that all waiters of a latch share.
     pub(super) latch_entry: Option<Owner>,
     /// How the latch last ended, and its last version before that.

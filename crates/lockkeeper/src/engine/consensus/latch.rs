@@ -58,15 +58,16 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
 
 /// Returns the count, or how the latch ended after the waiter saw its version `since`.
 fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: u64) -> Result<i64, StepError> {
-    // The first query leaves no entry, because the caller may not wait at all.
-    if since == 0 {
+    if since > 0 {
+        if let Some((how, _)) = draft.waiters.latch_end.filter(|(_, after)| *after >= since) {
+            return Ok(how);
+        }
+        if count == 0 || record(draft).get::<u64>("created")? > since {
+            return Ok(LATCH_GONE);
+        }
+    } else if count == 0 || !draft.waiters.is_watched {
+        // The caller will not wait, so it needs no entry.
         return Ok(count);
-    }
-    if let Some((how, _)) = draft.waiters.latch_end.filter(|(_, after)| *after >= since) {
-        return Ok(how);
-    }
-    if count == 0 || record(draft).get::<u64>("created")? > since {
-        return Ok(LATCH_GONE);
     }
     let entry = draft.waiters.latch_entry.as_ref();
     if draft.joining.is_empty() && entry.and_then(|owner| draft.snapshot.entry_of(owner)).is_none() {

@@ -131,7 +131,7 @@ impl RecordWriter {
                     Ok(false) => sleep(backoff.next()).await,
                     Err(error) => self.fail(&error),
                 }
-            } else if self.results.is_empty() && self.waiters.seats.is_empty() && !self.is_watched() {
+            } else if self.results.is_empty() && self.waiters.seats.is_empty() && !self.waiters.is_watched {
                 // Operations are sent under this lock, so none is lost.
                 let mut writers = self.engine.record_writers();
                 if self.next_check < Moment::MAX {
@@ -144,15 +144,12 @@ impl RecordWriter {
         }
     }
 
-    fn is_watched(&self) -> bool {
-        self.engine.name_signals.listeners(self.name.as_str()) > 0
-    }
-
     /// Drops what was kept for callers that have gone.
     fn forget_callers(&mut self) {
         self.results.retain(|_, (_, caller)| caller.strong_count() > 0);
         self.waiters.seats.retain(|_, seat| seat.caller.strong_count() > 0);
-        if !self.is_watched() {
+        self.waiters.is_watched = self.engine.name_signals.listeners(self.name.as_str()) > 0;
+        if !self.waiters.is_watched {
             self.waiters.latch_entry = None;
         }
     }
@@ -319,6 +316,7 @@ impl RecordWriter {
         match self.unanswered.take() {
             Some(write) if is_applied => {
                 self.waiters = write.waiters;
+                self.forget_callers();
                 for (operation, outcome) in write.outcomes {
                     self.keep(&operation, outcome);
                 }

@@ -49,7 +49,8 @@ async fn set(latch: &CountDownLatch, count: u32) {
 /// Waits until each waiter has checked twice. It then sleeps until a signal or a re-check.
 async fn all_sleep(stage: &Stage, keeper: &Keeper, name: &str, before: u64, waits: u64) {
     if stage.has_sessions() {
-        // The waiters of a process share their requests here, and add one entry with their second check.
+        // The waiters of a process share their requests here, and one check is enough. This call runs after it.
+        keeper.latch(name).count().await.unwrap();
         let has_entry = async || keeper.inspect(name).await.unwrap().waiting.len() == 1;
         return wait_until("the waiters' entry", SOON, has_entry).await;
     }
