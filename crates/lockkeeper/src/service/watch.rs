@@ -91,7 +91,12 @@ impl Watch {
             Duration::ZERO => core.settings.response_limit,
             left => left.min(core.settings.unreachable_after),
         };
-        match operate_within(core, &self.target, action, limit).await {
+        let result = tokio::select! {
+            biased;
+            result = operate_within(core, &self.target, action, limit) => result,
+            () = core.closes() => return Err(Error::Closed),
+        };
+        match result {
             Ok(answer) => Ok(answer),
             Err(error) if is_outage(&core.settings, &error, core.clock_now().since(sent).min(limit)) => {
                 Err(error.into_error("waiting", &self.target))
