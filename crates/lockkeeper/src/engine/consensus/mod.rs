@@ -18,6 +18,8 @@ mod record;
 mod semaphore;
 pub(crate) mod session;
 pub(crate) mod snapshot;
+#[cfg(feature = "tls")]
+pub(crate) mod tls;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};

@@ -23,6 +23,9 @@ use crate::error::UrlError;
 /// The size limit of a response. It is enough for the entries of about 400,000 waiters.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
+const TLS_PORT_ADVICE: &str = " (check that this is etcd's client port, and whether it requires tls-cert=FILE)";
+const PLAIN_PORT_ADVICE: &str = " (check that this is etcd's client port; if it expects TLS, use etcds://)";
+
 /// The result of a login, which is valid on all members. It is marked as sensitive, so `Debug` hides it.
 pub(super) type AuthToken = Option<AsciiMetadataValue>;
 
@@ -73,11 +76,22 @@ impl MemberConnection {
             term: AtomicU64::new(0),
             retirement: watch::Sender::new(None),
         };
-        if needs_login {
-            connection.log_in(None).await?;
+        let checked = async {
+            if needs_login {
+                connection.log_in(None).await?;
+            }
+            connection.probe().await
+        };
+        let Err(error) = checked.await else {
+            return Ok(connection);
+        };
+        #[cfg(feature = "tls")]
+        if matches!(&error.cause, Cause::Unreachable(detail) if detail.ends_with(TLS_PORT_ADVICE))
+            && let Some(cause) = super::tls::rejection(&connection.config, member).await
+        {
+            return Err(StepError::none(cause));
         }
-        connection.probe().await?;
-        Ok(connection)
+        Err(error)
     }
 
     /// Makes a linearizable read, which needs a leader with a majority. Returns that leader's term, or a later one.
@@ -162,8 +176,8 @@ impl MemberConnection {
         // The port accepted the connection, but has never responded like etcd.
         if let (Cause::Unreachable(detail), 0, Some(_)) = (&mut error.cause, self.term(), status.source()) {
             detail.push_str(match self.config.tls {
-                Some(_) => " (check that this is etcd's client port, and whether it requires tls-cert=FILE)",
-                None => " (check that this is etcd's client port; if it expects TLS, use etcds://)",
+                Some(_) => TLS_PORT_ADVICE,
+                None => PLAIN_PORT_ADVICE,
             });
         }
         error

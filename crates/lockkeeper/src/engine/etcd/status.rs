@@ -1,6 +1,7 @@
 //! Turns a gRPC status into an error that says what to do.
 
 use std::error::Error;
+use std::io;
 use std::iter::successors;
 
 use tonic::{Code, ConnectError, Status};
@@ -81,8 +82,17 @@ pub(super) fn transport_error(member: &str, error: &(dyn Error + 'static)) -> St
     if let Some(cause) = chain().find_map(|error| super::tls::cause(error, &detail)) {
         return StepError { cause, effect };
     }
+    // Only a TLS handshake reads while connecting. A proxy may also close it during an outage, so this is transient.
+    let mut kinds = chain().filter_map(|error| error.downcast_ref().map(io::Error::kind));
+    let was_closed =
+        is_unsent && kinds.any(|kind| matches!(kind, io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset));
+    let advice = if was_closed {
+        " (if this port has no TLS, use etcd://)"
+    } else {
+        ""
+    };
     StepError {
-        cause: Cause::Unreachable(detail),
+        cause: Cause::Unreachable(detail + advice),
         effect,
     }
 }

@@ -3,10 +3,13 @@
 use std::error::Error;
 use std::io;
 
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 use crate::engine::Cause;
-use crate::engine::consensus::config::ConsensusTls;
+use crate::engine::consensus::config::{ConsensusConfig, ConsensusTls};
 use crate::engine::redis::tls::{classify, read, remedy};
 use crate::error::{TlsFault, UrlError};
 
@@ -37,4 +40,17 @@ pub(super) fn cause(error: &(dyn Error + 'static), detail: &str) -> Option<Cause
         _ => remedy(fault),
     };
     Some(Cause::Tls(fault, format!("{detail}; {advice}")))
+}
+
+/// Finds out whether a member rejects the client's certificate.
+///
+/// In TLS 1.3 the rejection follows the handshake. A client that is already writing mostly sees only a broken
+/// connection, so this one only reads.
+pub(super) async fn rejection(config: &ConsensusConfig, member: usize) -> Option<Cause> {
+    let (tls, (host, port)) = (config.tls.as_ref()?, &config.members[member]);
+    let name = tls.server_name.as_ref().unwrap_or(host).clone().try_into().ok()?;
+    let stream = TcpStream::connect((host.as_str(), *port)).await.ok()?;
+    let mut stream = tls.connector().ok()?.connect(name, stream).await.ok()?;
+    let error = timeout(config.connect_limit / 2, stream.read_u8()).await.ok()?.err()?;
+    cause(&error, &format!("{}: {error}", config.addresses()[member]))
 }

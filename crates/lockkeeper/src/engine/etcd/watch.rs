@@ -115,3 +115,62 @@ impl EntryWatch {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::keys::{ParsedKey, parse};
+    use super::super::messages::KeyValue;
+    use super::*;
+
+    fn stored(&(key, revision): &(&str, i64)) -> KeyValue {
+        KeyValue {
+            key: key.into(),
+            create_revision: revision,
+            mod_revision: revision,
+            value: Vec::new(),
+            lease: 1,
+        }
+    }
+
+    fn snapshot(revision: u64, keys: &[(&str, i64)]) -> Snapshot {
+        let entry = |key| match parse("", stored(key)) {
+            ParsedKey::Entry(entry) => entry,
+            _ => unreachable!(),
+        };
+        Snapshot {
+            name: Name::new("name").unwrap(),
+            revision,
+            entries: keys.iter().map(entry).collect(),
+            record: None,
+        }
+    }
+
+    fn third_in_queue() -> EntryWatch {
+        let seen = snapshot(4, &[("a", 2), ("b", 3), ("own", 4)]);
+        EntryWatch::new(seen.clone(), seen.entries[1..].to_vec())
+    }
+
+    fn after_deleting(keys: &[(&str, i64)]) -> Option<WatchEvent> {
+        third_in_queue().apply_deletions(&FeedHistory {
+            complete_after: Some(0),
+            events: keys.iter().map(stored).collect(),
+        })
+    }
+
+    #[test]
+    fn only_later_deletions_of_all_entries_ahead_grant() {
+        assert!(after_deleting(&[("b", 1), ("a", 5)]).is_none());
+        let event = after_deleting(&[("a", 1), ("b", 5)]);
+        assert!(matches!(event, Some(WatchEvent::FirstRemoved { revision: 5 })));
+        let event = after_deleting(&[("a", 5), ("b", 6)]);
+        assert!(matches!(event, Some(WatchEvent::AllAheadRemoved { revision: 6 })));
+        let event = after_deleting(&[("a", 5), ("b", 6), ("own", 6)]);
+        assert!(matches!(event, Some(WatchEvent::Changed)));
+    }
+
+    #[test]
+    fn a_reused_key_is_another_entry() {
+        let event = third_in_queue().apply_snapshot(&snapshot(9, &[("own", 4), ("b", 8)]));
+        assert!(matches!(event, Some(WatchEvent::AllAheadRemoved { revision: 9 })));
+    }
+}

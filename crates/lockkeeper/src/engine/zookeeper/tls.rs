@@ -1,20 +1,17 @@
 //! The TLS settings of the driver and of the probe.
 
-use std::fmt::Display;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use zookeeper_client::TlsOptions;
 
 use crate::engine::consensus::config::ConsensusTls;
-use crate::engine::redis::tls::{choose_provider, classify, read, remedy};
+use crate::engine::consensus::tls::unusable;
+use crate::engine::redis::tls::{classify, read, remedy};
 use crate::engine::{Cause, StepError};
 use crate::error::{TlsFault, UrlError};
 
@@ -34,25 +31,13 @@ impl ZooKeeperTls {
         let ca = read_text(files.ca.as_deref().ok_or(UrlError::Tls(
             "zookeepers:// needs tls-ca=FILE, which may be the system's bundle of certificate authorities",
         ))?)?;
-        choose_provider();
+        let probe = files.connector()?;
         let mut options = TlsOptions::new().with_pem_ca(&ca).map_err(unusable)?;
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca.as_bytes()).flatten());
-        let builder = ClientConfig::builder().with_root_certificates(roots);
-        let config = match &files.identity {
-            Some((certificate, key)) => {
-                let (certificate, key) = (read_text(certificate)?, read_text(key)?);
-                // The parser's message may quote the key.
-                let parsed = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| unusable("no private key"))?;
-                options = options.with_pem_identity(&certificate, &key).map_err(unusable)?;
-                let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).flatten();
-                builder
-                    .with_client_auth_cert(chain.collect(), parsed)
-                    .map_err(unusable)?
-            }
-            None => builder.with_no_client_auth(),
-        };
-        let probe = Arc::new(config).into();
+        if let Some((certificate, key)) = &files.identity {
+            options = options
+                .with_pem_identity(&read_text(certificate)?, &read_text(key)?)
+                .map_err(unusable)?;
+        }
         Ok(Self { options, probe })
     }
 
@@ -64,10 +49,6 @@ impl ZooKeeperTls {
 
 fn read_text(file: &Path) -> Result<String, UrlError> {
     String::from_utf8(read(file)?).map_err(unusable)
-}
-
-fn unusable(error: impl Display) -> UrlError {
-    UrlError::Certificate(format!("a TLS file cannot be used: {error}"))
 }
 
 /// Converts a TLS error. Returns `None` for other errors, such as network failures.

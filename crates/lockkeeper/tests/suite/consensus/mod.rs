@@ -1,5 +1,6 @@
 //! Tests on real etcd and ZooKeeper servers. `./test --consensus` also runs the ignored ones, which are slow.
 
+mod etcd;
 mod objects;
 mod zookeeper;
 

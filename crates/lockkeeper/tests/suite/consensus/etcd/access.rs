@@ -1,0 +1,186 @@
+//! Users, permissions and TLS.
+
+use std::sync::{Arc, Mutex};
+
+use lockkeeper::{Credentials, Effect, Refusal, TlsFault};
+use lockkeeper_testkit::{Authority, Identity, RedisServer, free_address};
+
+use super::*;
+
+/// A server whose user `shop` may use only these prefixes.
+async fn with_user(prefixes: &[&str]) -> Ensemble {
+    let server = Ensemble::builder(Store::Etcd).option("bcrypt-cost", 4).start().await;
+    for line in [
+        "user add root:root",
+        "user add shop:hunter2",
+        "role add locks",
+        "user grant-role shop locks",
+    ] {
+        etcdctl(&server, line);
+    }
+    for prefix in prefixes {
+        etcdctl(
+            &server,
+            &format!("role grant-permission locks --prefix readwrite {prefix}"),
+        );
+    }
+    server
+}
+
+#[track_caller]
+fn assert_denied(error: &Error, advice: &str) {
+    assert!(
+        matches!(
+            error,
+            Error::Refused {
+                refusal: Refusal::Permission,
+                effect: Effect::None,
+                ..
+            }
+        ),
+        "{error:?}"
+    );
+    assert!(
+        error.to_string().contains(advice) && !error.to_string().contains("hunter"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn a_user_needs_only_its_prefixes() {
+    let server = with_user(&["/locks/", "a/", "lockkeeper_"]).await;
+    let url = |login, path| format!("etcd://{login}{}{path}", server.address(0));
+    let [early] = keepers(&url("shop:hunter2@", "")).await;
+    etcdctl(&server, "auth enable");
+    early.mutex("a").lock().await.unwrap().unlock().await.unwrap();
+    assert_denied(&early.mutex("b").lock().await.unwrap_err(), "readwrite");
+
+    let [holder, other] = keepers(&url("shop:hunter2@", "/locks")).await;
+    let guard = holder.mutex("b").lock().await.unwrap();
+    let waiter = enqueue(&other, "b").await;
+    wait_for_watches(&server, 1).await;
+    let found = other.scan("*").unwrap().next().await.unwrap().unwrap();
+    assert!(found.holders[0].process.is_some(), "{found:?}");
+    guard.unlock().await.unwrap();
+    drop(waiter.await.unwrap().unwrap());
+
+    for (login, path, advice) in [
+        ("", "/locks", "put a user and a password"),
+        ("shop:hunter3@", "/locks", "check the user and the password"),
+        ("shop:hunter2@", "/other", "readwrite"),
+    ] {
+        assert_denied(&Keeper::connect(&url(login, path)).await.unwrap_err(), advice);
+    }
+}
+
+#[tokio::test]
+async fn an_invalid_token_is_replaced_with_current_credentials() {
+    let server = with_user(&["/locks/"]).await;
+    etcdctl(&server, "auth enable");
+    let password = Arc::new(Mutex::new("hunter2"));
+    let current = Arc::clone(&password);
+    let builder =
+        Keeper::builder().credentials(move || std::future::ready(Ok(Credentials::password(*current.lock().unwrap()))));
+    let url = format!("etcd://shop@{}/locks", server.address(0));
+    let (holder, other) = (
+        builder.clone().connect(&url).await.unwrap(),
+        builder.connect(&url).await.unwrap(),
+    );
+    let guard = holder.multi_mutex(["a", "b"]).lock().await.unwrap();
+    let for_a = enqueue(&other, "a").await;
+    wait_for_watches(&server, 1).await;
+
+    // A new password invalidates all tokens of the user, including that of the open watch stream.
+    *password.lock().unwrap() = "hunter3";
+    let (input, mut typed) = std::io::pipe().unwrap();
+    std::io::Write::write_all(&mut typed, b"hunter3\n").unwrap();
+    let arguments =
+        "--dial-timeout=30s --command-timeout=30s --user=root:root user passwd shop --interactive=false".split(' ');
+    assert!(
+        server
+            .etcdctl()
+            .args(arguments)
+            .stdin(input)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    let for_b = enqueue(&other, "b").await;
+    wait_for_watches(&server, 2).await;
+    guard.unlock().await.unwrap();
+    drop((for_a.await.unwrap().unwrap(), for_b.await.unwrap().unwrap()));
+}
+
+#[tokio::test]
+async fn tls_checks_both_certificates() {
+    let (authority, stranger) = (Authority::new(), Authority::new());
+    let (identity, client) = (authority.issue(&["etcd.test"]), authority.issue(&["shop"]));
+    let server = Ensemble::builder(Store::Etcd)
+        .tls(&identity, &authority)
+        .client_certificates()
+        .start()
+        .await;
+    let url = |ca: &Authority, name: &str, client: Option<&Identity>| {
+        let files = |own: &Identity| {
+            format!(
+                "&tls-cert={}&tls-key={}",
+                own.certificate().display(),
+                own.key().display()
+            )
+        };
+        let client = client.map(files).unwrap_or_default();
+        format!(
+            "{}?tls-ca={}&tls-server-name={name}{client}",
+            server.url(),
+            ca.file().display()
+        )
+    };
+    let [holder, other] = keepers(&url(&authority, "etcd.test", Some(&client))).await;
+    let guard = holder.mutex("a").lock().await.unwrap();
+    let waiter = enqueue(&other, "a").await;
+    guard.unlock().await.unwrap();
+    drop(waiter.await.unwrap().unwrap());
+
+    let untrusted = stranger.issue(&["shop"]);
+    for (url, expected) in [
+        (url(&stranger, "etcd.test", Some(&client)), TlsFault::UnknownIssuer),
+        (url(&authority, "other.test", Some(&client)), TlsFault::WrongName),
+        (url(&authority, "etcd.test", None), TlsFault::ClientCertificate),
+        (
+            url(&authority, "etcd.test", Some(&untrusted)),
+            TlsFault::ClientCertificate,
+        ),
+    ] {
+        let error = Keeper::connect(&url).await.unwrap_err();
+        assert!(
+            matches!(error, Error::Tls { fault, .. } if fault == expected),
+            "{url}: {error}"
+        );
+    }
+    let error = Keeper::connect(&server.url().replace("etcds", "etcd"))
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("use etcds://"), "{error}");
+}
+
+#[tokio::test]
+async fn a_wrong_port_is_explained() {
+    let (redis, plain, authority) = (
+        RedisServer::start(),
+        Ensemble::shared(Store::Etcd).await,
+        Authority::new(),
+    );
+    let closed = [free_address(), free_address()];
+    for (url, advice) in [
+        (format!("etcd://{}", redis.address()), "etcd's client port"),
+        (plain.url_of(&closed), &closed[1].to_string()),
+        (
+            format!("etcds://{}?tls-ca={}", plain.address(0), authority.file().display()),
+            "use etcd://",
+        ),
+    ] {
+        let error = Keeper::connect(&url).await.unwrap_err();
+        assert!(error.to_string().contains(advice), "{url}: {error}");
+    }
+}

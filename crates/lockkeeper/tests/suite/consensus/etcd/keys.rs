@@ -1,0 +1,136 @@
+//! What is stored, and how many requests that takes.
+
+use std::collections::BTreeSet;
+
+use lockkeeper::Refusal;
+
+use super::*;
+
+async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> {
+    let (mut scan, mut names) = (keeper.scan(pattern).unwrap(), BTreeSet::new());
+    while let Some(found) = scan.next().await.unwrap() {
+        names.insert(found.name);
+    }
+    names
+}
+
+#[tokio::test]
+async fn try_lock_and_a_multi_mutex_are_one_transaction() {
+    let server = Ensemble::start(Store::Etcd, 1).await;
+    let [holder, other] = keepers(&server.url()).await;
+    let transactions = async || metric(&server, &["grpc_server_started_total", "\"Txn\""]).await;
+    let before = transactions().await;
+    let first = holder.mutex("first").try_lock().await.unwrap();
+    assert!(matches!(other.mutex("first").try_lock().await, Err(Error::Busy { .. })));
+    let refused = other.multi_mutex(["0", "first"]).try_lock().await;
+    assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+    let all = other
+        .multi_mutex((0..100).map(|name| format!("n{name}")))
+        .lock()
+        .await
+        .unwrap();
+    assert_eq!(transactions().await - before, 4);
+    // Tokens are revisions, so the refused calls wrote nothing.
+    assert!(all.tokens().all(|(_, token)| token.get() == first.token().get() + 1));
+    assert_eq!(stored_keys(&server, "n").len(), 100);
+    all.unlock().await.unwrap();
+    assert_eq!(
+        first.token().get() + 3,
+        holder.mutex("n99").try_lock().await.unwrap().token().get()
+    );
+}
+
+#[tokio::test]
+async fn odd_names_are_independent_and_listed() {
+    let (server, root, [keeper]) = shared().await;
+    let names = [
+        "a/b",
+        "a/",
+        "a",
+        "a0",
+        "a%2Fb",
+        "/",
+        ".",
+        "..",
+        ".a",
+        "größe \u{1f512}",
+        "a/read",
+        &"/".repeat(512),
+    ];
+    let mut guards = Vec::new();
+    for name in names {
+        guards.push(keeper.mutex(name).try_lock().await.unwrap());
+    }
+    assert_eq!(scanned(&keeper, "*").await, names.map(str::to_owned).into());
+    assert_eq!(scanned(&keeper, ".*").await.len(), 3);
+    assert_eq!(scanned(&keeper, "a/*").await.len(), 3);
+    let stored = stored_keys(server, &format!("{root}/a%2Fb/"));
+    assert!(
+        stored[0].ends_with(&format!("-mutex-{}", guards[0].owner())),
+        "{stored:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_scan_continues_after_its_first_page() {
+    let (_, _, [keeper]) = shared().await;
+    let mut guards = Vec::new();
+    for group in 0..11 {
+        let names = (0..100).map(|member| format!("{group}:{member}"));
+        guards.push(keeper.multi_mutex(names).lock().await.unwrap());
+    }
+    assert_eq!(scanned(&keeper, "*:0").await.len(), 11);
+}
+
+#[tokio::test]
+async fn unrelated_data_is_neither_waited_for_nor_removed() {
+    let (server, root, [keeper]) = shared().await;
+    etcdctl(server, &format!("put {root}/config/1 precious"));
+    let mutex = keeper.mutex("config").wait(PATIENCE);
+    for result in [
+        mutex.lock().await.map(drop),
+        mutex.try_lock().await.map(drop),
+        mutex.force_unlock().await.map(drop),
+    ] {
+        assert!(matches!(result, Err(Error::WrongKind { .. })), "{result:?}");
+    }
+    assert!(scanned(&keeper, "*").await.is_empty());
+    assert_eq!(
+        stored_keys(server, &format!("{root}/config/")),
+        [format!("{root}/config/1")]
+    );
+}
+
+#[tokio::test]
+async fn a_full_server_says_what_to_do_and_still_releases() {
+    let server = Ensemble::builder(Store::Etcd)
+        .option("quota-backend-bytes", 100_000)
+        .start()
+        .await;
+    let [keeper] = keepers(&server.url()).await;
+    let one = keeper.mutex("held").lock().await.unwrap();
+    let two = keeper.multi_mutex(["held1", "held2"]).lock().await.unwrap();
+    let filled = server
+        .etcdctl()
+        .args(["put", "big", &"x".repeat(100_000)])
+        .output()
+        .unwrap();
+    assert!(!filled.status.success());
+    let error = keeper.mutex("more").lock().await.unwrap_err();
+    assert!(
+        matches!(
+            error,
+            Error::Refused {
+                refusal: Refusal::OutOfMemory,
+                ..
+            }
+        ),
+        "{error}"
+    );
+    assert!(error.to_string().contains("alarm disarm"), "{error}");
+    one.unlock().await.unwrap();
+    two.unlock().await.unwrap();
+    assert!(stored_keys(&server, "held").is_empty());
+    etcdctl(&server, "alarm disarm");
+    drop(keeper.mutex("more").wait(PATIENCE).lock().await.unwrap());
+}
