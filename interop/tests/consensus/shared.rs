@@ -1,0 +1,114 @@
+//! Cases for Curator's objects with several holders: the read-write lock and the semaphore.
+
+use crate::stage::Side::{Ours, Theirs};
+use crate::stage::{Stage, keep_waiting, served_in_order, soon};
+
+pub(crate) async fn readers_share_but_do_not_overtake_a_writer(write: Stage) {
+    let read = write.with("read");
+    for (side, other) in [(Ours, Theirs), (Theirs, Ours)] {
+        let (first, second) = (read.acquire(other, 0).await, read.acquire(side, 0).await);
+        let writer = write.enqueue(side, 1).await;
+        let readers = [read.enqueue(other, 2).await, read.enqueue(other, 3).await];
+        second.release().await;
+        keep_waiting(readers.iter().chain([&writer])).await;
+        first.release().await;
+        let writer = writer.granted().await;
+        keep_waiting(&readers).await;
+        writer.release().await;
+        let [first, second] = readers;
+        for reader in [first.granted().await, second.granted().await] {
+            reader.release().await;
+        }
+    }
+}
+
+pub(crate) async fn our_downgrade_admits_only_readers(write: Stage) {
+    let guard = write.keeper().await.rwlock(write.name).write().await.unwrap();
+    let reader = write.with("read").enqueue(Theirs, 1).await;
+    let writer = write.enqueue(Theirs, 2).await;
+    let guard = guard.downgrade().await.unwrap();
+    reader.granted().await.release().await;
+    keep_waiting([&writer]).await;
+    guard.unlock().await.unwrap();
+    writer.granted().await.release().await;
+}
+
+pub(crate) async fn their_downgrade_admits_only_readers(write: Stage) {
+    let read = write.with("read");
+    // Without a reader in between, our writer watches the very node that the downgrade removes.
+    for has_reader in [true, false] {
+        let held = write.acquire(Theirs, 0).await;
+        let reader = if has_reader {
+            Some(read.enqueue(Ours, 1).await)
+        } else {
+            None
+        };
+        let writer = write.enqueue(Ours, 1 + usize::from(has_reader)).await;
+        let downgraded = read.acquire(Theirs, 0).await;
+        keep_waiting(&reader).await;
+        held.release().await;
+        if let Some(reader) = reader {
+            reader.granted().await.release().await;
+        }
+        served_in_order(downgraded, vec![writer]).await;
+    }
+}
+
+pub(crate) async fn an_upgrade_respects_their_readers(write: Stage) {
+    let read = write.with("read");
+    let guard = write.keeper().await.rwlock(write.name).read().await.unwrap();
+    let reader = read.acquire(Theirs, 0).await;
+    let (guard, refused) = guard.try_upgrade().await.unwrap_err();
+    assert!(refused.is_contention(), "{refused:?}");
+    reader.release().await;
+
+    let guard = guard.try_upgrade().await.unwrap();
+    let (reader, writer) = (read.enqueue(Theirs, 1).await, write.enqueue(Theirs, 2).await);
+    keep_waiting([&reader, &writer]).await;
+    guard.unlock().await.unwrap();
+    served_in_order(reader.granted().await, vec![writer]).await;
+}
+
+pub(crate) async fn both_sides_count_the_same_permits(stage: Stage) {
+    let semaphore = stage.keeper().await.semaphore(stage.name).permits(3);
+    let start = |caller, method| {
+        stage
+            .peer()
+            .thread(stage.caller(caller))
+            .start(stage.request(method) + " 3")
+    };
+    soon(start(0, "acquire").answer()).await.unwrap();
+    let two = semaphore.try_acquire_many(2).await.unwrap();
+    assert_eq!(semaphore.available_permits().await.unwrap(), 0);
+    assert!(semaphore.try_acquire().await.unwrap_err().is_contention());
+    assert!(!start(1, "try").value::<bool>().await);
+
+    let waiters = [start(1, "acquire"), start(2, "acquire")];
+    stage.has_waiters(2).await;
+    two.unlock().await.unwrap();
+    for waiter in waiters {
+        soon(waiter.answer()).await.unwrap();
+    }
+    assert_eq!(semaphore.acquired_permits().await.unwrap(), 3);
+
+    stage.ask(2, "release").await;
+    let (two, _) = tokio::join!(soon(semaphore.acquire_many(2)), async {
+        stage.has_waiters(1).await;
+        stage.ask(0, "release").await
+    });
+    two.unwrap().unlock().await.unwrap();
+    assert_eq!(semaphore.available_permits().await.unwrap(), 2);
+}
+
+/// Curator's first waiter creates its lease node before it has the permit.
+pub(crate) async fn a_waiting_peer_holds_no_permit(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let semaphore = keeper.semaphore(stage.name).permits(1);
+    let _stuck = stage.acquire(Ours, 0).await;
+    let waiter = stage.enqueue(Theirs, 1).await;
+    keep_waiting([&waiter]).await;
+    assert_eq!(keeper.inspect(stage.name).await.unwrap().holders.len(), 1);
+    assert_eq!(semaphore.available_permits().await.unwrap(), 0);
+    assert_eq!(semaphore.force_release_all().await.unwrap(), 1);
+    waiter.granted().await.release().await;
+}
