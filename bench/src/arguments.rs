@@ -3,6 +3,7 @@
 use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand};
 
+use crate::consensus;
 use crate::contender::Contender;
 use crate::work::{self, Role};
 
@@ -36,6 +37,8 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Compares Lockkeeper with other locks on etcd and ZooKeeper, instead of Redis.
+    Consensus(consensus::Options),
     /// Runs as a child process of a multi-process benchmark.
     #[command(hide = true)]
     Child {

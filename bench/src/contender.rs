@@ -37,6 +37,21 @@ pub(crate) enum Contender {
     PlainNoHandoff,
     /// Lockkeeper's fair mutex.
     Fair,
+    /// The mutex of etcd's Go client.
+    #[value(skip)]
+    EtcdGo,
+    /// The command `etcdctl lock`.
+    #[value(skip)]
+    Etcdctl,
+    /// The mutex of the Java library Curator.
+    #[value(skip)]
+    Curator,
+    /// Lockkeeper on etcd or ZooKeeper.
+    #[value(skip)]
+    Consensus,
+    /// The command `lockkeeper run`.
+    #[value(skip)]
+    Program,
 }
 
 /// Lockkeeper with its defaults, in both layouts.
@@ -79,11 +94,15 @@ impl Contender {
             Self::Java => "Redisson 4.7",
             Self::JavaFair => "Redisson 4.7, fair lock",
             Self::Tokio => "tokio::sync::Mutex",
-            Self::Redisson => "Lockkeeper",
+            Self::Redisson | Self::Consensus => "Lockkeeper",
             Self::Plain => "Lockkeeper (plain)",
             Self::RedissonNoHandoff => "Lockkeeper, no local hand-off",
             Self::PlainNoHandoff => "Lockkeeper (plain), no local hand-off",
             Self::Fair => "Lockkeeper, fair mutex",
+            Self::EtcdGo => "Go client 3.7.4",
+            Self::Etcdctl => "etcdctl lock",
+            Self::Curator => "Curator 5.9",
+            Self::Program => "lockkeeper run",
         }
     }
 
@@ -97,6 +116,8 @@ impl Contender {
             Self::Rueidislock => "rueidislock",
             Self::Java | Self::JavaFair => "Redisson",
             Self::Tokio => "tokio",
+            Self::EtcdGo => "Go",
+            Self::Curator => "Curator",
             _ => self.title(),
         }
     }
@@ -110,6 +131,9 @@ macro_rules! with_client {
         match $contender {
             Contender::Redsync | Contender::Rueidislock | Contender::Java | Contender::JavaFair => {
                 unreachable!("a peer runs in a process of its own")
+            }
+            Contender::EtcdGo | Contender::Etcdctl | Contender::Curator | Contender::Consensus | Contender::Program => {
+                unreachable!("not a contender on Redis")
             }
             Contender::BareRedisson => {
                 let $client = client::BareScripts::connect($url, lockkeeper::Layout::Redisson).await;

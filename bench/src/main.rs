@@ -4,6 +4,7 @@
 
 mod arguments;
 mod client;
+mod consensus;
 mod contender;
 mod load;
 mod peers;
@@ -25,9 +26,10 @@ use stage::Stage;
 
 fn main() {
     let arguments = Arguments::parse();
-    if let Some(Command::Child { role }) = arguments.command {
-        work::run_child(role);
-        return;
+    match arguments.command {
+        Some(Command::Child { role }) => return work::run_child(role),
+        Some(Command::Consensus(options)) => return stage::two_workers().block_on(consensus::run(&options)),
+        None => {}
     }
     let stage = Stage::new(RedisServer::start(), &arguments);
     let mut tables = Vec::new();

@@ -1,4 +1,4 @@
-//! The text for `bench/README.md`.
+//! The text for `bench/README.md` and `bench/consensus.md`.
 
 use std::thread::available_parallelism;
 
@@ -14,15 +14,40 @@ pub(crate) fn render(stage: &Stage, tables: &[Table]) -> String {
         stage.server.version(),
         stage.remarks(),
     );
-    let mut blocks = vec![
+    let blocks = vec![
         "# Benchmark".to_owned(),
         wrap(&opening),
+        "etcd and ZooKeeper have [their own benchmark](consensus.md).".to_owned(),
         "## Summary".to_owned(),
         grid(summary::RATE_HEADINGS, tables.iter().filter_map(summary::rates)),
         summary::sentence(tables),
         grid(summary::MISSED_HEADINGS, summary::missed(tables)),
         include_str!("method.md").trim_end().to_owned(),
     ];
+    page(blocks, tables)
+}
+
+/// `setting` has the sentences that describe the servers and the peers.
+pub(crate) fn render_consensus(setting: &str, tables: &[Table]) -> String {
+    let opening = format!(
+        "This benchmark compares Lockkeeper with etcd's Go client, etcdctl and Curator (Java). All results are from \
+         one run on {} shared cores, over loopback. {setting}",
+        available_parallelism().map_or(0, usize::from),
+    );
+    let blocks = vec![
+        "# Benchmark on etcd and ZooKeeper".to_owned(),
+        wrap(&opening),
+        "## Summary".to_owned(),
+        grid(["benchmark", "figure", "result", "goal"], summary::goals(tables, true)),
+        summary::sentence(tables),
+        grid(summary::MISSED_HEADINGS, summary::missed(tables)),
+        include_str!("consensus_method.md").trim_end().to_owned(),
+    ];
+    page(blocks, tables)
+}
+
+/// Appends the tables to the opening `blocks`.
+fn page(mut blocks: Vec<String>, tables: &[Table]) -> String {
     for table in tables {
         let rows = table.rows.iter().map(super::Row::cells);
         blocks.extend([format!("## {}", table.title), wrap(&table.note), grid(HEADINGS, rows)]);

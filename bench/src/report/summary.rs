@@ -34,7 +34,11 @@ pub(super) fn rates(table: &Table) -> Option<[String; 4]> {
 }
 
 pub(super) fn missed(tables: &[Table]) -> Vec<[String; 4]> {
-    verdicts(tables, Some(false))
+    goals(tables, false)
+}
+
+pub(super) fn goals(tables: &[Table], met: bool) -> Vec<[String; 4]> {
+    verdicts(tables, Some(met))
         .map(|(table, row, verdict)| [&table.title, &row.what, &verdict.result, &verdict.goal].map(String::clone))
         .collect()
 }
