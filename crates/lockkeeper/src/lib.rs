@@ -1,4 +1,4 @@
-//! Distributed locks and synchronizers on Redis and Valkey.
+//! Distributed locks and synchronizers on Redis, Valkey, etcd and ZooKeeper.
 //!
 //! Lockkeeper shares its locks with Java services that use Redisson. Its mutex also works with the
 //! `SET name value NX PX` locks of Python, Go and Node.js libraries. An embedded engine runs the same API inside one
@@ -45,7 +45,8 @@
 //! Synchronous code uses [`blocking`] and [`Keeper::block_on`].
 //!
 //! A keeper [connects](guide::choosing#connecting) to a single server, a Sentinel group, a cluster or a quorum of
-//! independent masters, each with or without TLS. It needs at least Redis 6.2 or Valkey 7.2.
+//! independent masters, each with or without TLS. It needs at least Redis 6.2 or Valkey 7.2. For locks that survive the
+//! loss of a server, it connects to [etcd or ZooKeeper](guide::consensus).
 //!
 //! # What it promises
 //!
@@ -67,9 +68,9 @@
 //!
 //! - **Safety from a holder that is paused past its deadline**, or whose write is delayed on the network. Only a
 //!   resource that [checks the fencing token](guide::fencing) is safe from that.
-//! - **Safety across a failover or data loss.** A lock can be granted twice after a restart without persistence, an
-//!   eviction, a flush, or a failover to a replica that lacks the key. The first holder finds out at its next renewal.
-//!   The risk depends on the [deployment](guide::failover).
+//! - **Safety across a failover or data loss on Redis.** A lock can be granted twice after a restart without
+//!   persistence, an eviction, a flush, or a failover to a replica that lacks the key. The first holder finds out at
+//!   its next renewal. The risk depends on the [deployment](guide::failover).
 //! - **Arrival order between processes**, except with the [fair mutex](Keeper::fair_mutex). Within a process, callers
 //!   get a mutex in arrival order.
 //!
@@ -85,14 +86,17 @@
 //! - [Cancellation](guide::cancellation): dropped futures and guards, process exit and unknown outcomes.
 //! - [Testing your code](guide::testing): contention, timeouts and lost locks without a server.
 //! - [Failover](guide::failover): what each deployment promises when servers fail.
+//! - [etcd and ZooKeeper](guide::consensus): locks that survive the loss of a server.
+//! - [Moving](guide::moving): taking a lock from Redis to etcd or ZooKeeper without a stop.
 //! - [Operating](guide::operating): the program in cron and CI, monitoring with the console, and platforms.
 //! - [Security](guide::security): TLS, credentials, ACL permissions and preloaded scripts.
 //! - [Observing](guide::observing): logs, metrics and inspecting locks.
 //!
 //! # Cargo features
 //!
+//! - `etcd` and `zookeeper` enable the URLs of [these stores](guide::consensus).
 //! - `serde` implements `Serialize` and `Deserialize` for [`Token`], and `Serialize` for [`Stats`].
-//! - `tls` enables `rediss://` URLs. Certificates are [always verified](guide::security).
+//! - `tls` enables `rediss://`, `etcds://` and `zookeepers://`. Certificates are [always verified](guide::security).
 //! - `redis-1` lets a keeper take its address and credentials from your `redis::Client`. It is named after the major
 //!   version of the `redis` crate, whose type it adds to the API.
 

@@ -6,7 +6,7 @@
 //!
 //! # Terms
 //!
-//! - A **keeper** is the client. Its **engine** stores the locks, on Redis or embedded in the process.
+//! - A **keeper** is the client. Its **engine** stores the locks, on Redis, etcd or ZooKeeper, or in the process.
 //! - An **object** is a lock or synchronizer: a mutex, a semaphore, a latch and so on.
 //! - A **grant** is the server's acceptance of a request to acquire. It starts a **hold**, which lasts until the lock
 //!   is released or lost. A **guard** is the Rust value that represents the hold.
@@ -15,6 +15,7 @@
 //! - The **owner id** identifies one acquisition on the server.
 //! - A **fencing token** is a number that rises with each grant, so that a resource can reject late writes.
 //! - A **hand-off** passes a lock directly to the next waiter, in the same process (local) or another one (remote).
+//! - A **session** ties the holds of one keeper together on etcd and ZooKeeper. If it expires, they all end.
 //! - The **layout** is the format in which a mutex is stored in Redis.
 
 #[doc = include_str!("choosing.md")]
@@ -40,6 +41,12 @@ pub mod testing {}
 
 #[doc = include_str!("failover.md")]
 pub mod failover {}
+
+#[doc = include_str!("consensus.md")]
+pub mod consensus {}
+
+#[doc = include_str!("moving.md")]
+pub mod moving {}
 
 #[doc = include_str!("observing.md")]
 pub mod observing {}

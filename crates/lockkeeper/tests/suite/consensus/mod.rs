@@ -1,11 +1,31 @@
 //! Tests on real etcd and ZooKeeper servers. `./test --consensus` also runs the ignored ones, which are slow.
 
 mod etcd;
+mod members;
+mod moving;
 mod objects;
+mod storm;
 mod zookeeper;
 
+use std::time::Duration;
+
+use lockkeeper::{Error, Keeper, MutexGuard};
+use lockkeeper_testkit::wait_until;
+use tokio::task::JoinHandle;
+
+/// A generous time limit whose only purpose is to fail a hung test.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Starts to lock a mutex, and returns once its queue has grown.
+async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>> {
+    let waiters = async || keeper.inspect(name).await.unwrap().waiting.len();
+    let (before, mutex) = (waiters().await, keeper.mutex(name).wait(PATIENCE));
+    let waiter = tokio::spawn(async move { mutex.lock().await });
+    wait_until("a new waiter", PATIENCE, async || waiters().await > before).await;
+    waiter
+}
+
 /// Runs each named case on both stores. A case takes a `Store`, and its name may follow attributes such as `#[ignore]`.
-#[allow(unused_macros)]
 macro_rules! on_both_stores {
     ($($(#[$attribute:meta])* $case:ident),* $(,)?) => {
         mod etcd { $(
@@ -20,5 +40,4 @@ macro_rules! on_both_stores {
         )* }
     };
 }
-#[allow(unused_imports)]
 use on_both_stores;

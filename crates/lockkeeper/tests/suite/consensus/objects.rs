@@ -7,6 +7,8 @@ use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::{Error, Keeper, LatchEnd};
 use lockkeeper_testkit::{Ensemble, Relay, Store, wait_until};
 
+use super::PATIENCE;
+
 super::on_both_stores!(
     a_count_down_whose_reply_is_lost_counts_once,
     a_change_that_arrives_after_its_retry_has_no_effect,
@@ -24,9 +26,6 @@ super::on_both_stores!(
     #[ignore = "waits for a session to expire"]
     a_count_down_is_not_repeated_in_a_new_session,
 );
-
-/// A generous time limit whose only purpose is to fail a hung test.
-const SOON: Duration = Duration::from_secs(30);
 
 /// Part of each request that writes a record for an operation.
 const WRITE: &str = "lockkeeper_result";
@@ -72,7 +71,7 @@ impl Site {
     /// Waits until nothing is stored under the names that start with `prefix`.
     async fn is_without(&self, prefix: &str) {
         let path = format!("{}/{prefix}", self.root);
-        wait_until("the clean-up", SOON, async || {
+        wait_until("the clean-up", PATIENCE, async || {
             let keys = match self.ensemble.store() {
                 Store::Etcd => self.etcd_keys(&path),
                 Store::ZooKeeper => self.zookeeper_nodes(&path).await,
@@ -108,12 +107,12 @@ impl Site {
 }
 
 async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(SOON, future).await.expect("the call ends")
+    tokio::time::timeout(PATIENCE, future).await.expect("the call ends")
 }
 
 async fn has_waiters(keeper: &Keeper, name: &str, count: usize) {
     let found = async || keeper.inspect(name).await.unwrap().waiting.len();
-    wait_until("the waiters", SOON, async || found().await == count).await;
+    wait_until("the waiters", PATIENCE, async || found().await == count).await;
 }
 
 /// The record is deleted and created again before the retry, so it cannot say what happened.
@@ -123,7 +122,7 @@ async fn a_count_down_whose_reply_is_lost_counts_once(store: Store) {
     other.try_set_count(2).await.unwrap();
     site.relay.hold_replies_from(WRITE);
     let (left, ()) = tokio::join!(latch.count_down(), async {
-        wait_until("the write", SOON, async || other.count().await == Ok(1)).await;
+        wait_until("the write", PATIENCE, async || other.count().await == Ok(1)).await;
         assert_eq!(other.count_down().await, Ok(0));
         assert_eq!(other.try_set_count(2).await, Ok(true));
         site.lose_replies();
@@ -138,7 +137,7 @@ async fn a_count_down_is_not_repeated_in_a_new_session(store: Store) {
     other.try_set_count(5).await.unwrap();
     site.relay.hold_replies_from(WRITE);
     let (left, ()) = tokio::join!(latch.count_down(), async {
-        wait_until("the write", SOON, async || other.count().await == Ok(4)).await;
+        wait_until("the write", PATIENCE, async || other.count().await == Ok(4)).await;
         site.relay.hold();
         site.is_without(WRITE).await;
         site.lose_replies();
@@ -153,7 +152,7 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(store: Store) {
     let semaphore = site.relayed("30s").await.semaphore("s");
     site.relay.hold_requests_from(WRITE);
     let (added, ()) = tokio::join!(semaphore.add_permits(3), async {
-        wait_until("the request", SOON, async || site.relay.held_bytes() > 0).await;
+        wait_until("the request", PATIENCE, async || site.relay.held_bytes() > 0).await;
         site.relay.strand();
     });
     assert_eq!((added, semaphore.total_permits().await), (Ok(()), Ok(3)));
@@ -194,7 +193,7 @@ async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(stor
     site.relay.hold_requests();
     assert!(barrier.wait_timeout(Duration::from_millis(200)).await.is_err());
     site.relay.release();
-    wait_until("the break", SOON, async || barrier.is_broken().await == Ok(true)).await;
+    wait_until("the break", PATIENCE, async || barrier.is_broken().await == Ok(true)).await;
 }
 
 async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(store: Store) {
@@ -204,7 +203,7 @@ async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(store: Store) 
     site.relay.hold_replies_from("permit");
     tokio::select! {
         permit = semaphore.acquire_many(2) => panic!("{permit:?}"),
-        () = wait_until("the write", SOON, async || other.acquired_permits().await == Ok(2)) => {}
+        () = wait_until("the write", PATIENCE, async || other.acquired_permits().await == Ok(2)) => {}
     }
     site.lose_replies();
     drop(soon(other.acquire_many(3)).await.unwrap());
@@ -256,7 +255,7 @@ async fn a_permit_is_either_drained_or_granted(store: Store) {
     other.set_permits(5).await.unwrap();
     site.relay.hold_requests_from("total=0");
     let (drained, _permit) = tokio::join!(semaphore.drain_permits(), async {
-        wait_until("the request", SOON, async || site.relay.held_bytes() > 0).await;
+        wait_until("the request", PATIENCE, async || site.relay.held_bytes() > 0).await;
         let permit = other.try_acquire_many(2).await.unwrap();
         site.relay.release();
         permit
@@ -318,7 +317,7 @@ async fn a_dead_process_breaks_its_round_and_returns_its_permits(store: Store) {
     has_waiters(&keeper, "b", 1).await;
     site.relay.hold();
     let semaphore = keeper.semaphore("s");
-    let (met, permit) = tokio::join!(other.wait_timeout(SOON), soon(semaphore.acquire()));
+    let (met, permit) = tokio::join!(other.wait_timeout(PATIENCE), soon(semaphore.acquire()));
     assert!(matches!(met, Err(Error::BarrierBroken { .. })), "{met:?}");
     assert_eq!(permit.unwrap().permits(), 1);
 }
@@ -331,7 +330,7 @@ async fn an_expired_semaphore_frees_its_name_without_its_creator(store: Store) {
         assert_eq!(creator.semaphore(name).try_set_permits_for(1, ttl).await, Ok(true));
     }
     site.relay.hold();
-    wait_until("the name", SOON, async || {
+    wait_until("the name", PATIENCE, async || {
         keeper.mutex("reused").try_lock().await.is_ok()
     })
     .await;

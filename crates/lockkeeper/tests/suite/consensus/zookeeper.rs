@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error as DriverError, Permission};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+use super::PATIENCE;
 
 /// A path on a shared server that deletes empty containers at once, and a plain client for looking at it.
 struct Bed {

@@ -7,11 +7,10 @@ mod watches;
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, MutexGuard};
+use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::{Ensemble, Store, wait_until};
-use tokio::task::JoinHandle;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+use super::{PATIENCE, enqueue};
 
 /// Runs `etcdctl` with the words of `line`, and returns its output.
 fn etcdctl(server: &Ensemble, line: &str) -> String {
@@ -46,15 +45,6 @@ async fn shared<const N: usize>() -> (&'static Ensemble, String, [Keeper; N]) {
 async fn keepers<const N: usize>(url: &str) -> [Keeper; N] {
     let connected = futures_util::future::try_join_all([url; N].map(Keeper::connect)).await;
     connected.unwrap().try_into().unwrap()
-}
-
-/// Starts to lock a mutex, and returns once its queue has grown.
-async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>> {
-    let waiters = async || keeper.inspect(name).await.unwrap().waiting.len();
-    let (before, mutex) = (waiters().await, keeper.mutex(name).wait(PATIENCE));
-    let waiter = tokio::spawn(async move { mutex.lock().await });
-    wait_until("a new waiter", PATIENCE, async || waiters().await > before).await;
-    waiter
 }
 
 /// The sum of the server's metrics whose line contains all `parts`.

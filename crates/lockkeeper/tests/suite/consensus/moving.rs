@@ -1,0 +1,55 @@
+//! Moving a name from Redis, in the stages that the guide describes.
+
+use std::sync::Mutex;
+
+use futures_util::future::{OptionFuture, join_all};
+use lockkeeper::{Keeper, MutexGuard, Token};
+use lockkeeper_testkit::{Ensemble, RedisServer, Store};
+
+use super::PATIENCE;
+
+super::on_both_stores!(neighbouring_stages_of_a_move_exclude_and_fence_each_other);
+
+/// A row with one fence for each store.
+#[derive(Default)]
+struct Row {
+    fences: [Option<Token>; 2],
+    count: u32,
+}
+
+async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: Store) {
+    let redis = RedisServer::start();
+    let (old, new) = (redis.url(), Ensemble::shared(store).await.fresh_url());
+    let row = Mutex::<Row>::default();
+    let process = async |urls: [Option<&String>; 2]| {
+        let keepers = join_all(urls.map(|url| OptionFuture::from(url.map(|url| Keeper::connect(url))))).await;
+        for _ in 0..20 {
+            let mut guards = Vec::new();
+            for keeper in &keepers {
+                let mutex = keeper
+                    .as_ref()
+                    .map(|keeper| keeper.as_ref().unwrap().mutex("order").wait(PATIENCE));
+                let guard = OptionFuture::from(mutex.as_ref().map(lockkeeper::Mutex::lock)).await;
+                guards.push(guard.map(Result::unwrap));
+            }
+            let count = row.lock().unwrap().count;
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            let mut row = row.lock().unwrap();
+            for (fence, guard) in row.fences.iter_mut().zip(&guards) {
+                let token = guard.as_ref().map(MutexGuard::token);
+                assert!(token.is_none() || token > *fence);
+                *fence = token.or(*fence);
+            }
+            row.count = count + 1;
+        }
+    };
+
+    let stages = [[Some(&old), None], [Some(&old), Some(&new)], [None, Some(&new)]];
+    for pair in stages.windows(2) {
+        join_all([pair[0], pair[0], pair[1], pair[1]].map(process)).await;
+    }
+    let Row { fences, count } = row.into_inner().unwrap();
+    assert_eq!(count, 2 * 4 * 20);
+    // A single fence would have rejected every new token.
+    assert!(fences[1] < fences[0]);
+}
