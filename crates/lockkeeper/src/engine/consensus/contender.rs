@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 use super::ConsensusEngine;
+use super::reservation::Reservation;
 use super::session::{Change, Committed, Session, SessionFuture, WatchEvent};
 use super::snapshot::{Entry, Snapshot};
 use crate::base::backoff::Backoff;
@@ -60,6 +61,7 @@ pub(super) struct Contender {
     pub(super) session: Arc<dyn Session>,
     pub(super) entries: Vec<Entry>,
     pub(super) watch: Option<SessionFuture<'static, WatchEvent>>,
+    pub(super) reservation: Reservation,
     standing: Standing,
     /// When the servers last confirmed `standing`.
     confirmed: Moment,
@@ -102,6 +104,7 @@ impl Contender {
             session,
             entries: Vec::new(),
             watch: None,
+            reservation: Reservation::default(),
             standing: Standing::Idle,
             confirmed: Moment::from_nanos(0),
             is_unresolved: false,

@@ -22,14 +22,28 @@ const PAUSE_AFTER_ROUNDS_MS: u64 = 10;
 impl Contender {
     /// Acquires all names, or waits in the queue of one that is busy.
     ///
-    /// A multi mutex has no entry under its other names while it waits, so it blocks no name that is free.
+    /// Unless it has a [reservation](super::reservation), a multi mutex has no entry under its other names while it
+    /// waits, so it blocks no name that is free.
     pub(super) async fn enqueue(&mut self) -> Result<Standing, StepError> {
         let (all, owner) = (0..self.step.target.parts().len(), self.step.owner.clone());
         let mut queued_at = self.queued_at();
         let mut members = queued_at.map_or(all.clone(), |member| member..member + 1);
+        if self.reservation.until.is_some() {
+            (queued_at, members) = (None, all.clone());
+        }
         for _ in 0..MAX_ROUNDS {
-            let will_wait = self.step.waiting.is_some() && members.len() == 1;
-            let change = |member| self.change(member, queued_at != Some(member), will_wait);
+            if self
+                .reservation
+                .until
+                .take_if(|until| *until <= self.engine.now())
+                .is_some()
+            {
+                self.leave().await?;
+            }
+            let is_reserving = self.reservation.until.is_some();
+            let will_wait = self.step.waiting.is_some() && (members.len() == 1 || is_reserving);
+            let has_all = is_reserving && !self.entries.is_empty();
+            let change = |member| self.change(member, queued_at != Some(member) && !has_all, will_wait);
             let changes: Vec<_> = members.clone().map(change).collect();
             let snapshots = self.commit(&changes).await?.snapshots;
             if let Some(expired) = snapshots.iter().find(|snapshot| record::has_expired(snapshot)) {
@@ -47,10 +61,19 @@ impl Contender {
 
             let (member, snapshot) = blocked.unwrap_or((members.start, &snapshots[0]));
             let own = snapshot.entry_of(&owner);
-            let is_elsewhere = |entry: &&Entry| own.is_none_or(|own| own.key != entry.key);
-            self.remove(self.entries.iter().filter(is_elsewhere).cloned().collect())
-                .await?;
-            queued_at = own.map(|_| member);
+            let has_lost_turn = blocked.is_some() && queued_at.is_some_and(|first| first != member);
+            if has_lost_turn && self.reservation.starts_after_lost_turn(self.engine.now()) {
+                self.leave().await?;
+                queued_at = None;
+                continue;
+            }
+            if !is_reserving || self.entries.len() < all.len() {
+                self.reservation.until = None;
+                let is_elsewhere = |entry: &&Entry| own.is_none_or(|own| own.key != entry.key);
+                self.remove(self.entries.iter().filter(is_elsewhere).cloned().collect())
+                    .await?;
+            }
+            queued_at = own.map(|_| member).filter(|_| self.reservation.until.is_none());
             members = all.clone();
             let blockers: Vec<_> = snapshot.blockers(own).collect();
             let Some(&last) = blockers.last() else { continue };
@@ -69,7 +92,8 @@ impl Contender {
             }
             if let Some(own) = own {
                 let watched = vec![last.clone(), own.clone()];
-                self.watch = Some(Arc::clone(&self.session).watch(snapshot.clone(), watched));
+                let watch = Arc::clone(&self.session).watch(snapshot.clone(), watched);
+                self.watch = Some(self.reservation.limit(watch, self.engine.now()));
                 // The last blocker of other objects may be replaced, as in a downgrade or a cooldown.
                 let kinds = [ObjectKind::Mutex, ObjectKind::FairMutex, ObjectKind::Election];
                 let is_next = blockers.len() == 1 && kinds.contains(&self.step.target.spec.kind);

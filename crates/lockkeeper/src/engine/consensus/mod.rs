@@ -15,6 +15,7 @@ mod lock;
 mod operation;
 pub(crate) mod path;
 mod record;
+mod reservation;
 mod semaphore;
 pub(crate) mod session;
 pub(crate) mod snapshot;

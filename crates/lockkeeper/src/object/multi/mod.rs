@@ -32,7 +32,8 @@ const MAX_NAMES: usize = 100;
 /// is busy. Some names are then held briefly, which can make another caller's [`try_lock`](Self::try_lock) fail.
 ///
 /// On **etcd and ZooKeeper**, one transaction covers all names. On ZooKeeper, a failed attempt also occupies the free
-/// names briefly.
+/// names briefly. A contended name is never free there, so a waiter that has lost two turns queues for all names at
+/// once. It gives that up after a second, and after twice as long each further time, up to 32 seconds.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

@@ -3,6 +3,7 @@
 mod etcd;
 mod members;
 mod moving;
+mod multi;
 mod objects;
 mod storm;
 mod zookeeper;

@@ -159,7 +159,7 @@ impl Worker {
             if let Err(error) = self.turn().await {
                 assert!(error.is_retryable() || error.is_lost(), "{:?}: {error:?}", self.work);
             }
-            sleep(Duration::from_millis(self.random.u64(0..200))).await;
+            sleep(Duration::from_millis(self.random.u64(0..600))).await;
         }
     }
 
