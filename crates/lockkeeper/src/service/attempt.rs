@@ -247,6 +247,8 @@ impl Attempt {
                 };
                 // These tokens are not times, so they say nothing about the time of the grant.
                 let mut grant = self.grant(answer.sent, answer.server_time, 0, 1);
+                // The engine restarts the lease with each reply, so earlier requests do not count.
+                grant.since = answer.sent;
                 grant.session = Some((session, terms));
                 match target.spec.member {
                     Some(_) => grant.member_tokens = tokens,

@@ -20,6 +20,7 @@ use super::snapshot::{Entry, Snapshot};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
+use crate::base::owner::Owner;
 use crate::engine::{Acquire, Acquired, Busy, Cooldown, Message, Released, Renewed, StepError};
 use crate::error::Effect;
 
@@ -90,7 +91,7 @@ pub(super) async fn run(
         // Steps are sent under this lock, so none is lost.
         let mut contenders = engine.contenders();
         if steps.is_empty() {
-            contenders.remove(&step.owner);
+            contenders.remove(&(step.target.name.clone(), step.owner));
             return;
         }
     }
@@ -139,6 +140,10 @@ impl Contender {
             }
             if !self.engine.is_alive(&*self.session) {
                 return self.wake_waiter();
+            }
+            // Without a watch only the caller's next step moves a waiter on, and its future may never be polled again.
+            if self.watch.is_none() && self.expires == Moment::MAX {
+                self.expires = self.engine.now().plus(self.session.proof().timeout);
             }
         }
     }
@@ -294,7 +299,8 @@ impl Contender {
                 time_left: Some(left_ms),
             });
         }
-        let all_existed = self.leave().await?;
+        // The removal goes on after a failure, so the caller's retry may find nothing.
+        let all_existed = self.leave().await.map_err(|error| StepError::possible(error.cause))?;
         Ok(Released::of((is_held && all_existed).then_some(0)))
     }
 
@@ -328,7 +334,7 @@ impl Contender {
 
     /// Commits changes, and learns the entries of the owner id. The changes must cover each name that has one.
     pub(super) async fn commit(&mut self, changes: &[Change]) -> Result<Committed, StepError> {
-        let committed = self.session.commit(changes).await.inspect_err(|error| {
+        let committed = self.commit_in_session(changes).await.inspect_err(|error| {
             if error.effect == Effect::Possible && changes.iter().any(|change| !change.add.is_empty()) {
                 self.is_unresolved = true;
                 self.set_standing(Standing::Idle);
@@ -358,7 +364,24 @@ impl Contender {
             .iter()
             .map(|part| Change::of(&part.name))
             .collect();
-        Ok(self.session.commit(&names).await?.snapshots)
+        Ok(self.commit_in_session(&names).await?.snapshots)
+    }
+
+    /// Commits changes, and disowns the entries that the owner id still has in a lost session.
+    ///
+    /// Those end with that session, whatever the proof of this one says. So they count as another caller's.
+    async fn commit_in_session(&mut self, changes: &[Change]) -> Result<Committed, StepError> {
+        let mut committed = self.session.commit(changes).await?;
+        for entry in committed
+            .snapshots
+            .iter_mut()
+            .flat_map(|snapshot| &mut snapshot.entries)
+        {
+            if entry.belongs_to(&self.step.owner) && !self.session.has_added(entry) {
+                entry.owner = Owner::from_text(&entry.key);
+            }
+        }
+        Ok(committed)
     }
 
     fn own_entries(&self, snapshot: &Snapshot) -> Vec<Entry> {

@@ -57,7 +57,7 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
                     .and_then(|text| text.parse().ok()),
                 ..Holder::new(owner, None)
             });
-            if matches!(entry.role, Role::Mutex | Role::Candidate) {
+            if matches!(entry.role, Role::Mutex | Role::Job | Role::Candidate) {
                 found.token = entry.token.map(Token::new);
             }
             if entry.role == Role::Candidate {

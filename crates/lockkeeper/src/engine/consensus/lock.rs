@@ -8,7 +8,6 @@ use super::contender::{Contender, Standing};
 use super::record;
 use super::session::{Change, NewEntry};
 use super::snapshot::{Entry, Role, Snapshot};
-use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
 use crate::base::owner::Owner;
 use crate::engine::{Busy, Cause, Release, StepError};
@@ -94,9 +93,9 @@ impl Contender {
                 let watched = vec![last.clone(), own.clone()];
                 let watch = Arc::clone(&self.session).watch(snapshot.clone(), watched);
                 self.watch = Some(self.reservation.limit(watch, self.engine.now()));
-                // The last blocker of other objects may be replaced, as in a downgrade or a cooldown.
-                let kinds = [ObjectKind::Mutex, ObjectKind::FairMutex, ObjectKind::Election];
-                let is_next = blockers.len() == 1 && kinds.contains(&self.step.target.spec.kind);
+                // A blocker with another role may be replaced, as in a downgrade or a cooldown.
+                let is_next =
+                    blockers.len() == 1 && all.len() == 1 && matches!(last.role, Role::Mutex | Role::Candidate);
                 return Ok(Standing::Waiting { busy, is_next });
             }
             members = member..member + 1;

@@ -54,7 +54,7 @@ use crate::error::Error;
 /// The use-by time of every request. An answered release is always final here, so this is before any answer's time.
 const USE_BY: u64 = 1;
 
-type Contenders = HashMap<Owner, mpsc::UnboundedSender<ContenderStep>>;
+type Contenders = HashMap<(Name, Owner), mpsc::UnboundedSender<ContenderStep>>;
 
 /// The result of opening a session, and when it was known.
 type SessionOpening = (Result<Arc<dyn Session>, StepError>, Moment);
@@ -140,14 +140,16 @@ impl ConsensusEngine {
         timeout(limit, reply).unwrap_or_else(no_reply).boxed()
     }
 
-    /// Sends a step to the contender of an owner id, if it has one.
+    /// Sends a step to the contender of an owner id, if it has one for that name.
     fn send<T: Send + 'static>(
         &self,
+        target: &Target,
         owner: &Owner,
         step: impl FnOnce(ReplySender<T>) -> ContenderStep,
     ) -> Option<SessionFuture<'static, T>> {
         let (sender, reply) = oneshot::channel();
-        self.contenders().get(owner)?.send(step(sender)).ok()?;
+        let key = (target.name.clone(), owner.clone());
+        self.contenders().get(&key)?.send(step(sender)).ok()?;
         Some(reply_of(reply))
     }
 
@@ -161,7 +163,7 @@ impl ConsensusEngine {
         };
         drop(
             self.contenders()
-                .entry(step.owner.clone())
+                .entry((step.target.name.clone(), step.owner.clone()))
                 .or_insert_with(start)
                 .send(ContenderStep::Acquire(sender)),
         );
@@ -176,7 +178,7 @@ impl ConsensusEngine {
 
     async fn renew(&self, step: Renew, lane: Lane, limit: Duration) -> Result<Renewed, StepError> {
         let (lease, must_read) = (Duration::from_millis(step.lease), lane == Lane::Foreground);
-        match self.send(&step.owner, |reply| ContenderStep::Renew {
+        match self.send(&step.target, &step.owner, |reply| ContenderStep::Renew {
             lease,
             must_read,
             reply,
@@ -187,7 +189,9 @@ impl ConsensusEngine {
     }
 
     fn release(&self, step: Release) -> SessionFuture<'static, Released> {
-        if let Some(reply) = self.send(&step.owner, |reply| ContenderStep::Release(step.cooldown, reply)) {
+        if let Some(reply) = self.send(&step.target, &step.owner, |reply| {
+            ContenderStep::Release(step.cooldown, reply)
+        }) {
             return reply;
         }
         // The owner id may be that of another process.

@@ -74,6 +74,9 @@ pub(crate) trait Session: fmt::Debug + Send + Sync + 'static {
     /// The proof of this session. Any call that learns of the session's end marks it as gone.
     fn proof(&self) -> &Arc<SessionProof>;
 
+    /// Whether this session added the entry.
+    fn has_added(&self, entry: &Entry) -> bool;
+
     /// Sends a sign of life, and confirms in the proof whatever the reply proves.
     fn heartbeat(&self) -> SessionFuture<'_, ()>;
 

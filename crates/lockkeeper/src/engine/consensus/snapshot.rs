@@ -54,8 +54,10 @@ pub(crate) struct Entry {
 /// What an entry stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// A caller of any kind of mutex, or of a job lock.
+    /// A caller of any kind of mutex.
     Mutex,
+    /// A caller of a job lock. Its release may leave a cooldown in its position.
+    Job,
     /// The cooldown of a job lock.
     Cooldown,
     Candidate,
@@ -79,13 +81,14 @@ impl Role {
             ObjectKind::RwLock => Self::Writer,
             ObjectKind::Election => Self::Candidate,
             ObjectKind::Semaphore => Self::Permit,
+            ObjectKind::JobLock => Self::Job,
             _ => Self::Mutex,
         }
     }
 
     pub(super) const fn kind(self) -> ObjectKind {
         match self {
-            Self::Mutex | Self::Cooldown => ObjectKind::Mutex,
+            Self::Mutex | Self::Job | Self::Cooldown => ObjectKind::Mutex,
             Self::Candidate => ObjectKind::Election,
             Self::Reader | Self::Writer => ObjectKind::RwLock,
             Self::Applicant(_) | Self::Permit => ObjectKind::Semaphore,

@@ -125,15 +125,16 @@ impl Feeds {
         Err(Status::unavailable("closed by the server"))
     }
 
-    /// Returns when no watch is left.
+    /// Returns when no watch is left, or when no member responds.
     async fn keep_up(&self, client: &EtcdClient) {
         loop {
             sleep(UPKEEP_INTERVAL).await;
             if !self.table().cancel_unused() {
                 return;
             }
-            if !mem::take(&mut self.table().has_responded) {
-                drop(client.search().await);
+            let is_silent = !mem::take(&mut self.table().has_responded);
+            if is_silent && client.search().await.is_err() {
+                return;
             }
         }
     }

@@ -28,8 +28,9 @@ const WRITERS: &str = "write/";
 /// The role of a semaphore's waiter, which the number of permits follows.
 const APPLICANT: &str = "applicant";
 
-const ROLES: [(Role, &str); 8] = [
+const ROLES: [(Role, &str); 9] = [
     (Role::Mutex, "mutex"),
+    (Role::Job, "job"),
     (Role::Cooldown, "cooldown"),
     (Role::Candidate, "candidate"),
     (Role::Reader, "reader"),
@@ -105,6 +106,12 @@ pub(super) fn entry_key(prefix: &str, lease: i64, number: u64, entry: &NewEntry)
     format!("{prefix}{folder}{lease:x}-{number}-{role}-{}", entry.owner.as_str())
 }
 
+pub(super) fn is_of_lease(entry_key: &str, lease: i64) -> bool {
+    let last = entry_key.rsplit('/').next().unwrap_or_default();
+    last.split_once('-')
+        .is_some_and(|(own, _)| i64::from_str_radix(own, 16) == Ok(lease))
+}
+
 pub(super) fn cooldown_value(length: Duration) -> String {
     format!("{COOLDOWN}{}", length.as_millis())
 }
@@ -131,7 +138,7 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
     };
     let own = parse_own(without_folder(rest));
     let (role, position, owner) = own.unwrap_or_else(|| (foreign_role(rest, &text), None, without_folder(rest)));
-    let cooldown = text.strip_prefix(COOLDOWN).filter(|_| role == Role::Mutex);
+    let cooldown = text.strip_prefix(COOLDOWN).filter(|_| role == Role::Job);
     let time_left = cooldown.and_then(|ms| ms.parse().ok()).map(Duration::from_millis);
     ParsedKey::Entry(Entry {
         owner: Owner::from_text(owner),

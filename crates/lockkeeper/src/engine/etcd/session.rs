@@ -195,6 +195,10 @@ impl Session for EtcdSession {
         &self.proof
     }
 
+    fn has_added(&self, entry: &Entry) -> bool {
+        keys::is_of_lease(&entry.key, self.lease)
+    }
+
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
         self.keep_alive().boxed()
     }

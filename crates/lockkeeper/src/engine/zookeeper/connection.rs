@@ -4,11 +4,13 @@
 //! long after their callers gave up. The client therefore runs the driver's task itself, and drops it in time.
 
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -22,6 +24,9 @@ use super::error::{DriverResult, step_error};
 use super::liveness::SignOfLife;
 use crate::base::clock::{Clock, Moment};
 use crate::engine::{Cause, SessionProof, StepError, task};
+
+/// How long a connection with watches may be silent before the client checks it.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The driver's task, which owns the socket.
 type DriverTask = BoxFuture<'static, ()>;
@@ -92,6 +97,7 @@ struct MemberTraffic {
     /// The driver ends the session when the last reference is dropped, if its task still runs.
     client: Option<Arc<Client>>,
     last_reply: Instant,
+    last_probe: Instant,
     unproven: SignOfLife,
 }
 
@@ -122,6 +128,7 @@ impl ZooKeeperConnection {
         let traffic = Mutex::new(MemberTraffic {
             client: Some(Arc::new(client)),
             last_reply: Instant::now(),
+            last_probe: Instant::now(),
             unproven: SignOfLife { sent, answered: sent },
         });
         let connection = Self {
@@ -192,6 +199,26 @@ impl ZooKeeperConnection {
             biased;
             () = closed(&self.is_closed) => Err(self.lost()),
             event = event => Ok(event),
+            never = self.probe_while_silent() => match never {},
+        }
+    }
+
+    /// Finds a member that is frozen or cut off, which would leave a waiter unaware of a release.
+    async fn probe_while_silent(&self) -> Infallible {
+        loop {
+            sleep(PROBE_INTERVAL / 2).await;
+            let is_due = {
+                let mut traffic = self.traffic();
+                let is_due = traffic.last_reply.max(traffic.last_probe).elapsed() >= PROBE_INTERVAL;
+                if is_due {
+                    traffic.last_probe = Instant::now();
+                }
+                is_due
+            };
+            if is_due {
+                // This needs the leader but not its disk. Without a reply, `run` closes the connection.
+                drop(self.run(async |client| client.sync("/").await).boxed().await);
+            }
         }
     }
 

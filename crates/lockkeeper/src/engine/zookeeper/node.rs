@@ -38,8 +38,9 @@ const FOREIGN_MARKERS: [(&str, Role); 7] = [
 ];
 
 /// The word for each role. An applicant has its number of permits instead.
-const ROLE_WORDS: [(&str, Role); 8] = [
+const ROLE_WORDS: [(&str, Role); 9] = [
     ("mutex", Role::Mutex),
+    ("job", Role::Job),
     ("cooldown", Role::Cooldown),
     ("candidate", Role::Candidate),
     ("reader", Role::Reader),
@@ -59,7 +60,7 @@ pub(super) const fn folder_of(role: Role) -> Option<&'static str> {
 }
 
 /// The name of a new node. The server appends the number, unless the entry has a position.
-pub(super) fn name_of(entry: &NewEntry, serial: u64, uses_selector: bool) -> String {
+pub(super) fn name_of(entry: &NewEntry, serial: &str, uses_selector: bool) -> String {
     let find = |table: &[(&'static str, Role)]| table.iter().find(|row| row.1 == entry.role).map(|row| row.0);
     let word = match entry.role {
         Role::Applicant(permits) => permits.to_string(),
@@ -110,6 +111,10 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_select
     })
 }
 
+pub(super) fn serial_of(path: &str) -> Option<&str> {
+    path.rsplit('~').nth(1)
+}
+
 pub(super) fn parent_of(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
@@ -148,7 +153,13 @@ mod tests {
                 position: Some(7),
                 ..NewEntry::new(&Owner::from_text("a-b:1~/lock-"), role)
             };
-            let found = parse("/a", folder_of(role), &name_of(&new, 3, uses_selector), !uses_selector).unwrap();
+            let found = parse(
+                "/a",
+                folder_of(role),
+                &name_of(&new, "3", uses_selector),
+                !uses_selector,
+            )
+            .unwrap();
             assert_eq!(
                 (found.owner, found.role, found.position, found.is_foreign),
                 (new.owner, role, 7, false)

@@ -79,6 +79,10 @@ impl Session for ZooKeeperSession {
         &self.identity.proof
     }
 
+    fn has_added(&self, entry: &Entry) -> bool {
+        self.tree.has_added(entry)
+    }
+
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
         Box::pin(async { self.connected().await?.connection.heartbeat().await })
     }
@@ -113,9 +117,11 @@ impl Session for ZooKeeperSession {
     fn watch(self: Arc<Self>, seen: Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
         // A watch never reconnects. Its owner may stop polling it, and all other calls would wait for that attempt.
         let latest = Arc::clone(&self.latest());
+        // Each waiter of a long queue would otherwise keep a copy of it.
+        let Snapshot { name, revision, .. } = seen;
         Box::pin(async move {
             if entries.is_empty() {
-                latest.watch_name(&self.tree, &seen).boxed().await
+                latest.watch_name(&self.tree, &name, revision).boxed().await
             } else {
                 latest.watch_entries(&self.tree, &entries).await
             }

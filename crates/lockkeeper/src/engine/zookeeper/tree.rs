@@ -7,10 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, CreateOptions, Permission};
 
 use super::error::{DriverResult, if_present};
+use super::node::serial_of;
 use super::uncontended::SoleEntries;
 use crate::base::name::Name;
 use crate::engine::consensus::config::ConsensusConfig;
 use crate::engine::consensus::path::escape;
+use crate::engine::consensus::snapshot::Entry;
 
 const MAX_KNOWN_PATHS: usize = 16_384;
 
@@ -23,6 +25,8 @@ pub(super) struct NodeTree {
     /// The parents that existed when they were last read. A wrong guess costs one round trip.
     known_paths: Mutex<HashSet<String>>,
     sole_entries: Mutex<SoleEntries>,
+    /// Starts each serial, so that it is unique among all sessions.
+    serial_prefix: String,
     next_serial: AtomicU64,
     round_trips: Arc<AtomicU64>,
 }
@@ -54,8 +58,8 @@ impl NodeTree {
             acl,
             known_paths: Mutex::default(),
             sole_entries: Mutex::default(),
-            // An owner id may have had entries in an earlier session.
-            next_serial: AtomicU64::new(fastrand::u32(..).into()),
+            serial_prefix: format!("{:x}.", client.session_id().0),
+            next_serial: AtomicU64::new(0),
             round_trips,
         })
     }
@@ -68,8 +72,16 @@ impl NodeTree {
         mode.with_acls(Acls::new(&self.acl))
     }
 
-    pub(super) fn next_serial(&self) -> u64 {
-        self.next_serial.fetch_add(1, Ordering::Relaxed)
+    pub(super) fn next_serial(&self) -> String {
+        format!(
+            "{}{}",
+            self.serial_prefix,
+            self.next_serial.fetch_add(1, Ordering::Relaxed)
+        )
+    }
+
+    pub(super) fn has_added(&self, entry: &Entry) -> bool {
+        serial_of(&entry.key).is_some_and(|serial| serial.starts_with(&self.serial_prefix))
     }
 
     /// Counts requests that are sent without waiting for each other.

@@ -12,8 +12,9 @@ use zookeeper_client::{AddWatchMode, EventType};
 use super::connection::ZooKeeperConnection;
 use super::error::if_present;
 use super::tree::NodeTree;
+use crate::base::name::Name;
 use crate::engine::consensus::session::WatchEvent;
-use crate::engine::consensus::snapshot::{Entry, Snapshot};
+use crate::engine::consensus::snapshot::Entry;
 use crate::engine::{StepError, task};
 
 /// What the watch of an entry's node has found.
@@ -44,17 +45,17 @@ impl WatchingConnection {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for any change below a name.
-    pub(super) async fn watch_name(&self, tree: &NodeTree, seen: &Snapshot) -> Result<WatchEvent, StepError> {
+    /// Waits for any change below a name, after the revision `seen`.
+    pub(super) async fn watch_name(&self, tree: &NodeTree, name: &Name, seen: u64) -> Result<WatchEvent, StepError> {
         let watching = self.connection.run(async |client| {
             tree.count_round_trip();
-            let path = tree.path_of(&seen.name);
+            let path = tree.path_of(name);
             let watcher = client.watch(&path, AddWatchMode::PersistentRecursive);
-            let found = tree.list(&client, &seen.name).await?;
+            let found = tree.list(&client, name).await?;
             Ok((watcher.await?, found.revision))
         });
         let (mut watcher, revision) = watching.await?;
-        if revision == seen.revision {
+        if revision == seen {
             self.connection.event(watcher.changed()).await?;
         }
         Ok(WatchEvent::Changed)

@@ -253,7 +253,7 @@ impl NodeTree {
             } else {
                 CreateMode::Persistent
             };
-            let stamp = format!("{parent}/{STAMP}{}-{}", client.session_id(), self.next_serial());
+            let stamp = format!("{parent}/{STAMP}{}", self.next_serial());
             writes.extend([
                 (path, NodeWrite::Create(mode, text)),
                 (stamp, NodeWrite::Create(mode, "")),
@@ -273,7 +273,7 @@ impl NodeTree {
             let mode = entry
                 .position
                 .map_or(CreateMode::EphemeralSequential, |_| CreateMode::Ephemeral);
-            let child = node::name_of(entry, self.next_serial(), self.uses_selector);
+            let child = node::name_of(entry, &self.next_serial(), self.uses_selector);
             let text = entry.text.as_deref().unwrap_or_default();
             writes.push((format!("{parent}/{child}"), NodeWrite::Create(mode, text)));
         }
@@ -332,7 +332,11 @@ impl NodeTree {
             ..NewEntry::new(&entry.owner, Role::Cooldown)
         };
         // A repeated call uses the same path, and so finds the result of one whose reply was lost.
-        let child = node::name_of(&cooldown, entry.token.unwrap_or_default(), self.uses_selector);
+        let child = node::name_of(
+            &cooldown,
+            node::serial_of(&entry.key).unwrap_or_default(),
+            self.uses_selector,
+        );
         let (parent, length_ms) = (parent_of(&entry.key), whole_milliseconds(length).to_string());
         let writes = [
             (

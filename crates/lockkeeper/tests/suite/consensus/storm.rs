@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, HoldHandle, Keeper, Lease};
+use lockkeeper::{Error, HoldHandle, HoldState, Keeper, Lease};
 use lockkeeper_testkit::history::{Attempt, History, Recorder, Sharing};
 use lockkeeper_testkit::{Store, boot_time_ns, wait_until};
 use tokio::time::{sleep, timeout};
@@ -78,7 +78,9 @@ impl Progress {
     }
 }
 
-/// Runs rounds of `faults` for at least `length`. Each fault hits the member that many places after the leader.
+/// Repeats `faults` for at least `length`. Each fault hits the member that many places after the leader.
+///
+/// A series of several faults ends with an outage of all members.
 async fn run(store: Store, faults: &[(MemberFault, usize)], length: Duration) {
     let (ensemble, folder) = (quick_to_elect(store).await, tempfile::tempdir().unwrap());
     let seed = std::env::var("LOCKKEEPER_SEED").map_or_else(|_| fastrand::u64(..), |text| text.parse().unwrap());
@@ -111,6 +113,7 @@ async fn run(store: Store, faults: &[(MemberFault, usize)], length: Duration) {
         }
         let member = (ensemble.leader().await + after_leader) % 3;
         let label = format!("holds with {} {fault:?}", ["the leader", "a follower"][after_leader]);
+        println!("{}: {label}", boot_time_ns());
         fault.begin(&ensemble, member);
         // After the first round, half of the faults end at a random moment, such as during the election.
         if round < faults.len() || random.bool() {
@@ -119,8 +122,18 @@ async fn run(store: Store, faults: &[(MemberFault, usize)], length: Duration) {
         } else {
             sleep(SESSION_TIMEOUT.mul_f64(2.0 * random.f64())).await;
         }
+        println!("{}: its end", boot_time_ns());
         fault.end(&ensemble, member).await;
         progress.continues(&format!("{label} and back")).await;
+        if faults.len() > 1 && (round + 1) % faults.len() == 0 {
+            println!("{}: all members killed", boot_time_ns());
+            (0..3).for_each(|member| ensemble.kill(member));
+            sleep(SESSION_TIMEOUT.mul_f64(3.0 * random.f64())).await;
+            for member in 0..3 {
+                ensemble.restart(member).await;
+            }
+            progress.continues("holds after an outage of all members").await;
+        }
     }
     progress.is_over.store(true, Ordering::SeqCst);
     for task in tasks {
@@ -239,7 +252,8 @@ impl Worker {
         while Instant::now() < end && !self.progress.is_over.load(Ordering::SeqCst) {
             sleep(Duration::from_millis(20)).await;
             // A lost hold counts until its last deadline, so that a session which ended before that is found.
-            if hold.remaining().is_zero() {
+            if let HoldState::Lost(reason) = hold.state() {
+                println!("{}: {:?} lost ({reason:?})", boot_time_ns(), self.work);
                 return;
             }
             records.iter().for_each(|record| record.renewed(deadline()));

@@ -1,0 +1,141 @@
+//! Holders and waiters whose connection or session fails.
+
+use std::time::Duration;
+
+use futures_util::future::poll_immediate;
+use lockkeeper::{Error, HoldState, Keeper, Lease};
+use lockkeeper_testkit::{Ensemble, Relay, Store, wait_until};
+use tokio::time::sleep;
+
+use super::{PATIENCE, enqueue};
+
+super::on_both_stores!(
+    a_waiter_does_not_rely_on_its_entry_in_a_lost_session,
+    an_unlock_during_an_outage_reports_no_loss,
+    an_unanswered_request_does_not_shorten_a_later_grant,
+    a_silent_server_is_no_busy_lock,
+    a_waiter_that_is_no_longer_polled_leaves_the_queue,
+    a_waiting_mutex_respects_the_cooldown_of_a_job,
+    a_forced_unlock_needs_the_right_name,
+);
+
+async fn connect(url: &str, session_timeout: &str) -> Keeper {
+    let url = format!("{url}?session-timeout={session_timeout}");
+    Keeper::connect(&url).await.unwrap()
+}
+
+/// A keeper that reaches the shared server directly, and one that uses the relay.
+async fn direct_and_relayed(store: Store, session_timeout: &str) -> (Keeper, Keeper, Relay) {
+    let ensemble = Ensemble::shared(store).await;
+    let (root, relay) = (ensemble.fresh_root(), ensemble.relay(0));
+    let direct = connect(&(ensemble.url() + &root), "5m").await;
+    let relayed = connect(&(ensemble.url_of(&[relay.address()]) + &root), session_timeout).await;
+    (direct, relayed, relay)
+}
+
+async fn waiters(keeper: &Keeper, count: usize) {
+    let agrees = async || {
+        keeper
+            .inspect("a")
+            .await
+            .is_ok_and(|found| found.waiting.len() == count)
+    };
+    wait_until("the waiters", PATIENCE, agrees).await;
+}
+
+async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(store: Store) {
+    let ensemble = Ensemble::start(store, 1).await;
+    let url = ensemble.fresh_url();
+    let (holder, keeper) = (connect(&url, "5m").await, connect(&url, "5s").await);
+    let held = holder.mutex("a").lease(Lease::renewed(5 * PATIENCE)).lock().await;
+    let (held, waiter) = (held.unwrap(), enqueue(&keeper, "a").await);
+    ensemble.kill(0);
+    // After two timeouts the keeper no longer tries to close its session, which the server then revives.
+    sleep(Duration::from_secs(11)).await;
+    ensemble.restart(0).await;
+    // The waiter must be back in the queue before its old entry expires. Otherwise the test passes trivially.
+    sleep(Duration::from_millis(1_500)).await;
+
+    let token = held.token();
+    held.unlock().await.unwrap();
+    let guard = waiter.await.unwrap().unwrap();
+    assert!(guard.token() > token);
+    let late = holder.mutex("a").wait(Duration::from_secs(7)).lock().await;
+    assert!(late.is_err() || guard.state() != HoldState::Held, "{late:?}");
+}
+
+async fn an_unlock_during_an_outage_reports_no_loss(store: Store) {
+    let ensemble = Ensemble::start(store, 1).await;
+    let keeper = connect(&ensemble.fresh_url(), "5m").await;
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    ensemble.kill(0);
+    // A call that fails closes the connection, so the first release is surely not sent.
+    assert!(keeper.inspect("a").await.is_err());
+    let end_of_outage = async {
+        sleep(Duration::from_millis(200)).await;
+        ensemble.restart(0).await;
+    };
+    let (outcome, ()) = tokio::join!(guard.run(async |_| ()), end_of_outage);
+    outcome.into_result().unwrap();
+    drop(keeper.mutex("a").wait(PATIENCE).lock().await.unwrap());
+}
+
+async fn an_unanswered_request_does_not_shorten_a_later_grant(store: Store) {
+    let (holder, keeper, relay) = direct_and_relayed(store, "5m").await;
+    let held = holder.mutex("a").lock().await.unwrap();
+    relay.hold_replies();
+    let mutex = keeper.mutex("a").lease(Lease::fixed(2 * PATIENCE));
+    let waiter = tokio::spawn(async move { mutex.lock().await });
+    sleep(Duration::from_millis(3_500)).await;
+    relay.release();
+    waiters(&holder, 1).await;
+    let released = std::time::Instant::now();
+    held.unlock().await.unwrap();
+    // Drift and margin take 2.2 seconds, and a request that was under way at the release is at most 2 seconds older.
+    let lease = waiter.await.unwrap().unwrap().remaining() + released.elapsed();
+    assert!(lease > 2 * PATIENCE - Duration::from_secs(5), "{lease:?}");
+}
+
+async fn a_silent_server_is_no_busy_lock(store: Store) {
+    // No heartbeat falls into the wait.
+    let (holder, keeper, relay) = direct_and_relayed(store, "5m").await;
+    let _held = holder.mutex("a").lock().await.unwrap();
+    let mutex = keeper.mutex("a").wait(Duration::from_secs(14));
+    let waiter = tokio::spawn(async move { mutex.lock().await });
+    waiters(&holder, 1).await;
+    // The waiter has then set its watch, and sends no further request by itself.
+    sleep(Duration::from_millis(300)).await;
+    relay.hold();
+    let result = waiter.await.unwrap();
+    assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+}
+
+async fn a_waiter_that_is_no_longer_polled_leaves_the_queue(store: Store) {
+    let (holder, keeper, relay) = direct_and_relayed(store, "4s").await;
+    let _held = holder.mutex("a").lock().await.unwrap();
+    let mutex = keeper.mutex("a");
+    let mut stalled = Box::pin(mutex.lock());
+    assert!(poll_immediate(&mut stalled).await.is_none());
+    waiters(&holder, 1).await;
+    // The waiter has then set its watch, which the cut ends.
+    sleep(Duration::from_millis(300)).await;
+    relay.cut();
+    waiters(&holder, 0).await;
+}
+
+async fn a_waiting_mutex_respects_the_cooldown_of_a_job(store: Store) {
+    let (runner, keeper, _relay) = direct_and_relayed(store, "5m").await;
+    let job = runner.job_lock("a").at_least(Duration::from_secs(2));
+    let started = std::time::Instant::now();
+    let (run, waiter) = (job.try_start().await.unwrap().unwrap(), enqueue(&keeper, "a").await);
+    run.unlock().await.unwrap();
+    drop(waiter.await.unwrap().unwrap());
+    assert!(started.elapsed() >= Duration::from_millis(1_990));
+}
+
+async fn a_forced_unlock_needs_the_right_name(store: Store) {
+    let (keeper, other, _relay) = direct_and_relayed(store, "5m").await;
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    assert!(!keeper.mutex("b").force_unlock_from(guard.owner()).await.unwrap());
+    assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+}
