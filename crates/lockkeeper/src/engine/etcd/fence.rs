@@ -16,7 +16,8 @@ const MAX_SENDS: usize = 4;
 #[derive(Debug)]
 pub(super) struct SessionFence {
     key: String,
-    lease: i64,
+    /// The session's current lease. It replaces the lease of each write when that is sent.
+    lease: AtomicI64,
     /// The revision of the key's last known write, or 0.
     written: AtomicI64,
     /// The highest value of `written` with which a transaction went unanswered, or -1.
@@ -48,10 +49,19 @@ impl SessionFence {
     pub(super) fn new(client: &EtcdClient, lease: i64) -> Self {
         Self {
             key: client.root.fence(lease),
-            lease,
+            lease: AtomicI64::new(lease),
             written: AtomicI64::new(0),
             unanswered: AtomicI64::new(-1),
         }
+    }
+
+    pub(super) fn lease(&self) -> i64 {
+        self.lease.load(Ordering::Relaxed)
+    }
+
+    /// Sends all later writes with this lease, and returns the previous one.
+    pub(super) fn replace_lease(&self, lease: i64) -> i64 {
+        self.lease.swap(lease, Ordering::Relaxed)
     }
 
     /// Makes the `writes` if all `conditions` hold, and then the `reads` in any case.
@@ -79,19 +89,29 @@ impl SessionFence {
         Err(StepError::not_sent("other requests of the session keep failing"))
     }
 
-    /// Invalidates all transactions that went unanswered. A late copy of this request has no effect either.
+    /// Invalidates all transactions that went unanswered.
     pub(super) async fn settle(&self, client: &EtcdClient) -> Result<(), StepError> {
-        let written = self.written.load(Ordering::Relaxed);
-        if self.unanswered.load(Ordering::Relaxed) == written {
-            let writes = [RequestOp::put(self.key.clone(), "", self.lease), self.read()];
-            self.learn(&mut client.write(self.request(written, &[], &writes, &[])).await?);
+        if self.unanswered.load(Ordering::Relaxed) == self.written.load(Ordering::Relaxed) {
+            self.invalidate(client).await?;
         }
+        Ok(())
+    }
+
+    /// Invalidates all transactions that were sent before. A late copy of this request has no effect either.
+    pub(super) async fn invalidate(&self, client: &EtcdClient) -> Result<(), StepError> {
+        let written = self.written.load(Ordering::Relaxed);
+        let writes = [RequestOp::put(self.key.clone(), "", self.lease()), self.read()];
+        self.learn(&mut client.write(self.request(written, &[], &writes, &[])).await?);
         Ok(())
     }
 
     fn request(&self, written: i64, conditions: &[Compare], writes: &[RequestOp], reads: &[RequestOp]) -> TxnRequest {
         let conditions = [conditions, &[Compare::not_written_after(&self.key, written)]].concat();
-        TxnRequest::new(conditions, [writes, reads].concat(), [reads, &[self.read()]].concat())
+        let mut success = [writes, reads].concat();
+        let puts = success.iter_mut().filter_map(|write| write.put.as_mut());
+        puts.filter(|put| put.lease != 0)
+            .for_each(|put| put.lease = self.lease());
+        TxnRequest::new(conditions, success, [reads, &[self.read()]].concat())
     }
 
     fn read(&self) -> RequestOp {

@@ -89,6 +89,8 @@ pub(super) struct PutRequest {
     pub(super) value: String,
     #[prost(int64, tag = "3")]
     pub(super) lease: i64,
+    #[prost(bool, tag = "5")]
+    pub(super) ignore_value: bool,
 }
 
 #[derive(Clone, Message)]
@@ -115,6 +117,8 @@ pub(super) struct Compare {
     pub(super) create_revision: Option<i64>,
     #[prost(int64, optional, tag = "6")]
     pub(super) mod_revision: Option<i64>,
+    #[prost(int64, optional, tag = "8")]
+    pub(super) lease: Option<i64>,
     #[prost(bytes, tag = "64")]
     pub(super) range_end: Vec<u8>,
 }
@@ -193,6 +197,8 @@ pub(super) struct LeaseResponse {
 pub(super) struct TimeToLiveRequest {
     #[prost(int64, tag = "1")]
     pub(super) id: i64,
+    #[prost(bool, tag = "2")]
+    pub(super) keys: bool,
 }
 
 #[derive(Clone, Message)]
@@ -201,6 +207,8 @@ pub(super) struct TimeToLiveResponse {
     pub(super) ttl: i64,
     #[prost(int64, tag = "4")]
     pub(super) granted_ttl: i64,
+    #[prost(string, repeated, tag = "5")]
+    pub(super) keys: Vec<String>,
 }
 
 #[derive(Clone, Message)]

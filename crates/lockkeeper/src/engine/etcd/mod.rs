@@ -5,6 +5,7 @@ mod connection;
 mod feed;
 mod fence;
 mod keys;
+mod lease;
 mod messages;
 mod read;
 mod session;

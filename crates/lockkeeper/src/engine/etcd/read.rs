@@ -71,7 +71,7 @@ impl EtcdClient {
     }
 
     async fn set_time_left(&self, entry: &mut Entry, lease: i64) -> Result<(), StepError> {
-        let lease = self.read(TimeToLiveRequest { id: lease }).await?;
+        let lease = self.read(TimeToLiveRequest { id: lease, keys: false }).await?;
         entry.time_left = Some(time_left(&lease, entry.time_left));
         Ok(())
     }
@@ -129,7 +129,11 @@ mod tests {
             (2, i64::MAX, 1_500),
         ] {
             let left = time_left(
-                &TimeToLiveResponse { ttl, granted_ttl },
+                &TimeToLiveResponse {
+                    ttl,
+                    granted_ttl,
+                    keys: Vec::new(),
+                },
                 Some(Duration::from_millis(1_500)),
             );
             assert_eq!(left.as_millis(), left_ms, "{ttl} of {granted_ttl}");

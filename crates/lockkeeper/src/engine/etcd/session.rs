@@ -1,38 +1,32 @@
-//! A lease, and the changes that a keeper makes with it.
+//! A session, and the changes that a keeper makes in it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{try_join, try_join_all};
+use futures_util::future::try_join_all;
 use futures_util::{FutureExt, TryFutureExt};
 
 use super::client::EtcdClient;
 use super::feed::Feeds;
-use super::fence::SessionFence;
-use super::messages::{
-    Compare, DeleteRequest, GrantRequest, KeepAliveRequest, RangeRequest, RequestOp, RevokeRequest, TxnRequest,
-};
+use super::lease::{SessionLease, grant};
+use super::messages::{Compare, DeleteRequest, RangeRequest, RequestOp, RevokeRequest, TxnRequest};
 use super::txn::MAX_OPERATIONS;
 use super::watch::EntryWatch;
 use super::{keys, status};
-use crate::base::clock::{Clock, Moment};
+use crate::base::clock::Clock;
 use crate::base::name::Name;
 use crate::engine::consensus::session::{Change, Committed, Session, SessionFuture, WatchEvent};
 use crate::engine::consensus::snapshot::{Entry, Role, Snapshot};
 use crate::engine::{Cause, Cursor, Page, SessionProof, StepError};
 use crate::error::Refusal;
 
-/// The longest lease that etcd grants.
-const MAX_TTL_SECONDS: u64 = 9_000_000_000;
-
 #[derive(Debug)]
 pub(super) struct EtcdSession {
     client: Arc<EtcdClient>,
-    clock: Arc<dyn Clock>,
-    lease: i64,
-    proof: Arc<SessionProof>,
-    fence: SessionFence,
+    /// The first lease, which is part of each key.
+    id: i64,
+    lease: SessionLease,
     feeds: Arc<Feeds>,
     /// The number in the key of the next entry.
     next_number: AtomicU64,
@@ -40,44 +34,19 @@ pub(super) struct EtcdSession {
 
 impl EtcdSession {
     pub(super) async fn open(client: Arc<EtcdClient>, clock: Arc<dyn Clock>) -> Result<Self, StepError> {
-        client.connection().await?;
-        let sent = Moment::of(&*clock);
-        let lease = client.read(grant(client.config.session_timeout)).await?;
-        let timeout = Duration::from_secs(lease.ttl.max(0).cast_unsigned());
+        let lease = SessionLease::open(&client, clock).await?;
         Ok(Self {
-            lease: lease.id,
-            proof: Arc::new(SessionProof::new(timeout, sent)),
-            fence: SessionFence::new(&client, lease.id),
+            id: lease.fence.lease(),
+            lease,
             feeds: Arc::default(),
             next_number: AtomicU64::new(1),
             client,
-            clock,
         })
-    }
-
-    /// Renews the lease.
-    ///
-    /// A leader renews without asking the others, even after they have replaced it. So the renewal counts only if a
-    /// majority confirms the same term. Any later leader then restarts the timeout after the request was sent.
-    async fn keep_alive(&self) -> Result<(), StepError> {
-        let connection = self.client.connection().await?;
-        let (request, sent) = (KeepAliveRequest { id: self.lease }, Moment::of(&*self.clock));
-        let both = try_join(connection.call(&request), connection.probe());
-        let (lease, term) = self.client.supervise(&connection, both.boxed()).await?;
-        if lease.header.raft_term != term {
-            return Err(StepError::not_sent("the leader changed"));
-        }
-        if lease.ttl <= 0 {
-            self.proof.mark_gone();
-            return Err(StepError::not_sent("the session has expired or was revoked"));
-        }
-        self.proof.confirm(sent);
-        Ok(())
     }
 
     fn note_failure(&self, error: &StepError) {
         if status::is_lease_gone(error) {
-            self.proof.mark_gone();
+            self.lease.proof.mark_gone();
         }
     }
 
@@ -90,7 +59,12 @@ impl EtcdSession {
             reads.push(RequestOp::read(RangeRequest::prefix(&prefix)));
         }
         let response = match changes {
-            _ if !writes.is_empty() => self.fence.transact(&self.client, &conditions, &writes, &reads).await?,
+            _ if !writes.is_empty() => {
+                self.lease
+                    .fence
+                    .transact(&self.client, &conditions, &writes, &reads)
+                    .await?
+            }
             [change] if conditions.is_empty() => {
                 let snapshots = vec![self.client.read_name(&change.name, false).await?];
                 return Ok(Committed {
@@ -121,15 +95,11 @@ impl EtcdSession {
         writes.extend(change.remove.iter().map(|entry| RequestOp::delete(&entry.key)));
         for entry in &change.add {
             let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-            let key = keys::entry_key(prefix, self.lease, number, entry);
-            writes.push(RequestOp::put(
-                key,
-                entry.text.as_deref().unwrap_or_default(),
-                self.lease,
-            ));
+            let key = keys::entry_key(prefix, self.id, number, entry);
+            writes.push(RequestOp::put(key, entry.text.as_deref().unwrap_or_default(), self.id));
         }
         writes.extend(change.record.as_ref().map(|record| match record {
-            Some(text) if change.is_record_ephemeral => RequestOp::put(keys::record_key(prefix), text, self.lease),
+            Some(text) if change.is_record_ephemeral => RequestOp::put(keys::record_key(prefix), text, self.id),
             Some(text) => RequestOp::put(keys::record_key(prefix), text, 0),
             None => RequestOp::delete(&keys::record_key(prefix)),
         }));
@@ -182,25 +152,20 @@ fn still_exists(entry: &Entry) -> Compare {
     }
 }
 
-/// The request for a lease of at least `length`. It may be repeated, because an unused lease just expires.
-fn grant(length: Duration) -> GrantRequest {
-    let seconds = length.as_secs().saturating_add(u64::from(length.subsec_nanos() > 0));
-    GrantRequest {
-        ttl: seconds.min(MAX_TTL_SECONDS).cast_signed(),
-    }
-}
-
 impl Session for EtcdSession {
     fn proof(&self) -> &Arc<SessionProof> {
-        &self.proof
+        &self.lease.proof
     }
 
     fn has_added(&self, entry: &Entry) -> bool {
-        keys::is_of_lease(&entry.key, self.lease)
+        keys::is_of_lease(&entry.key, self.id)
     }
 
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
-        self.keep_alive().boxed()
+        self.lease
+            .renew(&self.client)
+            .inspect_err(|error| self.note_failure(error))
+            .boxed()
     }
 
     fn commit<'a>(&'a self, changes: &'a [Change]) -> SessionFuture<'a, Committed> {
@@ -223,7 +188,8 @@ impl Session for EtcdSession {
     }
 
     fn settle(&self) -> SessionFuture<'_, ()> {
-        self.fence
+        self.lease
+            .fence
             .settle(&self.client)
             .inspect_err(|error| self.note_failure(error))
             .boxed()
@@ -260,9 +226,15 @@ impl Session for EtcdSession {
 
     fn close(&self) -> SessionFuture<'_, ()> {
         Box::pin(async move {
-            match self.client.write(RevokeRequest { id: self.lease }).await {
+            match self
+                .client
+                .write(RevokeRequest {
+                    id: self.lease.fence.lease(),
+                })
+                .await
+            {
                 Err(error) if !status::is_lease_gone(&error) => return Err(error),
-                _ => self.proof.mark_gone(),
+                _ => self.lease.proof.mark_gone(),
             }
             Ok(())
         })

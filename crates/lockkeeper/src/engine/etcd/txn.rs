@@ -15,6 +15,7 @@ const LESS: i32 = 2;
 // Values of `Compare::target`.
 const CREATE_REVISION: i32 = 1;
 const MOD_REVISION: i32 = 2;
+const LEASE: i32 = 4;
 
 /// The first key after all keys that start with `prefix`. For an empty prefix, this is etcd's mark for no end.
 pub(super) fn end_of(prefix: &str) -> Vec<u8> {
@@ -77,6 +78,16 @@ impl Compare {
         }
     }
 
+    pub(super) fn has_lease(key: &str, lease: i64) -> Self {
+        Self {
+            result: EQUAL,
+            target: LEASE,
+            key: key.into(),
+            lease: Some(lease),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn not_written_after(key: &str, revision: i64) -> Self {
         Self {
             result: LESS,
@@ -96,7 +107,24 @@ impl RequestOp {
     pub(super) fn put(key: String, value: &str, lease: i64) -> Self {
         let value = value.to_owned();
         Self {
-            put: Some(PutRequest { key, value, lease }),
+            put: Some(PutRequest {
+                key,
+                value,
+                lease,
+                ignore_value: false,
+            }),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn change_lease(key: String, lease: i64) -> Self {
+        Self {
+            put: Some(PutRequest {
+                key,
+                lease,
+                ignore_value: true,
+                ..PutRequest::default()
+            }),
             ..Self::default()
         }
     }

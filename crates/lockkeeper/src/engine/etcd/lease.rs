@@ -1,0 +1,128 @@
+//! The deadline rule: which replies prove that etcd keeps a session's keys.
+//!
+//! A leader renews a lease without asking the others, even after they have replaced it. So a renewal counts only if a
+//! majority confirms the same term. Any later leader then restarts the timeout after the request was sent.
+//!
+//! A leader that was frozen has missed the renewals at its successor. On waking it may revoke the lease, and the others
+//! accept that (seen in etcd 3.4.23 and 3.7.4). So a renewal also counts only in the term in which the lease was
+//! granted. After an election the session moves its keys to a new lease, which no former leader has timed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::try_join;
+use tokio::sync::Mutex;
+
+use super::client::EtcdClient;
+use super::fence::SessionFence;
+use super::messages::{
+    Compare, GrantRequest, KeepAliveRequest, RequestOp, RevokeRequest, TimeToLiveRequest, TxnRequest,
+};
+use super::txn::MAX_OPERATIONS;
+use crate::base::clock::{Clock, Moment};
+use crate::engine::{SessionProof, StepError};
+
+/// The longest lease that etcd grants.
+const MAX_TTL_SECONDS: u64 = 9_000_000_000;
+
+/// The lease of a session, which is replaced after each election.
+#[derive(Debug)]
+pub(super) struct SessionLease {
+    pub(super) proof: Arc<SessionProof>,
+    /// Sends the session's transactions, and knows the current lease.
+    pub(super) fence: SessionFence,
+    clock: Arc<dyn Clock>,
+    /// Locked during a renewal.
+    origin: Mutex<LeaseOrigin>,
+}
+
+#[derive(Debug)]
+struct LeaseOrigin {
+    /// The term in which the current lease was granted, or an earlier one.
+    term: u64,
+    /// The earlier leases that may still have keys, oldest first.
+    replaced: Vec<i64>,
+}
+
+impl SessionLease {
+    pub(super) async fn open(client: &EtcdClient, clock: Arc<dyn Clock>) -> Result<Self, StepError> {
+        let term = client.connection().await?.term();
+        let sent = Moment::of(&*clock);
+        let lease = client.read(grant(client.config.session_timeout)).await?;
+        let (timeout, replaced) = (Duration::from_secs(lease.ttl.max(0).cast_unsigned()), Vec::new());
+        Ok(Self {
+            proof: Arc::new(SessionProof::new(timeout, sent)),
+            fence: SessionFence::new(client, lease.id),
+            origin: Mutex::new(LeaseOrigin { term, replaced }),
+            clock,
+        })
+    }
+
+    /// Renews the lease, or replaces it if the leader has changed.
+    pub(super) async fn renew(&self, client: &EtcdClient) -> Result<(), StepError> {
+        let origin = &mut *self.origin.lock().await;
+        let connection = client.connection().await?;
+        let (request, sent) = (KeepAliveRequest { id: self.fence.lease() }, Moment::of(&*self.clock));
+        let both = try_join(connection.call(&request), connection.probe());
+        let (lease, term) = client.supervise(&connection, both.boxed()).await?;
+        if lease.header.raft_term != term {
+            return Err(leader_changed());
+        }
+        self.require_alive(lease.ttl > 0)?;
+        if term != origin.term {
+            let new = client.read(grant(self.proof.timeout)).await?;
+            origin.replaced.push(self.fence.replace_lease(new.id));
+            origin.term = term;
+        }
+        while let Some(&old) = origin.replaced.first() {
+            self.move_keys(client, old, term).boxed().await?;
+            origin.replaced.remove(0);
+        }
+        self.proof.confirm(sent);
+        Ok(())
+    }
+
+    /// Moves all keys of an old lease to the current one. They keep their create revisions, and so their positions.
+    async fn move_keys(&self, client: &EtcdClient, old: i64, term: u64) -> Result<(), StepError> {
+        // A transaction that is still on its way could add a key to the old lease.
+        self.fence.invalidate(client).await?;
+        let found = client.read(TimeToLiveRequest { id: old, keys: true }).await?;
+        // A former leader would not know all keys.
+        let connection = client.connection().await?;
+        if client.supervise(&connection, connection.probe().boxed()).await? != term {
+            return Err(leader_changed());
+        }
+        self.require_alive(found.granted_ttl > 0)?;
+        for keys in found.keys.chunks(MAX_OPERATIONS - 1) {
+            let move_key = |key: &String| {
+                let put = RequestOp::change_lease(key.clone(), self.fence.lease());
+                RequestOp::nested(vec![Compare::has_lease(key, old)], vec![put])
+            };
+            let moves = keys.iter().map(move_key).collect();
+            client.write(TxnRequest::new(Vec::new(), moves, Vec::new())).await?;
+        }
+        // This fails if the lease has ended, and taken some of its keys along.
+        client.write(RevokeRequest { id: old }).await
+    }
+
+    fn require_alive(&self, is_alive: bool) -> Result<(), StepError> {
+        if is_alive {
+            return Ok(());
+        }
+        self.proof.mark_gone();
+        Err(StepError::not_sent("the session has expired or was revoked"))
+    }
+}
+
+fn leader_changed() -> StepError {
+    StepError::not_sent("the leader changed")
+}
+
+/// The request for a lease of at least `length`. It may be repeated, because an unused lease just expires.
+pub(super) fn grant(length: Duration) -> GrantRequest {
+    let seconds = length.as_secs().saturating_add(u64::from(length.subsec_nanos() > 0));
+    GrantRequest {
+        ttl: seconds.min(MAX_TTL_SECONDS).cast_signed(),
+    }
+}
