@@ -215,7 +215,7 @@ impl EnsembleBuilder {
     }
 }
 
-fn etcd_program() -> PathBuf {
+pub(super) fn etcd_program() -> PathBuf {
     env::var_os("LOCKKEEPER_ETCD").map_or_else(|| installed("etcd"), PathBuf::from)
 }
 

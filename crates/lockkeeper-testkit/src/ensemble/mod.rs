@@ -41,6 +41,19 @@ impl Store {
     }
 }
 
+/// The version of the etcd that the tests start, as major, minor and patch.
+#[must_use]
+pub fn etcd_version() -> [u32; 3] {
+    let output = Command::new(builder::etcd_program())
+        .arg("--version")
+        .env("ETCD_UNSUPPORTED_ARCH", "arm64")
+        .output();
+    let text = String::from_utf8(output.expect("etcd runs").stdout).expect("text");
+    let (_, version) = text.split_once("etcd Version: ").expect("a version");
+    let mut numbers = version.split(['.', '-', '\n']).flat_map(str::parse);
+    [(); 3].map(|()| numbers.next().expect("three numbers"))
+}
+
 /// One or more servers of a store, numbered from zero. Dropping it kills them and removes their files.
 #[derive(Debug)]
 pub struct Ensemble {
