@@ -26,6 +26,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         Ok(holder) => holder,
         Err(problem) => return failed(problem),
     };
+    supervisor.stand_by(&arguments.work.words());
     let mut ran = true;
     let (exit, was_held) = match supervisor.wait_for(&outcome) {
         Ok(Waited::Done(Ok(held))) => {

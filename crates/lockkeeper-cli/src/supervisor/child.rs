@@ -6,7 +6,8 @@ use crate::exit::Exit;
 use nix::sys::signal::{SigSet, Signal};
 use rustix::process::{Signal as RawSignal, getppid, set_parent_process_death_signal};
 use std::ffi::{OsStr, OsString};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
@@ -15,9 +16,10 @@ pub(super) fn become_command(words: &[OsString]) -> ExitCode {
     match prepare(words) {
         Ok(Prepared {
             mut report,
+            variables,
             command: [program, arguments @ ..],
         }) => {
-            let problem = Command::new(program).args(arguments).exec();
+            let problem = Command::new(program).args(arguments).envs(variables).exec();
             // Report errno to the parent. This fails only if the parent is gone.
             let _ = report.write_all(&problem.raw_os_error().unwrap_or(0).to_ne_bytes());
             print_error(format_args!("cannot run {}: {problem}", program.display()));
@@ -33,6 +35,7 @@ pub(super) fn become_command(words: &[OsString]) -> ExitCode {
 
 struct Prepared<'a> {
     report: std::fs::File,
+    variables: Vec<(OsString, OsString)>,
     command: &'a [OsString],
 }
 
@@ -40,7 +43,7 @@ fn prepare(words: &[OsString]) -> io::Result<Prepared<'_>> {
     let [gate, report, parent, blocked, command @ ..] = words else {
         return Err(io::Error::other("not started by lockkeeper"));
     };
-    let mut gate = inherited::take(number(gate)?, false)?;
+    let gate = inherited::take(number(gate)?, false)?;
     let report = inherited::take(number(report)?, true)?;
     // The kernel kills this one process if the parent dies. The guardian covers the rest of the group.
     set_parent_process_death_signal(Some(RawSignal::KILL))?;
@@ -48,10 +51,27 @@ fn prepare(words: &[OsString]) -> io::Result<Prepared<'_>> {
     if getppid().is_none_or(|now| now.as_raw_nonzero().get() != parent) {
         return Err(io::Error::other("the parent is gone"));
     }
-    gate.read_exact(&mut [0])?;
+    let variables = read_variables(gate)?;
     // Unblock last, so that a pending signal does not interrupt the preparation.
     unblock(blocked)?;
-    Ok(Prepared { report, command })
+    Ok(Prepared {
+        report,
+        variables,
+        command,
+    })
+}
+
+/// Waits at the gate. Fails if it closes before the empty name that ends the variables.
+fn read_variables(gate: impl Read) -> io::Result<Vec<(OsString, OsString)>> {
+    let (mut words, mut variables) = (BufReader::new(gate).split(0), Vec::new());
+    let mut next = || words.next().ok_or(ErrorKind::UnexpectedEof)?.map(OsString::from_vec);
+    loop {
+        let name = next()?;
+        if name.is_empty() {
+            return Ok(variables);
+        }
+        variables.push((name, next()?));
+    }
 }
 
 fn unblock(list: &OsStr) -> io::Result<()> {

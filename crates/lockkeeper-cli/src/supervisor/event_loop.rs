@@ -15,6 +15,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use rustix::io::Errno;
 use rustix::process::{WaitId, WaitIdOptions, WaitIdStatus, waitid};
+use std::ffi::OsString;
 use std::io;
 
 /// The signals that ask a program to terminate.
@@ -70,8 +71,8 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         }
     }
 
-    pub(super) fn run(mut self) -> io::Result<CommandEnd> {
-        let watched = self.watch();
+    pub(super) fn run(mut self, environment: &[(OsString, OsString)]) -> io::Result<CommandEnd> {
+        let watched = self.watch(environment);
         if watched.is_err() {
             // The command must not run unsupervised. SIGKILL cannot be caught, so the wait below returns.
             self.signal_group(Signal::SIGKILL);
@@ -81,10 +82,10 @@ impl<'a, H: Hold> EventLoop<'a, H> {
         watched.and(ended)
     }
 
-    fn watch(&mut self) -> io::Result<()> {
+    fn watch(&mut self, environment: &[(OsString, OsString)]) -> io::Result<()> {
         self.follow_hold()?;
         self.lend_terminal();
-        self.launch.open_gate()?;
+        self.launch.open_gate(environment)?;
         loop {
             let signal = self.signals.next()?;
             if self.has_ended()? {

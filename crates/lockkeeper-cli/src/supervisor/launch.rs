@@ -2,14 +2,15 @@
 
 use super::{helper, inherited, signals::Signals};
 use nix::sys::signal::SigSet;
-use rustix::process::{Pid, WaitId, WaitIdOptions, getpid, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, waitid};
 use std::ffi::OsString;
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 
 /// A process that leads its own group and waits to execute the command.
 ///
-/// It waits for one byte on a pipe, the *gate*. If the supervisor dies first, the pipe closes and the process exits.
+/// It reads the command's variables from a pipe, the *gate*. If that closes before their end, the process exits.
 #[derive(Debug)]
 pub(super) struct Launch {
     group: Pid,
@@ -18,11 +19,7 @@ pub(super) struct Launch {
 }
 
 impl Launch {
-    pub(super) fn start(
-        words: &[OsString],
-        environment: &[(OsString, OsString)],
-        signals: &Signals,
-    ) -> io::Result<Self> {
+    pub(super) fn start(words: &[OsString], signals: &Signals) -> io::Result<Self> {
         let (gate_end, gate) = io::pipe()?;
         let (report, report_end) = io::pipe()?;
         let child = helper::command(helper::CHILD)
@@ -31,7 +28,6 @@ impl Launch {
             .arg(getpid().as_raw_nonzero().to_string())
             .arg(listed(signals.added()))
             .args(words)
-            .envs(environment.iter().map(|(name, value)| (name, value)))
             .process_group(0)
             .spawn()?;
         // The supervisor uses `waitid` with the process id, because `Child::wait` does not report stops.
@@ -49,17 +45,31 @@ impl Launch {
         self.group
     }
 
-    /// Lets the process execute the command.
-    pub(super) fn open_gate(&mut self) -> io::Result<()> {
+    /// Whether the process has neither exited nor been stopped.
+    pub(super) fn is_waiting(&self) -> io::Result<bool> {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        Ok(waitid(WaitId::Pid(self.group), options)?.is_none())
+    }
+
+    /// Lets the process execute the command. It gets each name and value with a NUL after it, and then an empty name.
+    pub(super) fn open_gate(&mut self, environment: &[(OsString, OsString)]) -> io::Result<()> {
+        let mut message = Vec::new();
+        for word in environment.iter().flat_map(|(name, value)| [name, value]) {
+            if word.as_bytes().contains(&0) {
+                return Err(io::Error::other("a variable for the command contains a NUL byte"));
+            }
+            message.extend([word.as_bytes(), &[0]].concat());
+        }
+        message.push(0);
         match self.gate.take() {
-            Some(mut gate) => gate.write_all(&[1]),
+            Some(mut gate) => gate.write_all(&message),
             None => Ok(()),
         }
     }
 
     /// Cancels the launch before the gate is opened, and waits for the process to exit.
-    pub(super) fn abandon(mut self) -> io::Result<()> {
-        self.gate = None;
+    pub(super) fn abandon(self) -> io::Result<()> {
+        kill_process(self.group, Signal::KILL)?;
         waitid(WaitId::Pid(self.group), WaitIdOptions::EXITED)?;
         Ok(())
     }

@@ -12,7 +12,8 @@
 //!
 //! 1. [`Supervisor::prepare`], before the lock is requested and before any other thread starts. Threads must inherit
 //!    the signal mask.
-//! 2. [`Supervisor::wait_for`], while another thread acquires the lock.
+//! 2. [`Supervisor::stand_by`] if the start is urgent, and [`Supervisor::wait_for`], while another thread acquires the
+//!    lock.
 //! 3. [`Supervisor::run`].
 //! 4. [`Supervisor::pause_until`], if another run follows.
 //!
@@ -33,6 +34,7 @@ mod moment;
 mod permission;
 mod promise;
 mod signals;
+mod standby;
 mod terminal;
 mod waker;
 
@@ -46,10 +48,9 @@ pub use waker::Waker;
 
 use alarm::Alarm;
 use event_loop::EventLoop;
-use guardian::Guardian;
-use launch::Launch;
 use nix::sys::signal::Signal;
 use signals::Signals;
+use standby::Standby;
 use std::ffi::OsString;
 use std::io;
 use terminal::Terminal;
@@ -62,6 +63,13 @@ pub struct Supervisor {
     signals: Signals,
     waker: Waker,
     alarm: Alarm,
+    standby: Option<Standby>,
+}
+
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        drop(self.standby.take().map(Standby::discard));
+    }
 }
 
 impl Supervisor {
@@ -78,6 +86,7 @@ impl Supervisor {
             signals: Signals::prepare()?,
             waker: Waker::new()?,
             alarm: Alarm::new()?,
+            standby: None,
         })
     }
 
@@ -91,6 +100,13 @@ impl Supervisor {
     #[must_use]
     pub fn promise<T>(&self) -> (Promise<T>, Promised<T>) {
         promise::promise(self.waker())
+    }
+
+    /// Starts the helper processes for the next [`run`](Self::run) of `words`, so that they cost no time under the lock.
+    ///
+    /// If that fails, the run tries again and reports the error.
+    pub fn stand_by(&mut self, words: &[OsString]) {
+        self.standby = Standby::start(words, &self.signals).ok();
     }
 
     /// Waits for a value from another thread, such as the acquired lock.
@@ -145,10 +161,9 @@ impl Supervisor {
         environment: &[(OsString, OsString)],
         hold: &impl Hold,
     ) -> io::Result<CommandEnd> {
-        let launch = Launch::start(words, environment, &self.signals)?;
-        let guardian = match Guardian::start(launch.group()) {
-            Ok(guardian) => guardian,
-            Err(problem) => return launch.abandon().and(Err(problem)),
+        let Standby { launch, guardian } = match self.standby.take() {
+            Some(standby) => standby.mended(words, &self.signals)?,
+            None => Standby::start(words, &self.signals)?,
         };
         let terminal = Terminal::controlling();
         EventLoop::new(
@@ -160,7 +175,7 @@ impl Supervisor {
             launch,
             hold,
         )
-        .run()
+        .run(environment)
     }
 
     /// Returns a pending signal that terminates the program. Handles a pending Ctrl-Z by suspending.

@@ -126,3 +126,20 @@ fn a_signal_ends_a_sale_although_the_server_is_frozen() {
     assert_eq!(sale.0.wait().unwrap().code(), Some(130));
     assert_eq!(code(&run(&server, &["ls"])), 0);
 }
+
+#[test]
+fn helpers_that_are_killed_during_the_wait_are_replaced() {
+    let server = RedisServer::start();
+    let holder = Background::start(&server, &[], "job").started();
+    let waiter = Background::start(&server, &["--quiet"], "job");
+    until("both helpers", || waiter.children().len() == 2);
+    for pid in waiter.children() {
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL).unwrap();
+        let state = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+        until("the helper's end", || state().contains(") Z "));
+    }
+    holder.finish_command();
+    waiter.finish_command();
+    let (status, errors) = waiter.ended();
+    assert!(status.success(), "{errors}");
+}

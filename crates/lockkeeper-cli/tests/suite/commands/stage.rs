@@ -102,6 +102,12 @@ impl Background {
         nix::sys::signal::kill(pid, signal).unwrap();
     }
 
+    /// The ids of the program's helper processes.
+    pub(crate) fn children(&self) -> Vec<i32> {
+        let listed = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.child.id())).unwrap();
+        listed.split_whitespace().map(|pid| pid.parse().unwrap()).collect()
+    }
+
     /// The standard error output so far.
     pub(crate) fn errors(&self) -> String {
         std::fs::read_to_string(self.folder.path().join("errors")).unwrap()

@@ -82,7 +82,7 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
         match reply.and_then(Acquire::reply) {
             Ok(Acquired::Granted { first_token, .. }) => grants.push((node, vec![first_token])),
             Ok(Acquired::GrantedAll { tokens } | Acquired::InSession { tokens, .. }) => {
-                grants.push((node, tokens.into()))
+                grants.push((node, tokens.into()));
             }
             Ok(Acquired::Busy(busy)) => {
                 tally.set(node, NodeOutcome::Busy);

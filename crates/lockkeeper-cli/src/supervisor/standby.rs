@@ -1,0 +1,38 @@
+//! The two helper processes of a run, which can start before the lock is granted.
+
+use super::guardian::Guardian;
+use super::launch::Launch;
+use super::signals::Signals;
+use std::ffi::OsString;
+use std::io;
+
+/// A process that waits to execute the command, and its guardian.
+#[derive(Debug)]
+pub(super) struct Standby {
+    pub(super) launch: Launch,
+    pub(super) guardian: Guardian,
+}
+
+impl Standby {
+    pub(super) fn start(words: &[OsString], signals: &Signals) -> io::Result<Self> {
+        let launch = Launch::start(words, signals)?;
+        match Guardian::start(launch.group()) {
+            Ok(guardian) => Ok(Self { launch, guardian }),
+            Err(problem) => launch.abandon().and(Err(problem)),
+        }
+    }
+
+    /// Replaces the processes if one of them was killed or stopped during the wait.
+    pub(super) fn mended(mut self, words: &[OsString], signals: &Signals) -> io::Result<Self> {
+        if self.launch.is_waiting()? && self.guardian.check()? {
+            return Ok(self);
+        }
+        self.discard()?;
+        Self::start(words, signals)
+    }
+
+    pub(super) fn discard(self) -> io::Result<()> {
+        self.guardian.dismiss()?;
+        self.launch.abandon()
+    }
+}
