@@ -55,9 +55,10 @@ mutex, lockkeeper holds no lock while it waits. With other kinds and with --layo
 sorted order to avoid deadlocks, and holds the earlier ones while it waits for the next. If one lock is lost, all \
 count as lost.
 
-If the lock is lost, COMMAND's group gets SIGTERM, and SIGKILL before the key can expire on the server. If lockkeeper \
-is killed or stalls for too long, a small guardian process kills the group. The lock is released when COMMAND itself \
-exits. Processes that it leaves behind keep running without the lock.
+If the lock is lost, COMMAND's group gets SIGTERM, and SIGKILL before the key can expire on the server. If the key \
+is already gone, as after unlock --force, SIGKILL follows at once. If lockkeeper is killed or stalls for too long, a \
+small guardian process kills the group. The lock is released when COMMAND itself exits. Processes that it leaves \
+behind keep running without the lock.
 
 A process that starts its own session or process group cannot be stopped this way. Neither can a process that changes \
 its user, as sudo and setuid programs do, unless lockkeeper runs as root. The latter keeps running after the lock is \

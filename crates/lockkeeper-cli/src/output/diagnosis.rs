@@ -85,7 +85,7 @@ fn write_server(out: &mut dyn Write, server: &DiagnosisReport, paint: Paint) -> 
         None => writeln!(out, "  The guarantees of this server could not be determined.")?,
     }
     if server.findings.is_empty() {
-        return writeln!(out, "\n{}", paint.green("No problems found."));
+        return writeln!(out, "\n{}", paint.green("No problems found on this server."));
     }
     for finding in &server.findings {
         let severity = match finding.severity.as_str() {
@@ -139,7 +139,7 @@ mod tests {
         );
         let mut good = report();
         good.findings.clear();
-        assert!(printed(&good, false).ends_with("\nNo problems found.\n"));
+        assert!(printed(&good, false).ends_with("\nNo problems found on this server.\n"));
     }
 
     #[test]

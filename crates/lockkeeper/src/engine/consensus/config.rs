@@ -96,6 +96,9 @@ impl ConsensusConfig {
         let (url, parameters) = UrlParameters::split(url, &[&PARAMETERS, syntax.own_parameters].concat(), &[])?;
         let time = |name| parameters.get(name).map(|value| url::time(name, value)).transpose();
         let (login, hosts, root) = url::split_at_hosts(url);
+        if root.starts_with("//") && hosts.ends_with(':') {
+            return Err(unreadable("a member is host:port, without http:// or https://"));
+        }
         Ok(Self {
             root: parse_root(root)?,
             members: parse_members(hosts, syntax.default_port)?,
@@ -247,6 +250,7 @@ mod tests {
     fn invalid_urls_are_rejected_without_being_quoted() {
         for (url, advice) in [
             ("etcd://", "member address"),
+            ("etcd://http://a:2379", "without http://"),
             ("etcd://a,,b", "member address"),
             ("etcd://u:hunter2", "member address"),
             ("etcd://u:1/hunter2@a", "%2F"),

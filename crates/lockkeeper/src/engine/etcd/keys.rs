@@ -123,7 +123,7 @@ pub(super) enum ParsedKey {
     /// The `time_left` of a cooldown is its whole length.
     Entry(Entry),
     Record(ObjectRecord),
-    /// Data of another application. It must be neither waited for nor removed.
+    /// Data of another application, or locks with a longer path. It must be neither waited for nor removed.
     Unrelated,
 }
 
@@ -135,7 +135,7 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
             let version = stored.mod_revision.cast_unsigned();
             return ParsedKey::Record(ObjectRecord { text, version });
         }
-        Some(rest) if stored.lease != 0 => rest,
+        Some(rest) if stored.lease != 0 && !is_nested(rest) => rest,
         _ => return ParsedKey::Unrelated,
     };
     let own = parse_own(without_folder(rest));
@@ -153,6 +153,13 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
         time_left,
         key,
     })
+}
+
+/// Whether a key lies deeper below a name than its own entries do.
+fn is_nested(rest: &str) -> bool {
+    let last = without_folder(rest);
+    let is_misplaced = |(role, ..)| last != rest && !matches!(role, Role::Reader | Role::Writer);
+    last.contains('/') || parse_own(last).is_some_and(is_misplaced)
 }
 
 fn without_folder(rest: &str) -> &str {

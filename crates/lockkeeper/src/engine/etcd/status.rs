@@ -45,8 +45,10 @@ pub(super) fn to_error(member: &str, status: &Status) -> StepError {
         (_, "no leader" | "rpc not supported for learner") => StepError::none(unreachable()),
         (_, LEASE_NOT_FOUND) => StepError::none(refused(Refusal::NotReady, "the next request opens a new session")),
         (_, "too many requests") => StepError::none(refused(Refusal::NotReady, "the cluster is overloaded")),
-        (_, "user name is empty") => denied("put a user and a password into the URL"),
-        _ if text.starts_with("authentication failed") => denied("check the user and the password"),
+        (_, "user name is empty") => denied("put a user into the URL, and give a password"),
+        _ if text.starts_with("authentication failed") => {
+            denied("check the user and the password, which may be missing")
+        }
         _ if needs_login(status) => StepError::none(refused(Refusal::NotReady, "the next request logs in again")),
         (Code::PermissionDenied, _) => denied(
             "grant the user's role readwrite on the prefix in the URL, or else on the prefixes NAME/ and lockkeeper_",

@@ -65,7 +65,7 @@ async fn a_user_needs_only_its_prefixes() {
     drop(waiter.await.unwrap().unwrap());
 
     for (login, path, advice) in [
-        ("", "/locks", "put a user and a password"),
+        ("", "/locks", "put a user into the URL"),
         ("shop:hunter3@", "/locks", "check the user and the password"),
         ("shop:hunter2@", "/other", "readwrite"),
     ] {

@@ -102,6 +102,21 @@ async fn unrelated_data_is_neither_waited_for_nor_removed() {
 }
 
 #[tokio::test]
+async fn locks_with_a_longer_path_are_neither_waited_for_nor_removed() {
+    let (server, root, [outer]) = shared().await;
+    let [inner] = keepers(&format!("{}{root}/team", server.url())).await;
+    for name in ["x", "read"] {
+        let guard = inner.mutex(name).lock().await.unwrap();
+        let team = outer.mutex("team");
+        for result in [team.try_lock().await.map(drop), team.force_unlock().await.map(drop)] {
+            assert!(matches!(result, Err(Error::WrongKind { .. })), "{result:?}");
+        }
+        assert_eq!(outer.inspect("team").await.unwrap().holders, []);
+        guard.unlock().await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn a_full_server_says_what_to_do_and_still_releases() {
     let server = Ensemble::builder(Store::Etcd)
         .option("quota-backend-bytes", 100_000)
