@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::ConsensusEngine;
 use super::reservation::Reservation;
-use super::session::{Change, Committed, Session, SessionFuture, WatchEvent};
+use super::session::{Committed, NameChange, Session, SessionFuture, WatchEvent};
 use super::snapshot::{Entry, Snapshot};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
@@ -333,7 +333,7 @@ impl Contender {
     }
 
     /// Commits changes, and learns the entries of the owner id. The changes must cover each name that has one.
-    pub(super) async fn commit(&mut self, changes: &[Change]) -> Result<Committed, StepError> {
+    pub(super) async fn commit(&mut self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let committed = self.commit_in_session(changes).await.inspect_err(|error| {
             if error.effect == Effect::Possible && changes.iter().any(|change| !change.add.is_empty()) {
                 self.is_unresolved = true;
@@ -362,7 +362,7 @@ impl Contender {
             .target
             .parts()
             .iter()
-            .map(|part| Change::of(&part.name))
+            .map(|part| NameChange::of(&part.name))
             .collect();
         Ok(self.commit_in_session(&names).await?.snapshots)
     }
@@ -370,7 +370,7 @@ impl Contender {
     /// Commits changes, and disowns the entries that the owner id still has in a lost session.
     ///
     /// Those end with that session, whatever the proof of this one says. So they count as another caller's.
-    async fn commit_in_session(&mut self, changes: &[Change]) -> Result<Committed, StepError> {
+    async fn commit_in_session(&mut self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let mut committed = self.session.commit(changes).await?;
         for entry in committed
             .snapshots

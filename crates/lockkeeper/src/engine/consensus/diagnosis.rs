@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::{join, join_all};
 
 use super::config::ConsensusConfig;
-use super::session::{Change, MemberFacts, MemberRole, NewEntry, Session};
+use super::session::{MemberFacts, MemberRole, NameChange, NewEntry, Session};
 use super::snapshot::Role;
 use super::{ConsensusEngine, inspect};
 use crate::base::name::Name;
@@ -99,7 +99,7 @@ impl ConsensusEngine {
 
 /// Acquires and releases a mutex. After a failure, its entry ends with the session.
 async fn lock_once(session: &dyn Session, name: &Name) -> Result<(), StepError> {
-    let (owner, mut change) = (OwnerSource::of(ProcessId::random()).next(), Change::of(name));
+    let (owner, mut change) = (OwnerSource::of(ProcessId::random()).next(), NameChange::of(name));
     change.add.push(NewEntry::new(&owner, Role::Mutex));
     let committed = session.commit(&[change]).await?;
     session.remove(&committed.snapshots[0].entries).await.map(drop)

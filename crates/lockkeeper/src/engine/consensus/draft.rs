@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Weak;
 
 use super::record::RecordFields;
-use super::session::{Change, NewEntry};
+use super::session::{NameChange, NewEntry};
 use super::snapshot::{Role, Snapshot};
 use crate::base::owner::Owner;
 use crate::engine::{BarrierSeat, InFlightRequests, Outcome, StepError};
@@ -78,13 +78,13 @@ impl<'a> RecordDraft<'a> {
     /// The change that stores the draft, if it differs from the snapshot.
     ///
     /// A new participant always rewrites the record, so that no client deletes it without having seen the participant.
-    pub(super) fn change(&self) -> Option<Change> {
+    pub(super) fn change(&self) -> Option<NameChange> {
         let entry = |owner| NewEntry::new(owner, Role::Participant);
-        (self.record != self.stored || !self.joining.is_empty()).then(|| Change {
+        (self.record != self.stored || !self.joining.is_empty()).then(|| NameChange {
             add: self.joining.iter().map(entry).collect(),
             record: Some(self.record.as_ref().map(RecordFields::to_string)),
             is_record_ephemeral: self.is_ephemeral,
-            ..Change::based_on(self.snapshot)
+            ..NameChange::based_on(self.snapshot)
         })
     }
 }

@@ -1,7 +1,7 @@
 //! The operator's steps: inspecting a name, finding a holder's process, and releasing by force.
 
 use super::record::{self, RecordFields};
-use super::session::{Change, NewEntry, Session};
+use super::session::{NameChange, NewEntry, Session};
 use super::snapshot::{Entry, Role, Snapshot};
 use super::{ConsensusEngine, barrier, latch, semaphore};
 use crate::base::kind::ObjectKind;
@@ -103,7 +103,7 @@ pub(super) async fn record_process(engine: &ConsensusEngine, session: &dyn Sessi
     let Some(id) = engine.recorded_process else { return };
     let Process { host, pid, program, .. } = Process::current();
     let program = engine.config.client_name.as_deref().map_or(program, label);
-    let mut change = Change::of(&record_name(id));
+    let mut change = NameChange::of(&record_name(id));
     change.add.push(NewEntry {
         text: Some(format!("{host} {pid} {program}").into()),
         ..NewEntry::new(&OwnerSource::of(id).next(), Role::Process)

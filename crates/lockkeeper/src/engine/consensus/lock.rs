@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::contender::{Contender, Standing};
 use super::record;
-use super::session::{Change, NewEntry};
+use super::session::{NameChange, NewEntry};
 use super::snapshot::{Entry, Role, Snapshot};
 use crate::base::lease::whole_milliseconds;
 use crate::base::owner::Owner;
@@ -120,7 +120,7 @@ impl Contender {
     pub(super) async fn convert(&mut self, from: &Owner) -> Result<Standing, StepError> {
         let (target, owner) = (Arc::clone(&self.step.target), self.step.owner.clone());
         let role = Role::of(target.spec);
-        let mut change = [Change::of(&target.name)];
+        let mut change = [NameChange::of(&target.name)];
         for _ in 0..2 {
             let snapshots = self.commit(&change).await?.snapshots;
             let Some(old) = snapshots[0].entry_of(from) else { break };
@@ -142,9 +142,9 @@ impl Contender {
     }
 
     /// The change that reads one member, after adding an entry if the owner id `needs_entry` there.
-    fn change(&self, member: usize, needs_entry: bool, will_wait: bool) -> Change {
+    fn change(&self, member: usize, needs_entry: bool, will_wait: bool) -> NameChange {
         let role = Role::of(self.step.target.spec);
-        let mut change = Change::of(self.step.target.name_of(member));
+        let mut change = NameChange::of(self.step.target.name_of(member));
         // An older state of the queue never grants too early, and the watch reports what came after it.
         change.may_lag = !needs_entry;
         if needs_entry {

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::contender::ReplySender;
 use super::draft::{DraftOutcome, LocalWaiters, RecordDraft};
-use super::session::{Change, NewEntry, Session, SessionFuture};
+use super::session::{NameChange, NewEntry, Session, SessionFuture};
 use super::snapshot::{Entry, Role, Snapshot};
 use super::{ConsensusEngine, barrier, latch, record, reply_of, semaphore};
 use crate::base::backoff::Backoff;
@@ -250,9 +250,9 @@ impl RecordWriter {
             self.has_written = true;
             self.entries.extend(draft.joining);
             let receipt = operations.first().map(new_receipt);
-            let add_receipt = receipt.as_ref().map(|receipt| Change {
+            let add_receipt = receipt.as_ref().map(|receipt| NameChange {
                 add: vec![NewEntry::new(receipt, Role::Process)],
-                ..Change::of(&receipt_name(receipt))
+                ..NameChange::of(&receipt_name(receipt))
             });
             let changes: Vec<_> = [change].into_iter().chain(add_receipt).collect();
             let mut committed = match session.commit(&changes).await {

@@ -8,7 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::session::{Change, MAX_ENTRIES_PER_COMMIT, Session};
+use super::session::{MAX_ENTRIES_PER_COMMIT, NameChange, Session};
 use super::snapshot::{Role, Snapshot};
 use crate::base::kind::ObjectKind;
 use crate::engine::StepError;
@@ -113,7 +113,7 @@ pub(super) fn has_expired(snapshot: &Snapshot) -> bool {
 pub(super) async fn purge(session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
     // An expired semaphore grants nothing, so each round leaves less, whichever client wins it.
     while has_expired(&snapshot) {
-        let mut change = Change::based_on(&snapshot);
+        let mut change = NameChange::based_on(&snapshot);
         let permits = snapshot.with_role(Role::Permit).take(MAX_ENTRIES_PER_COMMIT);
         change.remove = permits.cloned().collect();
         change.record = change.remove.is_empty().then_some(None);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::contender::{Contender, Standing};
 use super::draft::{DraftOutcome, RecordDraft};
 use super::record::{self, RecordFields, malformed};
-use super::session::{Change, MAX_ENTRIES_PER_COMMIT, NewEntry};
+use super::session::{MAX_ENTRIES_PER_COMMIT, NameChange, NewEntry};
 use super::snapshot::{Entry, Role, Snapshot};
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
@@ -39,14 +39,14 @@ impl Contender {
     async fn apply_for_permits(&mut self) -> Result<Standing, StepError> {
         let ids: Vec<_> = self.step.owner.permits().map(Owner::from_text).collect();
         let (declared, will_wait) = (self.step.total_permits.map(i64::from), self.step.waiting.is_some());
-        let mut change = Change::of(&self.step.target.name);
+        let mut change = NameChange::of(&self.step.target.name);
         // Waiters that declare different totals would wake each other forever if each retry stored its own.
         let mut must_declare = self.entries.is_empty();
         for _ in 0..MAX_ROUNDS {
             let mut committed = self.commit(std::slice::from_ref(&change)).await?;
             must_declare &= !(committed.is_applied && change.record.is_some());
             let snapshot = committed.snapshots.remove(0);
-            change = Change::of(&snapshot.name);
+            change = NameChange::of(&snapshot.name);
             if record::has_expired(&snapshot) {
                 record::purge(&*self.session, snapshot).await?;
                 continue;
@@ -117,12 +117,12 @@ fn applicants_ahead<'a>(snapshot: &'a Snapshot, own: Option<&Entry>, total: i64)
 }
 
 /// A change after which the semaphore has this total. It usually only checks the record, so grants do not conflict.
-fn declaration(snapshot: &Snapshot, stored: Option<&RecordFields>, total: i64) -> Change {
+fn declaration(snapshot: &Snapshot, stored: Option<&RecordFields>, total: i64) -> NameChange {
     let mut record = stored.cloned();
     let record = &*set_total(&mut record, total);
-    Change {
+    NameChange {
         record: (Some(record) != stored).then(|| Some(record.to_string())),
-        ..Change::based_on(snapshot)
+        ..NameChange::based_on(snapshot)
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) trait Session: fmt::Debug + Send + Sync + 'static {
     /// Makes all changes or none, and then reads their names. Changes that write nothing only read.
     ///
     /// The snapshots include every write that was answered before the call, to any client.
-    fn commit<'a>(&'a self, changes: &'a [Change]) -> SessionFuture<'a, Committed>;
+    fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed>;
 
     /// Removes entries of any session. Returns how many of them existed.
     fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize>;
@@ -113,13 +113,13 @@ pub(crate) trait Session: fmt::Debug + Send + Sync + 'static {
 
 impl dyn Session {
     pub(super) async fn read(&self, name: &Name) -> Result<Snapshot, StepError> {
-        Ok(self.commit(&[Change::of(name)]).await?.snapshots.remove(0))
+        Ok(self.commit(&[NameChange::of(name)]).await?.snapshots.remove(0))
     }
 }
 
 /// The part of a transaction that concerns one name.
 #[derive(Clone, Debug)]
-pub(crate) struct Change {
+pub(crate) struct NameChange {
     pub(crate) name: Name,
     /// Allows the session to refuse the transaction if anything is stored under the name, which saves removing the new
     /// entries again. ZooKeeper cannot check that.
@@ -137,7 +137,7 @@ pub(crate) struct Change {
     pub(crate) is_record_ephemeral: bool,
 }
 
-impl Change {
+impl NameChange {
     /// A change that writes nothing.
     pub(super) fn of(name: &Name) -> Self {
         Self {

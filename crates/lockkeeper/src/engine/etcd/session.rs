@@ -16,7 +16,7 @@ use super::watch::EntryWatch;
 use super::{keys, status};
 use crate::base::clock::Clock;
 use crate::base::name::Name;
-use crate::engine::consensus::session::{Change, Committed, Session, SessionFuture, WatchEvent};
+use crate::engine::consensus::session::{Committed, NameChange, Session, SessionFuture, WatchEvent};
 use crate::engine::consensus::snapshot::{Entry, Role, Snapshot};
 use crate::engine::{Cause, Cursor, Page, SessionProof, StepError};
 use crate::error::Refusal;
@@ -50,7 +50,7 @@ impl EtcdSession {
         }
     }
 
-    async fn transact(&self, changes: &[Change]) -> Result<Committed, StepError> {
+    async fn transact(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let (mut conditions, mut writes, mut reads) = (Vec::new(), Vec::new(), Vec::new());
         for change in changes {
             let prefix = self.client.root.prefix(&change.name);
@@ -91,7 +91,7 @@ impl EtcdSession {
         Ok(Committed { is_applied, snapshots })
     }
 
-    fn add_writes(&self, writes: &mut Vec<RequestOp>, prefix: &str, change: &Change) {
+    fn add_writes(&self, writes: &mut Vec<RequestOp>, prefix: &str, change: &NameChange) {
         writes.extend(change.remove.iter().map(|entry| RequestOp::delete(&entry.key)));
         for entry in &change.add {
             let number = self.next_number.fetch_add(1, Ordering::Relaxed);
@@ -130,7 +130,7 @@ impl EtcdSession {
     }
 }
 
-fn add_conditions(conditions: &mut Vec<Compare>, prefix: &str, change: &Change) {
+fn add_conditions(conditions: &mut Vec<Compare>, prefix: &str, change: &NameChange) {
     if change.if_empty {
         conditions.push(Compare::nothing_under(prefix));
     }
@@ -168,7 +168,7 @@ impl Session for EtcdSession {
             .boxed()
     }
 
-    fn commit<'a>(&'a self, changes: &'a [Change]) -> SessionFuture<'a, Committed> {
+    fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed> {
         self.transact(changes)
             .inspect_err(|error| self.note_failure(error))
             .boxed()

@@ -14,7 +14,7 @@ use super::members::{SessionIdentity, ZooKeeperMembers};
 use super::tree::NodeTree;
 use super::watch::WatchingConnection;
 use crate::base::name::Name;
-use crate::engine::consensus::session::{Change, Committed, Session, SessionFuture, WatchEvent};
+use crate::engine::consensus::session::{Committed, NameChange, Session, SessionFuture, WatchEvent};
 use crate::engine::consensus::snapshot::{Entry, Snapshot};
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 use crate::error::Effect;
@@ -87,7 +87,7 @@ impl Session for ZooKeeperSession {
         Box::pin(async { self.connected().await?.connection.heartbeat().await })
     }
 
-    fn commit<'a>(&'a self, changes: &'a [Change]) -> SessionFuture<'a, Committed> {
+    fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed> {
         Box::pin(async move {
             let mut effect = Effect::None;
             let so_far = &mut effect;

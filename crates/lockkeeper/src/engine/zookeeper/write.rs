@@ -18,7 +18,7 @@ use super::read::{empty_snapshot, read_nodes};
 use super::tree::NodeTree;
 use super::uncontended::SoleEntry;
 use crate::base::lease::whole_milliseconds;
-use crate::engine::consensus::session::{Change, Committed, NewEntry};
+use crate::engine::consensus::session::{Committed, NameChange, NewEntry};
 use crate::engine::consensus::snapshot::{Entry, Role, Snapshot};
 use crate::error::Effect;
 
@@ -52,10 +52,11 @@ impl NodeTree {
     pub(super) async fn commit(
         &self,
         client: &Client,
-        changes: &[Change],
+        changes: &[NameChange],
         effect: &mut Effect,
     ) -> DriverResult<Committed> {
-        let only_reads = |change: &Change| change.add.is_empty() && change.remove.is_empty() && change.record.is_none();
+        let only_reads =
+            |change: &NameChange| change.add.is_empty() && change.remove.is_empty() && change.record.is_none();
         if changes.iter().all(only_reads) {
             let mut committed = self.read(client, changes).await?;
             committed.is_applied = changes.iter().zip(&committed.snapshots).all(|(change, snapshot)| {
@@ -112,7 +113,7 @@ impl NodeTree {
     }
 
     /// Reads the names without changing them.
-    async fn read(&self, client: &Client, changes: &[Change]) -> DriverResult<Committed> {
+    async fn read(&self, client: &Client, changes: &[NameChange]) -> DriverResult<Committed> {
         self.count_round_trip();
         let caught_up = changes
             .iter()
@@ -123,12 +124,12 @@ impl NodeTree {
         self.committed(client, snapshots, &[]).await
     }
 
-    async fn list_all(&self, client: &Client, changes: &[Change]) -> DriverResult<Vec<Snapshot>> {
+    async fn list_all(&self, client: &Client, changes: &[NameChange]) -> DriverResult<Vec<Snapshot>> {
         try_join_all(changes.iter().map(|change| self.list(client, &change.name))).await
     }
 
     /// Returns `Some` if the transaction only adds one entry, either to a new parent or after a sole entry.
-    fn expects_to_be_alone(&self, changes: &[Change], writes: &NodeWrites<'_>) -> Option<Option<SoleEntry>> {
+    fn expects_to_be_alone(&self, changes: &[NameChange], writes: &NodeWrites<'_>) -> Option<Option<SoleEntry>> {
         let (
             [change],
             [
@@ -159,7 +160,7 @@ impl NodeTree {
         })
     }
 
-    fn committed_alone(&self, change: &Change, entry: Entry) -> Committed {
+    fn committed_alone(&self, change: &NameChange, entry: Entry) -> Committed {
         self.set_known(parent_of(&entry.key), true);
         self.sole_entries().insert(entry.clone());
         let snapshot = Snapshot {
@@ -213,7 +214,7 @@ impl NodeTree {
     async fn plan_record<'a>(
         &self,
         client: &Client,
-        change: &'a Change,
+        change: &'a NameChange,
         writes: &mut NodeWrites<'a>,
     ) -> DriverResult<bool> {
         let Some(expected) = change.if_record else {
@@ -262,7 +263,7 @@ impl NodeTree {
         Ok(true)
     }
 
-    fn plan_entries<'a>(&self, change: &'a Change, writes: &mut NodeWrites<'a>) {
+    fn plan_entries<'a>(&self, change: &'a NameChange, writes: &mut NodeWrites<'a>) {
         for entry in &change.add {
             let mut parent = self.path_of(&change.name);
             self.plan_parent(&parent, writes);

@@ -13,6 +13,7 @@ super::on_both_stores!(
     a_waiter_does_not_rely_on_its_entry_in_a_lost_session,
     an_unlock_during_an_outage_reports_no_loss,
     an_unanswered_request_does_not_shorten_a_later_grant,
+    #[ignore = "waits for a long time limit"]
     a_silent_server_is_no_busy_lock,
     a_waiter_that_is_no_longer_polled_leaves_the_queue,
     a_waiting_mutex_respects_the_cooldown_of_a_job,

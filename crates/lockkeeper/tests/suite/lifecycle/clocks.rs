@@ -197,8 +197,17 @@ fn the_library_reads_no_wall_clock() {
     }
     assert!(files > 30, "the sources were looked through: {files}");
     checks.sort();
-    // The embedded engine seeds its server time. The doctor only reports the offset from the server's clock.
-    let allowed = ["engine/embedded/mod.rs", "engine/redis/diagnosis/facts.rs"];
+    // No deadline depends on any of these.
+    let allowed = [
+        // etcd reports no time, so the clients expire a semaphore with a TTL and an unused barrier.
+        "engine/consensus/record.rs",
+        // The embedded engine seeds its server time.
+        "engine/embedded/mod.rs",
+        // The doctor only reports the offset from the server's clock.
+        "engine/redis/diagnosis/facts.rs",
+        // A user who may only read is shown an estimate of a cooldown.
+        "engine/zookeeper/read.rs",
+    ];
     assert_eq!(checks.len(), allowed.len(), "{checks:?}");
     for (look, allowed) in checks.iter().zip(allowed) {
         assert!(look.0.ends_with(allowed), "{checks:?}");
