@@ -158,8 +158,8 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
 /// Whether a key lies deeper below a name than its own entries do.
 fn is_nested(rest: &str) -> bool {
     let last = without_folder(rest);
-    let is_misplaced = |(role, ..)| last != rest && !matches!(role, Role::Reader | Role::Writer);
-    last.contains('/') || parse_own(last).is_some_and(is_misplaced)
+    let has_no_folder = parse_own(last).is_some_and(|(role, ..)| !matches!(role, Role::Reader | Role::Writer));
+    last.contains('/') || (has_no_folder && last != rest)
 }
 
 fn without_folder(rest: &str) -> &str {
