@@ -202,7 +202,8 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
         }
         if processes != now.held_processes {
             processes = now.held_processes;
-            silent = processes.iter().any(|pid| was_opened_by(&client, *pid));
+            // Listing the sockets is slow, and must not stall the relays of other tests.
+            silent = tokio::task::block_in_place(|| processes.iter().any(|pid| was_opened_by(&client, *pid)));
         }
         let held = |direction: bool| (silent || direction).then_some(&state.held);
         let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());

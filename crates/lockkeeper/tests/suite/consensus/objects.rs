@@ -54,7 +54,7 @@ impl Site {
 
     async fn relayed(&self, session_timeout: &str) -> Keeper {
         let url = self.ensemble.url_of(&[self.relay.address()]);
-        let url = format!("{url}{}?session-timeout={session_timeout}", self.root);
+        let url = format!("{url}{}?session-timeout={session_timeout}&connect-limit=20s", self.root);
         let keeper = Keeper::connect(&url).await.unwrap();
         // On ZooKeeper the first write under a name may fail, and only teach the client which nodes exist.
         keeper.latch("first").try_set_count(1).await.unwrap();
