@@ -6,6 +6,7 @@ use super::guardian::Guardian;
 use super::hold::{Hold, HoldStatus, next_check};
 use super::launch::Launch;
 use super::moment::Moment;
+use super::orphans;
 use super::permission::unsignallable;
 use super::signals::Signals;
 use super::terminal::Terminal;
@@ -165,6 +166,7 @@ impl<'a, H: Hold> EventLoop<'a, H> {
                 "the guardian process was killed too often; if lockkeeper is killed, COMMAND's children may survive",
             );
         }
+        orphans::reap(&[self.launch.group(), self.guardian.id()]);
         let changes = WaitIdOptions::STOPPED | WaitIdOptions::CONTINUED | WaitIdOptions::NOHANG;
         while let Some(change) = wait(self.leader(), changes)? {
             self.stopped = change.stopped();

@@ -39,6 +39,10 @@ impl Guardian {
         })
     }
 
+    pub(super) fn id(&self) -> Pid {
+        Pid::from_child(&self.process)
+    }
+
     /// Sets the moment at which the guardian kills the group.
     pub(super) fn limit(&mut self, kill_at: Moment) {
         if self.sent_deadline == Some(kill_at) {

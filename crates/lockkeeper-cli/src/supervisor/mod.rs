@@ -1,7 +1,7 @@
 //! Runs a command while a lock is held, and stops it when the lock is lost.
 //!
 //! The command behaves as if it had been started directly. It has its own process group, can use the terminal, and
-//! receives the signals that are sent to the supervisor.
+//! receives the signals that are sent to the supervisor. As process 1, the supervisor also reaps orphans.
 //!
 //! ```text
 //! lockkeeper ── guardian          own session; kills the group when lockkeeper dies or stalls
@@ -31,6 +31,7 @@ mod hold;
 mod inherited;
 mod launch;
 mod moment;
+mod orphans;
 mod permission;
 mod promise;
 mod signals;
@@ -185,7 +186,11 @@ impl Supervisor {
                 Signal::SIGTSTP => {
                     self.signals.stop_ourselves()?;
                 }
-                Signal::SIGCHLD | Signal::SIGCONT | Signal::SIGWINCH | Signal::SIGTTOU => {}
+                Signal::SIGCHLD => match &self.standby {
+                    Some(Standby { launch, guardian }) => orphans::reap(&[launch.group(), guardian.id()]),
+                    None => orphans::reap(&[]),
+                },
+                Signal::SIGCONT | Signal::SIGWINCH | Signal::SIGTTOU => {}
                 ending => return Ok(Some(ending as i32)),
             }
         }

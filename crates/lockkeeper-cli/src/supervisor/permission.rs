@@ -7,9 +7,7 @@ use std::fs;
 
 /// Names the processes of a group that cannot be signalled; `None` if all can be.
 pub(super) fn unsignallable(group: Pid) -> Option<String> {
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let named: Vec<_> = processes
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+    let named: Vec<_> = processes()
         .filter(|process| kill(Pid::from_raw(*process), None) == Err(Errno::EPERM))
         .filter_map(|process| Some(format!("{process} ({})", name_in(process, group)?)))
         .collect();
@@ -19,6 +17,12 @@ pub(super) fn unsignallable(group: Pid) -> Option<String> {
         [process] => Some(format!("process {process}")),
         processes => Some(format!("processes {}", processes.join(", "))),
     }
+}
+
+/// The ids of all visible processes.
+pub(super) fn processes() -> impl Iterator<Item = i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// The name of a process, if it is alive and of this group.

@@ -4,6 +4,7 @@ mod elections;
 mod kinds;
 mod limits;
 mod messages;
+mod orphans;
 mod running;
 mod several;
 mod stage;

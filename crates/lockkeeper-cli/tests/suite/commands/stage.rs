@@ -1,5 +1,6 @@
 //! Fixtures that run the program against a real server, in the foreground or in the background.
 
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,18 @@ pub(crate) fn show(server: &RedisServer, name: &str) -> Value {
     let output = run(server, &["show", "--json", name]);
     assert_eq!(code(&output), 0, "{output:?}");
     serde_json::from_slice(&output.stdout).unwrap()
+}
+
+/// Compiles a C file of this folder for `LD_PRELOAD`.
+pub(crate) fn preloadable(server: &RedisServer, name: &str) -> PathBuf {
+    let library = server.folder().join(format!("{name}.so"));
+    let source = format!("{}/tests/suite/commands/{name}.c", env!("CARGO_MANIFEST_DIR"));
+    let compiled = Command::new("cc")
+        .args(["-shared", "-fPIC", &source, "-o"])
+        .arg(&library)
+        .status();
+    assert!(compiled.unwrap().success());
+    library
 }
 
 /// Polls until the condition holds. Panics after 20 seconds.
