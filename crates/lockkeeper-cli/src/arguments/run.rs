@@ -58,16 +58,17 @@ count as lost.
 If the lock is lost, COMMAND's group gets SIGTERM, and SIGKILL before the key can expire on the server. If the key \
 is already gone, as after unlock --force, SIGKILL follows at once. If lockkeeper is killed or stalls for too long, a \
 small guardian process kills the group. The lock is released when COMMAND itself exits. Processes that it leaves \
-behind keep running without the lock.
+behind keep running without the lock. As process 1 of a container, lockkeeper reaps them when they exit.
 
 A process that starts its own session or process group cannot be stopped this way. Neither can a process that changes \
 its user, as sudo and setuid programs do, unless lockkeeper runs as root. The latter keeps running after the lock is \
 lost, and lockkeeper prints a warning. Run lockkeeper as that user instead: sudo lockkeeper run NAME -- COMMAND.
 
 After a second of waiting, lockkeeper prints who holds the lock. --wait is honoured even if the server or the name \
-lookup stops responding, and a single attempt gets two seconds. Exiting may then take up to two more seconds. If the \
-clean-up does not finish, lockkeeper prints a warning, and the remaining state expires on the server. After COMMAND \
-exits, lockkeeper waits up to five seconds for the release. If that fails, the lock expires with its lease.
+lookup stops responding, and a single attempt gets two seconds. Only a server that replied in the last 400ms of the \
+wait is then asked to confirm the clean-up, for less than a second. Without that confirmation, lockkeeper prints a \
+warning, and the remaining state expires on the server. After COMMAND exits, lockkeeper waits up to five seconds for \
+the release. If that fails, the lock expires with its lease.
 
 --at-least is for a job that cron starts on several machines, but that should run once per period. After COMMAND \
 exits, the name stays in cooldown for the rest of the period. If COMMAND cannot be started, there is no cooldown. If \

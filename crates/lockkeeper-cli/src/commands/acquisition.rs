@@ -3,9 +3,10 @@
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use lockkeeper::{Effect, Error, HoldHandle, Keeper, Unlocked};
 
-use super::contention::{AcquireError, NO_PERMITS, explain, with_reports};
+use super::contention::{AcquireError, NO_PERMITS, confirm_server, explain, with_reports};
 use super::print_error;
 use super::request::{LockRequest, LockType};
 use super::timeouts::{Retries, no_reply, with_deadline};
@@ -70,14 +71,23 @@ pub(super) async fn acquire(
     deadline: Option<tokio::time::Instant>,
 ) -> Result<Acquired, AcquireError> {
     // Most calls enforce the wait themselves. This timeout also limits a single attempt to about one reply.
-    let acquired = with_deadline(
+    let acquisition = with_deadline(
         deadline.map(|deadline| deadline + MAX_OVERRUN),
         acquire_all(keeper, request),
-    )
-    .await;
-    match acquired.unwrap_or_else(|| Err(no_reply("acquiring the lock", Effect::Possible))) {
+    );
+    let confirmation = Box::pin(confirm_server(keeper, request, deadline)).shared();
+    let acquired = tokio::select! {
+        biased;
+        acquired = acquisition => acquired.unwrap_or_else(|| Err(no_reply("acquiring the lock", Effect::Possible))),
+        Err(error) = confirmation.clone() => Err(error),
+    };
+    match acquired {
         Ok(Some(acquired)) => Ok(acquired),
-        refused => Err(explain(keeper, request, refused.err(), deadline).await),
+        Err(error) if !error.is_contention() => Err(error.into()),
+        busy => {
+            confirmation.await?;
+            Err(explain(keeper, request, busy.err(), deadline).await)
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::{Effect, Error, Inspection, Keeper};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::print_error;
 use super::request::{LockRequest, LockType};
@@ -19,8 +19,8 @@ const REPORT_AFTER: Duration = Duration::from_secs(1);
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// A shorter wait can time out before the library has had a reply, or has found the server unreachable.
 const MIN_CONCLUSIVE_WAIT: Duration = Duration::from_millis(300);
-/// How long the server has to confirm that a lock is busy, after a wait that ended without a recent reply.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The last part of a timed wait, in which the server must reply.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The explanation for a semaphore that was never initialized.
 pub(super) const NO_PERMITS: &str = "no permits are set; --permits N sets them";
@@ -44,6 +44,29 @@ impl From<Error> for AcquireError {
     }
 }
 
+/// Checks that the server replies at the end of a timed wait. Fails at the deadline, unless the wait is very short.
+///
+/// A waiter sends few requests, so its timeout alone does not show that the server is still there.
+pub(super) async fn confirm_server(
+    keeper: &Keeper,
+    request: &LockRequest,
+    deadline: Option<Instant>,
+) -> Result<(), Error> {
+    let Some(deadline) = deadline.filter(|_| !request.is_single_attempt()) else {
+        return Ok(());
+    };
+    sleep((deadline - Instant::now()).saturating_sub(CONFIRM_TIMEOUT)).await;
+    let inspections = join_all(request.names.iter().map(|name| keeper.inspect(name)));
+    let replies = timeout(CONFIRM_TIMEOUT, inspections).await;
+    let replies = replies.map_err(|_| no_reply("waiting", Effect::None))?;
+    let mut errors = replies.into_iter().filter_map(Result::err);
+    let Some(error) = errors.find(|error| exit_for(error) == Exit::Unreachable) else {
+        return Ok(());
+    };
+    sleep_until(deadline).await;
+    Err(error)
+}
+
 /// Explains a failed acquisition. A job lock that is held or in cooldown has no `error`.
 pub(super) async fn explain(
     keeper: &Keeper,
@@ -64,17 +87,7 @@ pub(super) async fn explain(
     };
     let left = deadline.map_or(Duration::ZERO, |deadline| deadline - Instant::now());
     let wait = request.wait.filter(|wait| !wait.is_zero());
-    // A waiter sends few requests, so its timeout alone does not show that the server is still there.
-    let is_confirmed = wait.is_none() || last_holders.is_some();
-    let limit = if is_confirmed {
-        CLEANUP_TIMEOUT / 2
-    } else {
-        CONFIRM_TIMEOUT
-    };
-    let found = match find_blocked(keeper, names, left.max(limit)).await {
-        Err(error) if !is_confirmed && exit_for(&error) == Exit::Unreachable => return error.into(),
-        found => found.ok(),
-    };
+    let found = find_blocked(keeper, names, left.max(CLEANUP_TIMEOUT / 2)).await.ok();
     let found = found.as_ref();
     let failure = wait.map_or("cannot acquire".to_owned(), |wait| {
         format!("timed out after {wait:.1?} waiting for")

@@ -14,9 +14,10 @@ use super::acquisition::{Acquired, acquire};
 use super::contention::AcquireError;
 use super::request::LockRequest;
 use super::server::REPLY_TIMEOUT;
-use super::timeouts::{CLEANUP_TIMEOUT, connect_within};
+use super::timeouts::{CLEANUP_TIMEOUT, SEND_TIMEOUT, connect_within};
 use super::{print_error, print_verbose};
 use crate::arguments::Server;
+use crate::exit::Exit;
 use crate::runtime::block_on_and_shut_down;
 use crate::supervisor::{Hold, HoldEnvironment, HoldStatus, Moment, Promise, Waker};
 
@@ -142,6 +143,10 @@ async fn hold(
         acquired = acquire(&keeper, &request, deadline) => Some(acquired),
         _ = &mut finished => None,
     };
+    let beyond_the_wait = match &acquired {
+        Some(Err(refused)) if refused.exit == Exit::Unreachable => SEND_TIMEOUT,
+        _ => CLEANUP_TIMEOUT,
+    };
     match acquired {
         Some(Ok(acquired)) => {
             for held in &acquired.names {
@@ -165,7 +170,7 @@ async fn hold(
         None => {}
     }
     // `--wait` limits the clean-up too. After an interrupt, the clean-up waits for one reply at most.
-    let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) + CLEANUP_TIMEOUT);
+    let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) + beyond_the_wait);
     let closed = keeper
         .close_within(left.unwrap_or(REPLY_TIMEOUT).min(REPLY_TIMEOUT))
         .await;

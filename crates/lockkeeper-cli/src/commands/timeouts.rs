@@ -16,8 +16,11 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long to retry connecting without `--wait`. It matches the library's default for an unreachable server.
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the clean-up may take beyond `--wait`.
+/// How long the clean-up may take beyond `--wait`, on a server that replied at the end of the wait.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The time to send the clean-up to a server that does not reply. The server runs it if it continues.
+pub(super) const SEND_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Paces retries. It remembers the last error, so that a repeated error is printed once.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::{Matcher, Proxy, RedisServer};
 use nix::sys::signal::Signal;
 
-use super::stage::{Background, Program, code, lockkeeper, run, until};
+use super::stage::{Background, Program, code, lockkeeper, preloadable, run, until};
 
 /// The delay that a busy machine may add to a timeout. The faults under test add at least five seconds.
 const LEEWAY: Duration = Duration::from_millis(2_500);
@@ -42,15 +42,34 @@ fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
     for (waiter, (options, names)) in waiters.into_iter().zip(cases) {
         let (status, printed) = waiter.ended();
         let took = started.elapsed();
-        // The server gets one more second to confirm that the lock is busy.
-        let limit = WAIT + Duration::from_secs(1);
-        assert!(took < limit + LEEWAY, "{options:?} {names:?} took {took:?}: {printed}");
+        assert!(took < WAIT + LEEWAY, "{options:?} {names:?} took {took:?}: {printed}");
         assert!(matches!(status.code(), Some(69 | 75)), "{status:?}: {printed}");
         // At most three lines: the report of the wait, the error, and the warning about the incomplete clean-up.
         assert!(printed.contains("expires"), "{options:?} {names:?}: {printed}");
         assert!(printed.lines().count() <= 3, "{printed}");
     }
     server.thaw();
+}
+
+#[test]
+fn a_frozen_server_adds_nothing_to_the_wait() {
+    const WAIT: Duration = Duration::from_secs(2);
+    let server = RedisServer::start();
+    let _holder = Background::start(&server, &[], "job").started();
+    // A busy machine delays some runs, but a timeout beyond the limit delays all of them.
+    let is_on_time = |_| {
+        let waiter = Background::start(&server, &["--wait", "2s", "--verbose"], "job");
+        until("the start of the wait", || waiter.errors().contains("connecting"));
+        let started = Instant::now();
+        until("its report", || waiter.errors().lines().count() > 1);
+        server.freeze();
+        let (status, printed) = waiter.ended();
+        let took = started.elapsed();
+        server.thaw();
+        println!("{status} after {took:?}: {printed}");
+        status.code() == Some(69) && took < WAIT + Duration::from_millis(200)
+    };
+    assert!((0..5).any(is_on_time));
 }
 
 #[test]
@@ -86,13 +105,7 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
 #[test]
 fn a_name_lookup_that_hangs_does_not_outlast_the_wait() {
     let server = RedisServer::start();
-    let library = server.folder().join("hanging_lookup.so");
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suite/commands/hanging_lookup.c");
-    let compiled = std::process::Command::new("cc")
-        .args(["-shared", "-fPIC", source, "-o"])
-        .arg(&library)
-        .status();
-    assert!(compiled.unwrap().success());
+    let library = preloadable(&server, "hanging_lookup");
     let url = format!("redis://localhost:{}", server.address().port());
     let words = ["run", "--url", &url, "--wait", "500ms", "job", "--", "true"];
     let started = Instant::now();

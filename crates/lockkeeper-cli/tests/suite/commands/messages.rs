@@ -74,7 +74,7 @@ fn a_server_that_freezes_late_in_the_wait_is_not_busy() {
     });
     server.freeze();
     // On a slow machine, the server may already have confirmed the holder at the end of the wait.
-    let is_late = started.elapsed() > Duration::from_millis(1_700);
+    let is_late = started.elapsed() > Duration::from_millis(1_550);
     for (status, printed) in waiters.map(Background::ended) {
         assert!(status.code() == Some(69) || is_late, "{status:?}: {printed}");
     }
