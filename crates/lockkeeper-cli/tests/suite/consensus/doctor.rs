@@ -59,6 +59,9 @@ async fn failed_members_are_counted(store: Store) {
     wait_for_report(&url, &["[no-member-to-spare]", "[member-unavailable]"]).await;
     ensemble.kill(leader);
     assert_contains(&expect(81, &url, "doctor"), "[no-quorum]");
+    let report = wait_for_report(&url, &["[no-quorum]", "[no-leader]"]).await;
+    assert_eq!(report.matches("[member-unavailable]").count(), 2, "{report}");
+    assert!(!report.contains("Restart"), "{report}");
 }
 
 async fn the_console_is_healthy(url: &str) {

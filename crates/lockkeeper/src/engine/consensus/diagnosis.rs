@@ -27,7 +27,8 @@ impl ConsensusEngine {
         );
         let surveys = (0..addresses.len()).map(|member| self.within(limit, self.ensemble.survey(member)));
         let (members, session) = join(join_all(surveys), self.session()).await;
-        let serving: Vec<_> = members.iter().flatten().collect();
+        let has_leader = |facts: &&MemberFacts| facts.role != Some(MemberRole::Leaderless);
+        let serving: Vec<_> = members.iter().flatten().filter(has_leader).collect();
         let voters = serving.iter().filter_map(|facts| facts.voters).max();
         let mut summary = voters.map_or("unknown size".to_owned(), |count| {
             counted(count as u64, "voting member")
@@ -40,7 +41,7 @@ impl ConsensusEngine {
                 self.check_session(&session, &name, &mut out).await;
             }
             Err(error) if !serving.is_empty() => report_failed_lock(error, &mut out),
-            Err(error) if addresses.len() == 1 || !error.is_transient() => return Err(error),
+            Err(error) if matches!(members[..], [Err(_)]) || !error.is_transient() => return Err(error),
             Err(_) => out
                 .add(Serious, "no-quorum", "no member serves requests")
                 .why("No lock can be acquired or renewed until a majority of the members has elected a leader.")
@@ -202,7 +203,7 @@ const fn guarantee(id: &'static str, voters: Option<usize>) -> Guarantee {
 }
 
 fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagnosis {
-    let facts = match facts {
+    let mut facts = match facts {
         Ok(facts) => facts,
         Err(error) => return Diagnosis::failed(server, &message(error, "connecting"), report_unavailable),
     };
@@ -210,6 +211,10 @@ fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagn
         Some(MemberRole::Leader) => ", leader",
         Some(MemberRole::Follower) => ", follower",
         Some(MemberRole::Observer) => ", observer",
+        Some(MemberRole::Leaderless) => {
+            report_leaderless(&mut facts.findings);
+            ""
+        }
         None => "",
     };
     Diagnosis {
@@ -224,10 +229,16 @@ fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagn
     }
 }
 
+fn report_leaderless(out: &mut Findings) {
+    out.add(Warning, "no-leader", "the member runs, but reaches no majority")
+        .why("It serves no requests until a majority of the members has elected a leader.")
+        .remedy("Leave this member and its data alone. Start the other members, or repair the network to them.");
+}
+
 fn report_unavailable(error: &str, out: &mut Findings) {
     out.add(Warning, "member-unavailable", error)
-        .why("The member is down, cut off from this client, or without a leader.")
-        .remedy("Restart or reconnect the member. If it lost its data, remove it and add it as a new member.");
+        .why("The member is down, refuses this client, or is cut off from it or from the leader.")
+        .remedy("Start the member if it is down. If it runs, check the network and the cause above.");
 }
 
 #[cfg(test)]

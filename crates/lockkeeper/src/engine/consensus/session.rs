@@ -26,7 +26,7 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     /// Connects to a member and opens a new session.
     fn open(&self) -> SessionFuture<'_, Arc<dyn Session>>;
 
-    /// Asks the member at this index in the URL about itself. Fails unless it has a leader. The caller limits the time.
+    /// Asks the member at this index in the URL about itself. The caller limits the time.
     fn survey(&self, member: usize) -> SessionFuture<'_, MemberFacts>;
 
     /// Counts the requests of all sessions, except heartbeats.
@@ -56,12 +56,19 @@ impl MemberFacts {
             ..Self::default()
         }
     }
+
+    pub(crate) const fn without_leader(mut self) -> Self {
+        self.role = Some(MemberRole::Leaderless);
+        self
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberRole {
     Leader,
     Follower,
+    /// The member runs, but reaches no majority.
+    Leaderless,
     #[cfg_attr(
         not(feature = "zookeeper"),
         expect(dead_code, reason = "etcd's learners serve no client")

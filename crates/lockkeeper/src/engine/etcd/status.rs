@@ -10,6 +10,7 @@ use crate::engine::{Cause, StepError};
 use crate::error::{Effect, Refusal};
 
 const LEASE_NOT_FOUND: &str = "requested lease not found";
+const NO_LEADER: &str = "no leader";
 
 /// Whether a new token may help: the old one has expired, or the users or permissions have changed.
 pub(super) fn needs_login(status: &Status) -> bool {
@@ -24,6 +25,10 @@ pub(super) fn needs_login(status: &Status) -> bool {
 
 pub(super) fn is_lease_gone(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Refused(_, text) if text.contains(LEASE_NOT_FOUND))
+}
+
+pub(super) fn has_no_leader(error: &StepError) -> bool {
+    matches!(&error.cause, Cause::Unreachable(text) if text.ends_with(NO_LEADER))
 }
 
 /// Whether another member may do better.
@@ -42,7 +47,7 @@ pub(super) fn to_error(member: &str, status: &Status) -> StepError {
     let refused = |refusal, advice: &str| Cause::Refused(refusal, format!("{member}: {text}; {advice}"));
     let denied = |advice| StepError::none(refused(Refusal::Permission, advice));
     match (status.code(), text) {
-        (_, "no leader" | "rpc not supported for learner") => StepError::none(unreachable()),
+        (_, NO_LEADER | "rpc not supported for learner") => StepError::none(unreachable()),
         (_, LEASE_NOT_FOUND) => StepError::none(refused(Refusal::NotReady, "the next request opens a new session")),
         (_, "too many requests") => StepError::none(refused(Refusal::NotReady, "the cluster is overloaded")),
         (_, "user name is empty") => denied("put a user into the URL, and give a password"),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::connection::MemberConnection;
 use super::messages::{MemberListRequest, StatusRequest};
+use super::status::has_no_leader;
 use crate::engine::StepError;
 use crate::engine::consensus::config::ConsensusConfig;
 use crate::engine::consensus::session::{MemberFacts, MemberRole};
@@ -13,8 +14,11 @@ use crate::engine::diagnosis::{Findings, parse_version};
 const UPDATE: &str = "Update to etcd 3.5.23, 3.6.5 or a later release.";
 
 pub(super) async fn survey(config: Arc<ConsensusConfig>, member: usize) -> Result<MemberFacts, StepError> {
-    let connection = MemberConnection::open(config, member, None).await?;
     let mut facts = MemberFacts::new("etcd", "P9");
+    let connection = match MemberConnection::open(config, member, None).await {
+        Err(error) if has_no_leader(&error) => return Ok(facts.without_leader()),
+        opened => opened?,
+    };
     if let Ok(list) = connection.call(&MemberListRequest {}).await {
         facts.voters = Some(list.members.iter().filter(|member| !member.is_learner).count());
         facts.cluster_id = Some(list.header.cluster_id);

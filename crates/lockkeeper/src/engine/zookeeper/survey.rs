@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use futures_util::future::join;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -20,24 +21,26 @@ pub(super) async fn survey(all: &ZooKeeperMembers, member: usize) -> Result<Memb
     let mut config = all.config.clone();
     config.members = vec![config.members.swap_remove(member)];
     let alone = ZooKeeperMembers::new(&config, Arc::clone(&all.clock));
-    let (connection, _) = alone
-        .map_err(|error| StepError::not_sent(error.to_string()))?
-        .connect(None)
-        .await?;
+    let alone = alone.map_err(|error| StepError::not_sent(error.to_string()))?;
+    // The server may reset the connection after its reply, so an error does not matter.
+    let mut status = Vec::new();
+    let reading = timeout(config.response_limit, read_status(&config, &mut status));
+    let (connected, _) = join(alone.connect(None), reading).await;
+    let (status, mut facts) = (String::from_utf8_lossy(&status), MemberFacts::new("ZooKeeper", "P10"));
+    let connection = match connected {
+        Err(_) if status.contains("not currently serving requests") => return Ok(facts.without_leader()),
+        connected => connected?.0,
+    };
     let servers = connection
         .run(async |client| client.get_data("/zookeeper/config").await)
         .await;
     drop(connection.end_session().await);
 
-    let mut facts = MemberFacts::new("ZooKeeper", "P10");
     // The node is empty on a standalone server.
     facts.voters = servers
         .ok()
         .map(|(data, _)| String::from_utf8_lossy(&data).matches(":participant").count().max(1));
-    // The server may reset the connection after its reply, so an error does not matter.
-    let mut status = Vec::new();
-    drop(timeout(config.response_limit, read_status(&config, &mut status)).await);
-    add_status(&String::from_utf8_lossy(&status), &mut facts);
+    add_status(&status, &mut facts);
     Ok(facts)
 }
 

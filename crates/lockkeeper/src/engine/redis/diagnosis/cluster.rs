@@ -27,7 +27,7 @@ pub(super) async fn diagnose(seeds: &[RedisConfig], name: &Name) -> Result<Vec<D
 fn report_unreachable(error: &str, out: &mut Findings) {
     out.add(Serious, "master-unreachable", error)
         .why("The locks of this shard are unavailable until the master returns or a replica is promoted.")
-        .remedy("Restart or reconnect the master, and give each master a replica.");
+        .remedy("Start the master if it is down, or else check the cause above. Give each master a replica.");
 }
 
 fn check_cluster(survey: &ClusterSurvey, reached: &[ServerFacts]) -> Findings {

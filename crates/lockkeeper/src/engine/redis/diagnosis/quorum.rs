@@ -25,7 +25,7 @@ pub(super) async fn diagnose(nodes: &[RedisConfig], name: &Name) -> Vec<Diagnosi
 fn report_unreachable(error: &str, out: &mut Findings) {
     out.add(Warning, "node-unreachable", error)
         .why("The other nodes must form a majority without this one.")
-        .remedy("Restart or reconnect the node. If it lost its data, it counts again after the longest lease.");
+        .remedy("Start the node if it is down. If it runs, check the cause above: a restart suspends its votes.");
 }
 
 fn check_quorum(nodes: usize, majority: usize, reached: &[ServerFacts]) -> Findings {
