@@ -12,6 +12,7 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
+    #![needs(OtherObjects)]
     participants_of_all_processes_meet,
     inspection_reports_waiters_and_broken_rounds,
     no_participant_continues_before_all_have_arrived,

@@ -5,60 +5,39 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, Layout, Lease, Unlocked, blocking};
-use tokio::runtime::Runtime;
+use lockkeeper::{Error, Lease, Unlocked, blocking};
 
-use super::deployment::{Checkout, Topology};
+use super::{Stage, on_every_stage};
 
 /// Two blocking keepers on one engine.
-struct Pair {
-    first: blocking::Keeper,
-    second: blocking::Keeper,
-    layout: Layout,
-    _servers: Option<Checkout>,
+pub(crate) struct Pair {
+    pub(super) first: blocking::Keeper,
+    pub(super) second: blocking::Keeper,
+    stage: Stage,
 }
 
 impl Pair {
-    fn embedded(layout: Layout) -> Self {
-        let first = blocking::Keeper::embedded();
-        let second = first.to_async().embedded_peer().unwrap().into();
-        Self {
-            first,
-            second,
-            layout,
-            _servers: None,
-        }
-    }
-
-    fn redis(layout: Layout) -> Self {
-        let runtime = Runtime::new().unwrap();
-        let servers = runtime.block_on(Checkout::of(Topology::chosen()));
-        Self {
-            first: blocking::Keeper::connect(servers.url()).unwrap(),
-            second: blocking::Keeper::connect(servers.url()).unwrap(),
-            layout,
-            _servers: Some(servers),
-        }
+    pub(super) fn on(stage: Stage) -> Self {
+        let [first, second] = match stage.url() {
+            Some(url) => [url; 2].map(|url| blocking::Keeper::connect(url).unwrap()),
+            None => {
+                let first = blocking::Keeper::embedded();
+                let second = first.to_async().embedded_peer().unwrap().into();
+                [first, second]
+            }
+        };
+        Self { first, second, stage }
     }
 
     fn two(&self, name: &str) -> (blocking::Mutex, blocking::Mutex) {
         (
-            self.first.mutex(name).layout(self.layout),
-            self.second.mutex(name).layout(self.layout),
+            self.first.mutex(name).layout(self.stage.layout()),
+            self.second.mutex(name).layout(self.stage.layout()),
         )
     }
 }
 
-macro_rules! on_every_pair {
-    ($($case:ident),* $(,)?) => {
-        mod embedded_redisson { $( #[test] fn $case() { super::$case(&super::Pair::embedded(super::Layout::Redisson)); } )* }
-        mod embedded_plain { $( #[test] fn $case() { super::$case(&super::Pair::embedded(super::Layout::Plain)); } )* }
-        mod redis_redisson { $( #[test] fn $case() { super::$case(&super::Pair::redis(super::Layout::Redisson)); } )* }
-        mod redis_plain { $( #[test] fn $case() { super::$case(&super::Pair::redis(super::Layout::Plain)); } )* }
-    };
-}
-
-on_every_pair!(
+on_every_stage!(
     locks_and_excludes,
     a_thread_reenters,
     threads_lose_no_update,
@@ -66,6 +45,7 @@ on_every_pair!(
     a_movable_guard_ends_in_another_thread,
     a_fixed_lease_ends,
     closing_frees,
+    #[needs(OtherObjects)]
     other_objects_are_used_by_block_on,
 );
 

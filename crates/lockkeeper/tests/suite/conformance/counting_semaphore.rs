@@ -11,6 +11,7 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
+    #![needs(CountingSemaphore)]
     zero_permits_succeed_at_once,
     releases_make_permits,
     permits_are_set_once_and_expire_with_their_ttl,
@@ -27,7 +28,7 @@ on_both_engines!(
     a_name_of_another_kind_is_refused,
     inspection_reports_what_is_available,
 );
-on_every_topology!(redis: releases_make_permits, adding_permits_satisfies_a_waiter_for_several);
+on_every_topology!(releases_make_permits, adding_permits_satisfies_a_waiter_for_several);
 
 async fn available(semaphore: &CountingSemaphore) -> i64 {
     semaphore.available_permits().await.unwrap()

@@ -8,6 +8,7 @@ use super::stage::soon;
 use super::{Stage, on_both_engines};
 
 on_both_engines!(
+    #![needs(OtherObjects)]
     an_acquire_creates_and_restores_the_total,
     a_lower_total_takes_no_permit_from_its_holder,
     a_higher_total_wakes_the_waiters,

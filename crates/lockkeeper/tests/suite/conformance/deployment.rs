@@ -11,6 +11,7 @@ use lockkeeper_testkit::{
 };
 use redis::{Value, cmd};
 
+use super::capability::Capability;
 use crate::security::tls_parameters;
 
 /// The arrangement of the servers.
@@ -59,6 +60,18 @@ impl Topology {
             Ok("zookeeper") => Self::ZooKeeper,
             Ok("zookeeper-3") => Self::ZooKeeperThree,
             Ok(other) => panic!("LOCKKEEPER_TOPOLOGY is {other}, which is none: see deployment.rs"),
+        }
+    }
+
+    /// What a keeper refuses on this topology.
+    pub(crate) fn lacks(self) -> &'static [Capability] {
+        use Capability::{CountingSemaphore, FencedMutex, OtherObjects, PlainLayout};
+        match self {
+            Self::Quorum => &[FencedMutex, CountingSemaphore, OtherObjects],
+            Self::Etcd | Self::EtcdThree | Self::ZooKeeper | Self::ZooKeeperThree => {
+                &[PlainLayout, FencedMutex, CountingSemaphore]
+            }
+            _ => &[],
         }
     }
 
@@ -157,6 +170,10 @@ impl Deployment {
 
     pub(crate) fn url(&self) -> &str {
         &self.url
+    }
+
+    pub(crate) fn lacks(&self) -> &'static [Capability] {
+        self.topology.lacks()
     }
 
     pub(crate) fn is_quorum(&self) -> bool {

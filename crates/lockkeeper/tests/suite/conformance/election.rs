@@ -10,6 +10,7 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
+    #![needs(OtherObjects)]
     one_candidate_leads_and_the_next_follows,
     candidates_take_turns_and_terms_rise,
     any_client_can_read_the_leader,

@@ -9,6 +9,7 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
+    #![needs(OtherObjects)]
     a_fair_lock_excludes_and_frees,
     callers_of_all_processes_are_served_in_arrival_order,
     a_try_overtakes_nobody,

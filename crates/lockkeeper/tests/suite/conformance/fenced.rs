@@ -3,12 +3,15 @@ use lockkeeper::{Error, Layout, ObjectKind, Unlocked};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
+    #[needs(FencedMutex)]
     fenced_locks_exclude_and_their_tokens_rise,
+    #[needs(FencedMutex)]
     a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_of_tokens,
+    #[needs(FencedMutex)]
     the_plain_layout_has_no_fenced_mutex,
     a_spin_mutex_excludes_and_waits_by_asking,
 );
-on_every_topology!(redis:
+on_every_topology!(
     fenced_locks_exclude_and_their_tokens_rise,
     a_spin_mutex_excludes_and_waits_by_asking
 );

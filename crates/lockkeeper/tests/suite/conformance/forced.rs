@@ -9,6 +9,7 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines};
 
 on_both_engines!(
+    #![needs(OtherObjects)]
     one_permit_is_released_by_its_id,
     all_permits_are_released_and_counted,
     other_kinds_are_left_alone,

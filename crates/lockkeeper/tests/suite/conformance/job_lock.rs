@@ -8,6 +8,7 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_every_stage, on_every_topology};
 
 on_every_stage!(
+    #![needs(OtherObjects)]
     a_run_keeps_others_out_for_its_least_time,
     a_run_longer_than_its_least_time_frees_at_once,
     one_of_many_begins,

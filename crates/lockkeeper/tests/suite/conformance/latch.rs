@@ -11,6 +11,7 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
+    #![needs(OtherObjects)]
     it_counts_down_to_zero_and_no_further,
     the_count_is_set_once_and_a_removed_latch_is_none,
     every_local_waiter_continues_with_the_last_count_down,

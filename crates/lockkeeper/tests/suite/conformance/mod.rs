@@ -2,6 +2,8 @@
 
 mod barrier;
 mod blocking;
+mod capability;
+mod case;
 mod counting_semaphore;
 mod declared_permits;
 mod deployment;
@@ -26,84 +28,94 @@ mod waiting;
 
 use stage::Stage;
 
-/// Runs each named case on every stage.
+/// Runs each named case on the embedded engine and on Redis in both layouts, on etcd and on ZooKeeper.
+///
+/// A case takes a [`Stage`], or a [`blocking::Pair`] if it is not async. `#[needs(..)]` before a case names the
+/// [capabilities](capability::Capability) without which it is skipped. `#![needs(..)]` does that for the whole list.
 macro_rules! on_every_stage {
-    ($($case:ident),* $(,)?) => {
-        mod embedded_redisson { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() { super::$case(super::Stage::embedded(lockkeeper::Layout::Redisson)).await; }
-        )* }
-        mod embedded_plain { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() { super::$case(super::Stage::embedded(lockkeeper::Layout::Plain)).await; }
-        )* }
-        mod redis_redisson { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() { super::$case(super::Stage::redis(lockkeeper::Layout::Redisson).await).await; }
-        )* }
-        mod redis_plain { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() { super::$case(super::Stage::redis(lockkeeper::Layout::Plain).await).await; }
-        )* }
+    ($($list:tt)*) => {
+        $crate::conformance::declare!([
+            embedded_redisson: None, Redisson;
+            embedded_plain: None, Plain;
+            redis_redisson: Some($crate::conformance::deployment::Topology::chosen()), Redisson;
+            redis_plain: Some($crate::conformance::deployment::Topology::chosen()), Plain;
+        ] $($list)*);
     };
 }
 pub(crate) use on_every_stage;
 
-/// Runs each named case over TLS, with sentinels, with confirming replicas, on a cluster, on etcd and on ZooKeeper.
+/// Like [`on_every_stage`], for objects that have one layout.
+macro_rules! on_both_engines {
+    ($($list:tt)*) => {
+        $crate::conformance::declare!([
+            embedded: None, Redisson;
+            redis: Some($crate::conformance::deployment::Topology::chosen()), Redisson;
+        ] $($list)*);
+    };
+}
+pub(crate) use on_both_engines;
+
+/// Also runs some of those cases over TLS, with sentinels, with confirming replicas and on a cluster.
 ///
-/// The prefix `quorum:` adds a quorum, and `redis:` leaves out the last two. Each object lists only a few cases here.
-/// `./test --topologies` and `./test --consensus` run all.
+/// The prefix `quorum:` adds a quorum. Each object lists only a few cases here, and `./test --topologies` runs all.
 macro_rules! on_every_topology {
     (quorum: $($case:ident),* $(,)?) => {
         mod independent_masters {
+            use super::cases;
             $crate::conformance::on_topology!(quorum, Quorum, $($case),*);
         }
         $crate::conformance::on_every_topology!($($case),*);
     };
-    (redis: $($case:ident),* $(,)?) => {
+    ($($case:ident),* $(,)?) => {
         mod topologies {
+            use super::cases;
             $crate::conformance::on_topology!(tls, Tls, $($case),*);
             $crate::conformance::on_topology!(sentinel, Sentinel, $($case),*);
             $crate::conformance::on_topology!(replicas, Replicas, $($case),*);
             $crate::conformance::on_topology!(cluster, Cluster, $($case),*);
         }
     };
-    ($($case:ident),* $(,)?) => {
-        mod sessions {
-            $crate::conformance::on_topology!(etcd, Etcd, $($case),*);
-            $crate::conformance::on_topology!(zookeeper, ZooKeeper, $($case),*);
-        }
-        $crate::conformance::on_every_topology!(redis: $($case),*);
-    };
 }
 pub(crate) use on_every_topology;
 
 macro_rules! on_topology {
     ($module:ident, $topology:ident, $($case:ident),*) => {
-        mod $module { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() {
-                use $crate::conformance::{Stage, deployment::Topology};
-                let stage = Stage::on(Topology::$topology, lockkeeper::Layout::Redisson).await;
-                let Some(stage) = stage else { return };
-                super::super::$case(stage).await;
-            }
-        )* }
+        $crate::conformance::tests!(
+            $module, Some($crate::conformance::deployment::Topology::$topology), Redisson, [$($case)*]
+        );
     };
 }
 pub(crate) use on_topology;
 
-/// Runs each named case on both engines, for objects that have one layout.
-macro_rules! on_both_engines {
-    ($($case:ident),* $(,)?) => {
-        mod embedded { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() { super::$case(super::Stage::embedded(lockkeeper::Layout::Redisson)).await; }
-        )* }
-        mod redis { $(
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn $case() { super::$case(super::Stage::redis(lockkeeper::Layout::Redisson).await).await; }
+/// Compiles each case once, into the module `cases`. Adds its tests on the given stages, on etcd and on ZooKeeper.
+macro_rules! declare {
+    ($stages:tt $(#![needs($($all:ident),*)])? $($(#[needs($($own:ident),*)])? $case:ident),* $(,)?) => {
+        mod cases {
+            use $crate::conformance::{capability::Capability, case, deployment::Topology};
+
+            const NEEDS: &[Capability] = &[$($(Capability::$all),*)?];
+            $(pub(super) fn $case(topology: Option<Topology>, layout: lockkeeper::Layout) {
+                let needs = [NEEDS, &[$($(Capability::$own),*)?]];
+                case::run(topology, layout, &needs, |stage, runtime| case::Body::run(super::$case, stage, runtime));
+            })*
+        }
+        $crate::conformance::tests!($stages [$($case)*]);
+        $crate::conformance::on_topology!(etcd, Etcd, $($case),*);
+        $crate::conformance::on_topology!(zookeeper, ZooKeeper, $($case),*);
+    };
+}
+pub(crate) use declare;
+
+/// A module of tests for each stage.
+macro_rules! tests {
+    ([$($module:ident: $topology:expr, $layout:ident;)*] $cases:tt) => {
+        $($crate::conformance::tests!($module, $topology, $layout, $cases);)*
+    };
+    ($module:ident, $topology:expr, $layout:ident, [$($case:ident)*]) => {
+        mod $module { $(
+            #[test]
+            fn $case() { super::cases::$case($topology, lockkeeper::Layout::$layout); }
         )* }
     };
 }
-pub(crate) use on_both_engines;
+pub(crate) use tests;

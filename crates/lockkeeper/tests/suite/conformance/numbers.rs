@@ -7,9 +7,11 @@ use lockkeeper::{Error, Keeper, Layout, ObjectKind, Unlocked};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
+    #![needs(OtherObjects)]
     calls_of_another_kind_are_refused_and_change_nothing,
     held_permits_are_no_other_number,
     a_name_is_free_for_another_kind_once_it_is_given_up,
+    #[needs(PlainLayout)]
     a_plain_mutex_is_no_number,
 );
 on_every_topology!(calls_of_another_kind_are_refused_and_change_nothing);

@@ -7,6 +7,7 @@ use lockkeeper::{Error, Keeper};
 use super::{Stage, on_both_engines};
 
 on_both_engines!(
+    #![needs(OtherObjects)]
     an_attempt_after_a_drop_succeeds_across_kinds,
     readers_writers_permits_and_leaders_are_ordered_behind_a_drop,
 );

@@ -7,6 +7,7 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
+    #![needs(OtherObjects)]
     readers_are_together_and_writers_alone,
     all_waiting_readers_enter_together,
     a_writer_waits_for_the_last_reader,

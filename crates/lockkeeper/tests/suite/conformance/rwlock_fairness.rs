@@ -12,6 +12,7 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines};
 
 on_both_engines!(
+    #![needs(OtherObjects)]
     fifty_readers_do_not_keep_a_writer_out,
     writers_do_not_keep_a_reader_out,
     nobody_tries_past_a_writer_that_waits,

@@ -3,18 +3,24 @@
 use std::thread;
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Keeper, Lease, Unlocked, blocking};
-use lockkeeper_testkit::{RedisServer, wait_until};
+use lockkeeper::{Error, HoldState, Lease, Unlocked};
+use lockkeeper_testkit::wait_until;
 
+use super::blocking::Pair;
 use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines};
 
 on_both_engines!(
+    #![needs(OtherObjects)]
     a_scope_that_writes_may_read_and_write,
     writing_in_a_scope_that_reads_reports_a_deadlock,
     a_scope_that_reads_is_not_stopped_by_a_writer_that_waits,
     shared_holds_are_not_converted,
     a_guard_taken_out_of_its_scope_is_a_strangers,
+    threads_read_together_and_write_alone,
+    a_thread_reenters,
+    a_thread_converts,
+    a_thread_waits_and_is_woken,
 );
 
 fn is_busy<T>(result: &Result<T, Error>) -> bool {
@@ -127,48 +133,6 @@ async fn a_guard_taken_out_of_its_scope_is_a_strangers(stage: Stage) {
         })
         .await;
 }
-
-/// Two blocking keepers on one engine.
-struct Pair {
-    first: blocking::Keeper,
-    second: blocking::Keeper,
-    _server: Option<RedisServer>,
-}
-
-impl Pair {
-    fn embedded() -> Self {
-        let first = Keeper::embedded();
-        let second = first.embedded_peer().expect("embedded");
-        Self {
-            first: first.into(),
-            second: second.into(),
-            _server: None,
-        }
-    }
-
-    fn redis() -> Self {
-        let server = RedisServer::start();
-        Self {
-            first: blocking::Keeper::connect(&server.url()).unwrap(),
-            second: blocking::Keeper::connect(&server.url()).unwrap(),
-            _server: Some(server),
-        }
-    }
-}
-
-macro_rules! on_both_pairs {
-    ($($case:ident),* $(,)?) => {
-        mod threads_on_embedded { $( #[test] fn $case() { super::$case(&super::Pair::embedded()); } )* }
-        mod threads_on_redis { $( #[test] fn $case() { super::$case(&super::Pair::redis()); } )* }
-    };
-}
-
-on_both_pairs!(
-    threads_read_together_and_write_alone,
-    a_thread_reenters,
-    a_thread_converts,
-    a_thread_waits_and_is_woken,
-);
 
 fn threads_read_together_and_write_alone(pair: &Pair) {
     let (first, second) = (pair.first.rwlock("threads"), pair.second.rwlock("threads"));

@@ -135,7 +135,9 @@ async fn all_of_many_names_are_found(stage: Stage) {
 }
 
 super::on_both_engines!(
+    #![needs(OtherObjects)]
     every_kind_is_found_by_its_layout,
+    #[needs(PlainLayout, FencedMutex, CountingSemaphore)]
     plain_and_fenced_mutexes_and_counting_semaphores_are_found,
     a_pattern_that_is_none_is_refused,
     all_of_many_names_are_found,

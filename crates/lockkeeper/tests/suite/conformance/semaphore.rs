@@ -13,6 +13,7 @@ use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
+    #![needs(OtherObjects)]
     without_permits_there_are_none,
     permits_are_set_once_and_changed_any_time,
     lowering_below_the_held_count_makes_availability_negative,

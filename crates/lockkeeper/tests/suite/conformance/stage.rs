@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use lockkeeper::{Keeper, Layout, Mutex, ObjectKind, Token};
 
+use super::capability::Capability;
 use super::deployment::{Checkout, Topology};
 
 /// An engine and a layout to run a case on. Each keeper acts as a separate process.
@@ -17,27 +18,25 @@ enum Engine {
 }
 
 impl Stage {
-    pub(crate) fn embedded(layout: Layout) -> Self {
-        Self {
-            layout,
-            engine: Engine::Embedded(Keeper::builder().fair_grace(Duration::from_secs(2)).embedded()),
+    /// A stage on a topology, or without one on the embedded engine.
+    pub(crate) async fn on(topology: Option<Topology>, layout: Layout) -> Self {
+        let engine = match topology {
+            None => Engine::Embedded(Keeper::builder().fair_grace(Duration::from_secs(2)).embedded()),
+            Some(topology) => Engine::Redis(Box::new(Checkout::of(topology).await)),
+        };
+        Self { layout, engine }
+    }
+
+    /// The URL of the servers, if there are any.
+    pub(crate) fn url(&self) -> Option<&str> {
+        match &self.engine {
+            Engine::Embedded(_) => None,
+            Engine::Redis(deployment) => Some(deployment.url()),
         }
     }
 
-    /// A stage on the topology chosen for this test run, by default a single server.
-    pub(crate) async fn redis(layout: Layout) -> Self {
-        Self::on(Topology::chosen(), layout)
-            .await
-            .expect("a server program that can be run so")
-    }
-
-    /// Returns `None` if the installed server does not support the topology.
-    pub(crate) async fn on(topology: Topology, layout: Layout) -> Option<Self> {
-        topology.is_possible().then_some(())?;
-        Some(Self {
-            layout,
-            engine: Engine::Redis(Box::new(Checkout::of(topology).await)),
-        })
+    pub(crate) fn has(&self, capability: Capability) -> bool {
+        !matches!(&self.engine, Engine::Redis(deployment) if deployment.lacks().contains(&capability))
     }
 
     /// A keeper of its own, as another process would have.

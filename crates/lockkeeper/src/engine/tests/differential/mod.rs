@@ -27,6 +27,8 @@ const STEPS: u64 = 100_000;
 
 const WALKS: u32 = 4;
 
+const MAX_ROUNDS: u64 = 30;
+
 /// A change to a step before the embedded engine runs it.
 type Alteration = fn(&mut Step);
 
@@ -71,13 +73,27 @@ async fn walk(
 async fn both_engines_answer_alike() {
     let (seed, steps) = (seed(), setting("LOCKKEEPER_STEPS").unwrap_or(STEPS));
     let server = RedisServer::start();
-    // Concurrent walks keep both the server and this process busy.
-    let walks = (0..WALKS).map(|number| walk(&server, number, seed, steps.div_ceil(WALKS.into()), |_| ()));
-    let outcomes = futures_util::future::try_join_all(walks).await;
-    let tallies = outcomes.unwrap_or_else(|disagreement| panic!("LOCKKEEPER_SEED={seed}\n{disagreement}"));
-    let tally = Tally::sum(tallies);
-    println!("{tally}");
-    tally.assert_it_saw_everything(steps);
+    let mut tally = Tally::default();
+    // Each delay can cost a walk its state, and so its rarer replies. A busy machine makes up for them in more rounds.
+    for round in 0..MAX_ROUNDS {
+        let first_seed = seed.wrapping_add(round * u64::from(WALKS));
+        // Concurrent walks keep both the server and this process busy.
+        let walks = (0..WALKS).map(|number| walk(&server, number, first_seed, steps.div_ceil(WALKS.into()), |_| ()));
+        let outcomes = futures_util::future::try_join_all(walks).await;
+        let mut tallies =
+            outcomes.unwrap_or_else(|disagreement| panic!("LOCKKEEPER_SEED={first_seed}\n{disagreement}"));
+        tallies.push(tally);
+        tally = Tally::sum(tallies);
+        println!("{tally}");
+        if !tally.was_disturbed(steps) {
+            tally.assert_it_was_exact(steps);
+            break;
+        }
+        if tally.too_rare(steps).is_empty() {
+            break;
+        }
+    }
+    assert_eq!(tally.too_rare(steps), [""; 0], "{tally}");
 }
 
 /// The barrier action of a step, if it has one.

@@ -8,6 +8,7 @@ use lockkeeper_testkit::RedisServer;
 use redis::aio::MultiplexedConnection;
 use tokio::runtime::Handle;
 
+use super::walk::PATIENCE;
 use crate::base::clock::SystemClock;
 use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::embedded::tests::{Foreign, HandClock};
@@ -60,6 +61,8 @@ impl Sides {
         let mut connection = server.connection_for_db(database).await;
         let () = redis::cmd("FLUSHDB").query_async(&mut connection).await.unwrap();
         let config = RedisConfig::from_url(&server.url_for_db(database)).unwrap();
+        // A stall must not end a connection, and with it the subscriptions that the steps count.
+        let config = config.connect_limit(PATIENCE).unwrap().heartbeat(PATIENCE).unwrap();
         // A batch of one step pauses batching briefly, so both kinds of script run.
         let config = config.batching_eagerly();
         let redis = RedisEngine::connect(config, Arc::new(SystemClock), Handle::current());

@@ -129,7 +129,10 @@ impl Tally {
         }
     }
 
-    pub(super) fn assert_it_saw_everything(&self, steps: u64) {
+    /// The replies that were compared too seldom for a run of `steps` moves.
+    pub(super) fn too_rare(&self, steps: u64) -> Vec<&'static str> {
+        let mut rare = Vec::new();
+        let mut expect = |reply, one_in: u64| rare.extend((self.seen(reply) * one_in < steps).then_some(reply));
         for reply in [
             "granted",
             "busy",
@@ -139,7 +142,7 @@ impl Tally {
             "inspected",
             "wrong kind",
         ] {
-            assert!(self.seen(reply) * 50 >= steps, "too few of {reply}: {self}");
+            expect(reply, 50);
         }
         for reply in [
             "reading",
@@ -155,7 +158,7 @@ impl Tally {
             "uncontended",
             "cooldown",
         ] {
-            assert!(self.seen(reply) * 10_000 >= steps, "too few of {reply}: {self}");
+            expect(reply, 10_000);
         }
         for reply in [
             "all granted",
@@ -166,18 +169,25 @@ impl Tally {
             "nothing to force",
             "refused",
         ] {
-            assert!(self.seen(reply) * 2_000 >= steps, "too few of {reply}: {self}");
+            expect(reply, 2_000);
         }
         for reply in ["waiting", "acting", "opened", "broken", "left", "other parties"] {
-            assert!(self.seen(reply) * 2_000 >= steps, "too few of {reply}: {self}");
+            expect(reply, 2_000);
         }
         for message in ["handed off", "handed off fairly", "asked to retry"] {
-            assert!(
-                self.seen(message) * 10_000 >= steps,
-                "too few that were {message}: {self}"
-            );
+            expect(message, 10_000);
         }
-        assert!(self.seen("full") * 20_000 >= steps, "too few full barriers: {self}");
+        expect("full", 20_000);
+        rare
+    }
+
+    /// Whether the machine was too busy to run nearly all of `steps` moves without a delay.
+    pub(super) fn was_disturbed(&self, steps: u64) -> bool {
+        self.caught_up * 200 > steps
+    }
+
+    /// Checks what holds only without delays: few moves were skipped, and the times agreed closely.
+    pub(super) fn assert_it_was_exact(&self, steps: u64) {
         assert!(self.started_over * 100 <= steps, "started over too often: {self}");
         assert!(self.inexact_times * 20 <= self.times, "times differ too often: {self}");
     }

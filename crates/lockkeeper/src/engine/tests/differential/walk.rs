@@ -27,6 +27,9 @@ const UNSURE: Duration = Duration::from_millis(40);
 /// After a slower call, the embedded engine adopts the server's TTLs.
 const QUICK: Duration = Duration::from_millis(10);
 
+/// The limit of every request. Only replies are compared, however long a busy machine takes for them.
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+
 const HISTORY: usize = 40;
 
 /// Where the two engines differ.
@@ -81,7 +84,7 @@ impl Walk {
             let pair = [sides.redis.listen(channel), sides.embedded.listen(channel)];
             for subscription in &pair {
                 let live = subscription.channel().becomes_live();
-                tokio::time::timeout(Duration::from_secs(10), live)
+                tokio::time::timeout(PATIENCE, live)
                     .await
                     .expect("the subscription is confirmed");
             }
@@ -158,10 +161,8 @@ impl Walk {
     }
 
     async fn step(&mut self, step: &Step, moves: &mut Moves) -> Result<(), Disagreement> {
-        // Only the reply is compared, however long a busy machine takes for it.
-        let limit = Duration::from_secs(60);
         let (began, requests) = (Instant::now(), self.sides.redis.round_trips());
-        let reported = self.sides.redis.perform(Lane::Foreground, step.clone(), limit).await;
+        let reported = self.sides.redis.perform(Lane::Foreground, step.clone(), PATIENCE).await;
         if let Ok(answer) = &reported {
             let time = match answer.server_time {
                 0 => time_on_redis(&mut self.sides.connection).await,
@@ -238,11 +239,12 @@ impl Walk {
         }
         for target in moves.targets().to_vec() {
             let name = target.name.clone();
+            let began = Instant::now();
             self.step(&Step::Inspect(Inspect(name)), moves).await?;
             for key in [&target.token_key, &target.peer_token_key, &target.yield_key] {
                 let reported = self.sides.text_on_redis(key).await;
                 let expected = self.sides.embedded.text(key);
-                if reported != expected && !self.sides.embedded.is_near_an_expiry(UNSURE * 4) {
+                if reported != expected && !self.sides.embedded.is_near_an_expiry(UNSURE * 4 + began.elapsed()) {
                     return Err(self.disagree(format!("{key}\nredis    {reported:?}\nembedded {expected:?}")));
                 }
             }
@@ -260,7 +262,7 @@ impl Walk {
             let since = |side: usize| pair[side].channel().count().saturating_sub(counts[side]);
             let expected = since(1);
             let what = format!("{expected} signals on {}", pair[1].channel().name());
-            wait_until(&what, Duration::from_secs(10), async || {
+            wait_until(&what, PATIENCE, async || {
                 if since(0) >= expected { Ok(()) } else { Err(since(0)) }
             })
             .await;

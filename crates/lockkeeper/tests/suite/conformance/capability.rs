@@ -1,0 +1,39 @@
+//! What some deployments refuse. A case declares what it needs, and a topology what it lacks.
+
+use lockkeeper::{Error, Layout};
+
+use super::{Stage, on_both_engines, on_every_topology};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Capability {
+    PlainLayout,
+    FencedMutex,
+    CountingSemaphore,
+    /// The remaining objects, other than the mutex and the multi mutex.
+    OtherObjects,
+}
+
+on_both_engines!(a_stage_refuses_exactly_what_it_lacks);
+on_every_topology!(quorum: a_stage_refuses_exactly_what_it_lacks);
+
+/// Otherwise a wrong declaration could skip cases unnoticed.
+async fn a_stage_refuses_exactly_what_it_lacks(stage: Stage) {
+    use Capability::{CountingSemaphore, FencedMutex, OtherObjects, PlainLayout};
+
+    let keeper = stage.keeper().await;
+    let plain = keeper.mutex("plain").layout(Layout::Plain);
+    for (capability, result) in [
+        (PlainLayout, plain.lock().await.map(drop)),
+        (FencedMutex, keeper.fenced_mutex("fenced").lock().await.map(drop)),
+        (CountingSemaphore, keeper.counting_semaphore("n").release(1).await),
+        (OtherObjects, keeper.fair_mutex("fair").lock().await.map(drop)),
+        (OtherObjects, keeper.rwlock("rwlock").write().await.map(drop)),
+        (OtherObjects, keeper.latch("latch").try_set_count(1).await.map(drop)),
+    ] {
+        match result {
+            Ok(()) => assert!(stage.has(capability), "{capability:?} works"),
+            Err(Error::Unsupported { .. }) if !stage.has(capability) => {}
+            Err(error) => panic!("{capability:?}: {error}"),
+        }
+    }
+}
