@@ -8,7 +8,7 @@ use lockkeeper::{Barrier, BarrierRound, Error, Keeper, LeaseError, ObjectKind, P
 use lockkeeper_testkit::wait_until;
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::stage::{SOON, soon};
+use super::stage::{ALL_ROUNDS, SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
@@ -157,7 +157,7 @@ async fn rounds_follow_each_other_and_rise(stage: Stage) {
             }
         });
     }
-    soon("all rounds", parties.join_all()).await;
+    tokio::time::timeout(ALL_ROUNDS, parties.join_all()).await.unwrap();
 }
 
 async fn a_barrier_of_one_never_waits(stage: Stage) {
@@ -269,7 +269,7 @@ async fn a_wait_that_times_out_breaks_the_barrier_for_all(stage: Stage) {
     let barriers = seen_by(&stage, 2, "timed", 3).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
-    let limit = Duration::from_millis(150);
+    let limit = stage.ms(150);
     let began = Instant::now();
     match soon("a timed wait", barriers[1].wait_timeout(limit)).await {
         Err(Error::TimedOut { name, waited, .. }) => assert!(name == "timed" && waited >= limit, "{waited:?}"),
@@ -336,7 +336,7 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
 
 async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
     let barriers = seen_by(&stage, 2, "broken", 2).await;
-    assert!(barriers[0].wait_timeout(Duration::from_millis(50)).await.is_err());
+    assert!(barriers[0].wait_timeout(stage.ms(50)).await.is_err());
     for _ in 0..3 {
         is_broken(&soon("a refusal", barriers[1].wait()).await, "broken");
     }
@@ -379,7 +379,7 @@ async fn a_reset_of_an_idle_barrier_breaks_nothing(stage: Stage) {
 
 async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
     let barriers = seen_by(&stage, 2, "patient", 2).await;
-    let lease = Duration::from_millis(200);
+    let lease = stage.ms(200);
     let waiting = coming(&barriers[0].clone().lease(lease));
     becomes(&barriers[1], 1).await;
     tokio::time::sleep(lease * 4).await;

@@ -13,7 +13,7 @@ use super::{Stage, on_every_stage};
 pub(crate) struct Pair {
     pub(super) first: blocking::Keeper,
     pub(super) second: blocking::Keeper,
-    stage: Stage,
+    pub(super) stage: Stage,
 }
 
 impl Pair {
@@ -106,9 +106,9 @@ fn a_wait_ends_on_time(pair: &Pair) {
     let (first, second) = pair.two("on-time");
     let _guard = first.lock().unwrap();
     let started = Instant::now();
-    let refused = second.wait(Duration::from_millis(300)).lock();
+    let refused = second.wait(pair.stage.ms(300)).lock();
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
-    assert!(started.elapsed() >= Duration::from_millis(300) && started.elapsed() < Duration::from_millis(900));
+    assert!(started.elapsed() >= pair.stage.ms(300) && started.elapsed() < pair.stage.ms(900));
 }
 
 fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
@@ -128,7 +128,7 @@ fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
 
 fn a_fixed_lease_ends(pair: &Pair) {
     let (first, second) = pair.two("fixed");
-    let guard = first.lease(Lease::fixed(Duration::from_millis(300))).lock().unwrap();
+    let guard = first.lease(Lease::fixed(pair.stage.ms(300))).lock().unwrap();
     let next = second.wait(Duration::from_secs(5)).lock().unwrap();
     assert!(next.token() > guard.token());
     assert!(matches!(guard.extend(Duration::from_secs(1)), Err(Error::Lost(_))));

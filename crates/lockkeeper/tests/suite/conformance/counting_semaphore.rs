@@ -7,7 +7,7 @@ use std::time::Duration;
 use lockkeeper::{CountingSemaphore, Error, ObjectKind, PermitsError};
 use lockkeeper_testkit::wait_until;
 
-use super::stage::{SOON, soon};
+use super::stage::{ALL_ROUNDS, SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
@@ -202,7 +202,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
         })
         .collect();
     for task in tasks {
-        tokio::time::timeout(4 * SOON, task)
+        tokio::time::timeout(ALL_ROUNDS, task)
             .await
             .expect("nobody starves")
             .unwrap();
@@ -232,7 +232,7 @@ async fn the_largest_numbers_do_not_overflow(stage: Stage) {
         })
         .collect();
     for task in tasks {
-        tokio::time::timeout(4 * SOON, task)
+        tokio::time::timeout(ALL_ROUNDS, task)
             .await
             .expect("nobody starves")
             .unwrap();

@@ -34,7 +34,7 @@ async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
     for keeper in [&first, &second] {
         let refused = keeper.election("jobs").try_campaign().await;
         assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
-        let refused = keeper.election("jobs").wait(Duration::from_millis(50)).campaign().await;
+        let refused = keeper.election("jobs").wait(stage.ms(50)).campaign().await;
         assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     }
     let next = second.election("jobs").candidate("two");
@@ -130,7 +130,7 @@ async fn an_observation_reports_each_change(stage: Stage) {
 
 async fn an_observation_sees_a_leader_that_died(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = Duration::from_millis(800);
+    let lease = stage.ms(800);
     let before = Instant::now();
     let election = first.election("died").lease(Lease::fixed(lease));
     let leadership = election.campaign().await.unwrap();
@@ -175,7 +175,7 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
 
 async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = Lease::renewed(Duration::from_millis(300));
+    let lease = Lease::renewed(stage.ms(300));
     let leadership = first.election("deposed").lease(lease).campaign().await.unwrap();
     assert_eq!(second.election("deposed").depose().await, Ok(true));
     assert_eq!(second.election("deposed").depose().await, Ok(false));

@@ -5,7 +5,7 @@ use lockkeeper::{Error, HoldState, Inspection, Keeper, Layout, Lease, MutexGuard
 use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
 
-use super::stage::{SOON, soon};
+use super::stage::{ALL_ROUNDS, SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
@@ -119,7 +119,7 @@ async fn a_try_overtakes_nobody(stage: Stage) {
 async fn a_wait_that_ends_leaves_the_queue(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.fair_mutex("timed").lock().await.unwrap();
-    let wait = Duration::from_millis(200);
+    let wait = stage.ms(200);
     let error = second.fair_mutex("timed").wait(wait).lock().await.unwrap_err();
     assert!(
         matches!(&error, Error::TimedOut { waited, .. } if *waited >= wait),
@@ -155,7 +155,7 @@ async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
 
 async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = Duration::from_millis(400);
+    let lease = stage.ms(400);
     let started = Instant::now();
     let guard = first
         .fair_mutex("ends")
@@ -193,7 +193,7 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
         stage.keeper_with_grace(grace).await,
         stage.keeper_with_grace(grace).await,
     );
-    let lease = Lease::renewed(Duration::from_millis(600));
+    let lease = Lease::renewed(stage.ms(600));
     let guard = first.fair_mutex("long").lease(lease).lock().await.unwrap();
     let head = locking(&second, "long");
     let begun = queued(&first, "long", 1).await;
@@ -248,7 +248,7 @@ async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
     let mut guards = Vec::new();
     for number in 0..6 {
         let mutex = keepers[number % 2].fair_mutex("lapse");
-        let mutex = mutex.lease(Lease::fixed(Duration::from_millis(300)));
+        let mutex = mutex.lease(Lease::fixed(stage.ms(300)));
         let turns = Arc::clone(&served);
         guards.push(tokio::spawn(async move {
             let guard = mutex.lock().await.unwrap();
@@ -290,7 +290,7 @@ async fn a_counter_under_a_fair_lock_loses_no_update(stage: Stage) {
             }
         });
     }
-    while let Some(task) = tokio::time::timeout(SOON * 3, tasks.join_next()).await.unwrap() {
+    while let Some(task) = tokio::time::timeout(ALL_ROUNDS, tasks.join_next()).await.unwrap() {
         task.unwrap();
     }
     assert_eq!(counter.lock().unwrap().0, 9 * 20);

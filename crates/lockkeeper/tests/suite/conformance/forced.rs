@@ -1,7 +1,5 @@
 //! An operator releases semaphore permits by force.
 
-use std::time::Duration;
-
 use lockkeeper::{Error, Lease, LossReason, PermitsError};
 use lockkeeper_testkit::wait_until;
 
@@ -15,12 +13,9 @@ on_both_engines!(
     other_kinds_are_left_alone,
 );
 
-/// Renewed three times a second, so a holder notices a loss within a third of a second.
-const LEASE: Lease = Lease::renewed(Duration::from_secs(1));
-
 async fn one_permit_is_released_by_its_id(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
-    let semaphore = keeper.semaphore("one").lease(LEASE);
+    let semaphore = keeper.semaphore("one").lease(Lease::renewed(stage.ms(1_000)));
     semaphore.set_permits(2).await.unwrap();
     let (stuck, kept) = (semaphore.acquire().await.unwrap(), semaphore.acquire().await.unwrap());
     let waiting = {
@@ -41,7 +36,7 @@ async fn one_permit_is_released_by_its_id(stage: Stage) {
 
 async fn all_permits_are_released_and_counted(stage: Stage) {
     let (keeper, operator) = (stage.keeper().await, stage.keeper().await);
-    let semaphore = keeper.semaphore("all").lease(LEASE);
+    let semaphore = keeper.semaphore("all").lease(Lease::renewed(stage.ms(1_000)));
     semaphore.set_permits(130).await.unwrap();
     let many = semaphore.acquire_many(123).await.unwrap();
     let one = semaphore.acquire().await.unwrap();

@@ -145,7 +145,7 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let latch = first.latch("timed");
     set(&latch, 1).await;
-    let limit = Duration::from_millis(200);
+    let limit = stage.ms(200);
     let refused = soon("a short wait", latch.wait_timeout(limit)).await;
     assert!(
         matches!(&refused, Err(Error::TimedOut { waited, .. }) if *waited >= limit),

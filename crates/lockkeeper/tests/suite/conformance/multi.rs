@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, NameError, ObjectK
 use lockkeeper_testkit::wait_until;
 use tokio::task::JoinSet;
 
-use super::stage::{SOON, soon};
+use super::stage::{ALL_ROUNDS, SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
@@ -185,7 +185,7 @@ async fn callers_of_one_set_take_turns(stage: Stage) {
             }
         });
     }
-    soon("all turns", callers.join_all()).await;
+    tokio::time::timeout(ALL_ROUNDS, callers.join_all()).await.unwrap();
 }
 
 async fn overlapping_sets_all_finish_and_lose_no_update(stage: Stage) {
@@ -236,7 +236,7 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
             taken
         });
     }
-    let all = tokio::time::timeout(SOON * 3, workers.join_all())
+    let all = tokio::time::timeout(ALL_ROUNDS, workers.join_all())
         .await
         .expect("everyone finishes");
     for position in 0..NAMES {
@@ -284,7 +284,7 @@ async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
 async fn a_wait_that_ends_or_is_dropped_holds_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.mutex("b").lock().await.unwrap();
-    let wait = Duration::from_millis(200);
+    let wait = stage.ms(200);
     let error = second.multi_mutex(NAMES).wait(wait).lock().await.unwrap_err();
     assert!(
         matches!(&error, Error::TimedOut { waited, name, .. } if *waited >= wait && name == "a, b, c"),
@@ -314,8 +314,7 @@ async fn a_dropped_guard_frees_all(stage: Stage) {
 
 async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    // Long enough that a busy machine renews it in time.
-    let lease = Duration::from_secs(1);
+    let lease = stage.ms(1_000);
     let renewed = first
         .multi_mutex(["a", "b"])
         .lease(Lease::renewed(lease))
@@ -360,7 +359,7 @@ async fn extending_lengthens_all(stage: Stage) {
 
 async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = Lease::renewed(Duration::from_millis(900));
+    let lease = Lease::renewed(stage.ms(900));
     let guard = first.multi_mutex(NAMES).lease(lease).lock().await.unwrap();
     assert!(second.mutex("b").force_unlock().await.unwrap());
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);

@@ -111,19 +111,12 @@ async fn a_counter_under_the_lock_loses_no_update(stage: Stage) {
 
 async fn a_fixed_lease_ends_and_the_holder_knows(stage: Stage) {
     let (first, second) = stage.two("fixed").await;
-    let guard = first
-        .lease(Lease::fixed(Duration::from_millis(300)))
-        .lock()
-        .await
-        .unwrap();
     let started = std::time::Instant::now();
+    let guard = first.lease(Lease::fixed(stage.ms(300))).lock().await.unwrap();
     let lost = guard.lost();
     let next = soon("the lock after its lease", second.lock()).await.unwrap();
     let waited = started.elapsed();
-    assert!(
-        waited > Duration::from_millis(250) && waited < Duration::from_millis(1500),
-        "{waited:?}"
-    );
+    assert!(waited > stage.ms(300) && waited < stage.ms(1500), "{waited:?}");
     assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
     assert_eq!(guard.remaining(), Duration::ZERO);
     assert_eq!(soon("the loss", lost).await, LossReason::DeadlinePassed);
@@ -139,9 +132,9 @@ async fn a_fixed_lease_ends_and_the_holder_knows(stage: Stage) {
 
 async fn a_renewed_lease_outlives_its_length(stage: Stage) {
     let (first, second) = stage.two("renewed").await;
-    let lease = Lease::renewed(Duration::from_millis(900));
+    let lease = Lease::renewed(stage.ms(900));
     let guard = first.lease(lease).lock().await.unwrap();
-    let refused = second.wait(Duration::from_millis(2000)).lock().await;
+    let refused = second.wait(stage.ms(2000)).lock().await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     assert_ne!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
@@ -149,14 +142,10 @@ async fn a_renewed_lease_outlives_its_length(stage: Stage) {
 
 async fn extending_keeps_a_fixed_lease(stage: Stage) {
     let (first, second) = stage.two("extended").await;
-    let guard = first
-        .lease(Lease::fixed(Duration::from_millis(400)))
-        .lock()
-        .await
-        .unwrap();
+    let guard = first.lease(Lease::fixed(stage.ms(400))).lock().await.unwrap();
     for _ in 0..4 {
-        tokio::time::sleep(Duration::from_millis(150)).await;
-        guard.extend(Duration::from_millis(400)).await.unwrap();
+        tokio::time::sleep(stage.ms(150)).await;
+        guard.extend(stage.ms(400)).await.unwrap();
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
     }
     assert!(matches!(
@@ -261,7 +250,7 @@ async fn run_returns_the_value_and_releases(stage: Stage) {
 async fn run_cancels_the_work_when_the_hold_is_lost(stage: Stage) {
     let (first, _) = stage.two("run-lost").await;
     let ran = first
-        .lease(Lease::fixed(Duration::from_millis(200)))
+        .lease(Lease::fixed(stage.ms(200)))
         .run(|_| std::future::pending::<()>())
         .await
         .unwrap();

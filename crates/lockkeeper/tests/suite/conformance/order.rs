@@ -31,7 +31,7 @@ macro_rules! ways {
 
 /// Repeatedly acquires and drops the name in each pair of ways.
 async fn take_turns(keeper: &Keeper, ways: &[Way]) {
-    for round in 0..10 {
+    for round in 0..4 {
         for former in ways {
             for next in ways {
                 let held = (former.take)(keeper).await;

@@ -104,9 +104,7 @@ async fn an_inner_lease_beyond_the_outer_is_refused(stage: Stage) {
 
 async fn a_lost_hold_is_never_entered_again(stage: Stage) {
     let keeper = stage.keeper().await;
-    let mutex = stage
-        .mutex(&keeper, "gone")
-        .lease(Lease::fixed(Duration::from_millis(200)));
+    let mutex = stage.mutex(&keeper, "gone").lease(Lease::fixed(stage.ms(200)));
     keeper
         .scope(async |scope| {
             let outer = scope.lock(&mutex).await.unwrap();

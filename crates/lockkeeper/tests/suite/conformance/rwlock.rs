@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, RwLock, Unlocked};
 use lockkeeper_testkit::wait_until;
 
-use super::stage::{SOON, soon};
+use super::stage::{ALL_ROUNDS, SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
@@ -63,7 +63,7 @@ async fn readers_are_together_and_writers_alone(stage: Stage) {
     let writer = second.try_write().await.unwrap();
     for lock in [&first, &second] {
         assert!(is_busy(&lock.try_write().await) && is_busy(&lock.try_read().await));
-        let waited = lock.clone().wait(ms(100)).read().await;
+        let waited = lock.clone().wait(stage.ms(100)).read().await;
         assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
     }
     assert!(first.try_read().await.is_err());
@@ -115,7 +115,7 @@ async fn each_reader_has_a_lease_of_its_own(stage: Stage) {
     let started = Instant::now();
     // Fixed leases that are never released simulate dead holders.
     let _long = first.clone().lease(Lease::fixed(ms(1500))).read().await.unwrap();
-    let _short = second.clone().lease(Lease::fixed(ms(200))).read().await.unwrap();
+    let _short = second.clone().lease(Lease::fixed(stage.ms(200))).read().await.unwrap();
     let waiting = second.write();
     let writer = soon("the end of the longer lease", waiting).await.unwrap();
     let waited = started.elapsed();
@@ -126,7 +126,7 @@ async fn each_reader_has_a_lease_of_its_own(stage: Stage) {
 /// When a reader with a long lease releases, the hash's TTL falls to the remaining dead reader's lease.
 async fn a_dead_reader_costs_its_own_lease(stage: Stage) {
     let (first, second) = two(&stage, "dead").await;
-    let _dead = first.clone().lease(Lease::fixed(ms(600))).read().await.unwrap();
+    let _dead = first.clone().lease(Lease::fixed(stage.ms(600))).read().await.unwrap();
     let alive = second.read().await.unwrap();
     alive.unlock().await.unwrap();
     assert!(is_busy(&second.try_write().await), "the dead reader's lease is kept");
@@ -139,11 +139,11 @@ async fn a_dead_reader_costs_its_own_lease(stage: Stage) {
 async fn a_dead_writer_costs_its_lease(stage: Stage) {
     let (first, second) = two(&stage, "dead").await;
     let started = Instant::now();
-    let _dead = first.clone().lease(Lease::fixed(ms(500))).write().await.unwrap();
+    let _dead = first.clone().lease(Lease::fixed(stage.ms(500))).write().await.unwrap();
     let readers = [tokio::spawn(read(first)), tokio::spawn(read(second))];
     for reader in readers {
         let reader = soon("the end of the writer's lease", reader).await.unwrap();
-        assert!(started.elapsed() >= ms(500));
+        assert!(started.elapsed() >= stage.ms(500));
         reader.unlock().await.unwrap();
     }
 }
@@ -154,16 +154,18 @@ async fn read(lock: RwLock) -> lockkeeper::RwLockReadGuard {
 
 async fn every_hold_is_renewed(stage: Stage) {
     let (first, second) = two(&stage, "renewed").await;
-    let lease = Lease::renewed(ms(900));
+    let lease = Lease::renewed(stage.ms(900));
     let mut readers = Vec::new();
-    for number in 0..50 {
-        let name = format!("renewed:{}", number % 10);
-        let lock = stage.keeper().await.rwlock(name).lease(lease);
-        readers.push(lock.read().await.unwrap());
+    for _ in 0..5 {
+        let keeper = stage.keeper().await;
+        for number in 0..10 {
+            let lock = keeper.rwlock(format!("renewed:{number}")).lease(lease);
+            readers.push(lock.read().await.unwrap());
+        }
     }
     let writer = first.lease(lease).write().await.unwrap();
     let started = Instant::now();
-    while started.elapsed() < ms(2000) {
+    while started.elapsed() < stage.ms(2000) {
         assert!(is_busy(&second.try_read().await));
         assert!(readers.iter().all(|reader| reader.remaining() > Duration::ZERO));
         tokio::time::sleep(ms(50)).await;
@@ -211,10 +213,10 @@ async fn waits(keeper: &Keeper, name: &str, writers: usize) {
 /// B20: a downgraded hold is renewed as a read hold.
 async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
     let (first, second) = two(&stage, "down").await;
-    let writer = first.lease(Lease::renewed(ms(400))).write().await.unwrap();
+    let writer = first.lease(Lease::renewed(stage.ms(400))).write().await.unwrap();
     let reader = writer.downgrade().await.unwrap();
     let started = Instant::now();
-    while started.elapsed() < ms(1400) {
+    while started.elapsed() < stage.ms(1400) {
         assert!(is_busy(&second.try_write().await));
         assert_ne!(reader.remaining(), Duration::ZERO);
         tokio::time::sleep(ms(50)).await;
@@ -226,13 +228,13 @@ async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
 /// B22: a sole reader need not wait for itself.
 async fn the_only_reader_becomes_the_writer(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
-    let reader = first.lease(Lease::renewed(ms(400))).read().await.unwrap();
+    let reader = first.lease(Lease::renewed(stage.ms(400))).read().await.unwrap();
     let view = reader.handle();
     let writer = reader.try_upgrade().await.unwrap();
     assert!(writer.token().get() > 0);
     assert!(matches!(view.state(), HoldState::Lost(_)), "the read hold is given up");
     let started = Instant::now();
-    while started.elapsed() < ms(1000) {
+    while started.elapsed() < stage.ms(1000) {
         assert!(is_busy(&second.try_read().await));
         assert_ne!(writer.remaining(), Duration::ZERO);
         tokio::time::sleep(ms(50)).await;
@@ -245,7 +247,7 @@ async fn the_only_reader_becomes_the_writer(stage: Stage) {
 
 async fn two_readers_cannot_both_become_writers(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
-    let lease = Lease::renewed(ms(400));
+    let lease = Lease::renewed(stage.ms(400));
     let one = first.lease(lease).read().await.unwrap();
     let another = second.clone().lease(lease).read().await.unwrap();
     let (one, another) = soon("both to be refused", async {
@@ -260,7 +262,7 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
         assert!(error.is_contention());
     }
     // Both still read, and are renewed.
-    tokio::time::sleep(ms(700)).await;
+    tokio::time::sleep(stage.ms(700)).await;
     assert!(is_busy(&second.try_write().await));
     assert_eq!(another.unlock().await, Ok(Unlocked::Freed));
     let writer = one.try_upgrade().await.unwrap();
@@ -305,7 +307,7 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
 
 async fn a_converted_hold_keeps_its_max_hold(stage: Stage) {
     let (first, _) = two(&stage, "longest").await;
-    let longest = ms(700);
+    let longest = stage.ms(700);
     let reader = first.max_hold(longest).read().await.unwrap();
     let writer = reader.try_upgrade().await.unwrap();
     let reader = writer.downgrade().await.unwrap();
@@ -322,7 +324,7 @@ async fn other_kinds_are_refused_and_kept(stage: Stage) {
     let refused = [
         lock.try_read().await.map(drop),
         lock.try_write().await.map(drop),
-        lock.clone().wait(ms(100)).read().await.map(drop),
+        lock.clone().wait(SOON).read().await.map(drop),
         lock.write().await.map(drop),
         lock.force_unlock_read().await.map(drop),
         lock.force_unlock_write().await.map(drop),
@@ -367,12 +369,12 @@ async fn each_side_is_freed_by_force_alone(stage: Stage) {
 
 async fn an_extended_read_hold_keeps_writers_out_for_longer(stage: Stage) {
     let (first, second) = two(&stage, "extended").await;
-    let short = first.clone().lease(Lease::fixed(ms(300)));
+    let short = first.clone().lease(Lease::fixed(stage.ms(300)));
     let (one, another) = (short.read().await.unwrap(), short.read().await.unwrap());
     one.extend(Duration::from_secs(20)).await.unwrap();
     assert!(one.remaining() > Duration::from_secs(15));
-    assert!(another.remaining() < Duration::from_secs(1), "each by itself");
-    let waited = second.clone().wait(ms(700)).write().await;
+    assert!(another.remaining() < stage.ms(300), "each by itself");
+    let waited = second.clone().wait(stage.ms(700)).write().await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
     assert_eq!(one.unlock().await, Ok(Unlocked::Freed));
     second.try_write().await.unwrap().unlock().await.unwrap();
@@ -452,7 +454,7 @@ async fn many_processes_read_and_write_at_random(stage: Stage) {
         }));
     }
     for task in tasks {
-        tokio::time::timeout(Duration::from_secs(60), task)
+        tokio::time::timeout(ALL_ROUNDS, task)
             .await
             .expect("everybody gets in")
             .unwrap();

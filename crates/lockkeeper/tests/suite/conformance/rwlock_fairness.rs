@@ -153,7 +153,7 @@ async fn nobody_tries_past_a_writer_that_waits(stage: Stage) {
     notices(&first, "past", 1).await;
     assert!(is_busy(&lock.try_read().await) && is_busy(&second.rwlock("past").try_read().await));
     assert!(is_busy(&lock.clone().wait(Duration::ZERO).read().await));
-    let refused = lock.clone().wait(ms(200)).read().await;
+    let refused = lock.clone().wait(stage.ms(200)).read().await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     reader.unlock().await.unwrap();
     let writer = soon("the writer", writing).await.unwrap().unwrap();
@@ -166,7 +166,7 @@ async fn a_writer_that_gives_up_lets_readers_in(stage: Stage) {
     let lock = first.rwlock("given up");
     let _reader = lock.read().await.unwrap();
     let writing = tokio::spawn({
-        let lock = second.rwlock("given up").wait(ms(600));
+        let lock = second.rwlock("given up").wait(stage.ms(600));
         async move { lock.write().await }
     });
     notices(&first, "given up", 1).await;

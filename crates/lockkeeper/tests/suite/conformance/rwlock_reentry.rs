@@ -143,7 +143,7 @@ fn threads_read_together_and_write_alone(pair: &Pair) {
     assert_eq!(reader.unlock(), Ok(Unlocked::Freed));
     let writer = second.write().unwrap();
     assert!(is_busy(&first.try_read()) && is_busy(&first.try_write()));
-    let refused = first.wait(Duration::from_millis(100)).read();
+    let refused = first.wait(pair.stage.ms(100)).read();
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     assert!(writer.remaining() > Duration::from_secs(1));
     assert_eq!(writer.unlock(), Ok(Unlocked::Freed));

@@ -9,7 +9,7 @@ use futures_util::future::poll_immediate;
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, PermitsError, Semaphore, Unlocked};
 use lockkeeper_testkit::wait_until;
 
-use super::stage::{SOON, soon};
+use super::stage::{ALL_ROUNDS, SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
 
 on_both_engines!(
@@ -300,14 +300,12 @@ async fn concurrent_requests_for_several_permits_are_all_granted(stage: Stage) {
     assert_eq!(counts(&first.semaphore("wants")).await, (2, 0, 2));
 }
 
-const SHORT: Lease = Lease::fixed(Duration::from_millis(200));
-
 async fn permits_that_end_are_available_again(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "ending", 8).await;
-    let short = semaphore.clone().lease(SHORT);
-    let ending = [short.acquire().await.unwrap(), short.acquire_many(2).await.unwrap()];
+    let short = semaphore.clone().lease(Lease::fixed(stage.ms(500)));
     let kept = semaphore.acquire_many(3).await.unwrap();
+    let ending = [short.acquire().await.unwrap(), short.acquire_many(2).await.unwrap()];
     assert_eq!(counts(&semaphore).await, (2, 6, 8));
     counts_become(&semaphore, (5, 3, 8)).await;
     for permit in &ending {
@@ -324,7 +322,12 @@ async fn permits_that_end_are_available_again(stage: Stage) {
 async fn a_waiter_needs_no_message_when_a_permit_ends(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let semaphore = with_permits(&first, "silent end", 1).await;
-    let ending = semaphore.clone().lease(SHORT).acquire().await.unwrap();
+    let ending = semaphore
+        .clone()
+        .lease(Lease::fixed(stage.ms(200)))
+        .acquire()
+        .await
+        .unwrap();
     let permit = soon("the ended permit", second.semaphore("silent end").acquire())
         .await
         .unwrap();
@@ -343,7 +346,12 @@ async fn a_waiter_needs_no_message_when_a_permit_ends(stage: Stage) {
 async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "once", 3).await;
-    let ending = semaphore.clone().lease(SHORT).acquire_many(2).await.unwrap();
+    let ending = semaphore
+        .clone()
+        .lease(Lease::fixed(stage.ms(200)))
+        .acquire_many(2)
+        .await
+        .unwrap();
     counts_become(&semaphore, (3, 0, 3)).await;
     let reported = ending.unlock().await;
     assert!(matches!(reported, Err(Error::Lost(_) | Error::NotHeld)), "{reported:?}");
@@ -357,17 +365,17 @@ async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
 async fn renewed_permits_outlive_their_lease_and_extended_ones_too(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "renewed", 3).await;
-    let renewed = semaphore.clone().lease(Lease::renewed(Duration::from_millis(300)));
+    let renewed = semaphore.clone().lease(Lease::renewed(stage.ms(300)));
     let renewed = renewed.acquire_many(2).await.unwrap();
     let extended = semaphore
         .clone()
-        .lease(Lease::fixed(Duration::from_millis(300)))
+        .lease(Lease::fixed(stage.ms(300)))
         .acquire()
         .await
         .unwrap();
     extended.extend(Duration::from_secs(60)).await.unwrap();
     assert!(extended.remaining() > Duration::from_secs(50));
-    tokio::time::sleep(Duration::from_millis(900)).await;
+    tokio::time::sleep(stage.ms(900)).await;
     assert_ne!(renewed.state(), HoldState::Lost(LossReason::DeadlinePassed));
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
     assert_eq!(renewed.unlock().await, Ok(Unlocked::Freed));
@@ -397,7 +405,7 @@ async fn no_more_are_held_than_there_are(stage: Stage) {
         })
         .collect();
     for task in tasks {
-        tokio::time::timeout(4 * SOON, task)
+        tokio::time::timeout(ALL_ROUNDS, task)
             .await
             .expect("nobody starves")
             .unwrap();
@@ -426,7 +434,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
         })
         .collect();
     for task in tasks {
-        tokio::time::timeout(4 * SOON, task)
+        tokio::time::timeout(ALL_ROUNDS, task)
             .await
             .expect("nobody starves")
             .unwrap();
@@ -457,7 +465,7 @@ async fn draining_takes_what_is_available(stage: Stage) {
 async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "removed", 3).await;
-    let lease = Lease::renewed(Duration::from_millis(600));
+    let lease = Lease::renewed(stage.ms(600));
     let renewed = semaphore.clone().lease(lease).acquire().await.unwrap();
     let held = semaphore.acquire().await.unwrap();
     assert_eq!(semaphore.remove().await, Ok(true));
@@ -474,7 +482,7 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
 async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("brief");
-    let ttl = Duration::from_millis(400);
+    let ttl = stage.ms(400);
     assert_eq!(semaphore.try_set_permits_for(2, ttl).await, Ok(true));
     assert_eq!(semaphore.try_set_permits_for(2, ttl).await, Ok(false));
     let permit = semaphore.acquire().await.unwrap();

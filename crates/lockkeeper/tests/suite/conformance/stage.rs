@@ -1,7 +1,9 @@
 use std::ops::RangeBounds;
-use std::time::Duration;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
-use lockkeeper::{Keeper, Layout, Mutex, ObjectKind, Token};
+use lockkeeper::{Keeper, KeeperBuilder, Layout, Mutex, ObjectKind, Token};
 
 use super::capability::Capability;
 use super::deployment::{Checkout, Topology};
@@ -10,6 +12,9 @@ use super::deployment::{Checkout, Topology};
 pub(crate) struct Stage {
     layout: Layout,
     engine: Engine,
+    slowest_connect_ms: AtomicU64,
+    /// The factor of [`ms`](Self::ms), fixed at its first use.
+    slowness: OnceLock<u64>,
 }
 
 enum Engine {
@@ -24,7 +29,12 @@ impl Stage {
             None => Engine::Embedded(Keeper::builder().fair_grace(Duration::from_secs(2)).embedded()),
             Some(topology) => Engine::Redis(Box::new(Checkout::of(topology).await)),
         };
-        Self { layout, engine }
+        Self {
+            layout,
+            engine,
+            slowest_connect_ms: AtomicU64::new(0),
+            slowness: OnceLock::new(),
+        }
     }
 
     /// The URL of the servers, if there are any.
@@ -39,25 +49,36 @@ impl Stage {
         !matches!(&self.engine, Engine::Redis(deployment) if deployment.lacks().contains(&capability))
     }
 
+    /// A short lease or wait within which the case's requests must be answered.
+    ///
+    /// It is longer on etcd and ZooKeeper, which all cases share, and if the keepers were slow to connect.
+    pub(crate) fn ms(&self, count: u64) -> Duration {
+        let least = if self.has_sessions() { 3 } else { 1 };
+        let measured = || (self.slowest_connect_ms.load(Ordering::Relaxed) / 25).clamp(least, 6);
+        Duration::from_millis(count * self.slowness.get_or_init(measured))
+    }
+
     /// A keeper of its own, as another process would have.
     pub(crate) async fn keeper(&self) -> Keeper {
-        match &self.engine {
-            Engine::Embedded(first) => first.embedded_peer().expect("embedded"),
-            Engine::Redis(deployment) => Keeper::connect(deployment.url()).await.expect("running servers"),
-        }
+        self.keeper_of(Keeper::builder()).await
     }
 
     /// A keeper with the given grace period for fair mutexes.
     pub(crate) async fn keeper_with_grace(&self, grace: Duration) -> Keeper {
-        match &self.engine {
+        self.keeper_of(Keeper::builder().fair_grace(grace)).await
+    }
+
+    async fn keeper_of(&self, builder: KeeperBuilder) -> Keeper {
+        let url = match &self.engine {
             // Peers share the first one's settings.
-            Engine::Embedded(_) => self.keeper().await,
-            Engine::Redis(deployment) => Keeper::builder()
-                .fair_grace(grace)
-                .connect(deployment.url())
-                .await
-                .expect("running servers"),
-        }
+            Engine::Embedded(first) => return first.embedded_peer().expect("embedded"),
+            Engine::Redis(deployment) => deployment.url(),
+        };
+        let began = Instant::now();
+        let keeper = builder.connect(url).await.expect("running servers");
+        let took = u64::try_from(began.elapsed().as_millis()).unwrap();
+        self.slowest_connect_ms.fetch_max(took, Ordering::Relaxed);
+        keeper
     }
 
     /// A lock in this stage's layout.
@@ -128,7 +149,10 @@ impl Stage {
     }
 }
 
-/// A generous time limit whose only purpose is to fail a hung test.
+/// The time limit for a case's many rounds of locking. Its only purpose is to fail a hung test.
+pub(crate) const ALL_ROUNDS: Duration = Duration::from_secs(180);
+
+/// The time limit for one event. It is shorter than a default lease, so an expiry cannot stand in for a release.
 pub(crate) const SOON: Duration = Duration::from_secs(10);
 
 /// Fails instead of hanging.

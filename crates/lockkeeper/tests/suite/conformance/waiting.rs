@@ -36,7 +36,7 @@ async fn a_waiter_is_woken_by_the_release(stage: Stage) {
         guard.unlock().await.unwrap();
         let (got, guard) = soon("the woken waiter", waiting).await.unwrap().unwrap();
         // Far below any timer of the Redisson layout, and about the polling pause of the plain one.
-        assert!(got.duration_since(released) < Duration::from_millis(600));
+        assert!(got.duration_since(released) < stage.ms(600));
         guard.unlock().await.unwrap();
     }
 }
@@ -47,13 +47,10 @@ async fn a_wait_ends_on_time(stage: Stage) {
     let (_, third) = stage.two("on-time").await;
     for other in [first.clone(), second, third] {
         let started = Instant::now();
-        let refused = other.wait(Duration::from_millis(300)).lock().await;
+        let refused = other.wait(stage.ms(300)).lock().await;
         let waited = started.elapsed();
         assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
-        assert!(
-            waited >= Duration::from_millis(300) && waited < Duration::from_millis(900),
-            "{waited:?}"
-        );
+        assert!(waited >= stage.ms(300) && waited < stage.ms(900), "{waited:?}");
     }
 }
 
@@ -70,12 +67,8 @@ async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
 async fn wait_and_lease_do_not_limit_each_other(stage: Stage) {
     use lockkeeper::Lease;
     let (first, second) = stage.two("separate").await;
-    let guard = first
-        .lease(Lease::fixed(Duration::from_millis(700)))
-        .lock()
-        .await
-        .unwrap();
-    let lease = Lease::fixed(Duration::from_millis(200));
+    let guard = first.lease(Lease::fixed(stage.ms(700))).lock().await.unwrap();
+    let lease = Lease::fixed(stage.ms(200));
     let got = soon(
         "a wait longer than its lease",
         second.lease(lease).wait(Duration::from_secs(5)).lock(),
@@ -83,7 +76,7 @@ async fn wait_and_lease_do_not_limit_each_other(stage: Stage) {
     .await;
     let got = got.expect("the wait is not capped by the lease");
     assert!(
-        got.remaining() > Duration::from_millis(100),
+        got.remaining() > stage.ms(100),
         "the whole lease: {:?}",
         got.remaining()
     );
@@ -191,20 +184,12 @@ async fn polling_gives_up_after_its_attempts(stage: Stage) {
 async fn polling_waits_no_longer_than_asked(stage: Stage) {
     let (first, second) = stage.two("polled-budget").await;
     let guard = first.lock().await.unwrap();
-    let polling = Polling::every(Duration::from_millis(10)).growing(3.0, Duration::from_secs(1));
+    let polling = Polling::every(stage.ms(10)).growing(3.0, Duration::from_secs(1));
     let started = Instant::now();
-    let refused = second
-        .clone()
-        .polling(polling)
-        .wait(Duration::from_millis(500))
-        .lock()
-        .await;
+    let refused = second.clone().polling(polling).wait(stage.ms(500)).lock().await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     let waited = started.elapsed();
-    assert!(
-        waited >= Duration::from_millis(500) && waited < Duration::from_millis(900),
-        "{waited:?}"
-    );
+    assert!(waited >= stage.ms(500) && waited < stage.ms(900), "{waited:?}");
     guard.unlock().await.unwrap();
     drop(soon("the polled lock", second.polling(polling).lock()).await.unwrap());
 }
