@@ -186,24 +186,23 @@ async fn a_fleet_does_a_daily_job_once_a_day() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_dies_costs_its_most_time_and_no_more() {
-    let keeper = Keeper::embedded();
-    let other = keeper.embedded_peer().unwrap();
-    let job = |keeper: &Keeper| {
-        keeper
-            .job_lock("dies")
-            .at_least(24 * 3600 * SECOND)
-            .at_most(3600 * SECOND)
-    };
-    let began = Instant::now();
-    // The run is never released.
-    let _dead = std::mem::ManuallyDrop::new(job(&keeper).try_start().await.unwrap().unwrap());
-    advance(3599 * SECOND).await;
-    assert!(job(&other).try_start().await.unwrap().is_none());
-    let next = job(&other).wait(3600 * SECOND).try_start().await.unwrap();
-    assert!(next.is_some());
-    let waited = began.elapsed();
-    assert!(waited >= 3600 * SECOND && waited < 3601 * SECOND, "{waited:?}");
+async fn a_run_that_dies_costs_the_longer_of_its_period_and_its_lease() {
+    for (least, most) in [(24 * 3600 * SECOND, 3600 * SECOND), (600 * SECOND, 3600 * SECOND)] {
+        let keeper = Keeper::embedded();
+        let other = keeper.embedded_peer().unwrap();
+        let job = |keeper: &Keeper| keeper.job_lock("dies").at_least(least).at_most(most);
+        let (began, cost) = (Instant::now(), least.max(most));
+        // The run is never released.
+        let _dead = std::mem::ManuallyDrop::new(job(&keeper).try_start().await.unwrap().unwrap());
+        advance(cost - SECOND).await;
+        assert!(job(&other).try_start().await.unwrap().is_none());
+        assert!(job(&other).wait(60 * SECOND).try_start().await.unwrap().is_some());
+        assert!(
+            (cost..cost + SECOND).contains(&began.elapsed()),
+            "{:?}",
+            began.elapsed()
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -277,13 +277,14 @@ fn a_job_that_cannot_start_leaves_the_period_to_others() {
 }
 
 #[test]
-fn a_killed_job_costs_its_lease() {
+fn a_killed_job_keeps_its_period() {
     let server = RedisServer::start();
-    let options = ["--at-least", "1h", "--fixed", "--lease", "2s"];
+    let options = ["--at-least", "4s", "--fixed", "--lease", "2s"];
+    let before = Instant::now();
     let job = Background::start(&server, &options, "job").started();
     job.signal(nix::sys::signal::Signal::SIGKILL);
-    assert_eq!(try_run(&server, &options, "job"), 75);
-    until("the end of its lease", || try_run(&server, &options, "job") == 0);
+    until("the end of its period", || try_run(&server, &options, "job") == 0);
+    assert!(before.elapsed() >= Duration::from_secs(4), "{:?}", before.elapsed());
 }
 
 #[test]

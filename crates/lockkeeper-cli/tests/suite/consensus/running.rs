@@ -15,6 +15,7 @@ on_both_stores!(
     a_killed_leader_is_replaced_after_its_lease,
     the_command_is_stopped_when_the_server_goes_silent,
     an_orderly_end_leaves_the_cooldown_but_no_session,
+    a_period_counts_if_the_command_started_however_it_ends,
 );
 
 async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store: Store) {
@@ -94,6 +95,17 @@ async fn the_command_is_stopped_when_the_server_goes_silent(store: Store) {
     assert_eq!(exit_code(holder).await, Some(79));
 }
 
+async fn a_period_counts_if_the_command_started_however_it_ends(store: Store) {
+    let url = fresh_url(store).await;
+    expect(127, &url, "run --at-least 1h job -- no-such-command-anywhere");
+    assert_eq!(show(&url, "job")["state"], "free");
+    let mut job = holding(&url, "run --at-least 1h --lease 4s job").await;
+    job.kill().unwrap();
+    let has_ended = async || show(&url, "job")["state"] != "held";
+    wait_until("the end of its session", TIMEOUT, has_ended).await;
+    expect(75, &url, "run --at-least 1h job -- true");
+}
+
 async fn an_orderly_end_leaves_the_cooldown_but_no_session(store: Store) {
     let ensemble = Ensemble::start(store, 1).await;
     let url = ensemble.url() + "?session-timeout=10m";
@@ -130,7 +142,7 @@ async fn an_orderly_end_leaves_the_cooldown_but_no_session(store: Store) {
     drop(guard);
     wait_until("no session is left", TIMEOUT, async || sessions().await == 0).await;
 
-    // Closing stores the cooldown before it ends the session.
+    // Closing ends the run, but not its period.
     let keeper = Keeper::connect(&url).await.unwrap();
     let _run = keeper
         .job_lock("closed")

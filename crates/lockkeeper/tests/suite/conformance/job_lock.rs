@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use lockkeeper::{Error, HoldState, JobLock, Keeper, Layout, Lease, LossReason, ObjectKind, Unlocked};
+use lockkeeper_testkit::wait_until;
 
 use super::stage::{SOON, soon};
 use super::{Stage, on_every_stage, on_every_topology};
@@ -14,6 +15,9 @@ on_every_stage!(
     one_of_many_begins,
     a_dropped_or_cancelled_run_starts_the_cooldown,
     an_overlong_run_is_cancelled_and_starts_the_cooldown,
+    a_guard_that_outlives_its_lease_keeps_the_period,
+    a_lost_run_can_still_be_abandoned,
+    no_renewal_shortens_the_period,
     a_renewed_run_starts_the_cooldown_too,
     the_old_run_cannot_change_the_cooldown,
     only_force_ends_a_cooldown_early,
@@ -24,10 +28,12 @@ on_every_stage!(
 );
 on_every_topology!(
     a_run_keeps_others_out_for_its_least_time,
-    a_run_longer_than_its_least_time_frees_at_once
+    a_run_longer_than_its_least_time_frees_at_once,
+    a_guard_that_outlives_its_lease_keeps_the_period
 );
 
 const LEAST: Duration = Duration::from_millis(700);
+const HOUR: Duration = Duration::from_secs(3_600);
 
 fn job_lock(stage: &Stage, keeper: &Keeper, name: &str) -> JobLock {
     keeper.job_lock(name).layout(stage.layout())
@@ -145,6 +151,40 @@ async fn an_overlong_run_is_cancelled_and_starts_the_cooldown(stage: Stage) {
     assert!(before.elapsed() < LEAST, "cancelled before the key could end");
     let next = begin(&job_lock(&stage, &second, "hung")).await;
     assert!(next - before >= 2 * LEAST, "{:?}", next - before);
+}
+
+async fn a_guard_that_outlives_its_lease_keeps_the_period(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let job = |keeper| job_lock(&stage, keeper, "overdue").at_least(HOUR).at_most(2 * LEAST);
+    let run = job(&first).wait(SOON).try_start().await.unwrap().expect("no other run");
+    tokio::time::sleep(3 * LEAST).await;
+    assert_eq!(run.state(), HoldState::Lost(LossReason::DeadlinePassed));
+    is_none("a run after the lease", &job(&second)).await;
+    drop(run);
+    wait_until("the cooldown", SOON, async || {
+        let found = second.inspect("overdue").await.unwrap();
+        found.cooldown.is_some_and(|left| left > HOUR / 2)
+    })
+    .await;
+    is_none("a run after the drop", &job(&second)).await;
+}
+
+async fn a_lost_run_can_still_be_abandoned(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let job = job_lock(&stage, &first, "unused").at_least(HOUR).at_most(2 * LEAST);
+    let run = job.wait(SOON).try_start().await.unwrap().expect("no other run");
+    tokio::time::sleep(3 * LEAST).await;
+    assert_eq!(run.abandon().await, Err(Error::Lost(LossReason::DeadlinePassed)));
+    begin(&job_lock(&stage, &second, "unused")).await;
+}
+
+async fn no_renewal_shortens_the_period(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let job = job_lock(&stage, &keeper, "extended").at_least(HOUR);
+    let run = job.try_start().await.unwrap().expect("no other run");
+    run.extend(HOUR / 60).await.unwrap();
+    let found = keeper.inspect("extended").await.unwrap();
+    stage.check_ttl(found.holders[0].time_left, HOUR / 2..=HOUR);
 }
 
 async fn a_renewed_run_starts_the_cooldown_too(stage: Stage) {

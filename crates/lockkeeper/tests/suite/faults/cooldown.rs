@@ -15,7 +15,7 @@ in_both_layouts!(
     clean_up_starts_the_cooldown_of_a_dropped_run,
     a_repeated_cooldown_request_has_one_effect,
     a_start_that_nobody_took_counts_as_no_run,
-    a_server_without_memory_keeps_the_hold_until_the_cooldown_starts,
+    a_server_without_memory_starts_the_cooldown,
 );
 
 const LEAST: Duration = Duration::from_secs(50);
@@ -116,28 +116,11 @@ async fn a_start_that_nobody_took_counts_as_no_run(layout: Layout) {
     assert!(run.is_some());
 }
 
-/// A server that is out of memory refuses to store the cooldown. The lock stays held until it can.
-async fn a_server_without_memory_keeps_the_hold_until_the_cooldown_starts(layout: Layout) {
+async fn a_server_without_memory_starts_the_cooldown(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "full").await;
     let other = bed.direct().await;
-    let set = |value: &'static str| {
-        let mut command = redis::cmd("CONFIG");
-        command.arg("SET").arg("maxmemory").arg(value);
-        command
-    };
-    let _: () = bed.ask(&set("1")).await;
-    drop(run);
-    wait_until("a refused cooldown", SOON, async || {
-        let errors: String = bed.ask(redis::cmd("INFO").arg("errorstats")).await;
-        errors.contains("errorstat_OOM:")
-    })
-    .await;
-    assert!(other.inspect("full").await.unwrap().is_held());
-    let _: () = bed.ask(&set("0")).await;
-    wait_until("the cooldown", SOON, async || {
-        other.inspect("full").await.unwrap().cooldown.is_some()
-    })
-    .await;
+    let _: () = bed.ask(redis::cmd("CONFIG").arg("SET").arg("maxmemory").arg(1)).await;
+    assert_eq!(soon("the end", run.unlock()).await, Ok(Unlocked::Cooldown));
     assert_cooldown(&bed, &other, "full").await;
 }

@@ -1,6 +1,6 @@
 //! Job locks in processes that race and die.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use lockkeeper::Layout;
 use lockkeeper_testkit::wait_until;
@@ -9,7 +9,7 @@ use super::in_both_layouts;
 use super::stage::{SOON, Stage, ms};
 use super::worker::Worker;
 
-in_both_layouts!(processes_race_and_one_begins, a_killed_run_costs_its_most_time);
+in_both_layouts!(processes_race_and_one_begins, a_killed_run_keeps_its_period);
 
 async fn processes_race_and_one_begins(layout: Layout) {
     let stage = Stage::new(layout);
@@ -42,22 +42,19 @@ async fn processes_race_and_one_begins(layout: Layout) {
     }
 }
 
-async fn a_killed_run_costs_its_most_time(layout: Layout) {
+async fn a_killed_run_keeps_its_period(layout: Layout) {
     let stage = Stage::new(layout);
     let other = stage.keeper().await;
     let mut worker = Worker::start(&stage.server.url(), layout);
-    let most = ms(1_500);
+    let (least, most) = (ms(3_000), ms(1_500));
     let before = Instant::now();
-    assert_ne!(
-        worker.ask(&format!("work job 600000 {}", most.as_millis())).await,
-        "none"
-    );
+    let work = format!("work job {} {}", least.as_millis(), most.as_millis());
+    assert_ne!(worker.ask(&work).await, "none");
     worker.0.kill().unwrap();
-    let job = other.job_lock("job").layout(layout).at_least(Duration::from_secs(600));
-    assert!(job.try_start().await.unwrap().is_none());
-    wait_until("the end of the dead run's lease", SOON, async || {
+    let job = other.job_lock("job").layout(layout);
+    wait_until("the end of the dead run's period", SOON, async || {
         job.try_start().await.unwrap().is_some()
     })
     .await;
-    assert!(before.elapsed() >= most);
+    assert!(before.elapsed() >= least, "{:?}", before.elapsed());
 }

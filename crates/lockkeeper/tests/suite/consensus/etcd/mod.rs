@@ -1,6 +1,7 @@
 //! What is particular to etcd.
 
 mod access;
+mod cooldowns;
 mod keys;
 mod members;
 mod watches;
