@@ -70,9 +70,9 @@ wait is then asked to confirm the clean-up, for less than a second. Without that
 warning, and the remaining state expires on the server. After COMMAND exits, lockkeeper waits up to five seconds for \
 the release. If that fails, the lock expires with its lease.
 
---at-least is for a job that cron starts on several machines, but that should run once per period. After COMMAND \
-exits, the name stays in cooldown for the rest of the period. If COMMAND cannot be started, there is no cooldown. If \
-the machine crashes, the lock expires with its lease. Use --fixed --lease to limit the duration of a run.
+--at-least is for a job that cron starts on several machines, but that should run once per period. The period is \
+stored before COMMAND starts, so it also counts if COMMAND fails or the machine crashes. If COMMAND cannot be started, \
+the period is revoked. Use --fixed --lease to limit the duration of a run.
 
 On etcd and ZooKeeper, a killed lockkeeper keeps its lock, or its position in the queue, until its session expires. \
 The session timeout is --lease, unless the URL sets session-timeout. It counts from the last heartbeat, even with \

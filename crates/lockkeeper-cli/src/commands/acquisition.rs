@@ -17,7 +17,7 @@ pub(super) struct Acquired {
     pub(super) handles: Vec<HoldHandle>,
     /// In the order of the request.
     pub(super) names: Vec<HeldName>,
-    /// Releases the locks. The argument is whether the command ran: if not, a job lock skips its cooldown.
+    /// Releases the locks. The argument is whether the command ran: if not, a job lock revokes its period.
     pub(super) release: Release,
 }
 

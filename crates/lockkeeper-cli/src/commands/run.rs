@@ -27,7 +27,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         Err(problem) => return failed(problem),
     };
     supervisor.stand_by(&arguments.work.words());
-    let mut ran = true;
+    let mut ran = false;
     let (exit, was_held) = match supervisor.wait_for(&outcome) {
         Ok(Waited::Done(Ok(held))) => {
             let (exit, started) = under_the_lock(&mut supervisor, arguments, &held);
@@ -69,7 +69,7 @@ fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &
     let variables = held.environment.variables();
     let ended = match supervisor.run(&arguments.work.words(), &variables, &held.hold) {
         Ok(ended) => ended,
-        Err(problem) => return (failed(problem), false),
+        Err(problem) => return (failed(problem), supervisor.has_launched()),
     };
     print_verbose(arguments.work.verbosity, &ended.termination);
     if ended.lost {

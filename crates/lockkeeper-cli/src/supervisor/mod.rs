@@ -65,6 +65,7 @@ pub struct Supervisor {
     waker: Waker,
     alarm: Alarm,
     standby: Option<Standby>,
+    has_launched: bool,
 }
 
 impl Drop for Supervisor {
@@ -88,6 +89,7 @@ impl Supervisor {
             waker: Waker::new()?,
             alarm: Alarm::new()?,
             standby: None,
+            has_launched: false,
         })
     }
 
@@ -147,6 +149,12 @@ impl Supervisor {
         Ok(Waited::Done(()))
     }
 
+    /// Whether a command may have started, even if its [`run`](Self::run) failed.
+    #[must_use]
+    pub const fn has_launched(&self) -> bool {
+        self.has_launched
+    }
+
     /// Runs the command until it ends, by itself or because the hold was lost.
     ///
     /// The command gets the terminal if standard input is the terminal and the supervisor is in the foreground. Signals
@@ -166,6 +174,7 @@ impl Supervisor {
             Some(standby) => standby.mended(words, &self.signals)?,
             None => Standby::start(words, &self.signals)?,
         };
+        self.has_launched = true;
         let terminal = Terminal::controlling();
         EventLoop::new(
             &self.signals,

@@ -12,8 +12,11 @@ pub(crate) struct Acquire {
     pub(crate) owner: Owner,
     /// For an upgrade or downgrade of a read-write lock: the hold that the new one replaces.
     pub(crate) from: Option<Owner>,
-    /// The TTL of the key in milliseconds.
+    /// The lease in milliseconds.
     pub(crate) lease: u64,
+    /// For a job lock, the milliseconds for which the grant reserves the name, however the hold ends. Only a release
+    /// without a [`Cooldown`] ends that period early.
+    pub(crate) period: u64,
     /// How many tokens to reserve for local hand-offs; at least 1.
     pub(crate) block: u32,
     /// How many permits a counting semaphore grants. Leased permits are counted by the ids in `owner`.
@@ -37,6 +40,7 @@ impl Acquire {
             owner: owner.clone(),
             from: None,
             lease,
+            period: 0,
             block: 1,
             permits: 1,
             total_permits: None,
@@ -45,6 +49,11 @@ impl Acquire {
             candidate: None,
             requests: Arc::new(InFlightRequests::new()),
         }
+    }
+
+    /// How long the grant keeps other callers out unless it is renewed or released, in milliseconds.
+    pub(crate) fn ttl(&self) -> u64 {
+        self.lease.max(self.period)
     }
 
     /// Whether a refused caller will enqueue with a later step, and the object has such a queue.
@@ -125,7 +134,7 @@ pub(crate) struct Release {
     pub(crate) queue_entry: Option<QueueEntry>,
     /// Whether other processes probably wait. See [`skips_queue`](Self::skips_queue).
     pub(crate) is_contended: bool,
-    /// Keeps the name reserved after the hold.
+    /// Keeps the name reserved for the rest of a job's period. Without it, the period ends with the hold.
     pub(crate) cooldown: Option<Cooldown>,
     /// Whether the answer must carry the server time, to prove that no earlier request can still run. Reading the time
     /// would be a third of the server's work for an ordinary release.
@@ -169,7 +178,7 @@ pub(crate) struct Renew {
     pub(crate) owner: Owner,
     /// The new TTL in milliseconds. A longer TTL is kept.
     pub(crate) lease: u64,
-    /// The longest lease ever requested for this hold. A longer TTL comes from a clock step, and is cut to this.
+    /// The longest TTL ever requested for this hold. A longer TTL comes from a clock step, and is cut to this.
     pub(crate) longest: u64,
     /// Whether to refresh the TTL of the token record too.
     pub(crate) refresh_token: bool,

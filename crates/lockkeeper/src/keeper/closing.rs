@@ -108,7 +108,7 @@ impl Keeper {
             let deadline = core.clock_now().plus(limit);
             let session_closed = core.engine.has_sessions().then(|| {
                 let (shared, mut closing) = (Arc::clone(core), closing.clone());
-                // This task outlasts the call. The releases go first, because they may have cooldowns to store.
+                // This task outlasts the call. The releases go first, because they may have periods to revoke.
                 task::run_on(core.executor.handle(), async move {
                     settled(&shared, &mut closing).await;
                     shared.engine.close_session().await;

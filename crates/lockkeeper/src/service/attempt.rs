@@ -49,6 +49,8 @@ pub(crate) struct HoldSpec {
     pub(crate) permits: u32,
     /// The declared total of a semaphore.
     pub(crate) total_permits: Option<u32>,
+    /// The minimum interval between two grants of a job lock.
+    pub(crate) period: Duration,
 }
 
 /// How long a caller is willing to wait.
@@ -142,6 +144,7 @@ impl Attempt {
             block,
             permits: spec.permits,
             total_permits: spec.total_permits,
+            period: whole_milliseconds(spec.period),
             will_queue: request.budget != Budget::Try,
             candidate: spec.candidate.clone(),
             ..Acquire::new(target, &owner, spec.terms.milliseconds.saturating_add(extra_ms))

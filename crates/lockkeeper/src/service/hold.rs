@@ -1,16 +1,14 @@
 //! A hold: a grant with its deadline, from acquisition to release or loss.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
 use super::attempt::{Grant, HoldSpec};
-use super::lock;
 use super::meters::{Counted, Meters};
 use crate::base::clock::Moment;
-use crate::base::lease::whole_milliseconds;
 use crate::base::owner::Owner;
 use crate::base::token::Token;
 use crate::engine::{Cooldown, Release, Renew, Target};
@@ -68,7 +66,8 @@ pub(crate) struct Hold {
     deadline: AtomicMoment,
     doubtful_from: AtomicMoment,
     longest_lease_ms: AtomicU64,
-    cooldown: Mutex<Option<Cooldown>>,
+    /// Whether a job's caller has got its guard and has not abandoned the run.
+    keeps_period: AtomicBool,
     /// Set when the hold ends: to the reason of its loss, or to `None` if it was released.
     end: OnceLock<Option<LossReason>>,
     changed: Notify,
@@ -100,8 +99,8 @@ impl Hold {
             fork: forkguard::new(),
             deadline: AtomicMoment::new(since.plus(grant.trusted).min(max_deadline)),
             doubtful_from: AtomicMoment::new(doubtful_from),
-            longest_lease_ms: AtomicU64::new(grant.attempt.step.lease),
-            cooldown: Mutex::default(),
+            longest_lease_ms: AtomicU64::new(grant.attempt.step.ttl()),
+            keeps_period: AtomicBool::new(false),
             end: OnceLock::new(),
             changed: Notify::new(),
             lost: Notify::new(),
@@ -239,19 +238,19 @@ impl Hold {
         }
     }
 
-    /// Keeps the name reserved until `span` after the grant, however the hold ends.
-    pub(crate) fn set_cooldown(&self, span: Duration) {
-        let longest = whole_milliseconds(span);
+    /// Decides whether the release leaves the period that the grant has stored, or revokes it.
+    pub(crate) fn keep_period(&self, keeps: bool) {
+        self.keeps_period.store(keeps, Ordering::SeqCst);
+    }
+
+    /// The rest of the period, if the release must leave it.
+    fn cooldown(&self) -> Option<Cooldown> {
+        let longest = self.grant.attempt.step.period;
         let until = self.grant.server_time.div_ceil(1_000).saturating_add(longest);
-        *lock(&self.cooldown) = Some(Cooldown { until, longest });
+        (self.keeps_period.load(Ordering::SeqCst)).then_some(Cooldown { until, longest })
     }
 
-    /// Cancels the cooldown, so that the release frees the name.
-    pub(crate) fn skip_cooldown(&self) {
-        *lock(&self.cooldown) = None;
-    }
-
-    /// The longest lease that was ever requested for this hold.
+    /// The longest lease that was ever requested for this hold, or a job's period if that is longer.
     pub(super) fn longest_lease_ms(&self) -> u64 {
         self.longest_lease_ms.load(Ordering::Acquire)
     }
@@ -277,7 +276,7 @@ impl Hold {
             // Local waiters would retake the lock before a queued poller, which no signal reveals. An engine without
             // remote hand-off sends no second step, but other clients of its server may have enqueued.
             is_contended: queue_entry.is_some() || self.grant.block > 1 || !hands_off,
-            cooldown: *lock(&self.cooldown),
+            cooldown: self.cooldown(),
             needs_time: self.grant.attempt.is_unresolved(),
             ..Release::new(self.target(), self.owner())
         }

@@ -21,7 +21,7 @@ use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
-use crate::engine::{Acquire, Acquired, Busy, Cooldown, Message, Released, Renewed, StepError};
+use crate::engine::{Acquire, Acquired, Busy, Message, Released, Renewed, StepError};
 use crate::error::Effect;
 
 /// How long a repeated acquire gets the last result, without a request. This covers the retry after a signal.
@@ -42,7 +42,7 @@ pub(super) enum ContenderStep {
         must_read: bool,
         reply: ReplySender<Renewed>,
     },
-    Release(Option<Cooldown>, ReplySender<Released>),
+    Release(ReplySender<Released>),
 }
 
 #[derive(Debug)]
@@ -84,7 +84,7 @@ pub(super) async fn run(
             Err(error) => match steps.try_recv() {
                 Ok(ContenderStep::Acquire(reply)) => drop(reply.send(Err(error))),
                 Ok(ContenderStep::Renew { reply, .. }) => drop(reply.send(Ok(Renewed::Gone))),
-                Ok(ContenderStep::Release(_, reply)) => drop(reply.send(Ok(Released::NotThere))),
+                Ok(ContenderStep::Release(reply)) => drop(reply.send(Ok(Released::NotThere))),
                 Err(_) => {}
             },
         }
@@ -158,7 +158,7 @@ impl Contender {
                 must_read,
                 reply,
             } => drop(reply.send(self.renew(lease, must_read).await)),
-            ContenderStep::Release(cooldown, reply) => drop(reply.send(self.release(cooldown).await)),
+            ContenderStep::Release(reply) => drop(reply.send(self.release().await)),
         }
     }
 
@@ -171,6 +171,9 @@ impl Contender {
         };
         if !is_known {
             self.contend().await?;
+        }
+        if matches!(self.standing, Standing::Holding(_)) {
+            self.store_period().await?;
         }
         Ok(match &self.standing {
             Standing::Idle => Acquired::Busy(Busy::until(None)),
@@ -278,27 +281,8 @@ impl Contender {
         Ok(found >= self.entries.len())
     }
 
-    async fn release(&mut self, cooldown: Option<Cooldown>) -> Result<Released, StepError> {
+    async fn release(&mut self) -> Result<Released, StepError> {
         let is_held = matches!(self.standing, Standing::Holding(_));
-        let left_ms = cooldown.map_or(0, |cooldown| {
-            cooldown
-                .until
-                .saturating_sub(self.engine.time() / 1_000)
-                .min(cooldown.longest)
-        });
-        if let ([entry], true) = (&self.entries[..], is_held && left_ms > 0) {
-            let length = Duration::from_millis(left_ms);
-            // Until the cooldown is stored, the entry itself keeps the name reserved.
-            self.expires = self.engine.now().plus(length);
-            let Some(entry) = self.session.cool_down(entry, length).await? else {
-                return self.leave().await.map(|_| Released::NotThere);
-            };
-            self.entries.clear();
-            self.engine.end_cooldown_after(entry, length);
-            return Ok(Released::Cooldown {
-                time_left: Some(left_ms),
-            });
-        }
         // The removal goes on after a failure, so the caller's retry may find nothing.
         let all_existed = self.leave().await.map_err(|error| StepError::possible(error.cause))?;
         Ok(Released::of((is_held && all_existed).then_some(0)))

@@ -67,6 +67,8 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
             found.waiting.push(QueuedWaiter { owner, time_left });
         }
     }
+    // The period of a run in progress is no cooldown yet.
+    found.cooldown = found.cooldown.filter(|_| found.holders.is_empty());
     found
 }
 
@@ -83,7 +85,7 @@ pub(super) async fn force_release(
             snapshot.check_kind(role.kind())?;
         }
         let is_meant = |entry: &&Entry| match owner {
-            Some(owner) => entry.belongs_to(owner) && entry.role != Role::Cooldown,
+            Some(owner) => entry.belongs_to(owner),
             None => entry.role == role || !matches!(role, Role::Reader | Role::Writer),
         };
         holders.extend(

@@ -76,12 +76,14 @@ impl Contender {
             members = all.clone();
             let blockers: Vec<_> = snapshot.blockers(own).collect();
             let Some(&last) = blockers.last() else { continue };
-            if blockers[0].has_expired() {
-                self.session.remove(&[blockers[0].clone()]).await?;
+            let cooldown = blockers.iter().copied().find(|entry| entry.role == Role::Cooldown);
+            // A cooldown with this owner id is left from a grant that was lost before it reached the caller.
+            if let Some(ended) = cooldown.filter(|cooldown| cooldown.has_expired() || cooldown.owner == owner) {
+                self.session.remove(std::slice::from_ref(ended)).await?;
                 continue;
             }
             // No event marks the end of a cooldown, so its waiters need a timer.
-            let time_left = blockers[0].time_left.map(whole_milliseconds);
+            let time_left = cooldown.and_then(|cooldown| cooldown.time_left).map(whole_milliseconds);
             let busy = Busy {
                 member,
                 ..Busy::until(time_left)

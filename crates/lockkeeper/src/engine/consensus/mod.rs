@@ -6,6 +6,7 @@
 mod barrier;
 pub(crate) mod config;
 mod contender;
+mod cooldown;
 mod diagnosis;
 mod draft;
 mod heartbeat;
@@ -14,7 +15,7 @@ mod latch;
 mod lock;
 mod operation;
 pub(crate) mod path;
-mod record;
+pub(crate) mod record;
 mod reservation;
 mod semaphore;
 pub(crate) mod session;
@@ -37,7 +38,6 @@ use self::config::ConsensusConfig;
 use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
 use self::operation::RecordWriters;
 use self::session::{Ensemble, Session, SessionFuture};
-use self::snapshot::Entry;
 use super::diagnosis::Diagnosis;
 use super::{
     Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, ObjectSpec, ProcessFuture,
@@ -189,9 +189,7 @@ impl ConsensusEngine {
     }
 
     fn release(&self, step: Release) -> SessionFuture<'static, Released> {
-        if let Some(reply) = self.send(&step.target, &step.owner, |reply| {
-            ContenderStep::Release(step.cooldown, reply)
-        }) {
+        if let Some(reply) = self.send(&step.target, &step.owner, ContenderStep::Release) {
             return reply;
         }
         // The owner id may be that of another process.
@@ -201,17 +199,6 @@ impl ConsensusEngine {
         })
     }
 
-    /// Removes a cooldown on time if this process still runs then. It would also end without that, but less exactly.
-    fn end_cooldown_after(&self, entry: Entry, length: Duration) {
-        let engine = self.shared();
-        task::spawn(&self.runtime, async move {
-            sleep(length).await;
-            if let Ok(session) = engine.session().await {
-                drop(session.remove(&[entry]).await);
-            }
-        });
-    }
-
     async fn reply(&self, lane: Lane, step: Step, limit: Duration) -> Result<Reply, StepError> {
         let reply = match step {
             Step::Renew(holds) => {
@@ -219,6 +206,9 @@ impl ConsensusEngine {
                 return Ok(Reply::Renewed(join_all(replies).await));
             }
             Step::Acquire(step) => self.acquire(step).map_ok(Reply::Acquired).boxed(),
+            Step::Release(step) if step.target.spec.kind == ObjectKind::JobLock => {
+                self.release_job(step).map_ok(Reply::Released).boxed()
+            }
             Step::Release(step) => self.release(step).map_ok(Reply::Released).boxed(),
             Step::ForceRelease(step) => self.in_session(async move |session| {
                 inspect::force_release(&*session, &step.0, None)

@@ -95,7 +95,8 @@ pub(super) fn malformed() -> StepError {
     wrong_kind("string")
 }
 
-fn unix_time() -> Duration {
+/// The time by this client's wall clock.
+pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 

@@ -98,10 +98,10 @@ pub(crate) trait Session: fmt::Debug + Send + Sync + 'static {
     /// Makes sure that no failed or dropped [`commit`](Self::commit) of this session can take effect any more.
     fn settle(&self) -> SessionFuture<'_, ()>;
 
-    /// Replaces an entry by a [`Role::Cooldown`] in the same position, which outlives the session.
+    /// Adds a [`Role::Cooldown`] with the position and the owner id of an entry. Returns false if that entry is gone.
     ///
-    /// The cooldown lasts at least `length`. Returns it, or `None` if the entry was gone.
-    fn cool_down<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, Option<Entry>>;
+    /// The cooldown outlives the session, and lasts at least `length`. A repeated call may add a second one.
+    fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool>;
 
     /// Waits for a change after `seen`: of the given entries, or of anything under the name if none are given.
     ///
@@ -176,7 +176,7 @@ pub(crate) struct NewEntry {
     pub(crate) role: Role,
     /// The candidate of an election, or the description of a process.
     pub(crate) text: Option<Arc<str>>,
-    /// For an upgrade or downgrade, the position of the old entry. Other entries go to the end of the queue.
+    /// The position of the entry that this one converts or belongs to. Other entries go to the end of the queue.
     pub(crate) position: Option<i64>,
 }
 
@@ -187,6 +187,14 @@ impl NewEntry {
             role,
             text: None,
             position: None,
+        }
+    }
+
+    /// The cooldown beside the entry of a run.
+    pub(crate) fn cooldown_of(run: &Entry) -> Self {
+        Self {
+            position: Some(run.position),
+            ..Self::new(&run.owner, Role::Cooldown)
         }
     }
 }

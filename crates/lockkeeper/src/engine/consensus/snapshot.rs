@@ -37,7 +37,7 @@ pub(crate) struct Entry {
     /// Whether another library wrote the entry.
     pub(crate) is_foreign: bool,
     pub(crate) role: Role,
-    /// The position in the queue. Only the two entries of an upgrade or downgrade share one.
+    /// The position in the queue. An upgrade, a downgrade and a cooldown share that of an older entry.
     pub(crate) position: i64,
     /// The fencing token, if it was fixed when the entry was added. Otherwise the token is the revision at the grant.
     ///
@@ -56,9 +56,9 @@ pub(crate) struct Entry {
 pub(crate) enum Role {
     /// A caller of any kind of mutex.
     Mutex,
-    /// A caller of a job lock. Its release may leave a cooldown in its position.
+    /// A caller of a job lock. Its grant may add a cooldown in its position.
     Job,
-    /// The cooldown of a job lock.
+    /// The period of a job lock, from the start of a run. It belongs to no session.
     Cooldown,
     Candidate,
     Reader,
@@ -99,12 +99,13 @@ impl Role {
 }
 
 impl Entry {
-    /// Whether the entry has this owner id, or the id of one of its permits.
+    /// Whether the entry has this owner id, or the id of one of its permits. A cooldown belongs to no caller.
     pub(super) fn belongs_to(&self, owner: &Owner) -> bool {
         match self.role {
             Role::Applicant(_) | Role::Permit if !self.is_foreign => {
                 owner.permits().any(|id| id == self.owner.as_str())
             }
+            Role::Cooldown => false,
             _ => self.owner == *owner,
         }
     }
@@ -117,7 +118,9 @@ impl Entry {
 
 impl Snapshot {
     pub(super) fn entry_of(&self, owner: &Owner) -> Option<&Entry> {
-        self.entries.iter().find(|entry| entry.owner == *owner)
+        self.entries
+            .iter()
+            .find(|entry| entry.owner == *owner && entry.role != Role::Cooldown)
     }
 
     pub(super) fn with_role(&self, role: Role) -> impl Iterator<Item = &Entry> {
@@ -145,14 +148,14 @@ impl Snapshot {
     /// Fails if the name is in use for another kind of object. The record decides that, or else the oldest entry.
     pub(super) fn check_kind(&self, wanted: ObjectKind) -> Result<(), StepError> {
         let is_exclusive = |kind| matches!(kind, ObjectKind::Mutex | ObjectKind::Election);
-        let found = match (&self.record, self.entries.first()) {
+        let found = match (&self.record, self.entries.iter().find(|entry| !entry.has_expired())) {
             (Some(record), _) => record.text.split(' ').next().unwrap_or_default(),
             // Other libraries store a mutex and an election alike.
             (_, Some(first)) if first.is_foreign && is_exclusive(first.role.kind()) && is_exclusive(wanted) => {
                 wanted.name()
             }
             (_, Some(first)) if first.role == Role::Participant && wanted == ObjectKind::Latch => wanted.name(),
-            (_, Some(first)) if !first.has_expired() => first.role.kind().name(),
+            (_, Some(first)) => first.role.kind().name(),
             _ => wanted.name(),
         };
         if found == wanted.name() {

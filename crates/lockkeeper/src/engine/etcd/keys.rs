@@ -3,11 +3,11 @@
 //! | key | value | lease |
 //! |---|---|---|
 //! | `NAME/LEASE-NUMBER-ROLE-OWNER` | empty, or the entry's text | the session |
-//! | the same, as a cooldown | `cooldown MILLISECONDS` | its own |
+//! | `NAME/LEASE-0-cooldown@POSITION-OWNER` | `LENGTH END TERM` | its own, which is `LEASE` |
 //! | `NAME/lockkeeper_record` | the record's text | none, or the session for an unused barrier |
 //! | `lockkeeper_session:LEASE` | empty | the session |
 //!
-//! `LEASE` is the session's first lease, which it replaces after an election.
+//! Otherwise `LEASE` is the session's first lease, which it replaces after an election.
 //!
 //! An entry's position is its create revision, as in Go's `concurrency` package. After an upgrade or downgrade it is
 //! part of the key instead, as `ROLE@POSITION`. Readers and writers are under `NAME/read/` and `NAME/write/`, like
@@ -23,7 +23,6 @@ use crate::engine::consensus::session::NewEntry;
 use crate::engine::consensus::snapshot::{Entry, ObjectRecord, Role};
 
 const RECORD: &str = "lockkeeper_record";
-const COOLDOWN: &str = "cooldown ";
 const READERS: &str = "read/";
 const WRITERS: &str = "write/";
 
@@ -108,14 +107,30 @@ pub(super) fn entry_key(prefix: &str, lease: i64, number: u64, entry: &NewEntry)
     format!("{prefix}{folder}{lease:x}-{number}-{role}-{}", entry.owner.as_str())
 }
 
-pub(super) fn is_of_lease(entry_key: &str, lease: i64) -> bool {
-    let last = entry_key.rsplit('/').next().unwrap_or_default();
-    last.split_once('-')
-        .is_some_and(|(own, _)| i64::from_str_radix(own, 16) == Ok(lease))
+/// The lease that is part of an entry's key.
+pub(super) fn lease_of(entry_key: &str) -> Option<i64> {
+    let (lease, _) = entry_key.rsplit('/').next()?.split_once('-')?;
+    i64::from_str_radix(lease, 16).ok()
 }
 
-pub(super) fn cooldown_value(length: Duration) -> String {
-    format!("{COOLDOWN}{}", length.as_millis())
+/// The value of a cooldown's key.
+pub(super) struct StoredCooldown {
+    pub(super) length: Duration,
+    /// A Unix time.
+    pub(super) end: Duration,
+    /// The term in which the lease was granted.
+    pub(super) term: u64,
+}
+
+impl StoredCooldown {
+    pub(super) fn parse(value: &str) -> Option<Self> {
+        let mut numbers = value.split(' ').map(|word| word.parse().ok());
+        Some(Self {
+            length: Duration::from_millis(numbers.next()??),
+            end: Duration::from_millis(numbers.next()??),
+            term: numbers.next()??,
+        })
+    }
 }
 
 /// What a key under the prefix of a name is.
@@ -140,12 +155,12 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
     };
     let own = parse_own(without_folder(rest));
     let (role, position, owner) = own.unwrap_or_else(|| (foreign_role(rest, &text), None, without_folder(rest)));
-    let cooldown = text.strip_prefix(COOLDOWN).filter(|_| role == Role::Job);
-    let time_left = cooldown.and_then(|ms| ms.parse().ok()).map(Duration::from_millis);
+    let cooldown = (role == Role::Cooldown).then(|| StoredCooldown::parse(&text));
+    let time_left = cooldown.flatten().map(|cooldown| cooldown.length);
     ParsedKey::Entry(Entry {
         owner: Owner::from_text(owner),
         is_foreign: own.is_none(),
-        role: time_left.map_or(role, |_| Role::Cooldown),
+        role,
         position: position.unwrap_or(stored.create_revision),
         token: (role == Role::Candidate).then_some(stored.create_revision.cast_unsigned()),
         text: Some(text).filter(|text| !text.is_empty()),

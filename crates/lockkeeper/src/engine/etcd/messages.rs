@@ -203,6 +203,8 @@ pub(super) struct TimeToLiveRequest {
 
 #[derive(Clone, Message)]
 pub(super) struct TimeToLiveResponse {
+    #[prost(message, required, tag = "1")]
+    pub(super) header: ResponseHeader,
     #[prost(int64, tag = "3")]
     pub(super) ttl: i64,
     #[prost(int64, tag = "4")]

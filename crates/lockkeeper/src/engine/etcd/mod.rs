@@ -2,6 +2,7 @@
 
 mod client;
 mod connection;
+mod cooldown;
 mod feed;
 mod fence;
 mod keys;

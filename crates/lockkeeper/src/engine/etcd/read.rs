@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 
 use super::client::EtcdClient;
-use super::keys::{self, ParsedKey};
+use super::keys::{self, ParsedKey, StoredCooldown};
 use super::messages::{KeyValue, RangeRequest, TimeToLiveRequest, TimeToLiveResponse};
 use super::txn::end_of;
 use crate::base::name::Name;
@@ -72,7 +72,13 @@ impl EtcdClient {
 
     async fn set_time_left(&self, entry: &mut Entry, lease: i64) -> Result<(), StepError> {
         let lease = self.read(TimeToLiveRequest { id: lease, keys: false }).await?;
-        entry.time_left = Some(time_left(&lease, entry.time_left));
+        let stored = entry
+            .text
+            .as_deref()
+            .filter(|_| entry.role == Role::Cooldown)
+            .and_then(StoredCooldown::parse);
+        let by_clock = stored.and_then(|stored| stored.left_after_election(lease.header.raft_term));
+        entry.time_left = Some(time_left(&lease, entry.time_left).min(by_clock.unwrap_or(Duration::MAX)));
         Ok(())
     }
 
@@ -106,7 +112,7 @@ impl EtcdClient {
     }
 }
 
-/// An upper limit for the time left of a lease, or of a cooldown that began before its lease.
+/// An upper limit for the time left of a lease, or of a cooldown that is shorter than its lease.
 fn time_left(lease: &TimeToLiveResponse, cooldown: Option<Duration>) -> Duration {
     let seconds = |count: i64| Duration::from_secs(count.max(0).cast_unsigned());
     // The server rounds down.
@@ -132,7 +138,7 @@ mod tests {
                 &TimeToLiveResponse {
                     ttl,
                     granted_ttl,
-                    keys: Vec::new(),
+                    ..TimeToLiveResponse::default()
                 },
                 Some(Duration::from_millis(1_500)),
             );

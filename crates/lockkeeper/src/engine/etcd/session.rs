@@ -9,7 +9,7 @@ use futures_util::{FutureExt, TryFutureExt};
 
 use super::client::EtcdClient;
 use super::feed::Feeds;
-use super::lease::{SessionLease, grant};
+use super::lease::SessionLease;
 use super::messages::{Compare, DeleteRequest, RangeRequest, RequestOp, RevokeRequest, TxnRequest};
 use super::txn::MAX_OPERATIONS;
 use super::watch::EntryWatch;
@@ -107,6 +107,11 @@ impl EtcdSession {
 
     /// Removes as many entries as fit into one transaction.
     async fn remove_group(&self, entries: &[Entry]) -> Result<i64, StepError> {
+        if let [entry] = entries
+            && entry.role == Role::Cooldown
+        {
+            return self.client.remove_cooldown(entry).await.map(i64::from);
+        }
         let has_foreign = entries.iter().any(|entry| entry.is_foreign);
         if has_foreign || entries.len() > 1 {
             let removal = |entry| RequestOp::nested(vec![still_exists(entry)], vec![RequestOp::delete(&entry.key)]);
@@ -158,7 +163,7 @@ impl Session for EtcdSession {
     }
 
     fn has_added(&self, entry: &Entry) -> bool {
-        keys::is_of_lease(&entry.key, self.id)
+        keys::lease_of(&entry.key) == Some(self.id)
     }
 
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
@@ -177,7 +182,9 @@ impl Session for EtcdSession {
     fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
         Box::pin(async move {
             let mut removed = 0;
-            for group in entries.chunks(MAX_OPERATIONS - 1) {
+            let alike = entries.chunk_by(|one, next| one.role != Role::Cooldown && next.role != Role::Cooldown);
+            let groups: Vec<_> = alike.flat_map(|alike| alike.chunks(MAX_OPERATIONS - 1)).collect();
+            for group in groups {
                 removed += match self.remove_group(group).await {
                     Err(error) if removed > 0 => return Err(StepError::possible(error.cause)),
                     result => usize::try_from(result?).unwrap_or(0),
@@ -195,19 +202,8 @@ impl Session for EtcdSession {
             .boxed()
     }
 
-    /// Moves the key to a lease of its own. It keeps its create revision, so other libraries keep waiting for it.
-    fn cool_down<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, Option<Entry>> {
-        Box::pin(async move {
-            let lease = self.client.read(grant(length)).await?.id;
-            let put = RequestOp::put(entry.key.clone(), &keys::cooldown_value(length), lease);
-            let request = TxnRequest::new(vec![still_exists(entry)], vec![put], Vec::new());
-            let cooldown = Entry {
-                role: Role::Cooldown,
-                time_left: Some(length),
-                ..entry.clone()
-            };
-            Ok(self.client.write(request).await?.succeeded.then_some(cooldown))
-        })
+    fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool> {
+        self.client.add_cooldown(entry, length).boxed()
     }
 
     fn watch(self: Arc<Self>, seen: Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {

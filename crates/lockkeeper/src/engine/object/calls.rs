@@ -92,7 +92,7 @@ pub(super) fn grant_call(
     script.call_joined(
         &common,
         keys,
-        &[&step.owner, &(step.lease, ttl, block), &window, argument],
+        &[&step.owner, &(step.ttl(), ttl, block), &window, argument],
     )
 }
 

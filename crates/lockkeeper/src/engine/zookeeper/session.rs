@@ -109,8 +109,8 @@ impl Session for ZooKeeperSession {
         Box::pin(async { self.connected().await?.connection.write_nothing().await.map(drop) })
     }
 
-    fn cool_down<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, Option<Entry>> {
-        self.run(async move |client| self.tree.cool_down(&client, entry, length).await)
+    fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool> {
+        self.run(async move |client| self.tree.add_cooldown(&client, entry, length).await)
             .boxed()
     }
 

@@ -19,7 +19,7 @@ use super::tree::NodeTree;
 use super::uncontended::SoleEntry;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::consensus::session::{Committed, NameChange, NewEntry};
-use crate::engine::consensus::snapshot::{Entry, Role, Snapshot};
+use crate::engine::consensus::snapshot::{Entry, Snapshot};
 use crate::error::Effect;
 
 /// How often a transaction is sent while its parents appear or disappear.
@@ -321,46 +321,24 @@ impl NodeTree {
         Ok(existed)
     }
 
-    /// Replaces an entry by a persistent node, whose data is its lifetime in milliseconds.
-    pub(super) async fn cool_down(
-        &self,
-        client: &Client,
-        entry: &Entry,
-        length: Duration,
-    ) -> DriverResult<Option<Entry>> {
-        let cooldown = NewEntry {
-            position: Some(entry.position),
-            ..NewEntry::new(&entry.owner, Role::Cooldown)
-        };
+    /// Adds a persistent node beside an entry. Its data is its lifetime in milliseconds.
+    pub(super) async fn add_cooldown(&self, client: &Client, entry: &Entry, length: Duration) -> DriverResult<bool> {
         // A repeated call uses the same path, and so finds the result of one whose reply was lost.
-        let child = node::name_of(
-            &cooldown,
-            node::serial_of(&entry.key).unwrap_or_default(),
-            self.uses_selector,
+        let serial = node::serial_of(&entry.key).unwrap_or_default();
+        let child = node::name_of(&NewEntry::cooldown_of(entry), serial, self.uses_selector);
+        let (path, length_ms) = (
+            format!("{}/{child}", parent_of(&entry.key)),
+            whole_milliseconds(length).to_string(),
         );
-        let (parent, length_ms) = (parent_of(&entry.key), whole_milliseconds(length).to_string());
         let writes = [
-            (
-                format!("{parent}/{child}"),
-                NodeWrite::Create(CreateMode::Persistent, &length_ms),
-            ),
-            (entry.key.clone(), NodeWrite::Delete),
+            (entry.key.clone(), NodeWrite::Check),
+            (path, NodeWrite::Create(CreateMode::Persistent, &length_ms)),
         ];
         self.count_round_trip();
-        match self
-            .transaction(client, &writes)?
-            .commit()
-            .await
-            .map_err(DriverError::from)
-        {
-            Ok(_) | Err(DriverError::NodeExists) => {
-                let stored = node::parse(parent, None, &child, self.uses_selector);
-                Ok(stored.map(|stored| Entry {
-                    time_left: Some(length),
-                    ..stored
-                }))
-            }
-            Err(error) => if_present(Err(error)),
+        let written = self.transaction(client, &writes)?.commit().await;
+        match written.map_err(DriverError::from) {
+            Err(DriverError::NodeExists) => Ok(true),
+            written => Ok(if_present(written)?.is_some()),
         }
     }
 }

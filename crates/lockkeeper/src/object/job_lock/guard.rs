@@ -33,9 +33,10 @@ pub struct JobLockGuard(pub(crate) Arc<GuardInner>);
 hold_methods!(JobLockGuard);
 
 impl JobLockGuard {
-    /// Ends the run without a cooldown, so another process can start at once.
+    /// Ends the run and revokes its period, so another process can start at once.
     ///
-    /// Use this if the job turns out to be impossible in this process.
+    /// Use this if the job turns out to be impossible in this process. If the hold is already lost, the period is
+    /// revoked in the background.
     ///
     /// # Errors
     /// The errors of [`unlock`](Self::unlock).
@@ -43,7 +44,7 @@ impl JobLockGuard {
     /// # Cancelling
     /// The release continues in the background.
     pub async fn abandon(self) -> Result<Unlocked, Error> {
-        self.0.hold.skip_cooldown();
+        self.0.hold.keep_period(false);
         self.unlock().await
     }
 

@@ -25,25 +25,27 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 /// A caller gets `None` while another run is in progress, or if the last run started too recently. This is not an
 /// error: another process has done the job for this period.
 ///
-/// - [`at_least`](Self::at_least) is the minimum interval between the starts of two runs, however short the first run
-///   is. It is measured on the server's clock, so skewed client clocks cannot cause a second run.
-/// - [`at_most`](Self::at_most) limits how long a run, even a crashed one, holds the lock. Without it, the usual
-///   renewed lease applies. A run may then take any time, and a crashed run blocks others for 30 seconds.
+/// - [`at_least`](Self::at_least) is the *period*: the minimum interval between the starts of two runs. The server
+///   stores it before the caller gets its guard, so it does not depend on how the run ends.
+/// - [`at_most`](Self::at_most) limits how long a run holds the lock. Without it, the usual renewed lease applies, and
+///   a run may take any time. A crashed run blocks others until both its period and its lease have ended.
 ///
-/// On the server it is an ordinary mutex, so it and a [`Mutex`](crate::Mutex) of the same name exclude each other. A
-/// run may end before the minimum interval, by [`unlock`](JobLockGuard::unlock), a dropped guard or its deadline. The
-/// key then stays without a holder for the rest of the interval. [`Inspection::cooldown`](crate::Inspection::cooldown)
-/// shows this *cooldown*, and [`Mutex::force_unlock`](crate::Mutex::force_unlock) ends it early.
+/// On the server it is an ordinary mutex, so it and a [`Mutex`](crate::Mutex) of the same name exclude each other.
+/// After a short run, the name stays reserved without a holder for the rest of the period.
+/// [`Inspection::cooldown`](crate::Inspection::cooldown) shows this *cooldown*, and
+/// [`Mutex::force_unlock`](crate::Mutex::force_unlock) ends it early. On Redis, a crashed run is shown as the holder
+/// for that time.
 ///
 /// # What it promises
-/// No other run starts within the minimum interval, provided that the server neither loses data nor steps its clock,
-/// and the process survives its run. If the process dies or cannot reach the server to start the cooldown, the key
-/// expires with the lease. To rule out a second run even then, set `at_most` no shorter than `at_least`. After a
-/// **failover** to a replica that had not received the grant, another run may start.
+/// No other run starts within the period, provided that the server neither loses data nor steps its clock. Only
+/// [`abandon`](JobLockGuard::abandon) and a forced unlock end it early. The period is measured on the server's clock,
+/// so skewed client clocks cannot cause a second run. After a **failover** to a replica that had not received the
+/// grant, another run may start.
 ///
-/// On **etcd and ZooKeeper**, a run and its cooldown survive the loss of any minority of the members. But a crashed run
-/// blocks others for its session's [timeout](crate::KeeperBuilder::session_timeout), **whatever `at_most` says**. So
-/// another run may start within the minimum interval after a crash.
+/// On **etcd and ZooKeeper**, a run and its period survive the loss of any minority of the members. The session's
+/// [timeout](crate::KeeperBuilder::session_timeout) replaces the lease of a crashed run. **etcd** restarts its timers
+/// with each election or restart. After one, a period ends two seconds late by the clients' wall clocks, so these
+/// must agree to within two seconds.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -65,7 +67,6 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 #[must_use = "a handle does nothing until a run is started"]
 pub struct JobLock {
     options: Options,
-    min_interval: Duration,
     queue: QueueRef,
 }
 
@@ -85,7 +86,6 @@ impl Keeper {
     pub fn job_lock(&self, name: impl AsRef<str>) -> JobLock {
         JobLock {
             options: Options::default(),
-            min_interval: Duration::ZERO,
             queue: QueueRef::new(self, &JOB_LOCK, name.as_ref()),
         }
     }
@@ -96,11 +96,11 @@ impl JobLock {
     ///
     /// By default, the next run may start as soon as the previous one ends.
     pub const fn at_least(mut self, min_interval: Duration) -> Self {
-        self.min_interval = min_interval;
+        self.options.period = min_interval;
         self
     }
 
-    /// Sets how long a run may take, and so how long a crashed run blocks others.
+    /// Sets how long a run may take.
     ///
     /// This is shorthand for a fixed [`lease`](Self::lease). A run that takes too long loses its hold before the lease
     /// expires.
@@ -133,16 +133,17 @@ impl JobLock {
     /// - [`Error::Name`] or [`Error::Lease`] before any request is sent. The latter also covers an invalid `at_least`.
     ///
     /// # Cancelling
-    /// A late grant is released in the background, without a cooldown.
+    /// A late grant is revoked in the background, together with its period. The period stays if the process exits
+    /// before the server has replied.
     pub async fn try_start(&self) -> Result<Option<JobLockGuard>, Error> {
         self.acquire().await
     }
 
     fn acquire(&self) -> BoxFuture<'_, Result<Option<JobLockGuard>, Error>> {
         Box::pin(async move {
-            if self.min_interval > MAX_COOLDOWN {
+            if self.options.period > MAX_COOLDOWN {
                 return Err(Error::Lease(LeaseError::TooLong {
-                    lease: self.min_interval,
+                    lease: self.options.period,
                     max: MAX_COOLDOWN,
                 }));
             }
@@ -152,7 +153,9 @@ impl JobLock {
             };
             match self.queue.get()?.acquire(&request).await {
                 Ok(inner) => {
-                    inner.hold.set_cooldown(self.min_interval);
+                    inner.hold.keep_period(true);
+                    // A keeper that closed just before may have revoked the period, so this run must not start.
+                    (inner.core().check_open()).inspect_err(|_| inner.hold.keep_period(false))?;
                     Ok(Some(JobLockGuard(inner)))
                 }
                 Err(error) if error.is_contention() => Ok(None),
@@ -169,7 +172,7 @@ impl JobLock {
     /// The errors of [`try_start`](Self::try_start). The work has not started in that case.
     ///
     /// # Cancelling
-    /// The work is dropped. The cooldown applies anyway.
+    /// The work is dropped. The period applies anyway.
     pub async fn run<F: Future>(
         &self,
         work: impl FnOnce(HoldHandle) -> F,

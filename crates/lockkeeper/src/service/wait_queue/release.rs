@@ -144,7 +144,7 @@ impl Revocation {
         queue.core.meters.count(Counted::Revocation);
         let mut release = Release::new(&queue.target, &attempt.step.owner);
         release.queue_entry = attempt.step.queue_entry();
-        Self::new(queue, attempt, release, attempt.step.lease)
+        Self::new(queue, attempt, release, attempt.step.ttl())
     }
 
     /// Reports the first reply to the queue, which must already count this release as in flight.
@@ -198,7 +198,7 @@ impl Revocation {
                 self.may_have_released |= error.effect == Effect::Possible;
                 let (name, owner) = (&self.release.target.name, &self.release.owner);
                 tracing::debug!(%name, %owner, ?error, "retrying a release");
-                // A server that is out of memory refuses to start a cooldown, but may recover within the lease.
+                // A server that is out of memory may refuse a release, and then recover within the lease.
                 if !error.is_transient() && !matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) {
                     tracing::warn!(%name, %owner, ?error, "release refused; the hold ends when its lease expires");
                     return None;

@@ -199,7 +199,7 @@ fn the_library_reads_no_wall_clock() {
     checks.sort();
     // No deadline depends on any of these.
     let allowed = [
-        // etcd reports no time, so the clients expire a semaphore with a TTL and an unused barrier.
+        // etcd reports no time, so the clients expire records, and a cooldown after an election.
         "engine/consensus/record.rs",
         // The embedded engine seeds its server time.
         "engine/embedded/mod.rs",

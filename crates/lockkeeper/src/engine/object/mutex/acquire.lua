@@ -6,7 +6,7 @@
 -- KEYS[4]  the yield record for waiters outside the queue: "since until", in microseconds of server time
 --
 -- ARGV[1]  owner id
--- ARGV[2]  lease in milliseconds
+-- ARGV[2]  TTL in milliseconds: the lease, or the period of a job lock if that is longer
 -- ARGV[3]  TTL of the token record in milliseconds
 -- ARGV[4]  number of tokens to reserve
 -- ARGV[5]  use-by: the server time in microseconds after which this request has no effect

@@ -90,7 +90,7 @@ pub(crate) fn acquire(
         return Ok(Acquired::Busy(refusal));
     }
     let granted = grant(store, step, holder == HeldBy::Caller)?;
-    write_hold(store, target, &step.owner, step.lease);
+    write_hold(store, target, &step.owner, step.ttl());
     if let Some(entry) = entry.filter(|_| holder == HeldBy::Nobody) {
         store.remove_score(&target.queue_key, &entry);
     }

@@ -1,4 +1,4 @@
-//! The mutex in Redisson's layout: a hash with one field, the owner id. A job lock adds a cooldown after each run.
+//! The mutex in Redisson's layout: a hash with one field, the owner id. A job lock's key lasts for its period.
 
 mod embedded;
 mod hand_off;

@@ -14,8 +14,7 @@
 --          {1, server time}             not held by this owner
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     3 commands for a cooldown, 4 when released, each O(1). A server that is out of memory refuses the first
---          write, and the hold stays as it was.
+-- Cost     4 commands, each O(1). Works when the server is out of memory, because the first write needs none.
 local left = math.min(ARGV[3] - now_ms, ARGV[4] + 0)
 local holder = get_string(KEYS[1])
 if type(holder) == 'table' then
@@ -31,5 +30,6 @@ if left < 1 then
   call('DEL', KEYS[1])
   return {0, now, publish(KEYS[2], '0')}
 end
-call('SET', KEYS[1], ARGV[2], 'PX', integer(left))
+call('PEXPIRE', KEYS[1], integer(left))
+call('SET', KEYS[1], ARGV[2], 'KEEPTTL')
 return {0, now, 0, left}

@@ -334,6 +334,11 @@ const PLANTED: &[(&str, Alteration)] = &[
             *queue_entry = None;
         }
     }),
+    ("a grant without its period", |step| {
+        if let Step::Acquire(acquire) = step {
+            acquire.period = 0;
+        }
+    }),
     ("a cooldown of half the time", |step| {
         if let Step::Release(Release {
             cooldown: Some(cooldown),

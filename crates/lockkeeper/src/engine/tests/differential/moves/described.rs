@@ -30,6 +30,7 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 owner,
                 from,
                 lease,
+                period,
                 block,
                 ..
             } = step;
@@ -37,7 +38,7 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             if let Some(from) = from {
                 write!(f, " from {}", from.as_str())?;
             }
-            write!(f, ", lease {lease}, block {block}")
+            write!(f, ", lease {lease}, period {period}, block {block}")
         }
         Step::Renew(entries) => {
             f.write_str("renew")?;

@@ -6,6 +6,7 @@ use super::{
     BARRIER, COUNTING_SEMAPHORE, KINDS, LARGEST_BLOCK, LONGEST_LEASE, Move, Moves, NAMES, Owner, QUEUE_NAMES, READER,
     RWLOCK_KINDS, RWLOCK_NAMES, SEMAPHORE, Step, overlap,
 };
+use crate::base::kind::ObjectKind;
 use crate::engine::object::all_specs;
 use crate::engine::object::calls_of;
 use crate::engine::{
@@ -51,6 +52,11 @@ impl Moves {
     pub(super) fn acquire(&mut self) -> Step {
         let (target, owner) = self.target_and_owner();
         let acquire = Acquire {
+            period: if target.spec.kind == ObjectKind::JobLock {
+                self.lease()
+            } else {
+                0
+            },
             permits: self.random.u32(1..4),
             total_permits: (target.spec == &SEMAPHORE && self.random.u32(0..3) == 0).then(|| self.random.u32(0..7)),
             block: if self.random.bool() {
