@@ -71,8 +71,8 @@
 //! - **Safety across a failover or data loss on Redis.** A lock can be granted twice after a restart without
 //!   persistence, an eviction, a flush, or a failover to a replica that lacks the key. The first holder finds out at
 //!   its next renewal. The risk depends on the [deployment](guide::failover).
-//! - **Arrival order between processes**, except with the [fair mutex](Keeper::fair_mutex). Within a process, callers
-//!   get a mutex in arrival order.
+//! - **Arrival order between processes**, except with the [fair mutex](Keeper::fair_mutex). Within a process, waiters
+//!   get a mutex in arrival order. A call that does not wait, such as [`Semaphore::try_acquire`], can overtake them.
 //!
 //! # The guide
 //!

@@ -39,7 +39,8 @@ pub struct Inspection {
     /// - Read-write lock: one entry per process with a waiting writer, unordered.
     /// - Barrier: the participants, unordered.
     ///
-    /// Redis has no record of other waiters. etcd and ZooKeeper have a queue for every object with holders.
+    /// Redis has no record of other waiters. etcd and ZooKeeper list every waiting reader and caller of a fair mutex,
+    /// and otherwise the first waiter of each process.
     pub waiting: Vec<QueuedWaiter>,
     /// The [candidate string](crate::Election::candidate) of an election's leader.
     pub candidate: Option<String>,

@@ -159,7 +159,7 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         false
     }
 
-    /// Whether holds belong to a session. Every waiter then has an entry on the server, and is woken by itself.
+    /// Whether holds belong to a session. The head of each wait queue then has an entry, and is woken by itself.
     fn has_sessions(&self) -> bool {
         false
     }

@@ -35,7 +35,7 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 /// [recheck](crate::KeeperBuilder::recheck). After a **failover** to a replica that had not received the term, a second
 /// leader can be elected before the first one notices.
 ///
-/// Candidates within one process are served in arrival order. Redis keeps no order between processes.
+/// The waiting candidates of one process form a queue. Redis keeps no order between processes.
 ///
 /// On Redis, only Lockkeeper clients can take part. An election and a lock cannot share a name: whichever is second
 /// fails with [`Error::WrongKind`].

@@ -18,7 +18,7 @@ pub use guard::MutexGuard;
 ///
 /// All processes that use the same deployment, name and layout share the lock.
 ///
-/// A handle is cheap to clone, and each clone has its own options. Callers within one process are served in arrival
+/// A handle is cheap to clone, and each clone has its own options. Waiters within one process are served in arrival
 /// order. The lock is handed off between them without a request, within the [hand-off
 /// budget](crate::KeeperBuilder::handoff_budget).
 ///

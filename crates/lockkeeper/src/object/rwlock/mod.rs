@@ -30,8 +30,9 @@ use crate::keeper::Keeper;
 /// the current holders, and for at most two more writers. Redisson clients ignore these rules and acquire the lock
 /// whenever they can. Lockkeeper clients wait for them as for any holder.
 ///
-/// On **etcd and ZooKeeper**, readers and writers instead share one queue, and are served in arrival order. A crashed
-/// caller keeps its position until its session's [timeout](crate::KeeperBuilder::session_timeout).
+/// On **etcd and ZooKeeper**, readers and writers instead share one queue, and are served in its order. The writers
+/// of one process join it one at a time. A crashed caller keeps its position until its session's
+/// [timeout](crate::KeeperBuilder::session_timeout).
 ///
 /// # What it promises
 /// A writer never overlaps with another holder before their deadlines, under the same conditions as for
@@ -127,7 +128,7 @@ impl RwLock {
 
     /// Acquires the write lock, waiting until there are no other holders.
     ///
-    /// Writers within one process are served in arrival order. There is no order between processes.
+    /// The waiting writers of one process form a queue. Redis keeps no order between processes.
     ///
     /// # Errors
     /// The errors of [`read`](Self::read).

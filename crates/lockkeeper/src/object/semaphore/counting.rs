@@ -23,7 +23,8 @@ use crate::service::waiting::Polling;
 /// undoes an acquisition that fails or is cancelled midway. Prefer [`Semaphore`](crate::Semaphore), whose permits are
 /// leased, unless you need to share an `RSemaphore`.
 ///
-/// Callers within one process are served in arrival order. A lost message delays a waiter until the next
+/// The waiters of one process form a queue, but [`try_acquire`](Self::try_acquire) and other processes can overtake
+/// and starve them. A lost message delays a waiter until the next
 /// [recheck](crate::KeeperBuilder::recheck): up to 30 seconds by default, or a second while the subscription is down.
 ///
 /// # Failover

@@ -27,9 +27,11 @@ const MAX_HELD: u32 = 1_000;
 /// crashes, it becomes available when its lease expires. The semaphore is compatible with Redisson's
 /// `RPermitExpirableSemaphore`, so Java services can share the permits.
 ///
-/// Callers within one process are served in arrival order, so small requests do not starve a large one. Only the first
-/// of them sends requests. [`try_acquire`](Self::try_acquire) bypasses the queue and takes any available permit. Redis
-/// keeps no order between processes, while etcd and ZooKeeper queue them.
+/// # Fairness
+/// The waiters of one process form a queue, so their small requests do not starve a large one. Only the first of them
+/// sends requests. **There is no strict arrival order.** [`try_acquire`](Self::try_acquire) takes any available permit,
+/// and on Redis so does the first waiter of another process. A steady stream of those can starve a waiter. On etcd and
+/// ZooKeeper, a waiter leaves enough permits for the processes that queued before it.
 ///
 /// # What it promises
 /// No more permits are held than were set, provided that holders respect their deadlines and the server neither loses
@@ -39,8 +41,8 @@ const MAX_HELD: u32 = 1_000;
 ///
 /// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. A crashed holder's permits
 /// become available after its session's [timeout](crate::KeeperBuilder::session_timeout).
-/// Waiting processes are served in arrival order there. The counts may briefly include the permits of an attempt that
-/// is then refused. Curator's `InterProcessSemaphoreV2` can share the permits, and must be given the same total.
+/// The counts may briefly include the permits of an attempt that is then refused. Curator's `InterProcessSemaphoreV2`
+/// can share the permits, and must be given the same total.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -139,6 +141,8 @@ impl Semaphore {
     }
 
     /// Makes one attempt to acquire a permit, without waiting for it.
+    ///
+    /// Unlike tokio's, it takes an available permit even if other callers are waiting.
     ///
     /// # Errors
     /// [`Error::Busy`] if no permit is available, and the other errors of [`acquire`](Self::acquire). An unreachable
