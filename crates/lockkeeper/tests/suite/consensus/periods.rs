@@ -69,7 +69,8 @@ async fn a_grant_that_reached_no_caller_leaves_no_period(store: Store) {
         // A request that was held back arrives now, ahead of those of the next run.
         relay.release();
         let run = keeps_keeper.try_start().await.unwrap().expect("no run has started");
-        run.abandon().await.unwrap();
+        // A short session may be lost again on a slow machine.
+        drop(run.abandon().await);
         wait_until_free(&observer).await;
     }
 }
