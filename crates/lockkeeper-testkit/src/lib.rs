@@ -50,7 +50,7 @@ mod watchdog;
 pub use certificates::{Authority, Identity};
 pub use clock::boot_time_ns;
 pub use cluster::RedisCluster;
-pub use ensemble::{Ensemble, EnsembleBuilder, Store};
+pub use ensemble::{Ensemble, EnsembleBuilder, LossyRelay, Store};
 pub use independent::independent_masters;
 pub use port::free_address;
 pub use process::Process;

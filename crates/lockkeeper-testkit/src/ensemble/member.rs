@@ -63,6 +63,16 @@ impl Member {
         self.folder.path()
     }
 
+    /// Replaces one of the member's folders by a copy of another.
+    pub(super) fn copy_folder(&self, from: &str, to: &str) {
+        drop(fs::remove_dir_all(self.folder().join(to)));
+        let copied = Command::new("cp")
+            .args(["-Rp", from, to])
+            .current_dir(self.folder())
+            .status();
+        assert!(copied.expect("cp runs").success(), "cannot copy {from}");
+    }
+
     pub(super) fn condition(&self) -> MutexGuard<'_, Condition> {
         self.condition.lock().unwrap_or_else(PoisonError::into_inner)
     }

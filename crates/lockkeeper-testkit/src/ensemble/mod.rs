@@ -3,19 +3,21 @@
 //! `.ci/stores` installs them into the folder `LOCKKEEPER_STORES`. `LOCKKEEPER_ETCD` names another etcd program.
 
 mod builder;
+mod lossy;
 mod member;
 
 use std::net::SocketAddr;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::sync::OnceCell;
 
 pub use builder::EnsembleBuilder;
+pub use lossy::LossyRelay;
 use member::Member;
 
-use crate::{Relay, real_time, signal};
+use crate::{Process, Relay, free_address, real_time, signal, wait_until};
 
 /// Time limit for starting and for electing a leader.
 const READY_LIMIT: Duration = Duration::from_secs(90);
@@ -158,6 +160,27 @@ impl Ensemble {
         Relay::start(self.address(index))
     }
 
+    /// Starts a relay in front of a member that can lose one reply. It runs on the caller's runtime.
+    pub async fn lossy_relay(&self, index: usize) -> LossyRelay {
+        LossyRelay::start(self.store(), self.address(index)).await
+    }
+
+    /// Starts etcd's gRPC proxy in front of a member. Returns its address, and its process.
+    pub async fn grpc_proxy(&self, index: usize) -> (SocketAddr, Process) {
+        let (address, member) = (free_address(), &self.members[index]);
+        let mut command = Command::new(builder::etcd_program());
+        command
+            .env("ETCD_UNSUPPORTED_ARCH", "arm64")
+            .current_dir(member.folder());
+        command.args(["grpc-proxy", "start", &format!("--listen-addr={address}")]);
+        command.arg(format!("--endpoints={}", member.plain));
+        command.stderr(Stdio::null());
+        let process = Process::from_command(command).expect("etcd runs");
+        let listens = async || std::net::TcpStream::connect(address).is_ok();
+        wait_until("the proxy", READY_LIMIT, listens).await;
+        (address, process)
+    }
+
     /// An `etcdctl` command for all members. It uses ports without TLS.
     #[must_use]
     pub fn etcdctl(&self) -> Command {
@@ -228,6 +251,27 @@ impl Ensemble {
         self.spawn(index);
         self.apply_partition();
         self.ready().await;
+    }
+
+    /// Copies the data of a running member, as a snapshot of its disk would.
+    pub fn back_up(&self, index: usize) {
+        self.freeze(index);
+        self.members[index].copy_folder(self.data_folder(), "backup");
+        self.thaw(index);
+    }
+
+    /// Like [`restart`](Self::restart), with the data of the last [`back_up`](Self::back_up).
+    pub async fn restore(&self, index: usize) {
+        self.kill(index);
+        self.members[index].copy_folder("backup", self.data_folder());
+        self.restart(index).await;
+    }
+
+    fn data_folder(&self) -> &'static str {
+        match self.store() {
+            Store::Etcd => "data",
+            Store::ZooKeeper => "version-2",
+        }
     }
 
     /// Freezes a running member (`SIGSTOP`). Its connections stay open.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{InFlightRequests, Layout, SessionProof, Target};
+use super::{InFlightRequests, Layout, RemovalNotice, SessionProof, Target};
 use crate::base::owner::Owner;
 
 /// Acquires the object, or reports how long the present hold has left.
@@ -199,6 +199,7 @@ pub(crate) enum Acquired {
     InSession {
         tokens: Box<[u64]>,
         session: Arc<SessionProof>,
+        removal: Arc<RemovalNotice>,
     },
     /// Held by another owner.
     Busy(Busy),

@@ -72,7 +72,7 @@ pub(crate) use object::{
     SEMAPHORE, WRITER, job_lock_in, kind_of_found, mutex_in,
 };
 pub(crate) use process::{ProcessFuture, ProcessList, ProcessRecord, ProcessRequest};
-pub(crate) use proof::SessionProof;
+pub(crate) use proof::{RemovalNotice, SessionProof};
 pub(crate) use requests::InFlightRequests;
 pub(crate) use signal::{Channel, Message, Seen, SignalChange, SignalTable, Subscription, Topic};
 pub(crate) use spec::{ObjectSpec, OwnerIds};

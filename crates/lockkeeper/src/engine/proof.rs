@@ -1,11 +1,13 @@
-//! What a client knows about the life of its session on etcd or ZooKeeper.
+//! What a client knows about the life of its session on etcd or ZooKeeper, and of the entries in it.
 
 #![cfg_attr(
     not(any(feature = "etcd", feature = "zookeeper")),
     expect(dead_code, reason = "no engine has sessions")
 )]
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::fmt;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::time::Duration;
 
 use crate::base::clock::Moment;
@@ -74,3 +76,45 @@ impl PartialEq for SessionProof {
 }
 
 impl Eq for SessionProof {}
+
+/// Tells a holder that its entries were removed, without waiting for its next renewal.
+#[derive(Default)]
+pub(crate) struct RemovalNotice {
+    is_sent: AtomicBool,
+    receiver: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl RemovalNotice {
+    pub(crate) fn send(&self) {
+        self.is_sent.store(true, Ordering::Relaxed);
+        self.deliver();
+    }
+
+    /// Calls `receiver` at least once after the removal, at once if that is past. Only the first receiver is kept.
+    pub(crate) fn receive_with(&self, receiver: impl Fn() + Send + Sync + 'static) {
+        self.receiver.get_or_init(|| Box::new(receiver));
+        self.deliver();
+    }
+
+    fn deliver(&self) {
+        // Of two threads that meet here, at least one sees the other's write.
+        fence(Ordering::SeqCst);
+        if let (true, Some(receiver)) = (self.is_sent.load(Ordering::Relaxed), self.receiver.get()) {
+            receiver();
+        }
+    }
+}
+
+impl fmt::Debug for RemovalNotice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("RemovalNotice").field(&self.is_sent).finish()
+    }
+}
+
+impl PartialEq for RemovalNotice {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Eq for RemovalNotice {}

@@ -10,8 +10,8 @@ use super::{Core, Settings};
 use crate::base::clock::Moment;
 use crate::base::lease::{Lease, Terms, whole_milliseconds};
 use crate::engine::{
-    Acquire, Acquired, Busy, Cause, Lane, NO_REPLY_AFTER, QUEUE_POLL_INTERVAL, RemoteGrant, SessionProof, StepError,
-    Target, Waiting,
+    Acquire, Acquired, Busy, Cause, Lane, NO_REPLY_AFTER, QUEUE_POLL_INTERVAL, RemoteGrant, RemovalNotice,
+    SessionProof, StepError, Target, Waiting,
 };
 
 /// The time allowed for the first renewal after a remote hand-off, including its delay.
@@ -125,6 +125,8 @@ pub(super) struct Grant {
     pub(super) may_enqueue_late: bool,
     /// The session with which the hold ends, and its timeout as a lease.
     pub(super) session: Option<(Arc<SessionProof>, Terms)>,
+    /// Reports the removal of the hold, if the engine watches for that.
+    pub(super) removal: Option<Arc<RemovalNotice>>,
 }
 
 impl Attempt {
@@ -240,7 +242,11 @@ impl Attempt {
                 member_tokens: tokens,
                 ..self.grant(answer.sent, answer.server_time, 0, 1)
             },
-            Acquired::InSession { tokens, session } => {
+            Acquired::InSession {
+                tokens,
+                session,
+                removal,
+            } => {
                 let terms = match Lease::renewed(session.timeout).terms(self.spec.terms.margin) {
                     Ok(terms) => terms,
                     Err(error) => {
@@ -253,6 +259,7 @@ impl Attempt {
                 // The engine restarts the lease with each reply, so earlier requests do not count.
                 grant.since = answer.sent;
                 grant.session = Some((session, terms));
+                grant.removal = Some(removal);
                 match target.spec.member {
                     Some(_) => grant.member_tokens = tokens,
                     None => grant.first_token = tokens[0],
@@ -279,6 +286,7 @@ impl Attempt {
             },
             may_enqueue_late: self.is_unresolved(),
             session: None,
+            removal: None,
         }
     }
 

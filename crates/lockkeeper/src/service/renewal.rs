@@ -69,6 +69,18 @@ impl Renewal {
         if !self.tracks(hold) {
             return;
         }
+        if let Some(removal) = &hold.grant.removal {
+            let (hold, clock) = (Arc::downgrade(hold), Arc::clone(self.engine.clock()));
+            removal.receive_with(move || {
+                // A deadline that has passed is the earlier reason. A refused upgrade adds the hold again.
+                let is_held = |hold: &Arc<Hold>| !hold.is_lost(Moment::of(&*clock));
+                if let Some(hold) = hold.upgrade().filter(is_held)
+                    && !hold.is_converting.load(Ordering::Acquire)
+                {
+                    hold.lose(LossReason::GoneOnServer);
+                }
+            });
+        }
         let since = hold.grant.since;
         if hold.is_provisional {
             // The short delay saves the request if the holder is quick.

@@ -15,6 +15,7 @@ mod faults;
 mod holders;
 mod lifecycle;
 mod listing;
+mod lost_replies;
 mod manual_clock;
 mod observing;
 mod package;

@@ -5,6 +5,7 @@
 //! retries a removal until it is certain.
 
 use std::future::pending;
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,11 +22,14 @@ use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
-use crate::engine::{Acquire, Acquired, Busy, Message, Released, Renewed, StepError};
+use crate::engine::{Acquire, Acquired, Busy, Message, Released, RemovalNotice, Renewed, StepError};
 use crate::error::Effect;
 
 /// How long a repeated acquire gets the last result, without a request. This covers the retry after a signal.
 const RESULT_TTL: Duration = Duration::from_millis(100);
+
+/// How long a hold stays without a watch after its grant, or after a failure. Most holds end sooner, and save a read.
+const WATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// The pause before a failed watch is reported, so that watches which always fail become polling.
 pub(super) const WATCH_RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -70,6 +74,9 @@ pub(super) struct Contender {
     is_unresolved: bool,
     /// When the entries are removed.
     expires: Moment,
+    /// When a holder without a watch reads its entries, and watches them.
+    next_check: Moment,
+    removal: Arc<RemovalNotice>,
 }
 
 /// Performs the steps of one owner id in order, until it has neither steps nor entries.
@@ -110,6 +117,8 @@ impl Contender {
             confirmed: Moment::from_nanos(0),
             is_unresolved: false,
             expires: Moment::MAX,
+            next_check: Moment::MAX,
+            removal: Arc::default(),
         }
     }
 
@@ -118,6 +127,8 @@ impl Contender {
         let (mut backoff, mut lost_sessions) = (Backoff::reconnecting(), self.engine.lost_sessions.subscribe());
         loop {
             let left = self.expires.since(self.engine.now());
+            let until_check = self.next_check.since(self.engine.now());
+            let is_unwatched = self.watch.is_none() && matches!(self.standing, Standing::Holding(_));
             let watched = async {
                 let Some(watch) = &mut self.watch else {
                     return pending().await;
@@ -133,6 +144,10 @@ impl Contender {
                     if self.expires <= self.engine.now() && self.leave().await.is_err() {
                         self.expires = self.engine.now().plus(backoff.next());
                     }
+                }
+                () = sleep(until_check), if is_unwatched => {
+                    drop(self.check_entries().await);
+                    self.next_check = self.engine.now().plus(WATCH_DELAY);
                 }
             }
             if self.entries.is_empty() && !self.is_unresolved {
@@ -183,6 +198,7 @@ impl Contender {
                 Acquired::InSession {
                     tokens: tokens.clone(),
                     session: Arc::clone(self.session.proof()),
+                    removal: Arc::clone(&self.removal),
                 }
             }
         })
@@ -219,7 +235,11 @@ impl Contender {
     }
 
     pub(super) fn set_standing(&mut self, standing: Standing) {
+        if matches!(self.standing, Standing::Holding(_)) {
+            take(&mut self.removal).send();
+        }
         self.confirmed = self.engine.now();
+        self.next_check = self.confirmed.plus(WATCH_DELAY);
         self.expires = match standing {
             Standing::Idle => {
                 self.watch = None;
@@ -234,8 +254,14 @@ impl Contender {
     /// Reacts to the end of the watch.
     async fn changed(&mut self, event: Result<WatchEvent, StepError>) {
         self.watch = None;
-        // A holder reads its entries at its next renewal.
         let Standing::Waiting { is_next, .. } = self.standing else {
+            match event {
+                Ok(WatchEvent::FirstRemoved { .. } | WatchEvent::AllAheadRemoved { .. }) => {
+                    self.set_standing(Standing::Idle)
+                }
+                Ok(WatchEvent::Changed) => self.next_check = self.engine.now(),
+                Err(_) => self.next_check = self.engine.now().plus(WATCH_DELAY),
+            }
             return;
         };
         let has_one_name = self.step.target.members.is_empty();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::time::{sleep, timeout};
 
-use super::session::Session;
+use super::session::{NameAccess, Session};
 use super::{ConsensusEngine, inspect};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
@@ -27,18 +27,29 @@ impl ConsensusEngine {
         let opened = self.ensemble.open().await.map_err(|error| StepError::none(error.cause));
         if let Ok(session) = &opened {
             task::spawn(&self.runtime, Arc::clone(self).keep_alive(Arc::clone(session)));
+            task::spawn(&self.runtime, Arc::clone(self).undo_restores(Arc::downgrade(session)));
             inspect::record_process(self, &**session).await;
         }
         *last_opening = Some((opened.clone(), self.now()));
         opened
     }
 
+    /// Connects for calls that store nothing. It opens a session only if the store has no connections without one.
+    pub(super) async fn access(self: &Arc<Self>) -> Result<Arc<dyn NameAccess>, StepError> {
+        if !self.closed.initialized()
+            && let Some(access) = self.ensemble.without_session().await?
+        {
+            return Ok(access);
+        }
+        Ok(self.session().await?)
+    }
+
     /// Ends the session, and makes every later step fail. Without a reply, the session expires after its timeout.
     pub(super) async fn close(&self) {
         let closed = (Err(StepError::not_sent("the keeper is closed")), Moment::MAX);
         let mut last_opening = self.last_opening.lock().await;
+        let _ = self.closed.set(());
         if let Some((Ok(session), _)) = last_opening.replace(closed) {
-            let _ = self.closed.set(());
             drop(session.close().await);
         }
     }
@@ -76,9 +87,10 @@ impl ConsensusEngine {
         }
         tracing::warn!("session lost");
         self.lost_sessions.send_modify(|count| *count += 1);
-        // A new leader restarts all timeouts, so the servers may still have entries that no caller relies on.
+        // The servers may still have entries that no caller relies on. A new leader restarts all timeouts, and a session
+        // on etcd is lost with any one of its leases.
         let give_up = self.now().plus(proof.timeout);
-        while !proof.is_gone() && self.now() < give_up && session.close().await.is_err() {
+        while self.now() < give_up && session.close().await.is_err() {
             sleep(backoff.next()).await;
         }
     }

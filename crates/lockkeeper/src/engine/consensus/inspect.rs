@@ -1,7 +1,9 @@
 //! The operator's steps: inspecting a name, finding a holder's process, and releasing by force.
 
+use std::sync::Arc;
+
 use super::record::{self, RecordFields};
-use super::session::{NameChange, NewEntry, Session};
+use super::session::{NameAccess, NameChange, NewEntry, Session};
 use super::snapshot::{Entry, Role, Snapshot};
 use super::{ConsensusEngine, barrier, latch, semaphore};
 use crate::base::kind::ObjectKind;
@@ -11,11 +13,13 @@ use crate::base::process::{Process, ProcessId, label};
 use crate::base::token::Token;
 use crate::engine::{Holder, Inspection, ProcessList, QueuedWaiter, StepError, Target};
 
-pub(super) async fn inspect(session: &dyn Session, name: &Name) -> Result<Inspection, StepError> {
-    let mut snapshot = session.inspect(name).await?;
+pub(super) async fn inspect(engine: &Arc<ConsensusEngine>, name: &Name) -> Result<Inspection, StepError> {
+    let mut snapshot = engine.access().await?.inspect(name).await?;
     if record::has_expired(&snapshot) {
-        // A listing thus removes what crashed clients have left. An operator may lack the permission for that.
-        drop(record::purge(session, snapshot).await);
+        // A listing thus removes what crashed clients have left. That fails on a full server, or without permission.
+        if let Ok(session) = engine.session().await {
+            drop(record::purge(&*session, snapshot).await);
+        }
         return Ok(Inspection::default());
     }
     snapshot.entries.retain(|entry| !entry.has_expired());
@@ -74,13 +78,16 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
 
 /// Ends the holds of `owner`, or all holds and any cooldown. Returns whether there was one.
 pub(super) async fn force_release(
-    session: &dyn Session,
+    access: &dyn NameAccess,
     target: &Target,
     owner: Option<&Owner>,
 ) -> Result<bool, StepError> {
     let (role, mut holders) = (Role::of(target.spec), Vec::new());
     for part in target.parts() {
-        let snapshot = record::purge(session, session.read(&part.name).await?).await?;
+        let snapshot = access.read(&part.name).await?;
+        if record::has_expired(&snapshot) {
+            continue;
+        }
         if owner.is_none() || role == Role::Permit {
             snapshot.check_kind(role.kind())?;
         }
@@ -97,7 +104,7 @@ pub(super) async fn force_release(
                 .cloned(),
         );
     }
-    Ok(!holders.is_empty() && session.remove(&holders).await? > 0)
+    Ok(!holders.is_empty() && access.remove(&holders).await? > 0)
 }
 
 /// Stores the description of this process, which then lasts as long as the session's holds.
@@ -115,13 +122,13 @@ pub(super) async fn record_process(engine: &ConsensusEngine, session: &dyn Sessi
     }
 }
 
-pub(super) async fn read_process(session: &dyn Session, id: ProcessId) -> Result<ProcessList, StepError> {
+pub(super) async fn read_process(access: &dyn NameAccess, id: ProcessId) -> Result<ProcessList, StepError> {
     let parse = |entry: &Entry| {
         let mut words = entry.text.as_ref()?.split(' ');
         let process = Process::new(words.next()?, words.next()?.parse().ok()?, words.next()?);
         Some(ProcessList::of(id, process, false))
     };
-    Ok(session
+    Ok(access
         .inspect(&record_name(id))
         .await?
         .entries

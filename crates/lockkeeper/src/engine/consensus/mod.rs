@@ -17,6 +17,7 @@ mod operation;
 pub(crate) mod path;
 pub(crate) mod record;
 mod reservation;
+mod restore;
 mod semaphore;
 pub(crate) mod session;
 pub(crate) mod snapshot;
@@ -122,15 +123,12 @@ impl ConsensusEngine {
         self.contenders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts work with the session on the keeper's thread. Dropping the future does not cancel it.
-    fn in_session<T: Send + 'static, F: Future<Output = Result<T, StepError>> + Send>(
+    /// Starts work on the keeper's thread. Dropping the future does not cancel it.
+    fn start<T: Send + 'static, F: Future<Output = Result<T, StepError>> + Send + 'static>(
         &self,
-        work: impl FnOnce(Arc<dyn Session>) -> F + Send + 'static,
+        work: impl FnOnce(Arc<Self>) -> F,
     ) -> SessionFuture<'static, T> {
-        let engine = self.shared();
-        reply_of(task::run_on(&self.runtime, async move {
-            work(engine.session().await?).await
-        }))
+        reply_of(task::run_on(&self.runtime, work(self.shared())))
     }
 
     /// Waits for a reply, at most for `limit`. The caller needs no runtime.
@@ -193,8 +191,8 @@ impl ConsensusEngine {
             return reply;
         }
         // The owner id may be that of another process.
-        self.in_session(async move |session| {
-            let was_held = inspect::force_release(&*session, &step.target, Some(&step.owner)).await?;
+        self.start(async move |engine| {
+            let was_held = inspect::force_release(&*engine.access().await?, &step.target, Some(&step.owner)).await?;
             Ok(Released::of(was_held.then_some(0)))
         })
     }
@@ -210,14 +208,13 @@ impl ConsensusEngine {
                 self.release_job(step).map_ok(Reply::Released).boxed()
             }
             Step::Release(step) => self.release(step).map_ok(Reply::Released).boxed(),
-            Step::ForceRelease(step) => self.in_session(async move |session| {
-                inspect::force_release(&*session, &step.0, None)
+            Step::ForceRelease(step) => self.start(async move |engine| {
+                inspect::force_release(&*engine.access().await?, &step.0, None)
                     .await
                     .map(Reply::ForceReleased)
             }),
-            Step::Inspect(step) => self.in_session(async move |session| {
-                Ok(Reply::Inspected(Box::new(inspect::inspect(&*session, &step.0).await?)))
-            }),
+            Step::Inspect(step) => self
+                .start(async move |engine| Ok(Reply::Inspected(Box::new(inspect::inspect(&engine, &step.0).await?)))),
             Step::Operate(step) => self.operate(step).map_ok(Reply::Operated).boxed(),
         };
         self.within(limit, reply).await
@@ -228,7 +225,7 @@ impl ConsensusEngine {
         let Ok(name) = Name::new(channel.name()) else { return };
         loop {
             let changed = async {
-                let session = self.in_session(async |session| Ok(session)).await?;
+                let session = self.start(async |engine| engine.session().await).await?;
                 let seen = session.read(&name).await?;
                 // Subscribers read after this signal, and the watch covers every later change.
                 channel.set_live(true);
@@ -276,7 +273,15 @@ impl Engine for ConsensusEngine {
     }
 
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
-        let opened = self.in_session(async |_| Ok(()));
+        let opened = self.start(async |engine| {
+            engine.access().await?;
+            // The process record needs a session. A server that refuses one can still be read.
+            if engine.recorded_process.is_some() {
+                let failure = engine.session().await.err();
+                return failure.filter(StepError::is_transient).map_or(Ok(()), Err);
+            }
+            Ok(())
+        });
         opened.map_err(|error| error.into_nameless_error("connecting")).boxed()
     }
 
@@ -298,7 +303,7 @@ impl Engine for ConsensusEngine {
             .to_owned();
         self.within(
             limit,
-            self.in_session(async move |session| session.list(&prefix, cursor).await),
+            self.start(async move |engine| engine.access().await?.list(&prefix, cursor).await),
         )
     }
 
@@ -308,7 +313,7 @@ impl Engine for ConsensusEngine {
         };
         self.within(
             limit,
-            self.in_session(async move |session| inspect::read_process(&*session, id).await),
+            self.start(async move |engine| inspect::read_process(&*engine.access().await?, id).await),
         )
     }
 

@@ -81,7 +81,7 @@ impl ConsensusEngine {
         reply_of(reply)
     }
 
-    fn record_writers(&self) -> MutexGuard<'_, RecordWriters> {
+    pub(super) fn record_writers(&self) -> MutexGuard<'_, RecordWriters> {
         self.record_writers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -26,10 +26,15 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     /// Connects to a member and opens a new session.
     fn open(&self) -> SessionFuture<'_, Arc<dyn Session>>;
 
+    /// Connects to a member without a session. Returns `None` if every connection to the store has one.
+    fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Asks the member at this index in the URL about itself. The caller limits the time.
     fn survey(&self, member: usize) -> SessionFuture<'_, MemberFacts>;
 
-    /// Counts the requests of all sessions, except heartbeats.
+    /// Counts the requests of all sessions, except heartbeats and [`Session::entries`].
     fn round_trips(&self) -> u64;
 }
 
@@ -76,13 +81,31 @@ pub(crate) enum MemberRole {
     Observer,
 }
 
+/// The calls that store nothing. They also work on a full server, and the reads for a user who may not write.
+pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
+    /// Reads a name. The snapshot includes every write that was answered before the call, to any client.
+    fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
+
+    /// Reads a name like [`read`](Self::read), with the optional fields of its entries as far as they are known.
+    fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
+
+    /// Returns the next page of the names that start with `prefix`. It may include other names.
+    fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page>;
+
+    /// Removes entries of any session. Returns how many of them existed.
+    fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize>;
+}
+
 /// A lease on etcd or a session on ZooKeeper. The servers remove its entries when it ends.
-pub(crate) trait Session: fmt::Debug + Send + Sync + 'static {
+pub(crate) trait Session: NameAccess {
     /// The proof of this session. Any call that learns of the session's end marks it as gone.
     fn proof(&self) -> &Arc<SessionProof>;
 
     /// Whether this session added the entry.
     fn has_added(&self, entry: &Entry) -> bool;
+
+    /// Lists the entries that end with this session, each with its name. The list may lag, and lack optional fields.
+    fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>>;
 
     /// Sends a sign of life, and confirms in the proof whatever the reply proves.
     fn heartbeat(&self) -> SessionFuture<'_, ()>;
@@ -91,9 +114,6 @@ pub(crate) trait Session: fmt::Debug + Send + Sync + 'static {
     ///
     /// The snapshots include every write that was answered before the call, to any client.
     fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed>;
-
-    /// Removes entries of any session. Returns how many of them existed.
-    fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize>;
 
     /// Makes sure that no failed or dropped [`commit`](Self::commit) of this session can take effect any more.
     fn settle(&self) -> SessionFuture<'_, ()>;
@@ -108,20 +128,8 @@ pub(crate) trait Session: fmt::Debug + Send + Sync + 'static {
     /// It may also end without a change. It fails when the connection breaks or stops responding.
     fn watch(self: Arc<Self>, seen: Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent>;
 
-    /// Reads a name like [`commit`](Self::commit), with the optional fields of its entries as far as they are known.
-    fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
-
-    /// Returns the next page of the names that start with `prefix`. It may include other names.
-    fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page>;
-
     /// Ends the session on the servers.
     fn close(&self) -> SessionFuture<'_, ()>;
-}
-
-impl dyn Session {
-    pub(super) async fn read(&self, name: &Name) -> Result<Snapshot, StepError> {
-        Ok(self.commit(&[NameChange::of(name)]).await?.snapshots.remove(0))
-    }
 }
 
 /// The part of a transaction that concerns one name.
@@ -146,7 +154,7 @@ pub(crate) struct NameChange {
 
 impl NameChange {
     /// A change that writes nothing.
-    pub(super) fn of(name: &Name) -> Self {
+    pub(crate) fn of(name: &Name) -> Self {
         Self {
             name: name.clone(),
             if_empty: false,

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::Stream;
-use tokio::sync::{Mutex, watch};
+use futures_util::stream::poll_fn;
+use tokio::sync::{Mutex, mpsc, watch};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::AsciiMetadataValue;
@@ -14,11 +15,11 @@ use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::keys::KeyRoot;
-use super::messages::{AuthenticateRequest, RangeRequest, Rpc, WatchRequest, WatchResponse};
+use super::messages::{AuthenticateRequest, RangeRequest, Rpc, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::status;
 use crate::engine::consensus::config::ConsensusConfig;
 use crate::engine::{Cause, StepError};
-use crate::error::UrlError;
+use crate::error::{Refusal, UrlError};
 
 /// The size limit of a response. It is enough for the entries of about 400,000 waiters.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -80,7 +81,8 @@ impl MemberConnection {
             if needs_login {
                 connection.log_in(None).await?;
             }
-            connection.probe().await
+            connection.probe().await?;
+            connection.refuse_proxy().await
         };
         let Err(error) = checked.await else {
             return Ok(connection);
@@ -100,6 +102,34 @@ impl MemberConnection {
         let term = self.call(&read).await?.header.raft_term;
         self.term.fetch_max(term, Ordering::Relaxed);
         Ok(term)
+    }
+
+    /// Fails on etcd's gRPC proxy. Unlike a member, it ignores the id that a client gives to a watch.
+    ///
+    /// The proxy renews leases by itself, and may answer a keep-alive with the reply to an earlier one.
+    async fn refuse_proxy(&self) -> Result<(), StepError> {
+        let create = Some(WatchCreateRequest {
+            key: KeyRoot::new(&self.config.root).fence(0).into(),
+            watch_id: 1,
+            ..WatchCreateRequest::default()
+        });
+        // The proxy stops at the end of the requests, so that comes only when this function returns.
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        drop(sender.send(WatchRequest { create, cancel: None }));
+        let requests = poll_fn(move |context| requests.poll_recv(context));
+        let first = async { self.watch(requests).await?.message().await };
+        match first
+            .await
+            .map_err(|status| StepError::none(self.error(&status).cause))?
+        {
+            Some(response) if response.watch_id == 0 && !response.canceled => {
+                let why = "this is etcd's gRPC proxy, which merges keep-alives, so its replies cannot prove that a \
+                           lock is still held; name the members in the URL, or use a TCP proxy such as etcd gateway";
+                let detail = format!("{}: {why}", self.address);
+                Err(StepError::none(Cause::Refused(Refusal::Other, detail)))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn term(&self) -> u64 {

@@ -83,6 +83,20 @@ impl KeyRoot {
         let is_known = rest == RECORD || parse_own(last).is_some() || u64::from_str_radix(last, 16).is_ok();
         unescape(&prefix[self.0.len()..prefix.len() - 1]).filter(|_| is_known)
     }
+
+    /// The entry that a key of `lease` stands for, and its name. The entry has neither position nor text.
+    pub(super) fn entry_of(&self, key: &str, lease: i64) -> Option<(Name, Entry)> {
+        let (prefix, _) = self.split(key.as_bytes())?;
+        let stored = KeyValue {
+            key: key.into(),
+            lease,
+            ..KeyValue::default()
+        };
+        let ParsedKey::Entry(entry) = parse(prefix, stored) else {
+            return None;
+        };
+        Some((Name::new(&self.name_of(key.as_bytes())?).ok()?, entry))
+    }
 }
 
 pub(super) fn record_key(prefix: &str) -> String {

@@ -7,6 +7,7 @@
 //! accept that (seen in etcd 3.4.23 and 3.7.4). So a renewal also counts only in the term in which the lease was
 //! granted. After an election the session moves its keys to a new lease, which no former leader has timed.
 
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use super::fence::SessionFence;
 use super::messages::{
     Compare, GrantRequest, KeepAliveRequest, RequestOp, RevokeRequest, TimeToLiveRequest, TxnRequest,
 };
+use super::status::is_lease_gone;
 use super::txn::MAX_OPERATIONS;
 use crate::base::clock::{Clock, Moment};
 use crate::engine::{SessionProof, StepError};
@@ -75,11 +77,24 @@ impl SessionLease {
             origin.replaced.push(self.fence.replace_lease(new.id));
             origin.term = term;
         }
-        while let Some(&old) = origin.replaced.first() {
+        for &old in &origin.replaced {
             self.move_keys(client, old, term).boxed().await?;
-            origin.replaced.remove(0);
         }
         self.proof.confirm(sent);
+        for old in take(&mut origin.replaced) {
+            // No entry is left on this lease, so it may as well expire.
+            drop(revoke(client, old).await);
+        }
+        Ok(())
+    }
+
+    /// Revokes all leases that may have keys of the session.
+    pub(super) async fn end(&self, client: &EtcdClient) -> Result<(), StepError> {
+        let origin = self.origin.lock().await;
+        for &lease in origin.replaced.iter().chain([&self.fence.lease()]) {
+            revoke(client, lease).await?;
+        }
+        self.proof.mark_gone();
         Ok(())
     }
 
@@ -102,8 +117,10 @@ impl SessionLease {
             let moves = keys.iter().map(move_key).collect();
             client.write(TxnRequest::new(Vec::new(), moves, Vec::new())).await?;
         }
-        // This fails if the lease has ended, and taken some of its keys along.
-        client.write(RevokeRequest { id: old }).await
+        // This fails if the lease has ended, and taken some of its keys along. Unlike a revocation, it can be repeated.
+        let check = RequestOp::put(client.root.fence(self.fence.lease()), "", old);
+        let checked = client.write(TxnRequest::new(Vec::new(), vec![check], Vec::new()));
+        checked.await.map(drop)
     }
 
     fn require_alive(&self, is_alive: bool) -> Result<(), StepError> {
@@ -112,6 +129,13 @@ impl SessionLease {
         }
         self.proof.mark_gone();
         Err(StepError::not_sent("the session has expired or was revoked"))
+    }
+}
+
+async fn revoke(client: &EtcdClient, lease: i64) -> Result<(), StepError> {
+    match client.write(RevokeRequest { id: lease }).await {
+        Err(error) if is_lease_gone(&error) => Ok(()),
+        result => result,
     }
 }
 

@@ -1,5 +1,6 @@
 //! Sessions, entries and watches on etcd 3.4 and later, for the [consensus engine](super::consensus).
 
+mod access;
 mod client;
 mod connection;
 mod cooldown;
@@ -23,7 +24,7 @@ use std::sync::atomic::Ordering;
 use self::client::EtcdClient;
 use self::session::EtcdSession;
 use super::consensus::config::ConsensusConfig;
-use super::consensus::session::{Ensemble, MemberFacts, Session, SessionFuture};
+use super::consensus::session::{Ensemble, MemberFacts, NameAccess, Session, SessionFuture};
 use crate::base::clock::Clock;
 use crate::error::Error;
 
@@ -49,6 +50,13 @@ impl Ensemble for EtcdCluster {
     fn open(&self) -> SessionFuture<'_, Arc<dyn Session>> {
         let opening = EtcdSession::open(Arc::clone(&self.client), Arc::clone(&self.clock));
         Box::pin(async move { Ok(Arc::new(opening.await?) as _) })
+    }
+
+    fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
+        Box::pin(async {
+            self.client.connection().await?;
+            Ok(Some(Arc::clone(&self.client) as _))
+        })
     }
 
     fn survey(&self, member: usize) -> SessionFuture<'_, MemberFacts> {

@@ -82,7 +82,7 @@ impl EtcdClient {
         Ok(())
     }
 
-    pub(super) async fn list(&self, start: &str, cursor: Cursor) -> Result<Page, StepError> {
+    pub(super) async fn list_names(&self, start: &str, cursor: Cursor) -> Result<Page, StepError> {
         let all = RangeRequest::prefix(&self.root.prefix_of_names(start));
         // The server rejects an empty key.
         let key = all.key.max(cursor.next_key).max(vec![0]);

@@ -4,22 +4,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use futures_util::{FutureExt, TryFutureExt};
 
+use super::access::still_exists;
 use super::client::EtcdClient;
 use super::feed::Feeds;
 use super::lease::SessionLease;
-use super::messages::{Compare, DeleteRequest, RangeRequest, RequestOp, RevokeRequest, TxnRequest};
-use super::txn::MAX_OPERATIONS;
+use super::messages::{Compare, RangeRequest, RequestOp, TimeToLiveRequest, TxnRequest};
 use super::watch::EntryWatch;
 use super::{keys, status};
 use crate::base::clock::Clock;
 use crate::base::name::Name;
-use crate::engine::consensus::session::{Committed, NameChange, Session, SessionFuture, WatchEvent};
-use crate::engine::consensus::snapshot::{Entry, Role, Snapshot};
+use crate::engine::consensus::session::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
+use crate::engine::consensus::snapshot::{Entry, Snapshot};
 use crate::engine::{Cause, Cursor, Page, SessionProof, StepError};
-use crate::error::Refusal;
 
 #[derive(Debug)]
 pub(super) struct EtcdSession {
@@ -104,35 +102,6 @@ impl EtcdSession {
             None => RequestOp::delete(&keys::record_key(prefix)),
         }));
     }
-
-    /// Removes as many entries as fit into one transaction.
-    async fn remove_group(&self, entries: &[Entry]) -> Result<i64, StepError> {
-        if let [entry] = entries
-            && entry.role == Role::Cooldown
-        {
-            return self.client.remove_cooldown(entry).await.map(i64::from);
-        }
-        let has_foreign = entries.iter().any(|entry| entry.is_foreign);
-        if has_foreign || entries.len() > 1 {
-            let removal = |entry| RequestOp::nested(vec![still_exists(entry)], vec![RequestOp::delete(&entry.key)]);
-            let request = TxnRequest::new(Vec::new(), entries.iter().map(removal).collect(), Vec::new());
-            match self.client.write(request).await {
-                Ok(response) => {
-                    return Ok(response
-                        .flatten()
-                        .into_iter()
-                        .filter_map(|one| Some(one.delete?.deleted))
-                        .sum());
-                }
-                // Older servers refuse all transactions when they are full, but no plain deletion.
-                Err(error) if !has_foreign && matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        let delete = |entry: &Entry| self.client.write(DeleteRequest { key: entry.key.clone() });
-        let responses = try_join_all(entries.iter().map(delete)).await?;
-        Ok(responses.iter().map(|response| response.deleted).sum())
-    }
 }
 
 fn add_conditions(conditions: &mut Vec<Compare>, prefix: &str, change: &NameChange) {
@@ -148,12 +117,21 @@ fn add_conditions(conditions: &mut Vec<Compare>, prefix: &str, change: &NameChan
     conditions.extend(change.remove.iter().map(still_exists));
 }
 
-fn still_exists(entry: &Entry) -> Compare {
-    if entry.is_foreign {
-        // Go's client uses the same key again for its next entry.
-        Compare::created_at(&entry.key, entry.position)
-    } else {
-        Compare::exists(&entry.key)
+impl NameAccess for EtcdSession {
+    fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        NameAccess::read(&*self.client, name)
+    }
+
+    fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        self.client.inspect(name)
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
+        self.client.list(prefix, cursor)
+    }
+
+    fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
+        self.client.remove(entries)
     }
 }
 
@@ -164,6 +142,16 @@ impl Session for EtcdSession {
 
     fn has_added(&self, entry: &Entry) -> bool {
         keys::lease_of(&entry.key) == Some(self.id)
+    }
+
+    fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {
+        Box::pin(async {
+            let (client, id) = (&self.client, self.lease.fence.lease());
+            let (connection, request) = (client.connection().await?, TimeToLiveRequest { id, keys: true });
+            let found = client.supervise(&connection, connection.call(&request).boxed()).await?;
+            let entries = found.keys.iter().filter_map(|key| client.root.entry_of(key, id));
+            Ok(entries.collect())
+        })
     }
 
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
@@ -177,21 +165,6 @@ impl Session for EtcdSession {
         self.transact(changes)
             .inspect_err(|error| self.note_failure(error))
             .boxed()
-    }
-
-    fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
-        Box::pin(async move {
-            let mut removed = 0;
-            let alike = entries.chunk_by(|one, next| one.role != Role::Cooldown && next.role != Role::Cooldown);
-            let groups: Vec<_> = alike.flat_map(|alike| alike.chunks(MAX_OPERATIONS - 1)).collect();
-            for group in groups {
-                removed += match self.remove_group(group).await {
-                    Err(error) if removed > 0 => return Err(StepError::possible(error.cause)),
-                    result => usize::try_from(result?).unwrap_or(0),
-                };
-            }
-            Ok(removed)
-        })
     }
 
     fn settle(&self) -> SessionFuture<'_, ()> {
@@ -212,27 +185,7 @@ impl Session for EtcdSession {
             .boxed()
     }
 
-    fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        self.client.read_name(name, true).boxed()
-    }
-
-    fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
-        self.client.list(prefix, cursor).boxed()
-    }
-
     fn close(&self) -> SessionFuture<'_, ()> {
-        Box::pin(async move {
-            match self
-                .client
-                .write(RevokeRequest {
-                    id: self.lease.fence.lease(),
-                })
-                .await
-            {
-                Err(error) if !status::is_lease_gone(&error) => return Err(error),
-                _ => self.lease.proof.mark_gone(),
-            }
-            Ok(())
-        })
+        self.lease.end(&self.client).boxed()
     }
 }

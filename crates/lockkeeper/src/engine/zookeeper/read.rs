@@ -11,7 +11,7 @@ use super::node::{self, APPLICANTS, LAST_NUMBER, PERMITS, RECORD};
 use super::tree::{NodeTree, or_slash};
 use crate::base::name::Name;
 use crate::engine::consensus::path::unescape;
-use crate::engine::consensus::snapshot::{ObjectRecord, Role, Snapshot};
+use crate::engine::consensus::snapshot::{Entry, ObjectRecord, Role, Snapshot};
 
 /// The children of a name's node whose contents belong to its snapshot.
 const FOLDERS: [&str; 3] = [PERMITS, APPLICANTS, RECORD];
@@ -159,8 +159,8 @@ impl NodeTree {
         match writer.commit().await.map_err(DriverError::from).as_deref() {
             Ok([_, MultiWriteResult::SetData { stat }, _]) => Ok(end.saturating_sub(since_epoch(stat.mtime))),
             Ok(_) => Err(DriverError::MarshallingError),
-            // A user who may only read gets an estimate, which never ends the cooldown.
-            Err(DriverError::NoAuth) => {
+            // A client that may not create nodes gets an estimate, which never ends the cooldown.
+            Err(DriverError::NoAuth | DriverError::QuotaExceeded) => {
                 let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
                 Ok(end.saturating_sub(now).max(Duration::from_secs(1)))
             }
@@ -176,6 +176,17 @@ impl NodeTree {
         self.complete(client, &mut snapshot, &|_| true).await?;
         snapshot.entries.retain(|entry| entry.token.is_some());
         Ok(snapshot)
+    }
+
+    /// Returns the entries of the client's session, each with its name.
+    pub(super) async fn own_entries(&self, client: &Client) -> DriverResult<Vec<(Name, Entry)>> {
+        let parse = |path: &String| {
+            let (parent, child) = path.rsplit_once('/')?;
+            let mut parts = parent.strip_prefix(&self.root)?.split('/').skip(1);
+            let name = Name::new(&unescape(parts.next()?)?).ok()?;
+            Some((name, node::parse(parent, parts.next(), child, self.uses_selector)?))
+        };
+        Ok(client.list_ephemerals("/").await?.iter().filter_map(parse).collect())
     }
 
     /// Returns all names that start with `prefix`. ZooKeeper cannot list children in pages.

@@ -14,7 +14,7 @@ use super::members::{SessionIdentity, ZooKeeperMembers};
 use super::tree::NodeTree;
 use super::watch::WatchingConnection;
 use crate::base::name::Name;
-use crate::engine::consensus::session::{Committed, NameChange, Session, SessionFuture, WatchEvent};
+use crate::engine::consensus::session::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::engine::consensus::snapshot::{Entry, Snapshot};
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 use crate::error::Effect;
@@ -74,6 +74,29 @@ impl ZooKeeperSession {
     }
 }
 
+impl NameAccess for ZooKeeperSession {
+    fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        Box::pin(async move { Ok(self.commit(&[NameChange::of(name)]).await?.snapshots.remove(0)) })
+    }
+
+    fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        self.run(async move |client| self.tree.inspect(&client, name).await)
+            .map_err(|error| StepError::none(error.cause))
+            .boxed()
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, _: Cursor) -> SessionFuture<'a, Page> {
+        self.run(async move |client| Ok((self.tree.names(&client, prefix).await?, None)))
+            .map_err(|error| StepError::none(error.cause))
+            .boxed()
+    }
+
+    fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
+        self.run(async move |client| self.tree.remove(&client, entries).await)
+            .boxed()
+    }
+}
+
 impl Session for ZooKeeperSession {
     fn proof(&self) -> &Arc<SessionProof> {
         &self.identity.proof
@@ -81,6 +104,10 @@ impl Session for ZooKeeperSession {
 
     fn has_added(&self, entry: &Entry) -> bool {
         self.tree.has_added(entry)
+    }
+
+    fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {
+        self.run(async |client| self.tree.own_entries(&client).await).boxed()
     }
 
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
@@ -96,11 +123,6 @@ impl Session for ZooKeeperSession {
                 .await;
             result.map_err(|error| StepError { effect, ..error })
         })
-    }
-
-    fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
-        self.run(async move |client| self.tree.remove(&client, entries).await)
-            .boxed()
     }
 
     /// A request of an older connection is either ordered before this write, or refused because the session has moved.
@@ -128,20 +150,13 @@ impl Session for ZooKeeperSession {
         })
     }
 
-    fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        self.run(async move |client| self.tree.inspect(&client, name).await)
-            .map_err(|error| StepError::none(error.cause))
-            .boxed()
-    }
-
-    fn list<'a>(&'a self, prefix: &'a str, _: Cursor) -> SessionFuture<'a, Page> {
-        self.run(async move |client| Ok((self.tree.names(&client, prefix).await?, None)))
-            .map_err(|error| StepError::none(error.cause))
-            .boxed()
-    }
-
     fn close(&self) -> SessionFuture<'_, ()> {
-        Box::pin(async { self.connected().await?.connection.end_session().await })
+        Box::pin(async {
+            if self.proof().is_gone() {
+                return Ok(());
+            }
+            self.connected().await?.connection.end_session().await
+        })
     }
 }
 

@@ -213,9 +213,9 @@ impl Mutex {
     ///
     /// Returns whether the lock was held.
     ///
-    /// The holder notices at its next renewal, or at its deadline at the latest. Until then two holders may be active,
-    /// and only the [fencing token](crate::Token) distinguishes them. This method is meant for operators, not for
-    /// application logic.
+    /// The holder [notices later](crate::guide::observing#releasing-by-force), at its deadline at the latest. Until
+    /// then two holders may be active, and only the [fencing token](crate::Token) distinguishes them. This method is
+    /// meant for operators, not for application logic.
     ///
     /// # Errors
     /// [`Error::WrongKind`] if the key holds another kind of object, which stays unchanged. Also [`Error::Name`],

@@ -71,11 +71,13 @@ impl Semaphore {
             let queue = self.queue.get()?;
             let (core, target) = (&queue.core, &queue.target);
             log_all_ended(target);
-            // Reports a key of the wrong kind, even if it has no holders.
-            self.available_permits().await?;
+            // Reports a key of the wrong kind, even if it has no holders. This step would need a session.
+            if !target.in_session {
+                self.available_permits().await?;
+            }
             let inspect = Inspect(target.name.clone());
             let found = ask_once(core, inspect, "inspecting", &target.name, target.spec.kind).await?;
-            if target.in_session && found.is_held() {
+            if target.in_session && (found.is_held() || found.kind.is_some_and(|kind| kind != target.spec.kind)) {
                 // One step for all, because a holder that loses one permit releases its others itself.
                 let step = ForceRelease(Arc::clone(target));
                 let was_held = ask_once(core, step, DOING, &target.name, target.spec.kind).await?;

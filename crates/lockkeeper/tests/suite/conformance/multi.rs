@@ -378,8 +378,12 @@ async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
         let guard = first.multi_mutex(NAMES).lock().await.unwrap();
         assert!(second.mutex(missing).force_unlock().await.unwrap());
         let others = second.mutex(missing).lock().await.unwrap();
-        assert_eq!(guard.unlock().await, Err(Error::NotHeld));
+        let error = guard.unlock().await.unwrap_err();
+        stage.check_gone(&error);
         for name in NAMES {
+            if error != Error::NotHeld && name != missing {
+                becomes_free(&second, name).await;
+            }
             assert_eq!(
                 is_free(&second, name).await,
                 name != missing,

@@ -168,7 +168,7 @@ async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
     assert!(next.token() > guard.token());
     // The owner that an operator saw may be gone. The current holder must keep the lock.
     assert_eq!(first.force_unlock_from(guard.owner()).await, Ok(false));
-    assert_eq!(guard.unlock().await, Err(Error::NotHeld));
+    stage.check_gone(&guard.unlock().await.unwrap_err());
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
     let guard = soon("the lock", first.lock()).await.unwrap();
     assert_eq!(second.force_unlock_from(guard.owner()).await, Ok(true));

@@ -301,7 +301,7 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
     drop(reader);
     assert_eq!(first.force_unlock_write().await, Ok(true));
     let other = first.read().await.unwrap();
-    assert_eq!(writer.downgrade().await.unwrap_err(), Error::NotHeld);
+    stage.check_gone(&writer.downgrade().await.unwrap_err());
     assert_eq!(other.unlock().await, Ok(Unlocked::Freed));
 }
 
@@ -357,13 +357,13 @@ async fn each_side_is_freed_by_force_alone(stage: Stage) {
     let reader = first.clone().lease(lease).read().await.unwrap();
     assert_eq!(second.force_unlock_write().await, Ok(false));
     assert_eq!(second.force_unlock_read().await, Ok(true));
-    assert_eq!(reader.unlock().await, Err(Error::NotHeld));
+    stage.check_gone(&reader.unlock().await.unwrap_err());
     let writer = first.lease(lease).write().await.unwrap();
     let waiting = tokio::spawn(read(second.clone()));
     assert_eq!(second.force_unlock_read().await, Ok(false));
     assert_eq!(second.force_unlock_write().await, Ok(true));
     let reader = soon("the reader who waited", waiting).await.unwrap();
-    assert_eq!(writer.unlock().await, Err(Error::NotHeld));
+    stage.check_gone(&writer.unlock().await.unwrap_err());
     assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
 }
 

@@ -471,7 +471,7 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
     assert_eq!(semaphore.remove().await, Ok(true));
     assert_eq!(semaphore.remove().await, Ok(false));
     assert_eq!(soon("the loss", renewed.lost()).await, LossReason::GoneOnServer);
-    assert_eq!(held.unlock().await, Err(Error::NotHeld));
+    stage.check_gone(&held.unlock().await.unwrap_err());
     drop(renewed);
     // Releasing permits does not recreate a removed semaphore.
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
@@ -488,7 +488,7 @@ async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
     let permit = semaphore.acquire().await.unwrap();
     assert_eq!(counts(&semaphore).await, (1, 1, 2));
     counts_become(&semaphore, (0, 0, 0)).await;
-    assert_eq!(permit.unlock().await, Err(Error::NotHeld));
+    stage.check_gone(&permit.unlock().await.unwrap_err());
     assert_eq!(keeper.inspect("brief").await.unwrap().kind, None);
 }
 

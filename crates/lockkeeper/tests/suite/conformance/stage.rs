@@ -139,6 +139,14 @@ impl Stage {
         );
     }
 
+    /// Checks the error for a hold that was removed before its renewal. With sessions, a watch may have reported that.
+    #[track_caller]
+    pub(crate) fn check_gone(&self, error: &lockkeeper::Error) {
+        use lockkeeper::{Error, LossReason};
+        let was_reported = self.has_sessions() && *error == Error::Lost(LossReason::GoneOnServer);
+        assert!(was_reported || *error == Error::NotHeld, "{error:?}");
+    }
+
     /// Returns `items` unless this is etcd or ZooKeeper, which refuse them.
     pub(crate) fn only_redis<T, const N: usize>(&self, items: [T; N]) -> impl Iterator<Item = T> {
         items.into_iter().filter(|_| !self.has_sessions())

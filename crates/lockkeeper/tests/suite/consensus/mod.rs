@@ -5,6 +5,7 @@ mod members;
 mod moving;
 mod multi;
 mod objects;
+mod operators;
 mod periods;
 mod sessions;
 mod storm;

@@ -22,6 +22,7 @@ impl Bed {
     async fn new() -> Self {
         static SERVER: OnceCell<Ensemble> = OnceCell::const_new();
         let builder = Ensemble::builder(Store::ZooKeeper).option("-Dznode.container.checkIntervalMs", 20);
+        let builder = builder.option("-Dzookeeper.enforceQuota", true);
         let ensemble = SERVER.get_or_init(|| builder.start()).await;
         let connector = Client::connector().with_session_timeout(PATIENCE);
         Self {
@@ -338,9 +339,40 @@ async fn new_nodes_get_the_acl_of_the_root() {
 
     let reader = Keeper::connect(&bed.url("")).await.unwrap();
     assert!(reader.inspect("a").await.unwrap().cooldown.is_some());
+    assert_eq!(reader.scan("a").unwrap().next().await.unwrap().unwrap().name, "a");
     assert_forbidden(&reader.mutex("a").force_unlock().await.unwrap_err());
     assert_forbidden(&reader.mutex("b").try_lock().await.unwrap_err());
     assert!(office.mutex("a").force_unlock().await.unwrap());
+}
+
+#[tokio::test]
+async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
+    let bed = Bed::new().await;
+    let keeper = bed.keeper().await;
+    let _guard = keeper.mutex("a").lock().await.unwrap();
+    let job = keeper.job_lock("b").at_least(Duration::from_secs(3_600));
+    job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+    // These are the nodes that `setquota -N 1` creates.
+    let (quota, options) = (
+        format!("/zookeeper/quota{}", bed.root),
+        CreateMode::Persistent.with_acls(Acls::anyone_all()),
+    );
+    bed.client.mkdir(&quota, &options).await.unwrap();
+    for (node, text) in [
+        ("limits", "count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit=1"),
+        ("stats", "count=0,bytes=0"),
+    ] {
+        let path = format!("{quota}/zookeeper_{node}");
+        bed.client.create(&path, text.as_bytes(), &options).await.unwrap();
+    }
+
+    let operator = Keeper::connect(&bed.url("")).await.unwrap();
+    let error = operator.mutex("c").try_lock().await.unwrap_err();
+    assert!(error.to_string().contains("quota"), "{error}");
+    for name in ["a", "b"] {
+        let found = operator.scan(name).unwrap().next().await.unwrap().unwrap();
+        assert_eq!(operator.force_unlock(&found).await, Ok(true), "{name}");
+    }
 }
 
 #[tokio::test]

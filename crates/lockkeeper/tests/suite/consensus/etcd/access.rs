@@ -58,7 +58,8 @@ async fn a_user_needs_only_its_prefixes() {
     let [holder, other] = keepers(&url("shop:hunter2@", "/locks")).await;
     let guard = holder.mutex("b").lock().await.unwrap();
     let waiter = enqueue(&other, "b").await;
-    wait_for_watches(&server, 1).await;
+    // The holder watches its own entry.
+    wait_for_watches(&server, 2).await;
     let found = other.scan("*").unwrap().next().await.unwrap().unwrap();
     assert!(found.holders[0].process.is_some(), "{found:?}");
     guard.unlock().await.unwrap();
@@ -71,6 +72,25 @@ async fn a_user_needs_only_its_prefixes() {
     ] {
         assert_denied(&Keeper::connect(&url(login, path)).await.unwrap_err(), advice);
     }
+}
+
+#[tokio::test]
+async fn a_user_who_may_only_read_inspects_without_a_lease() {
+    let server = with_user(&[]).await;
+    etcdctl(&server, "role grant-permission locks --prefix read /locks/");
+    etcdctl(&server, "user grant-role root root");
+    etcdctl(&server, "auth enable");
+    let url = |login| format!("etcd://{login}@{}/locks", server.address(0));
+    let [holder] = keepers(&url("root:root")).await;
+    let guard = holder.mutex("a").lock().await.unwrap();
+
+    let builder = Keeper::builder().record_process(false);
+    let reader = builder.connect(&url("shop:hunter2")).await.unwrap();
+    assert!(keys::scanned(&reader, "*").await.contains("a"));
+    let found = reader.inspect("a").await.unwrap();
+    assert!(found.holders[0].owner == guard.owner() && found.holders[0].process.is_some());
+    assert_denied(&reader.force_unlock(&found).await.unwrap_err(), "readwrite");
+    assert_eq!(metric(&server, &["grpc_server_started_total", "LeaseGrant"]).await, 1);
 }
 
 #[tokio::test]
@@ -88,7 +108,7 @@ async fn an_invalid_token_is_replaced_with_current_credentials() {
     );
     let guard = holder.multi_mutex(["a", "b"]).lock().await.unwrap();
     let for_a = enqueue(&other, "a").await;
-    wait_for_watches(&server, 1).await;
+    wait_for_watches(&server, 3).await;
 
     // A new password invalidates all tokens of the user, including that of the open watch stream.
     *password.lock().unwrap() = "hunter3";
@@ -107,7 +127,7 @@ async fn an_invalid_token_is_replaced_with_current_credentials() {
             .success()
     );
     let for_b = enqueue(&other, "b").await;
-    wait_for_watches(&server, 2).await;
+    wait_for_watches(&server, 4).await;
     guard.unlock().await.unwrap();
     drop((for_a.await.unwrap().unwrap(), for_b.await.unwrap().unwrap()));
 }

@@ -6,7 +6,7 @@ use lockkeeper::Refusal;
 
 use super::*;
 
-async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> {
+pub(super) async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> {
     let (mut scan, mut names) = (keeper.scan(pattern).unwrap(), BTreeSet::new());
     while let Some(found) = scan.next().await.unwrap() {
         names.insert(found.name);
@@ -148,4 +148,31 @@ async fn a_full_server_says_what_to_do_and_still_releases() {
     assert!(stored_keys(&server, "held").is_empty());
     etcdctl(&server, "alarm disarm");
     drop(keeper.mutex("more").wait(PATIENCE).lock().await.unwrap());
+}
+
+#[tokio::test]
+async fn an_operator_inspects_and_unlocks_on_a_full_server() {
+    let builder = Ensemble::builder(Store::Etcd).option("quota-backend-bytes", 100_000);
+    let server = builder.start().await;
+    let [holder] = keepers(&server.url()).await;
+    let _one = holder.mutex("one").lock().await.unwrap();
+    let _permits = holder.semaphore("two").permits(2).acquire_many(2).await.unwrap();
+    let granted = etcdctl(&server, "lease grant 600");
+    let lease = granted.split(' ').nth(1).unwrap();
+    etcdctl(&server, &format!("put --lease={lease} foreign/{lease} "));
+    let filled = server.etcdctl().args(["put", "big", &"x".repeat(100_000)]).output();
+    assert!(!filled.unwrap().status.success());
+
+    for records_process in [false, true] {
+        let builder = Keeper::builder().record_process(records_process);
+        let operator = builder.connect(&server.url()).await.unwrap();
+        assert!(scanned(&operator, "*").await.contains("one"));
+        assert!(operator.inspect("one").await.unwrap().holders[0].process.is_some());
+    }
+    let [operator] = keepers(&server.url()).await;
+    for name in ["one", "two", "foreign"] {
+        let found = operator.inspect(name).await.unwrap();
+        assert_eq!(operator.force_unlock(&found).await, Ok(true), "{name}");
+        assert_eq!(operator.inspect(name).await.unwrap().holders, []);
+    }
 }

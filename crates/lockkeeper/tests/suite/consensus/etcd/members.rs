@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::join_all;
+use lockkeeper::HoldState;
 use lockkeeper_testkit::free_address;
+use tokio::time::Instant;
 
 use super::*;
 
@@ -44,6 +47,21 @@ async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
     drop(keeper.mutex("a").try_lock().await.unwrap());
 }
 
+/// Begins a new term by a restart, and waits until all earlier leases have ended.
+async fn replace_all_leases(server: &Ensemble, while_down: impl FnOnce()) {
+    let leases = || {
+        let listed = etcdctl(server, "lease list");
+        listed.lines().skip(1).map(str::to_owned).collect::<Vec<_>>()
+    };
+    let old_leases = leases();
+    assert!(!old_leases.is_empty());
+    server.kill(0);
+    while_down();
+    server.restart(0).await;
+    let are_replaced = async || leases().iter().all(|lease| !old_leases.contains(lease));
+    wait_until("new leases", PATIENCE, are_replaced).await;
+}
+
 #[tokio::test]
 async fn after_an_election_all_entries_move_to_a_new_lease() {
     let server = Ensemble::start(Store::Etcd, 1).await;
@@ -55,19 +73,10 @@ async fn after_an_election_all_entries_move_to_a_new_lease() {
         guards.push(keeper.multi_mutex(names).lock().await.unwrap());
     }
     let (held, waiter) = (other.mutex("a").lock().await.unwrap(), enqueue(&keeper, "a").await);
-    let leases = || {
-        let listed = etcdctl(&server, "lease list");
-        listed.lines().skip(1).map(str::to_owned).collect::<Vec<_>>()
-    };
     let entries =
         || ["a/", "leader/", "m", "n"].map(|prefix| stored_keys(&server, prefix).into_iter().collect::<BTreeSet<_>>());
-    let (old_leases, before) = (leases(), entries());
-    assert!(old_leases.len() >= 2);
-
-    // A restart begins a new term.
-    server.restart(0).await;
-    let are_replaced = async || leases().iter().all(|lease| !old_leases.contains(lease));
-    wait_until("new leases", PATIENCE, are_replaced).await;
+    let before = entries();
+    replace_all_leases(&server, || ()).await;
     assert_eq!(entries(), before);
     let leader = other.election("leader").leader().await.unwrap().unwrap();
     assert_eq!((&*leader.candidate, leader.term), ("me", leadership.term()));
@@ -78,4 +87,68 @@ async fn after_an_election_all_entries_move_to_a_new_lease() {
     }
     keeper.close().await;
     assert_eq!(stored_keys(&server, "lockkeeper_process").len(), 1);
+}
+
+/// The first election counts the replies. In the second, each keeper loses another one of them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
+    let server = Ensemble::start(Store::Etcd, 1).await;
+    let relayed = async || {
+        let relay = server.lossy_relay(0).await;
+        let [keeper] = keepers(&(server.url_of(&[relay.address()]) + "?session-timeout=18s")).await;
+        (keeper, relay)
+    };
+    let (keeper, relay) = relayed().await;
+    replace_all_leases(&server, || relay.lose_reply(0)).await;
+    let replies = relay.replies();
+    keeper.close().await;
+
+    // The only key of each session is its process record. A hold would add replies at times of its own.
+    let all = join_all((0..replies).map(|_| relayed())).await;
+    let records = stored_keys(&server, "lockkeeper_process");
+    let lose_replies = || (1..).zip(&all).for_each(|(lost, (_, relay))| relay.lose_reply(lost));
+    replace_all_leases(&server, lose_replies).await;
+    join_all((1..).zip(&all).map(async |(lost, (keeper, _)): (u32, _)| {
+        let mutex = keeper.mutex(lost.to_string()).wait(PATIENCE);
+        let guard = mutex.lock().await.unwrap();
+        let before = Instant::now() + guard.remaining() + Duration::from_secs(1);
+        let is_lost = || matches!(guard.state(), HoldState::Lost(_));
+        let is_decided = async || is_lost() || Instant::now() + guard.remaining() > before;
+        wait_until("the next heartbeat", PATIENCE, is_decided).await;
+        assert!(!is_lost(), "reply {lost} of {replies}");
+    }))
+    .await;
+    assert_eq!(stored_keys(&server, "lockkeeper_process"), records);
+}
+
+/// A lease that ends during the move takes its keys along, so the session must end too, and with it the new lease.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_that_ends_during_the_move_leaves_no_lease() {
+    let server = Ensemble::start(Store::Etcd, 1).await;
+    let relay = server.relay(0);
+    let [keeper] = keepers(&(server.url_of(&[relay.address()]) + "?session-timeout=30s")).await;
+    let listed = etcdctl(&server, "lease list");
+    // This request moves the keys.
+    relay.hold_replies_from("lockkeeper_process");
+    server.restart(0).await;
+    wait_until("the move", PATIENCE, async || relay.held_bytes() > 0).await;
+    etcdctl(&server, &format!("lease revoke {}", listed.lines().nth(1).unwrap()));
+    relay.release();
+    let has_no_lease = async || etcdctl(&server, "lease list").starts_with("found 0 ");
+    wait_until("the new lease's end", Duration::from_secs(20), has_no_lease).await;
+    drop(keeper);
+}
+
+#[tokio::test]
+async fn the_grpc_proxy_is_refused_and_skipped() {
+    let (server, root, []) = shared().await;
+    let (proxy, _process) = server.grpc_proxy(0).await;
+    let url = |members: &[_]| format!("{}{root}?connect-limit=20s", server.url_of(members));
+    let error = Keeper::connect(&url(&[proxy])).await.unwrap_err();
+    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+    assert!(error.to_string().contains("gRPC proxy"), "{error}");
+
+    let [keeper] = keepers(&url(&[proxy, server.address(0)])).await;
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    guard.unlock().await.unwrap();
 }

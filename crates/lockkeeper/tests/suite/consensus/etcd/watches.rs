@@ -58,8 +58,8 @@ async fn waiters_survive_a_compaction_and_leave_no_watch() {
         holder.mutex("b").lock().await.unwrap(),
     );
     let (for_a, for_b) = (enqueue(&other, "a").await, enqueue(&other, "b").await);
-    wait_for_watches(&server, 2).await;
-    assert_eq!(metric(&server, &["mvcc_watch_stream_total"]).await, 1);
+    wait_for_watches(&server, 4).await;
+    assert_eq!(metric(&server, &["mvcc_watch_stream_total"]).await, 2);
 
     relay.hold();
     a.unlock().await.unwrap();
@@ -68,7 +68,7 @@ async fn waiters_survive_a_compaction_and_leave_no_watch() {
     relay.cut();
     relay.release();
     drop(for_a.await.unwrap().unwrap());
-    wait_for_watches(&server, 1).await;
+    wait_for_watches(&server, 2).await;
     b.unlock().await.unwrap();
     drop(for_b.await.unwrap().unwrap());
     wait_for_watches(&server, 0).await;

@@ -1,0 +1,62 @@
+//! Removes released entries that a restored backup has brought back.
+//!
+//! The session may have outlived the restore, and such an entry would then block its name for as long as the keeper
+//! runs. No reply reliably reveals a restore, so the keeper regularly compares the session's entries with its tasks. A
+//! task starts before the first request for an entry, and ends only after that entry's removal.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Weak};
+
+use tokio::time::sleep;
+
+use super::ConsensusEngine;
+use super::session::Session;
+use super::snapshot::{Entry, Role};
+use crate::base::name::Name;
+use crate::engine::StepError;
+
+const CHECKS_PER_TIMEOUT: u32 = 3;
+
+impl ConsensusEngine {
+    /// Runs until the session has ended.
+    pub(super) async fn undo_restores(self: Arc<Self>, session: Weak<dyn Session>) {
+        let Some(timeout) = session.upgrade().map(|session| session.proof().timeout) else {
+            return;
+        };
+        loop {
+            sleep(timeout / CHECKS_PER_TIMEOUT).await;
+            let is_in_use = |session: &Arc<dyn Session>| !self.closed.initialized() && self.is_alive(&**session);
+            let Some(session) = session.upgrade().filter(is_in_use) else {
+                return;
+            };
+            if let Err(error) = self.remove_revived(&*session).await {
+                tracing::debug!(?error, "cannot check the entries of the session");
+            }
+        }
+    }
+
+    async fn remove_revived(&self, session: &dyn Session) -> Result<(), StepError> {
+        // Usually these were released after the list was made. No key is used twice, so removing them is harmless.
+        let entries = self.without_task(session.entries().await?);
+        if !entries.is_empty()
+            && let count @ 1.. = session.remove(&entries).await?
+        {
+            tracing::warn!(count, "removed released entries that had reappeared");
+        }
+        Ok(())
+    }
+
+    /// Keeps the entries that need a task to remove them, and have none.
+    fn without_task(&self, mut entries: Vec<(Name, Entry)>) -> Vec<Entry> {
+        let owners: Vec<_> = self.contenders().keys().map(|(_, owner)| owner.clone()).collect();
+        let ids = owners.iter().flat_map(|owner| owner.permits().chain([owner.as_str()]));
+        let ids: HashSet<_> = ids.collect();
+        let written: HashSet<_> = self.record_writers().keys().map(|(name, _)| name.clone()).collect();
+        entries.retain(|(name, entry)| match entry.role {
+            Role::Cooldown | Role::Process => false,
+            Role::Participant => !written.contains(name),
+            _ => !ids.contains(entry.owner.as_str()),
+        });
+        entries.into_iter().map(|(_, entry)| entry).collect()
+    }
+}

@@ -1,0 +1,87 @@
+//! What holders see when an operator unlocks by force, or restores a backup.
+
+use std::time::Duration;
+
+use lockkeeper::{HoldState, Keeper, Lease, LossReason};
+use lockkeeper_testkit::{Ensemble, Store, wait_until};
+use tokio::time::timeout;
+
+use super::{PATIENCE, enqueue};
+
+super::on_both_stores!(
+    a_forced_unlock_reaches_the_holder_without_a_renewal,
+    a_restored_backup_revives_no_released_entry,
+);
+
+/// No renewal is due during a test.
+const LONG: Duration = Duration::from_secs(3_600);
+
+async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: Store) {
+    let url = Ensemble::shared(store).await.fresh_url() + "?session-timeout=1h";
+    let (keeper, operator) = tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).unwrap();
+    let lease = Lease::renewed(LONG);
+    let spared = keeper.mutex("spared").lease(lease).lock().await.unwrap();
+    let watched = keeper.mutex("watched").lease(lease).lock().await.unwrap();
+    // This request also starts the watch.
+    watched.extend(LONG).await.unwrap();
+    let fixed = keeper.mutex("fixed").lease(Lease::fixed(LONG)).lock().await.unwrap();
+    let multi = keeper.multi_mutex(["m1", "m2"]).lease(lease).lock().await.unwrap();
+    let reader = keeper.rwlock("read").lease(lease).read().await.unwrap();
+    let permit = keeper.semaphore("permit").permits(2).lease(lease);
+    let permit = permit.acquire_many(2).await.unwrap();
+    for (name, hold) in [
+        ("watched", watched.handle()),
+        ("fixed", fixed.handle()),
+        ("m2", multi.handle()),
+        ("read", reader.handle()),
+        ("permit", permit.handle()),
+    ] {
+        let found = operator.inspect(name).await.unwrap();
+        assert_eq!(operator.force_unlock(&found).await, Ok(true), "{name}");
+        let lost = timeout(PATIENCE, hold.lost()).await;
+        assert_eq!(lost, Ok(LossReason::GoneOnServer), "{name}");
+    }
+    drop(operator.mutex("m1").wait(PATIENCE).lock().await.unwrap());
+
+    // The holder's own keeper removes the entry, so no watch is left to report that.
+    assert_eq!(spared.state(), HoldState::Held);
+    assert_eq!(keeper.mutex("spared").force_unlock_from(spared.owner()).await, Ok(true));
+    assert_eq!(timeout(PATIENCE, spared.lost()).await, Ok(LossReason::GoneOnServer));
+}
+
+async fn a_restored_backup_revives_no_released_entry(store: Store) {
+    let ensemble = Ensemble::start(store, 1).await;
+    let url = ensemble.fresh_url() + "?session-timeout=30s";
+    let keeper = Keeper::connect(&url).await.unwrap();
+    let (lease, semaphore) = (Lease::renewed(LONG), keeper.semaphore("permits").permits(3));
+    let kept = keeper.multi_mutex(["kept", "kept too"]).lease(lease).lock().await;
+    let (kept, kept_permit) = (kept.unwrap(), semaphore.clone().lease(lease).acquire().await.unwrap());
+    let waiter = enqueue(&keeper, "kept").await;
+    let job = keeper.job_lock("job").at_least(LONG);
+    job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
+    let mutex = keeper.mutex("a/mutex").lock().await.unwrap();
+    let writer = keeper.rwlock("writer").write().await.unwrap();
+    let permits = semaphore.acquire_many(2).await.unwrap();
+    ensemble.back_up(0);
+    mutex.unlock().await.unwrap();
+    writer.unlock().await.unwrap();
+    permits.unlock().await.unwrap();
+    ensemble.restore(0).await;
+
+    let other = Keeper::connect(&url).await.unwrap();
+    for (name, count) in [("a/mutex", 0), ("writer", 0), ("permits", 1)] {
+        let is_released = async || {
+            other
+                .inspect(name)
+                .await
+                .is_ok_and(|found| found.holders.len() == count)
+        };
+        wait_until(name, PATIENCE, is_released).await;
+    }
+    assert!(other.inspect("job").await.unwrap().cooldown.is_some());
+    assert_eq!(other.semaphore("permits").available_permits().await, Ok(2));
+    assert_eq!(other.inspect("kept").await.unwrap().waiting.len(), 1);
+    kept_permit.unlock().await.unwrap();
+    kept.unlock().await.unwrap();
+    drop(waiter.await.unwrap().unwrap());
+}

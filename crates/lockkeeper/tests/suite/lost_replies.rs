@@ -1,0 +1,257 @@
+//! Runs each procedure once to count its replies, and then once more for each of them, which is lost.
+//!
+//! Leases and sessions outlast the test, so no expiry hides what a procedure leaves behind. etcd's move to a new lease
+//! needs an election, and is in `consensus/etcd/members.rs`.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::{Error, HoldState, Keeper, LatchEnd, Lease};
+use lockkeeper_testkit::{
+    Ensemble, LossyRelay, Matcher, Proxy, RedisCluster, RedisServer, ReplicatedGroup, Store, real_time, wait_until,
+};
+use redis::cmd;
+
+/// A generous time limit whose only purpose is to fail a hung test.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// How many runs are under way at once. Most of a run is the pause before a retry.
+const ROUTES: usize = 12;
+
+const LONG: Duration = Duration::from_secs(600);
+const LEASE: Lease = Lease::renewed(LONG);
+
+#[derive(Clone, Copy, Debug)]
+enum Procedure {
+    Mutex,
+    Waiting,
+    MultiMutex,
+    Conversion,
+    Permits,
+    Cooldown,
+    Latch,
+    Barrier,
+}
+
+const ALL: [Procedure; 8] = {
+    use Procedure::*;
+    [
+        Mutex, Waiting, MultiMutex, Conversion, Permits, Cooldown, Latch, Barrier,
+    ]
+};
+
+impl Procedure {
+    /// Only `keeper` loses a reply.
+    async fn run(self, keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
+        let rival = other.mutex(name).lease(LEASE).wait(PATIENCE);
+        match self {
+            Self::Mutex => {
+                let guard = keeper.mutex(name).lease(LEASE).lock().await?;
+                assert!(matches!(rival.try_lock().await, Err(Error::Busy { .. })));
+                // Unlike the other calls, this one leaves the retry to its caller.
+                if guard.extend(LONG).await.is_err() {
+                    guard.extend(LONG).await?;
+                }
+                guard.unlock().await?;
+            }
+            Self::Waiting => {
+                let (held, mutex) = (rival.lock().await?, keeper.fair_mutex(name).lease(LEASE));
+                let token = held.token();
+                let (guard, _) = tokio::try_join!(mutex.lock(), async {
+                    let is_queued = async || other.inspect(name).await.is_ok_and(|found| !found.waiting.is_empty());
+                    wait_until("the waiter", PATIENCE, is_queued).await;
+                    held.unlock().await
+                })?;
+                assert!(guard.token() > token);
+                guard.unlock().await?;
+            }
+            Self::MultiMutex => {
+                let names = [name.to_owned(), format!("{name}a"), format!("{name}b")];
+                let guard = keeper.multi_mutex(&names).lease(LEASE).lock().await?;
+                for name in &names {
+                    assert!(matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. })));
+                }
+                guard.unlock().await?;
+                for name in &names {
+                    other.mutex(name).lock().await?.unlock().await?;
+                }
+            }
+            Self::Conversion => {
+                let reader = keeper.rwlock(name).lease(LEASE).write().await?.downgrade().await?;
+                let writer = reader.try_upgrade().await.map_err(|(_, error)| error)?;
+                assert!(matches!(other.rwlock(name).try_read().await, Err(Error::Busy { .. })));
+                writer.unlock().await?;
+                other.rwlock(name).write().await?.unlock().await?;
+            }
+            Self::Permits => {
+                let (semaphore, observed) = (keeper.semaphore(name).lease(LEASE), other.semaphore(name));
+                semaphore.add_permits(5).await?;
+                let permits = semaphore.acquire_many(2).await?;
+                assert_eq!(semaphore.drain_permits().await?, 3);
+                assert_eq!(observed.acquired_permits().await?, 2);
+                permits.unlock().await?;
+                assert_eq!(observed.available_permits().await?, 2);
+            }
+            Self::Cooldown => {
+                let job = |keeper: &Keeper| keeper.job_lock(name).at_least(LONG);
+                job(keeper).try_start().await?.expect("the first run").unlock().await?;
+                assert!(job(other).try_start().await?.is_none());
+                assert!(other.inspect(name).await?.cooldown.is_some());
+            }
+            Self::Latch => {
+                let (latch, observed) = (keeper.latch(name), other.latch(name));
+                assert!(latch.try_set_count(2).await?);
+                assert_eq!((latch.count_down().await?, observed.count().await?), (1, 1));
+                let (end, _) = tokio::try_join!(latch.wait(), observed.count_down())?;
+                assert_eq!(end, LatchEnd::Open);
+            }
+            Self::Barrier => {
+                let [first, second] = [keeper, other].map(|keeper| keeper.barrier(name, 2).lease(LONG));
+                let (first, second) = tokio::try_join!(first.wait(), async {
+                    wait_until("the arrival", PATIENCE, async || second.waiting().await == Ok(1)).await;
+                    second.wait().await
+                })?;
+                assert_eq!((first.round, first.index, second.index), (second.round, 0, 1));
+            }
+        }
+        if matches!(self, Self::Mutex | Self::Waiting) {
+            rival.lock().await?.unlock().await?;
+        }
+        Ok(())
+    }
+}
+
+/// What stands between a keeper and its servers.
+enum Network {
+    Session(LossyRelay),
+    /// All servers lose their reply with the same number, because a quorum would not notice the loss of one.
+    Redis(Vec<Proxy>),
+}
+
+impl Network {
+    /// Loses the reply with this number, counted from now. Zero loses none.
+    fn lose_reply(&self, number: u64) {
+        match self {
+            Self::Session(relay) => relay.lose_reply(number),
+            Self::Redis(proxies) => {
+                for proxy in proxies {
+                    proxy.clear();
+                    proxy.clear_log();
+                    if number > 0 {
+                        proxy.on(Matcher::any()).nth(number).swallow_reply_then_reset();
+                    }
+                }
+            }
+        }
+    }
+
+    fn replies(&self) -> u64 {
+        match self {
+            Self::Session(relay) => relay.replies(),
+            Self::Redis(proxies) => proxies.iter().map(|proxy| proxy.log().len() as u64).max().unwrap(),
+        }
+    }
+}
+
+/// Runs a procedure with a new keeper, so that all runs get the same replies up to the lost one. Returns their number.
+async fn run_losing(lost: u64, procedure: Procedure, (url, network): &(String, Network), other: &Keeper) -> u64 {
+    let name = format!("{procedure:?}-{lost}");
+    network.lose_reply(0);
+    let keeper = Keeper::connect(url).await.unwrap();
+    let bystander = keeper.mutex(format!("beside {name}")).lease(LEASE);
+    let bystander = bystander.lock().await.unwrap();
+    network.lose_reply(lost);
+    let result = real_time::timeout(PATIENCE, procedure.run(&keeper, other, &name)).await;
+    assert!(matches!(result, Ok(Ok(()))), "{name}: {result:?}");
+    let replies = network.replies();
+    assert!(!matches!(bystander.state(), HoldState::Lost(_)), "{name}");
+    bystander.unlock().await.unwrap();
+    keeper.close().await;
+    replies
+}
+
+/// Each route is a URL and the network that it leads through. The routes share the runs.
+async fn lose_each_reply(procedures: &[Procedure], routes: &[(String, Network)], direct_url: &str) {
+    let (other, mut runs) = (Keeper::connect(direct_url).await.unwrap(), Vec::new());
+    for &procedure in procedures {
+        let replies = run_losing(0, procedure, &routes[0], &other).await;
+        println!("{procedure:?}: {replies} replies");
+        assert!(replies >= 2);
+        runs.extend((1..=replies).map(|lost| (lost, procedure)));
+    }
+    join_all(routes.iter().enumerate().map(async |(index, route)| {
+        for &(lost, procedure) in runs.iter().skip(index).step_by(routes.len()) {
+            run_losing(lost, procedure, route, &other).await;
+        }
+    }))
+    .await;
+}
+
+async fn in_sessions(store: Store) {
+    let ensemble = Ensemble::shared(store).await;
+    let path = ensemble.fresh_root() + "?session-timeout=10m&connect-limit=20s";
+    let routes = join_all((0..ROUTES).map(async |_| {
+        let relay = ensemble.lossy_relay(0).await;
+        (ensemble.url_of(&[relay.address()]) + &path, Network::Session(relay))
+    }));
+    lose_each_reply(&ALL, &routes.await, &(ensemble.url() + &path)).await;
+}
+
+/// Routes through a proxy for each server. `url_of` gets their addresses, separated by commas.
+fn proxied(servers: &[RedisServer], url_of: impl Fn(String) -> String) -> Vec<(String, Network)> {
+    let route = |_| {
+        let proxies: Vec<_> = servers.iter().map(|server| Proxy::start(server.address())).collect();
+        let addresses: Vec<_> = proxies.iter().map(|proxy| proxy.address().to_string()).collect();
+        (url_of(addresses.join(",")), Network::Redis(proxies))
+    };
+    (0..ROUTES).map(route).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_etcd() {
+    in_sessions(Store::Etcd).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_zookeeper() {
+    in_sessions(Store::ZooKeeper).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_redis() {
+    let servers = [RedisServer::start()];
+    let routes = proxied(&servers, |address| format!("redis://{address}"));
+    lose_each_reply(&ALL, &routes, &servers[0].url()).await;
+}
+
+/// A grant is a script and a `WAIT`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_confirming_replicas() {
+    let group = ReplicatedGroup::builder().sentinels(0).start().await;
+    let routes = proxied(&group.nodes()[..1], |address| format!("redis://{address}?replicas=1"));
+    let procedures = [Procedure::Mutex, Procedure::MultiMutex, Procedure::Conversion];
+    lose_each_reply(&procedures, &routes, &group.nodes()[0].url()).await;
+}
+
+/// A multi mutex takes one request for each slot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_a_cluster() {
+    let cluster = RedisCluster::start(1, false).await;
+    let master = cluster.master(0);
+    let proxy = Proxy::start(master.address());
+    let mut announce = cmd("CONFIG");
+    announce.arg("SET").arg("cluster-announce-port");
+    let () = master.query(announce.arg(proxy.address().port())).await;
+    let routes = [(cluster.url(), Network::Redis(vec![proxy]))];
+    lose_each_reply(&[Procedure::MultiMutex], &routes, &master.url()).await;
+}
+
+/// A grant is an acquire and the write-back of its token, on each node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_a_quorum() {
+    let servers = [(); 3].map(|()| RedisServer::start());
+    let url_of = |addresses| format!("quorum://{addresses}?durable=true");
+    let direct_url = url_of(servers.each_ref().map(|server| server.address().to_string()).join(","));
+    let procedures = [Procedure::Mutex, Procedure::MultiMutex];
+    lose_each_reply(&procedures, &proxied(&servers, url_of), &direct_url).await;
+}
