@@ -108,6 +108,7 @@ pub mod guide;
 pub mod redis;
 
 mod base;
+mod doctor;
 mod engine;
 mod error;
 mod keeper;
@@ -121,7 +122,7 @@ pub use base::kind::ObjectKind;
 pub use base::lease::Lease;
 pub use base::process::Process;
 pub use base::token::Token;
-pub use engine::diagnosis::{Diagnosis, Finding, Guarantee, Severity};
+pub use engine::diagnosis::{Diagnosis, Finding, Guarantee, Severity, Trial, Verdict};
 pub use engine::{
     BarrierState, Credentials, CredentialsResult, Holder, Inspection, Layout, NodeInspection, QueuedWaiter,
 };

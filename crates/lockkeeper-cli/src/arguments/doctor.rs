@@ -12,8 +12,7 @@ pub struct DoctorArguments {
     #[command(flatten)]
     pub server: ServerArguments,
 
-    /// A lock name that this user may use; on Redis, permissions are checked on its keys without writing them; on etcd
-    /// and ZooKeeper, by locking NAME with a random suffix
+    /// A lock name that this user may use; the trials add a random suffix to it, and remove what they store
     #[arg(long, value_name = "NAME", default_value = "lockkeeper")]
     pub name: String,
 

@@ -71,7 +71,7 @@ pub enum Command {
     Console(Box<ConsoleArguments>),
     /// Force-unlock a lock, regardless of its holder
     Unlock(UnlockArguments),
-    /// Report which guarantees locks have on this server, and what weakens them
+    /// Try each kind of lock on this server, and report what weakens its guarantees
     Doctor(DoctorArguments),
     /// List the Lua scripts for Redis, or load them for users who lack the permission
     Scripts(ScriptsArguments),

@@ -8,7 +8,7 @@ use super::exit_for_output;
 use super::server::{resolve, run_request, settings};
 use crate::arguments::DoctorArguments;
 use crate::exit::Exit;
-use crate::output::{DiagnosisReport, FindingReport, GuaranteeReport, Paint, write_diagnoses};
+use crate::output::{DiagnosisReport, FindingReport, GuaranteeReport, Paint, TrialReport, write_diagnoses};
 
 pub(super) fn doctor(arguments: &DoctorArguments) -> Exit {
     let server = match resolve(&arguments.server) {
@@ -49,10 +49,16 @@ fn report(diagnosis: &Diagnosis) -> DiagnosisReport {
         why: finding.why.to_owned(),
         remedy: finding.remedy.to_owned(),
     });
+    let trials = diagnosis.trials.iter().map(|trial| TrialReport {
+        what: trial.what.to_owned(),
+        verdict: trial.verdict.as_str().to_owned(),
+        detail: trial.detail.clone(),
+    });
     DiagnosisReport {
         server: diagnosis.server.clone(),
         version: diagnosis.version.clone(),
         guarantee,
         findings: findings.collect(),
+        trials: trials.collect(),
     }
 }

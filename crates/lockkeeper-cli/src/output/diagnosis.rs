@@ -33,6 +33,17 @@ pub struct FindingReport {
     pub remedy: String,
 }
 
+/// One object or mechanism that was tried.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct TrialReport {
+    /// What was tried, such as `renewal`.
+    pub what: String,
+    /// `works`, `slow`, `forbidden`, `unsupported` or `fails`.
+    pub verdict: String,
+    /// What was observed, or the cause of the failure.
+    pub detail: String,
+}
+
 /// One server. The order of the fields is the order in JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DiagnosisReport {
@@ -44,6 +55,9 @@ pub struct DiagnosisReport {
     pub guarantee: Option<GuaranteeReport>,
     /// The findings, most severe first.
     pub findings: Vec<FindingReport>,
+    /// The trials. Only the first report, which covers the whole deployment, has them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub trials: Vec<TrialReport>,
 }
 
 #[derive(Serialize)]
@@ -84,6 +98,18 @@ fn write_server(out: &mut dyn Write, server: &DiagnosisReport, paint: Paint) -> 
         }
         None => writeln!(out, "  The guarantees of this server could not be determined.")?,
     }
+    if !server.trials.is_empty() {
+        writeln!(out)?;
+    }
+    for TrialReport { what, verdict, detail } in &server.trials {
+        let padded = format!("{verdict:<11}");
+        let verdict = match verdict.as_str() {
+            "works" => paint.green(&padded),
+            "fails" => paint.red(&padded),
+            _ => paint.yellow(&padded),
+        };
+        writeln!(out, "  {verdict} {what:<18}  {}", sanitized(detail))?;
+    }
     if server.findings.is_empty() {
         return writeln!(out, "\n{}", paint.green("No problems found on this server."));
     }
@@ -121,6 +147,11 @@ mod tests {
                 why: "Locks go.".to_owned(),
                 remedy: "Do not.".to_owned(),
             }],
+            trials: vec![TrialReport {
+                what: "latch".to_owned(),
+                verdict: "fails".to_owned(),
+                detail: "no".to_owned(),
+            }],
         }
     }
 
@@ -134,7 +165,8 @@ mod tests {
     fn text_has_the_finding_the_reason_and_the_remedy() {
         assert_eq!(
             printed(&report(), false),
-            "127.0.0.1:6379 redis 7.0\\u{1b}[2J\n  Deployment  one server (P1)\n  Guarantee   something\n  Broken by   a restart\n\n\
+            "127.0.0.1:6379 redis 7.0\\u{1b}[2J\n  Deployment  one server (P1)\n  Guarantee   something\n  Broken by   a restart\n\n  \
+             fails       latch               no\n\n\
              serious: it evicts [eviction]\n  Locks go.\n  Do not.\n"
         );
         let mut good = report();
@@ -148,7 +180,8 @@ mod tests {
             printed(&report(), true),
             "{\"servers\":[{\"server\":\"127.0.0.1:6379\",\"version\":\"redis 7.0\\u001b[2J\",\"guarantee\":{\"id\":\"P1\",\
              \"deployment\":\"one server\",\"promise\":\"something\",\"breaks\":\"a restart\"},\"findings\":[{\"id\":\"eviction\",\
-             \"severity\":\"serious\",\"found\":\"it evicts\",\"why\":\"Locks go.\",\"remedy\":\"Do not.\"}]}]}\n"
+             \"severity\":\"serious\",\"found\":\"it evicts\",\"why\":\"Locks go.\",\"remedy\":\"Do not.\"}],\
+             \"trials\":[{\"what\":\"latch\",\"verdict\":\"fails\",\"detail\":\"no\"}]}]}\n"
         );
     }
 }

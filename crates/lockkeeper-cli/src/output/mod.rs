@@ -10,7 +10,7 @@ mod terminal;
 mod text;
 
 pub use colour::{Paint, colour_wanted};
-pub use diagnosis::{DiagnosisReport, FindingReport, GuaranteeReport, write_diagnoses};
+pub use diagnosis::{DiagnosisReport, FindingReport, GuaranteeReport, TrialReport, write_diagnoses};
 pub use listing::{abbreviation_for, write_changes, write_list};
 pub use locks::{
     HolderReport, LockReport, LockState, ProcessReport, UnlockReport, WaiterReport, write_lock, write_unlock,

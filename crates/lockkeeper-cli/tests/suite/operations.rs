@@ -42,6 +42,7 @@ fn doctor_reports_guarantee_findings_and_exit_code() {
         "{printed}"
     );
     assert!(printed.contains("Set appendonly yes."), "{printed}");
+    assert!(printed.contains("  works       renewal  "), "{printed}");
 
     let broken = RedisServer::builder()
         .max_memory(100_000_000)
@@ -76,6 +77,11 @@ fn doctor_checks_a_quorum_and_each_of_its_nodes() {
 
     let url = format!("{url}?quarantine=1ms");
     servers[2].kill();
+    // The trials have a lease of five seconds, for which a new node does not count.
+    let uptime = async |server: &RedisServer| server.info_field("server", "uptime_in_seconds").await.parse::<u64>();
+    let has_aged = async || uptime(&servers[1]).await.unwrap() > 6;
+    let aged = lockkeeper_testkit::wait_until("the nodes count", std::time::Duration::from_secs(20), has_aged);
+    tokio::runtime::Runtime::new().unwrap().block_on(aged);
     let output = run(&url, &["doctor"]);
     assert_eq!(code(&output), 80, "{output:?}");
     let printed = text(&output);

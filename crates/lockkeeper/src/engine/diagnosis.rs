@@ -14,6 +14,8 @@ pub struct Diagnosis {
     pub guarantee: Option<Guarantee>,
     /// What weakens the guarantee, most severe first.
     pub findings: Vec<Finding>,
+    /// What was tried on the deployment. Only its first diagnosis has trials.
+    pub trials: Vec<Trial>,
 }
 
 impl Diagnosis {
@@ -26,6 +28,7 @@ impl Diagnosis {
             version: "unknown".to_owned(),
             guarantee: None,
             findings: out.0,
+            trials: Vec::new(),
         }
     }
 
@@ -33,6 +36,48 @@ impl Diagnosis {
     #[must_use]
     pub fn worst(&self) -> Option<Severity> {
         self.findings.iter().map(|finding| finding.severity).max()
+    }
+}
+
+/// The result of trying one object or mechanism on a deployment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Trial {
+    /// What was tried, such as `fair mutex` or `renewal`.
+    pub what: &'static str,
+    /// Whether it works.
+    pub verdict: Verdict,
+    /// What was observed, or the cause of the failure.
+    pub detail: String,
+}
+
+/// Whether the subject of a [`Trial`] works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// It works.
+    Works,
+    /// It works, but a call took over 500 ms, or waiters depend on their timers.
+    Slow,
+    /// This user lacks a permission to start using it.
+    Forbidden,
+    /// This kind of deployment does not offer it.
+    Unsupported,
+    /// It does not work.
+    Fails,
+}
+
+impl Verdict {
+    /// Returns `works`, `slow`, `forbidden`, `unsupported` or `fails`.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Works => "works",
+            Self::Slow => "slow",
+            Self::Forbidden => "forbidden",
+            Self::Unsupported => "unsupported",
+            Self::Fails => "fails",
+        }
     }
 }
 
@@ -100,10 +145,10 @@ pub struct Finding {
 
 /// Findings, most severe first. Those of equal severity stay in the order in which they were added.
 #[derive(Default)]
-pub(crate) struct Findings(pub(super) Vec<Finding>);
+pub(crate) struct Findings(pub(crate) Vec<Finding>);
 
 impl Findings {
-    pub(super) fn add(&mut self, severity: Severity, id: &'static str, found: &str) -> FindingDraft<'_> {
+    pub(crate) fn add(&mut self, severity: Severity, id: &'static str, found: &str) -> FindingDraft<'_> {
         let index = self.0.partition_point(|other| other.severity >= severity);
         let finding = Finding {
             id,
@@ -119,15 +164,15 @@ impl Findings {
 
 /// A finding that still lacks its explanation.
 #[must_use = "a finding needs a consequence and a remedy"]
-pub(super) struct FindingDraft<'a>(&'a mut Finding);
+pub(crate) struct FindingDraft<'a>(&'a mut Finding);
 
 impl FindingDraft<'_> {
-    pub(super) fn why(self, why: &'static str) -> Self {
+    pub(crate) fn why(self, why: &'static str) -> Self {
         self.0.why = why;
         self
     }
 
-    pub(super) fn remedy(self, remedy: &'static str) {
+    pub(crate) fn remedy(self, remedy: &'static str) {
         self.0.remedy = remedy;
     }
 }

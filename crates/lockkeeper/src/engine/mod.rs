@@ -164,8 +164,8 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         false
     }
 
-    /// Diagnoses the members, and locks an unused name. Redis is diagnosed without an engine.
-    fn diagnose(&self, _unused: Name) -> BoxFuture<'_, Result<Vec<diagnosis::Diagnosis>, StepError>> {
+    /// Diagnoses the members. Redis is diagnosed without an engine.
+    fn diagnose(&self) -> BoxFuture<'_, Result<Vec<diagnosis::Diagnosis>, StepError>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 

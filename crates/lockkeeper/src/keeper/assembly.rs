@@ -98,6 +98,9 @@ impl KeeperBuilder {
         }
         config.process = self.process;
         config.quarantine = self.quarantine.or(config.quarantine);
+        if let Some(log) = &self.trial {
+            config.prepare_for_trial(log);
+        }
         match self.response_limit {
             Some(limit) => Ok(config.response_limit(limit)?),
             None => Ok(config),

@@ -8,7 +8,7 @@ use super::servers::ServerConfigs;
 use crate::base::clock::Clock;
 use crate::base::process::ProcessId;
 use crate::engine::embedded::EmbeddedEngine;
-use crate::engine::redis::{QuorumConfig, RedisConfig};
+use crate::engine::redis::{QuorumConfig, RedisConfig, TrialLog};
 use crate::engine::{Credentials, CredentialsSource};
 use crate::error::Error;
 use crate::service::{HandoffBudget, Settings};
@@ -38,6 +38,8 @@ pub struct KeeperBuilder {
     pub(super) session_timeout: Option<Duration>,
     /// Chosen when connecting, because a builder can be cloned.
     pub(super) process: ProcessId,
+    /// Set if the keeper runs the trials of a diagnosis.
+    pub(crate) trial: Option<Arc<TrialLog>>,
 }
 
 impl KeeperBuilder {

@@ -10,6 +10,7 @@ mod cluster_multi;
 mod conformance;
 mod connecting;
 mod consensus;
+mod doctor;
 mod fairness;
 mod faults;
 mod holders;

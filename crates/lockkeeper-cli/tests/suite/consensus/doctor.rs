@@ -8,6 +8,7 @@ use crate::console::stage::Console;
 
 on_both_stores!(
     a_single_member_is_a_warning,
+    everything_is_tried_and_nothing_is_left,
     #[ignore = "part of ./test --consensus"]
     failed_members_are_counted
 );
@@ -41,6 +42,34 @@ async fn a_single_member_is_a_warning(store: Store) {
         &["instead of 500ms [session-timeout]"],
     )
     .await;
+}
+
+async fn everything_is_tried_and_nothing_is_left(store: Store) {
+    let ensemble = Ensemble::shared(store).await;
+    let root = ensemble.fresh_root();
+    let report: Value = serde_json::from_str(&expect(80, &(ensemble.url() + &root), "doctor --json")).unwrap();
+    let trials = report["servers"][0]["trials"].as_array().unwrap();
+    let others = trials
+        .iter()
+        .filter(|trial| trial["verdict"] != "works" && trial["verdict"] != "slow");
+    let others: Vec<_> = others.map(|trial| &trial["what"]).collect();
+    assert_eq!(
+        others,
+        ["plain mutex", "fenced mutex", "counting semaphore"],
+        "{report:#}"
+    );
+    assert_eq!(trials.len(), 17);
+    if store == Store::Etcd {
+        return assert_eq!(etcdctl(ensemble, &format!("get --prefix --keys-only {root}/")), "");
+    }
+    // Only containers have no data and no owner. The server removes them once they are empty.
+    let (client, mut paths) = (zookeeper_client(ensemble).await, vec![root]);
+    while let Some(path) = paths.pop() {
+        if let Ok((children, stat)) = client.get_children(&path).await {
+            assert_eq!((stat.data_length, stat.ephemeral_owner), (0, 0), "{path}");
+            paths.extend(children.iter().map(|child| format!("{path}/{child}")));
+        }
+    }
 }
 
 async fn failed_members_are_counted(store: Store) {
@@ -87,7 +116,7 @@ async fn a_restricted_user_of_etcd_is_tested_with_a_lock() {
         etcdctl(&ensemble, line);
     }
     let url = ensemble.url().replace("://", "://app:canary@");
-    assert_contains(&expect(80, &url, "doctor --name order:1"), "[cannot-list]");
+    assert!(!expect(80, &url, "doctor --name order:1").contains("forbidden"));
     assert_contains(&expect(81, &url, "doctor --name invoice:1"), "[permissions]");
     assert_contains(&expect(1, &url.replace("canary", "wrong"), "doctor"), "password");
     expect(0, &url, "ls order:*");

@@ -1,26 +1,19 @@
-//! Diagnoses etcd or ZooKeeper: each member by itself, their number, and a real lock.
+//! Diagnoses etcd or ZooKeeper: each member by itself, their number, and a session.
 
 use std::sync::Arc;
 
 use futures_util::future::{join, join_all};
 
 use super::config::ConsensusConfig;
-use super::session::{MemberFacts, MemberRole, NameChange, NewEntry, Session};
-use super::snapshot::Role;
+use super::session::{MemberFacts, MemberRole, Session};
 use super::{ConsensusEngine, inspect};
-use crate::base::name::Name;
-use crate::base::owner::OwnerSource;
-use crate::base::process::ProcessId;
+use crate::engine::StepError;
 use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
 use crate::engine::diagnosis::{Diagnosis, Findings, Guarantee, counted};
-use crate::engine::{Cause, Cursor, StepError};
-use crate::error::Refusal;
 
 impl ConsensusEngine {
     /// Returns the diagnosis of the whole deployment, followed by one for each member in the URL.
-    ///
-    /// It locks `name`, which must be unused.
-    pub(super) async fn diagnose_members(self: Arc<Self>, name: Name) -> Result<Vec<Diagnosis>, StepError> {
+    pub(super) async fn diagnose_members(self: Arc<Self>) -> Result<Vec<Diagnosis>, StepError> {
         let (addresses, limit) = (
             self.config.addresses(),
             self.config.connect_limit + self.config.response_limit,
@@ -38,9 +31,10 @@ impl ConsensusEngine {
         match session {
             Ok(session) => {
                 summary = format!("{summary}, session timeout {:?}", session.proof().timeout);
-                self.check_session(&session, &name, &mut out).await;
+                self.check_session(&session, &mut out).await;
             }
-            Err(error) if !serving.is_empty() => report_failed_lock(error, &mut out),
+            // The trials report this error.
+            Err(_) if !serving.is_empty() => {}
             Err(error) if matches!(members[..], [Err(_)]) || !error.is_transient() => return Err(error),
             Err(_) => out
                 .add(Serious, "no-quorum", "no member serves requests")
@@ -57,6 +51,7 @@ impl ConsensusEngine {
             version: format!("({summary})"),
             guarantee: serving.first().map(|facts| guarantee(facts.guarantee_id, voters)),
             findings: out.0,
+            trials: Vec::new(),
         };
         Ok([whole]
             .into_iter()
@@ -64,8 +59,8 @@ impl ConsensusEngine {
             .collect())
     }
 
-    /// Checks the session's timeout and permissions.
-    async fn check_session(&self, session: &Arc<dyn Session>, name: &Name, out: &mut Findings) {
+    /// Checks the session's timeout and its process record.
+    async fn check_session(&self, session: &Arc<dyn Session>, out: &mut Findings) {
         let (wanted, granted) = (self.config.session_timeout, session.proof().timeout);
         if granted != wanted {
             out.add(
@@ -75,14 +70,6 @@ impl ConsensusEngine {
             )
             .why("A crashed holder blocks others for that long, and a longer outage ends every hold.")
             .remedy("If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits.");
-        }
-        if let Err(error) = lock_once(&**session, name).await {
-            return report_failed_lock(error, out);
-        }
-        if let Err(error) = session.list("", Cursor::default()).await {
-            out.add(Note, "cannot-list", &message(error, "listing"))
-                .why("Locks work, but they cannot be listed with the pattern *.")
-                .remedy("Let the user of the operator's tools read everything below the URL's path.");
         }
         let Some(id) = self.recorded_process else { return };
         if inspect::read_process(&**session, id)
@@ -96,34 +83,6 @@ impl ConsensusEngine {
                 .remedy("Let this user read and write the names that start with lockkeeper_.");
         }
     }
-}
-
-/// Acquires and releases a mutex. After a failure, its entry ends with the session.
-async fn lock_once(session: &dyn Session, name: &Name) -> Result<(), StepError> {
-    let (owner, mut change) = (OwnerSource::of(ProcessId::random()).next(), NameChange::of(name));
-    change.add.push(NewEntry::new(&owner, Role::Mutex));
-    let committed = session.commit(&[change]).await?;
-    session.remove(&committed.snapshots[0].entries).await.map(drop)
-}
-
-fn message(error: StepError, doing: &'static str) -> String {
-    error.into_nameless_error(doing).to_string()
-}
-
-fn report_failed_lock(error: StepError, out: &mut Findings) {
-    let (id, remedy) = match error.cause {
-        Cause::Refused(Refusal::Permission, _) => (
-            "permissions",
-            "Grant the permission, or check a name that this user may use.",
-        ),
-        _ => (
-            "cannot-lock",
-            "See the findings for each member below, and the servers' logs.",
-        ),
-    };
-    out.add(Serious, id, &message(error, "locking"))
-        .why("This client cannot acquire and release a lock.")
-        .remedy(remedy);
 }
 
 /// Checks how many more members may fail. Of the `listed` ones in the URL, `serving` have replied.
@@ -205,7 +164,13 @@ const fn guarantee(id: &'static str, voters: Option<usize>) -> Guarantee {
 fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagnosis {
     let mut facts = match facts {
         Ok(facts) => facts,
-        Err(error) => return Diagnosis::failed(server, &message(error, "connecting"), report_unavailable),
+        Err(error) => {
+            return Diagnosis::failed(
+                server,
+                &error.into_nameless_error("connecting").to_string(),
+                report_unavailable,
+            );
+        }
     };
     let role = match facts.role {
         Some(MemberRole::Leader) => ", leader",
@@ -226,6 +191,7 @@ fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagn
             ..guarantee(facts.guarantee_id, facts.voters)
         }),
         findings: facts.findings.0,
+        trials: Vec::new(),
     }
 }
 

@@ -342,8 +342,8 @@ impl Engine for ConsensusEngine {
         true
     }
 
-    fn diagnose(&self, unused: Name) -> SessionFuture<'_, Vec<Diagnosis>> {
-        task::request_on(&self.runtime, self.shared().diagnose_members(unused))
+    fn diagnose(&self) -> SessionFuture<'_, Vec<Diagnosis>> {
+        task::request_on(&self.runtime, self.shared().diagnose_members())
     }
 
     fn close_session(&self) -> BoxFuture<'_, ()> {

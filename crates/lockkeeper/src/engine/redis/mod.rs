@@ -24,6 +24,7 @@ mod listing;
 mod loading;
 mod naming;
 pub(crate) mod optimistic;
+#[cfg(test)]
 mod permissions;
 mod pool;
 mod process;
@@ -51,8 +52,9 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub(crate) use self::admin::delete_keys;
 pub use self::config::RedisConfig;
-pub(crate) use self::config::{Deployment, QuorumConfig};
+pub(crate) use self::config::{Deployment, QuorumConfig, TrialLog};
 use self::confirming::ConfirmingPool;
 pub use self::diagnosis::{diagnose, diagnose_all};
 use self::hedging::perform;

@@ -64,16 +64,6 @@ pub(crate) const QUARANTINE: CommandGroup = CommandGroup {
     commands: &["info", "getex"],
 };
 
-/// The equivalent of a command on a cluster with sharded pub/sub.
-pub(crate) fn sharded(command: &'static str) -> &'static str {
-    match command {
-        "publish" => "spublish",
-        "subscribe" => "ssubscribe",
-        "unsubscribe" => "sunsubscribe",
-        other => other,
-    }
-}
-
 /// The table row that only operators need. `SCAN` reveals all key names, regardless of the user's key patterns.
 pub(crate) const LISTING: &str = "listing names";
 

@@ -133,6 +133,7 @@ impl Script {
     }
 
     /// The commands that the script runs, spelled as in an ACL rule.
+    #[cfg(test)]
     pub(crate) fn commands(&self) -> Vec<&'static str> {
         let calls = self.variant(false).0.split("call('").skip(1);
         let command = |call: &str| {

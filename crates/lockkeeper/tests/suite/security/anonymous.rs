@@ -12,7 +12,7 @@ async fn an_open_server_elsewhere_works_and_is_a_finding() {
     let url = format!("redis://127.1:{}", server.address().port());
     let keeper = Keeper::connect(&url).await.unwrap();
     drop(keeper.mutex("job").lock().await.unwrap());
-    let report = diagnose(RedisConfig::from_url(&url).unwrap(), "job").await.unwrap();
+    let report = diagnose(RedisConfig::from_url(&url).unwrap()).await.unwrap();
     let finding = report.findings.iter().find(|finding| finding.id == "no-password");
     assert_eq!(finding.map(|finding| finding.severity), Some(Severity::Warning));
 }

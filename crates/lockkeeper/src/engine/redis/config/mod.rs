@@ -12,6 +12,7 @@ mod security;
 mod sentinel;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
+mod trial_log;
 mod url;
 
 use std::fmt;
@@ -25,6 +26,7 @@ pub(crate) use self::quorum::QuorumConfig;
 pub(super) use self::sentinel::SentinelConfig;
 #[cfg(feature = "tls")]
 use self::tls::Tls;
+pub(crate) use self::trial_log::TrialLog;
 pub(crate) use self::url::Deployment;
 use crate::base::process::{Process, ProcessId, label};
 use crate::engine::CredentialsSource;
@@ -77,6 +79,8 @@ pub struct RedisConfig {
     pub(super) batching: bool,
     /// How many uncontended steps of mutexes must be in flight on a connection before further ones are batched.
     pub(super) batch_threshold: usize,
+    /// Set if the keeper runs the trials of a diagnosis.
+    pub(super) trial: Option<Arc<TrialLog>>,
 }
 
 impl RedisConfig {
@@ -140,6 +144,7 @@ impl RedisConfig {
             asking: false,
             batching: true,
             batch_threshold: 4,
+            trial: None,
         })
     }
 
@@ -288,6 +293,13 @@ impl RedisConfig {
     pub fn batching(mut self, batching: bool) -> Self {
         self.batching = batching;
         self
+    }
+
+    /// Makes the connections report to `log`. A trial has its own names, so it needs no quarantine and must start none.
+    pub(crate) fn prepare_for_trial(&mut self, log: &Arc<TrialLog>) {
+        self.trial = Some(Arc::clone(log));
+        self.quarantine = None;
+        self.heartbeat = Duration::from_secs(1);
     }
 
     /// Returns the configuration for another server of the same deployment.

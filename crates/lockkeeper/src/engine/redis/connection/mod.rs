@@ -78,6 +78,9 @@ impl Connection {
 
     /// Runs a script with `EVALSHA`, and loads it if it is missing. The caller enforces the time limit.
     pub(super) async fn evaluate(&self, script: &Script, command: &Cmd, follow_ups: &FollowUps<'_>) -> RepliesResult {
+        if let Some(log) = &self.server.config.trial {
+            log.note_keys(&self.server.config, command);
+        }
         let sharded = self.server.config.sharded;
         let mut rewritten = sharded.then(|| script.sharded_call(command));
         let mut misses = 0;

@@ -68,7 +68,7 @@ impl Quarantine {
         until: Instant,
     ) -> Option<Duration> {
         let mut both = redis::pipe();
-        both.cmd("GET").arg(RECORD).cmd("TIME");
+        both.cmd("GETEX").arg(RECORD).cmd("TIME");
         let (end, now) = match &*connection.request_all(&both, until).await.ok()? {
             [Value::ServerError(_), _] => return None,
             [record, time] => (recorded_end(record, run_id), time_reply(time)?),

@@ -2,7 +2,6 @@
 
 use super::facts::ServerFacts;
 use super::{Diagnosis, diagnose_masters, guarantee};
-use crate::base::name::Name;
 use crate::engine::diagnosis::Severity::{Serious, Warning};
 use crate::engine::diagnosis::{Findings, counted};
 use crate::engine::redis::cluster::ClusterSurvey;
@@ -10,15 +9,16 @@ use crate::engine::redis::config::RedisConfig;
 use crate::error::Error;
 
 /// Returns the diagnosis of the whole cluster, followed by those of its masters. One reachable seed is enough.
-pub(super) async fn diagnose(seeds: &[RedisConfig], name: &Name) -> Result<Vec<Diagnosis>, Error> {
+pub(super) async fn diagnose(seeds: &[RedisConfig]) -> Result<Vec<Diagnosis>, Error> {
     let survey = ClusterSurvey::of(seeds).await?;
-    let (mut diagnoses, reached) = diagnose_masters(&survey.masters, name, report_unreachable).await;
+    let (mut diagnoses, reached) = diagnose_masters(&survey.masters, report_unreachable).await;
     let servers: Vec<_> = survey.masters.iter().map(RedisConfig::server).collect();
     let whole = Diagnosis {
         server: format!("cluster of {}", servers.join(", ")),
         version: counted(servers.len() as u64, "master"),
         guarantee: Some(guarantee::of_cluster(&reached, servers.len())),
         findings: check_cluster(&survey, &reached).0,
+        trials: Vec::new(),
     };
     diagnoses.insert(0, whole);
     Ok(diagnoses)

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use redis::{Cmd, Value, cmd, pipe};
+use redis::{Cmd, cmd};
 use tokio::time::{Instant, sleep};
 
-use super::probe::ProbedPermissions;
-use crate::base::name::Name;
 use crate::engine::redis::admin;
 use crate::engine::redis::config::RedisConfig;
 use crate::engine::redis::connection::Connection;
@@ -17,7 +15,7 @@ use crate::engine::redis::reply::{any_text, time_reply};
 use crate::engine::redis::sentinel::SentinelSurvey;
 use crate::error::Error;
 
-/// How many further connections are opened to detect a proxy or load balancer.
+/// How many further connections are opened to detect a load balancer.
 const EXTRA_CONNECTIONS: usize = 3;
 const CLOCK_SAMPLES: usize = 10;
 const CLOCK_SAMPLE_INTERVAL: Duration = Duration::from_millis(80);
@@ -93,20 +91,17 @@ pub(super) struct ServerFacts {
     pub(super) unrestricted_publishers: Option<usize>,
     /// The distinct run ids that connections to this address reported.
     pub(super) run_ids: Vec<String>,
-    /// Whether `CLIENT ID` changed within one connection.
-    pub(super) is_multiplexed: bool,
     pub(super) clock_samples: Vec<ClockSample>,
     /// Each reachable replica, and how many microseconds its clock is ahead of this server's.
     pub(super) replica_clocks: Vec<(String, i64)>,
-    pub(super) permissions: ProbedPermissions,
-    /// The remaining time of an active quarantine.
+    /// The remaining time of the quarantine, or `None` if its record cannot be read.
     pub(super) quarantine_left: Option<Duration>,
     /// The replies of the sentinels, if the server was found through them.
     pub(super) sentinels: Option<SentinelSurvey>,
 }
 
 impl ServerFacts {
-    pub(super) async fn gather(config: &RedisConfig, name: &Name) -> Result<Self, Error> {
+    pub(super) async fn gather(config: &RedisConfig) -> Result<Self, Error> {
         let connection = &admin::connect(config.clone()).await?;
         let hello = ReplyFields::query(connection, &cmd("HELLO")).await?;
         let info = ReplyFields::query(connection, &cmd("INFO")).await.unwrap_or_default();
@@ -121,11 +116,10 @@ impl ServerFacts {
         if let Some(configured) = config.sentinels() {
             sentinels = SentinelSurvey::of(config, configured).await.ok();
         }
-        let (run_ids, is_multiplexed) = compare_connections(connection, &info).await;
+        let run_ids = distinct_run_ids(connection, &info).await;
         Ok(Self {
             settings: read_settings(connection).await.unwrap_or_default(),
             unrestricted_publishers: unrestricted_publishers(connection).await,
-            permissions: ProbedPermissions::probe(config, name, is_cluster, is_multiplexed).await,
             clock_samples: sample_clock(connection).await?,
             replica_clocks: replica_clocks(connection).await,
             config: config.clone(),
@@ -134,7 +128,6 @@ impl ServerFacts {
             info,
             is_cluster,
             run_ids,
-            is_multiplexed,
             quarantine_left,
             sentinels,
         })
@@ -177,24 +170,17 @@ impl ServerFacts {
     }
 }
 
-/// Detects a proxy that routes each connection or each command separately.
-///
-/// Returns the distinct run ids, and whether `CLIENT ID` changed within one connection.
-async fn compare_connections(first: &Connection, info: &ReplyFields) -> (Vec<String>, bool) {
+/// The run ids that several connections report. They differ behind a load balancer.
+async fn distinct_run_ids(first: &Connection, info: &ReplyFields) -> Vec<String> {
     let mut run_ids = Vec::from_iter(info.text("run_id").map(str::to_owned));
-    let mut is_multiplexed = false;
-    let mut two_ids = pipe();
-    two_ids.cmd("CLIENT").arg("ID").cmd("CLIENT").arg("ID");
     for _ in 0..EXTRA_CONNECTIONS {
         if let Ok(connection) = Connection::open(&first.server).await {
-            let ids = connection.request_all(&two_ids, Instant::now() + REPLY_TIMEOUT).await;
-            is_multiplexed |= matches!(ids.as_deref(), Ok([Value::Int(one), Value::Int(other)]) if one != other);
             let info = ReplyFields::query(&connection, &cmd("INFO")).await.unwrap_or_default();
             let run_id = info.text("run_id").map(str::to_owned);
             run_ids.extend(run_id.filter(|run_id| !run_ids.contains(run_id)));
         }
     }
-    (run_ids, is_multiplexed)
+    run_ids
 }
 
 async fn read_settings(connection: &Connection) -> Result<ReplyFields, Error> {

@@ -1,15 +1,13 @@
 //! Diagnoses a deployment: which guarantee it gives, and what weakens that guarantee.
 //!
-//! [`facts`] queries a server, and [`probe`] tests the user's permissions. The checks in [`server`], [`replication`],
-//! [`sentinels`], [`clocks`], [`versions`] and [`permissions`] turn these facts into findings, without any I/O.
+//! [`facts`] queries a server. The checks in [`server`], [`replication`], [`sentinels`], [`clocks`] and [`versions`]
+//! turn these facts into findings, without any I/O.
 //! [`quorum`] and [`cluster`] check several masters together. [`guarantee`] classifies the deployment.
 
 mod clocks;
 mod cluster;
 mod facts;
 mod guarantee;
-mod permissions;
-mod probe;
 mod quorum;
 mod replication;
 mod sentinels;
@@ -24,7 +22,6 @@ use futures_util::future::{BoxFuture, join_all};
 use self::facts::ServerFacts;
 pub(super) use self::replication::stops_when_isolated;
 use super::config::RedisConfig;
-use crate::base::name::Name;
 use crate::engine::diagnosis::{Diagnosis, Findings};
 use crate::error::{Error, Refusal};
 
@@ -39,15 +36,14 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
     quorum::check_node,
     clocks::check,
     versions::check,
-    permissions::check,
     server::check_security,
     server::check_visibility,
 ];
 
 /// Checks which guarantee a server gives, and what weakens it.
 ///
-/// The diagnosis writes no keys. It tests permissions on a key derived from `name`, so pass a lock name that the user
-/// may use. It takes about a second, during which it samples the server's clock. Must be called on a tokio runtime.
+/// This only reads, and has no trials: [`KeeperBuilder::diagnose`](crate::KeeperBuilder::diagnose) adds them. It takes
+/// about a second, during which it samples the server's clock. Must be called on a tokio runtime.
 ///
 /// # Errors
 /// Those of [`Keeper::connect`](crate::Keeper::connect). A server that is too old is a finding, not an error.
@@ -59,14 +55,14 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// use lockkeeper::redis::{RedisConfig, diagnose};
 ///
-/// let diagnosis = diagnose(RedisConfig::from_url("redis://127.0.0.1:6379")?, "shop:order").await?;
+/// let diagnosis = diagnose(RedisConfig::from_url("redis://127.0.0.1:6379")?).await?;
 /// for finding in &diagnosis.findings {
 ///     println!("{}: {} {}", finding.severity, finding.found, finding.remedy);
 /// }
 /// # Ok(()) }
 /// ```
-pub async fn diagnose(config: RedisConfig, name: &str) -> Result<Diagnosis, Error> {
-    Ok(diagnose_server(config, &Name::new(name)?).await?.0)
+pub async fn diagnose(config: RedisConfig) -> Result<Diagnosis, Error> {
+    Ok(diagnose_server(config).await?.0)
 }
 
 /// Diagnoses all servers of a deployment.
@@ -86,29 +82,29 @@ pub async fn diagnose(config: RedisConfig, name: &str) -> Result<Diagnosis, Erro
 /// use lockkeeper::redis::{RedisConfig, diagnose_all};
 ///
 /// let nodes = RedisConfig::all_from_url("quorum://one.example,two.example,three.example")?;
-/// for diagnosis in diagnose_all(nodes, "shop:order").await? {
+/// for diagnosis in diagnose_all(nodes).await? {
 ///     println!("{}: {:?}", diagnosis.server, diagnosis.worst());
 /// }
 /// # Ok(()) }
 /// ```
-pub async fn diagnose_all(nodes: Vec<RedisConfig>, name: &str) -> Result<Vec<Diagnosis>, Error> {
-    diagnose_deployment(nodes, &Name::new(name)?).await
+pub async fn diagnose_all(nodes: Vec<RedisConfig>) -> Result<Vec<Diagnosis>, Error> {
+    diagnose_deployment(nodes).await
 }
 
 // The next two futures are boxed so that they are compiled here, and not again in each crate that awaits them.
 
 #[inline(never)]
-fn diagnose_deployment(nodes: Vec<RedisConfig>, name: &Name) -> BoxFuture<'_, Result<Vec<Diagnosis>, Error>> {
+fn diagnose_deployment(nodes: Vec<RedisConfig>) -> BoxFuture<'static, Result<Vec<Diagnosis>, Error>> {
     Box::pin(async move {
         if nodes.len() > 1 && nodes.iter().all(|node| node.quorum_quarantine.is_some()) {
-            return Ok(quorum::diagnose(&nodes, name).await);
+            return Ok(quorum::diagnose(&nodes).await);
         }
         if nodes.iter().any(|node| node.of_cluster) {
-            return cluster::diagnose(&nodes, name).await;
+            return cluster::diagnose(&nodes).await;
         }
         let mut diagnoses = Vec::new();
         for node in nodes {
-            diagnoses.push(diagnose_server(node, name).await?.0);
+            diagnoses.push(diagnose_server(node).await?.0);
         }
         Ok(diagnoses)
     })
@@ -116,9 +112,9 @@ fn diagnose_deployment(nodes: Vec<RedisConfig>, name: &Name) -> BoxFuture<'_, Re
 
 /// Returns the diagnosis, and the facts unless the server is too old.
 #[inline(never)]
-fn diagnose_server(config: RedisConfig, name: &Name) -> BoxFuture<'_, Result<(Diagnosis, Option<ServerFacts>), Error>> {
+fn diagnose_server(config: RedisConfig) -> BoxFuture<'static, Result<(Diagnosis, Option<ServerFacts>), Error>> {
     Box::pin(async move {
-        let facts = match ServerFacts::gather(&config, name).await {
+        let facts = match ServerFacts::gather(&config).await {
             Err(Error::Refused {
                 refusal: Refusal::TooOld,
                 detail,
@@ -139,6 +135,7 @@ fn diagnose_server(config: RedisConfig, name: &Name) -> BoxFuture<'_, Result<(Di
             version: format!("{program} {version}"),
             guarantee: guarantee::of_server(&facts),
             findings: out.0,
+            trials: Vec::new(),
         };
         Ok((diagnosis, Some(facts)))
     })
@@ -147,10 +144,9 @@ fn diagnose_server(config: RedisConfig, name: &Name) -> BoxFuture<'_, Result<(Di
 /// Diagnoses masters concurrently. Returns one diagnosis for each, and the facts of those that could be queried.
 async fn diagnose_masters(
     masters: &[RedisConfig],
-    name: &Name,
     report_unreachable: fn(&str, &mut Findings),
 ) -> (Vec<Diagnosis>, Vec<ServerFacts>) {
-    let results = join_all(masters.iter().map(|master| diagnose_server(master.clone(), name))).await;
+    let results = join_all(masters.iter().map(|master| diagnose_server(master.clone()))).await;
     let (mut diagnoses, mut reached) = (Vec::new(), Vec::new());
     for (master, result) in masters.iter().zip(results) {
         let failed = |error: Error| {

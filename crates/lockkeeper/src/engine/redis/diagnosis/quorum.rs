@@ -2,14 +2,13 @@
 
 use super::facts::ServerFacts;
 use super::{Diagnosis, diagnose_masters, guarantee};
-use crate::base::name::Name;
 use crate::engine::diagnosis::Severity::{Serious, Warning};
 use crate::engine::diagnosis::{Findings, counted};
 use crate::engine::redis::config::RedisConfig;
 
 /// Returns the diagnosis of the whole quorum, followed by those of its nodes.
-pub(super) async fn diagnose(nodes: &[RedisConfig], name: &Name) -> Vec<Diagnosis> {
-    let (mut diagnoses, reached) = diagnose_masters(nodes, name, report_unreachable).await;
+pub(super) async fn diagnose(nodes: &[RedisConfig]) -> Vec<Diagnosis> {
+    let (mut diagnoses, reached) = diagnose_masters(nodes, report_unreachable).await;
     let servers: Vec<_> = nodes.iter().map(RedisConfig::server).collect();
     let majority = nodes.len() / 2 + 1;
     let whole = Diagnosis {
@@ -17,6 +16,7 @@ pub(super) async fn diagnose(nodes: &[RedisConfig], name: &Name) -> Vec<Diagnosi
         version: format!("{} nodes, majority of {majority}", nodes.len()),
         guarantee: Some(guarantee::of_quorum(nodes.len())),
         findings: check_quorum(nodes.len(), majority, &reached).0,
+        trials: Vec::new(),
     };
     diagnoses.insert(0, whole);
     diagnoses

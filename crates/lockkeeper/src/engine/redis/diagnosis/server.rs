@@ -14,23 +14,10 @@ pub(super) fn check_address(facts: &ServerFacts, out: &mut Findings) {
             .why("A lock that is held on one server is free on the others.")
             .remedy("Use the address of a single server, or redis+cluster:// if the servers form a cluster.");
     }
-    if facts.is_multiplexed {
-        let found = "a proxy multiplexes connections: CLIENT ID changes between commands";
-        out.add(Warning, "proxy", found)
-            .why("Pub/sub signals and the order of requests depend on a dedicated connection.")
-            .remedy("Connect directly to the server.");
-    }
     if facts.is_replica() {
         out.add(Serious, "replica", "this server is a replica")
             .why("A replica grants no locks, and its data may be stale.")
             .remedy("Use the address of the master.");
-    }
-    if facts.is_cluster && !facts.config.of_cluster {
-        let has_all_slots = facts.cluster_info.is("cluster_state", "ok") && facts.cluster_info.is("cluster_size", "1");
-        let found = "this server is a cluster node, but the URL is for a single server";
-        out.add(if has_all_slots { Note } else { Serious }, "cluster-node", found)
-            .why("The node refuses names in the slots of other masters, and clients do not follow a failover.")
-            .remedy("Use redis+cluster:// with several of the nodes.");
     }
 }
 
@@ -149,12 +136,5 @@ pub(super) fn check_visibility(facts: &ServerFacts, out: &mut Findings) {
         out.add(Note, "state-hidden", "this user may not run INFO")
             .why("Persistence, memory, replicas, uptime and the server's identity could not be checked.")
             .remedy("Run the diagnosis as a user with +info, or ask the server's administrator.");
-    }
-    let untested = facts.permissions.untested.join(", ");
-    if !untested.is_empty() {
-        let found = format!("these commands could not be tested without writing: {untested}");
-        out.add(Note, "permissions-not-tried", &found)
-            .why("This user may lack the permission to run them.")
-            .remedy("Run the diagnosis as a user with +multi +discard.");
     }
 }

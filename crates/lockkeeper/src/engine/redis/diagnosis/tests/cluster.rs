@@ -8,7 +8,7 @@ use super::*;
 
 async fn all(url: &str) -> Vec<Diagnosis> {
     let nodes = RedisConfig::all_from_url(url).unwrap();
-    diagnose_all(nodes, "shop:order").await.unwrap()
+    diagnose_all(nodes).await.unwrap()
 }
 
 #[tokio::test]
@@ -24,9 +24,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
         for node in &report[1..] {
             assert_eq!(node.guarantee.unwrap().id, "P6");
             assert_eq!(severity(node, "unconfirmed-replicas"), Some(Severity::Warning));
-            for id in ["cluster-node", "missing-permissions", "replica"] {
-                assert_eq!(severity(node, id), None, "{node:?}");
-            }
+            assert_eq!(severity(node, "replica"), None, "{node:?}");
         }
     }
     let report = all(&format!("{}?replicas=1", cluster.url())).await;
@@ -34,10 +32,6 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
         report[0].guarantee.unwrap().deployment.contains("confirm"),
         "{report:?}"
     );
-
-    // With a single-server URL, most names are refused.
-    let alone = diagnosis(&cluster.master(0).url()).await;
-    assert_eq!(severity(&alone, "cluster-node"), Some(Severity::Serious), "{alone:?}");
 
     // With this setting, one failed shard stops the others.
     let _: () = cluster
@@ -83,7 +77,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     .await;
     cluster.nodes().for_each(RedisServer::kill);
     let nodes = RedisConfig::all_from_url(&cluster.url()).unwrap();
-    assert!(diagnose_all(nodes, "a").await.unwrap_err().is_unreachable());
+    assert!(diagnose_all(nodes).await.unwrap_err().is_unreachable());
 }
 
 #[tokio::test]
@@ -101,37 +95,4 @@ async fn slots_without_a_master_are_reported() {
         Some(Severity::Serious),
         "{report:?}"
     );
-}
-
-#[tokio::test]
-async fn cluster_permissions_are_checked() {
-    let cluster = RedisCluster::start(1, false).await;
-    let rules = |rules: &str| {
-        let mut command = redis::cmd("ACL");
-        command.arg(&["SETUSER", "app", "reset", "on", ">hunter2", "~*", "&*", "+@all"]);
-        command.arg(rules.split(' ').collect::<Vec<_>>());
-        command
-    };
-    let url = cluster.url().replace("://", "://app:hunter2@");
-    for (lacking, severity, message) in [
-        ("-publish -subscribe -unsubscribe", None, ""),
-        ("-ssubscribe", Some(Severity::Warning), "+ssubscribe for being woken"),
-        ("-asking", Some(Severity::Warning), "+asking"),
-        ("-spublish", Some(Severity::Warning), "+spublish for: mutex"),
-        ("-pubsub|shardnumsub", Some(Severity::Note), "+pubsub|shardnumsub"),
-    ] {
-        let _: () = cluster.master(0).query(&rules(lacking)).await;
-        let report = all(&url).await;
-        let missing = report[1].findings.iter().filter(|one| one.id == "missing-permissions");
-        let missing: Vec<_> = missing.collect();
-        assert_eq!(
-            missing.iter().map(|one| one.severity).max(),
-            severity,
-            "{lacking}: {missing:?}"
-        );
-        assert!(
-            missing.iter().any(|one| one.found.contains(message)) || message.is_empty(),
-            "{missing:?}"
-        );
-    }
 }

@@ -14,9 +14,7 @@ mod quorum;
 mod sentinels;
 
 async fn diagnosis(url: &str) -> Diagnosis {
-    diagnose(RedisConfig::from_url(url).unwrap(), "shop:order")
-        .await
-        .unwrap()
+    diagnose(RedisConfig::from_url(url).unwrap()).await.unwrap()
 }
 
 fn ids(diagnosis: &Diagnosis) -> Vec<&'static str> {
@@ -182,78 +180,16 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
 }
 
 #[tokio::test]
-async fn missing_permissions_are_reported_per_object() {
+async fn checks_that_the_user_may_not_run_are_reported() {
     let server = RedisServer::builder()
-        .user("all", "on >hunter2 ~* &* +@all")
-        .user(
-            "less",
-            "on >hunter2 ~shop:* &shop:* +@all -lpos -subscribe -config -info",
-        )
-        .user(
-            "least",
-            "on >hunter2 ~* &* -@all +evalsha +time +client +script|load +ping +getrange",
-        )
+        .user("less", "on >hunter2 ~* &* +@all -config -info")
         .start();
-    let as_user = async |user: &str| diagnosis(&format!("redis://{user}:hunter2@{}", server.address())).await;
-    let missing = |report: &Diagnosis| {
-        let found = report
-            .findings
-            .iter()
-            .filter(|finding| finding.id == "missing-permissions");
-        found
-            .map(|finding| finding.found.clone())
-            .collect::<Vec<_>>()
-            .join("\n")
-    };
-    let report = as_user("all").await;
-    assert_eq!(missing(&report), "", "{report:?}");
-
-    let report = as_user("less").await;
-    let message = missing(&report);
-    assert_eq!(message.lines().count(), 2, "{message}");
-    assert!(
-        message.contains("+lpos for: fair mutex") && message.contains("+subscribe for being woken"),
-        "{message}"
-    );
-    for id in ["settings-hidden", "state-hidden", "foreign-name"] {
+    let report = diagnosis(&format!("redis://less:hunter2@{}", server.address())).await;
+    for id in ["settings-hidden", "state-hidden"] {
         assert_eq!(severity(&report, id), Some(Severity::Note), "{report:?}");
     }
     assert_eq!(report.guarantee, None, "nothing is guessed");
-
-    // This user lacks MULTI and most other commands.
-    let report = as_user("least").await;
-    let message = missing(&report);
-    assert!(
-        message.contains("+hset") && !message.contains("+getrange ") && message.contains("unsubscribe"),
-        "{message}"
-    );
-    assert_eq!(
-        severity(&report, "permissions-not-tried"),
-        Some(Severity::Note),
-        "{report:?}"
-    );
-    assert!(server.keys().await.is_empty(), "nothing is written");
     assert!(!format!("{report:?}").contains("hunter2"));
-}
-
-/// The guide's example user has only the permissions for mutexes, which is intended.
-#[tokio::test]
-async fn sufficient_permissions_cause_no_warning() {
-    let guide = include_str!("../../../../guide/security.md");
-    let (_, rules) = guide.split_once("ACL SETUSER shop on >PASSWORD ").unwrap();
-    let (rules, _) = rules.split_once("```").unwrap();
-    let rules: Vec<_> = rules.split_whitespace().collect();
-    let server = RedisServer::builder()
-        .user("shop", &format!("on >hunter2 {}", rules.join(" ")))
-        .start();
-    let report = diagnosis(&format!("redis://shop:hunter2@{}", server.address())).await;
-    assert_eq!(severity(&report, "missing-permissions"), None, "{report:?}");
-    assert_eq!(severity(&report, "other-objects"), Some(Severity::Note));
-    let others = report.findings.iter().find(|one| one.id == "other-objects").unwrap();
-    assert!(
-        others.found.contains("fair mutex") && !others.found.contains(": mutex"),
-        "{others:?}"
-    );
 }
 
 #[test]
@@ -266,31 +202,6 @@ fn the_guide_has_every_row() {
             "{id} is not in the table of promises"
         );
         assert!(shown.contains(id), "no test is named for {id}");
-    }
-}
-
-/// The probe also covers commands that the deployment needs, not only those of objects.
-#[tokio::test]
-async fn permissions_for_confirmation_and_quarantine_are_checked() {
-    let server = RedisServer::builder()
-        .user("app", "on >hunter2 ~* &* +@all -wait -getex")
-        .start();
-    let url = format!("redis://app:hunter2@{}", server.address());
-    let missing = async |parameters: &str| {
-        let report = diagnosis(&format!("{url}{parameters}")).await;
-        let found = report
-            .findings
-            .into_iter()
-            .filter(|one| one.id == "missing-permissions");
-        found.map(|one| (one.severity, one.found)).collect::<Vec<_>>()
-    };
-    assert_eq!(missing("").await, []);
-    for (parameters, command) in [("?replicas=1", "+wait"), ("?quarantine=1m", "+getex")] {
-        let message = missing(parameters).await;
-        let [(Severity::Serious, found)] = &message[..] else {
-            panic!("{parameters}: {message:?}")
-        };
-        assert!(found.contains(command), "{found}");
     }
 }
 
@@ -319,7 +230,7 @@ async fn a_quarantine_is_reported_and_not_begun() {
 async fn a_failure_to_connect_is_an_error() {
     let server = RedisServer::builder().password("right-hunter2").start();
     let url = format!("redis://:wrong-hunter2@{}", server.address());
-    let error = diagnose(RedisConfig::from_url(&url).unwrap(), "a").await.unwrap_err();
+    let error = diagnose(RedisConfig::from_url(&url).unwrap()).await.unwrap_err();
     assert!(
         matches!(
             &error,
@@ -332,16 +243,13 @@ async fn a_failure_to_connect_is_an_error() {
     );
     assert!(!format!("{error} {error:?}").contains("hunter2"));
     server.kill();
-    let error = diagnose(RedisConfig::from_url(&server.url()).unwrap(), "a")
+    let error = diagnose(RedisConfig::from_url(&server.url()).unwrap())
         .await
         .unwrap_err();
     assert!(error.is_unreachable());
-    let error = diagnose(
-        RedisConfig::from_url("redis://cache.example?require-auth=yes").unwrap(),
-        "a",
-    )
-    .await
-    .unwrap_err();
+    let error = diagnose(RedisConfig::from_url("redis://cache.example?require-auth=yes").unwrap())
+        .await
+        .unwrap_err();
     assert!(matches!(error, Error::Url(UrlError::Anonymous(_))));
 }
 

@@ -62,35 +62,6 @@ async fn clock_shifting_proxy(server: &RedisServer, nth: usize) -> (String, toki
     rewriting_proxy(server, changing).await
 }
 
-/// Imitates a multiplexing proxy: two consecutive `CLIENT ID` commands return different ids.
-#[tokio::test]
-async fn a_proxy_that_shares_connections_is_found() {
-    let server = RedisServer::start();
-    let another_number = || {
-        |reply: &mut [u8]| {
-            let is_number =
-                |proxy: &[u8]| proxy.len() > 1 && proxy[0] == b':' && proxy[1..].iter().all(u8::is_ascii_digit);
-            let lines: Vec<_> = reply
-                .strip_suffix(b"\r\n")
-                .unwrap_or_default()
-                .split(|byte| *byte == b'\r')
-                .collect();
-            if let [first, second] = lines[..]
-                && is_number(first)
-                && is_number(&second[1..])
-            {
-                let digit = reply.len() - 3;
-                reply[digit] = if reply[digit] == b'0' { b'1' } else { b'0' };
-            }
-        }
-    };
-    let (url, proxy) = rewriting_proxy(&server, another_number).await;
-    let report = diagnosis(&url).await;
-    proxy.abort();
-    assert_eq!(severity(&report, "proxy"), Some(Severity::Warning), "{report:?}");
-    assert_eq!(severity(&diagnosis(&server.url()).await, "proxy"), None);
-}
-
 #[tokio::test]
 async fn a_clock_that_steps_or_is_off_is_seen() {
     let server = RedisServer::start();
@@ -143,7 +114,7 @@ async fn a_server_that_falls_silent_is_unreachable() {
     let proxy = Proxy::start(server.address());
     let silent = proxy.on(Matcher::command("TIME").on_connection(1)).nth(3).black_hole();
     let began = std::time::Instant::now();
-    let result = diagnose(RedisConfig::from_url(&proxy.url()).unwrap(), "a").await;
+    let result = diagnose(RedisConfig::from_url(&proxy.url()).unwrap()).await;
     assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");
     assert!(began.elapsed() < Duration::from_secs(6));
     drop(silent);

@@ -7,7 +7,7 @@ use super::*;
 async fn quorum(servers: &[&RedisServer], parameters: &str) -> Vec<Diagnosis> {
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
     let nodes = RedisConfig::all_from_url(&format!("quorum://{}?{parameters}", hosts.join(","))).unwrap();
-    let report = diagnose_all(nodes, "shop:order").await.unwrap();
+    let report = diagnose_all(nodes).await.unwrap();
     assert_eq!(report.len(), servers.len() + 1, "the whole, and each node");
     report
 }
@@ -89,7 +89,7 @@ async fn a_duplicate_node_and_a_hidden_uptime_are_reported() {
     let twice = lockkeeper_testkit::Proxy::start(servers[0].address());
     let hosts = [servers[0].address(), servers[1].address(), twice.address()].map(|host| host.to_string());
     let nodes = RedisConfig::all_from_url(&format!("quorum://{}", hosts.join(","))).unwrap();
-    let report = diagnose_all(nodes, "shop:order").await.unwrap();
+    let report = diagnose_all(nodes).await.unwrap();
     assert_eq!(
         severity(&report[0], "same-server"),
         Some(Severity::Serious),
@@ -104,7 +104,7 @@ async fn a_duplicate_node_and_a_hidden_uptime_are_reported() {
     let servers = [blind(), blind(), blind()];
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
     let nodes = RedisConfig::all_from_url(&format!("quorum://blind:hunter2@{}", hosts.join(","))).unwrap();
-    let report = diagnose_all(nodes, "shop:order").await.unwrap();
+    let report = diagnose_all(nodes).await.unwrap();
     assert_eq!(
         severity(&report[1], "uptime-hidden"),
         Some(Severity::Serious),
