@@ -97,6 +97,7 @@
 //! - `etcd` and `zookeeper` enable the URLs of [these stores](guide::consensus).
 //! - `serde` implements `Serialize` and `Deserialize` for [`Token`], and `Serialize` for [`Stats`].
 //! - `tls` enables `rediss://`, `etcds://` and `zookeepers://`. Certificates are [always verified](guide::security).
+//!   `tls-ring` and `tls-no-provider` do the same with [another provider](guide::security#the-cryptography-provider).
 //! - `redis-1` lets a keeper take its address and credentials from your `redis::Client`. It is named after the major
 //!   version of the `redis` crate, whose type it adds to the API.
 

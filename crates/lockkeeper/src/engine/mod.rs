@@ -21,6 +21,7 @@ mod step;
 mod store;
 mod target;
 
+pub(crate) mod connect;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod consensus;
 pub(crate) mod diagnosis;
@@ -243,10 +244,6 @@ pub(crate) enum Cause {
     /// the step can be retried immediately.
     Late,
     /// TLS failed, usually because one side rejected the other's certificate.
-    #[cfg_attr(
-        not(feature = "tls"),
-        expect(dead_code, reason = "nothing is encrypted in this build")
-    )]
     Tls(TlsFault, String),
     /// The server replied with an error.
     Refused(Refusal, String),

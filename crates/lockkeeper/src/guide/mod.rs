@@ -54,12 +54,7 @@ pub mod observing {}
 #[doc = include_str!("operating.md")]
 pub mod operating {}
 
-// This chapter links to items that exist only with the feature.
-#[cfg_attr(feature = "tls", doc = include_str!("security.md"))]
-#[cfg_attr(
-    not(feature = "tls"),
-    doc = "Build the documentation with the feature `tls` to read this chapter."
-)]
+#[doc = include_str!("security.md")]
 pub mod security {}
 
 #[cfg(test)]

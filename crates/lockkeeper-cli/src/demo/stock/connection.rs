@@ -51,6 +51,9 @@ pub(super) struct ReconnectingConnection {
 
 impl ReconnectingConnection {
     pub(super) fn new(server: &Server) -> Result<Self, DemoError> {
+        // The driver encrypts with the process's provider, and would panic in a build that has two.
+        #[cfg(feature = "tls")]
+        drop(rustls::crypto::ring::default_provider().install_default());
         let misread = |_| DemoError::Refused("invalid server URL".to_owned());
         let info = server.url.as_str().into_connection_info().map_err(misread)?;
         let mut settings = info.redis_settings().clone();

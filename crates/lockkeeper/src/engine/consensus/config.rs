@@ -7,6 +7,7 @@ use std::time::Duration;
 use percent_encoding::percent_decode_str;
 
 use super::path;
+use crate::engine::connect::{TlsSettings, authority};
 use crate::engine::url::{self, UrlParameters, invalid, unreadable};
 use crate::engine::{Credentials, CredentialsSource};
 use crate::error::UrlError;
@@ -32,6 +33,9 @@ const PARAMETERS: [&str; 9] = [
 /// What differs between the URLs of the two stores.
 #[derive(Debug)]
 pub(crate) struct UrlSyntax {
+    scheme: &'static str,
+    /// The application protocol that a TLS handshake announces.
+    alpn: Option<&'static str>,
     default_port: u16,
     own_parameters: &'static [&'static str],
 }
@@ -39,12 +43,16 @@ pub(crate) struct UrlSyntax {
 impl UrlSyntax {
     #[cfg(feature = "etcd")]
     pub(crate) const ETCD: Self = Self {
+        scheme: "etcd",
+        alpn: Some("h2"),
         default_port: 2379,
         own_parameters: &[],
     };
 
     #[cfg(feature = "zookeeper")]
     pub(crate) const ZOOKEEPER: Self = Self {
+        scheme: "zookeeper",
+        alpn: None,
         default_port: 2181,
         own_parameters: &["election", "tick"],
     };
@@ -67,7 +75,7 @@ pub(crate) struct ConsensusConfig {
     pub(crate) login: Option<Credentials>,
     /// Overrides `login` for each new connection.
     pub(crate) credentials: Option<Arc<CredentialsSource>>,
-    pub(crate) tls: Option<ConsensusTls>,
+    pub(crate) tls: Option<TlsSettings>,
     require_auth: bool,
     /// Whether elections are shared with Curator's `LeaderSelector` instead of its `LeaderLatch`.
     #[cfg(feature = "zookeeper")]
@@ -75,19 +83,6 @@ pub(crate) struct ConsensusConfig {
     /// ZooKeeper's `tickTime`, if the URL states it.
     #[cfg(feature = "zookeeper")]
     pub(crate) tick: Option<Duration>,
-}
-
-/// The files and names for TLS.
-#[derive(Clone, Debug, Default)]
-#[cfg_attr(
-    not(feature = "tls"),
-    expect(dead_code, reason = "nothing is encrypted in this build")
-)]
-pub(crate) struct ConsensusTls {
-    pub(crate) ca: Option<PathBuf>,
-    /// The client's certificate and its key.
-    pub(crate) identity: Option<(PathBuf, PathBuf)>,
-    pub(crate) server_name: Option<String>,
 }
 
 impl ConsensusConfig {
@@ -108,7 +103,7 @@ impl ConsensusConfig {
             client_name: parameters.get("client-name").map(str::to_owned),
             login: login.strip_suffix('@').map(parse_login).transpose()?,
             credentials: None,
-            tls: parse_tls(url, &parameters)?,
+            tls: parse_tls(url, &parameters, syntax)?,
             require_auth: url::flag("require-auth", parameters.get("require-auth").unwrap_or("no"))?,
             #[cfg(feature = "zookeeper")]
             uses_selector: match parameters.get("election") {
@@ -139,7 +134,7 @@ impl ConsensusConfig {
         if !self.has_credentials() && !self.is_local() {
             url::warn_of_anonymous(&self.servers());
         }
-        Ok(())
+        self.tls.as_ref().map_or(Ok(()), TlsSettings::check)
     }
 
     pub(crate) fn has_credentials(&self) -> bool {
@@ -155,14 +150,7 @@ impl ConsensusConfig {
 
     /// The address of each member, as `host:port`.
     pub(crate) fn addresses(&self) -> Vec<String> {
-        let address = |(host, port): &(String, u16)| {
-            if host.contains(':') {
-                format!("[{host}]:{port}")
-            } else {
-                format!("{host}:{port}")
-            }
-        };
-        self.members.iter().map(address).collect()
+        self.members.iter().map(|(host, port)| authority(host, *port)).collect()
     }
 
     /// All addresses, separated by commas.
@@ -200,7 +188,7 @@ fn parse_login(login: &str) -> Result<Credentials, UrlError> {
     })
 }
 
-fn parse_tls(url: &str, parameters: &UrlParameters) -> Result<Option<ConsensusTls>, UrlError> {
+fn parse_tls(url: &str, parameters: &UrlParameters, syntax: &UrlSyntax) -> Result<Option<TlsSettings>, UrlError> {
     if !url::scheme_of(url).is_some_and(|scheme| scheme.ends_with('s')) {
         if parameters.0.iter().any(|(name, _)| name.starts_with("tls-")) {
             return Err(UrlError::Tls(
@@ -209,15 +197,13 @@ fn parse_tls(url: &str, parameters: &UrlParameters) -> Result<Option<ConsensusTl
         }
         return Ok(None);
     }
-    if !cfg!(feature = "tls") {
-        return Err(UrlError::MissingFeature("tls"));
-    }
     let file = |name| parameters.get(name).map(PathBuf::from);
-    Ok(Some(ConsensusTls {
-        ca: file("tls-ca"),
-        identity: file("tls-cert").zip(file("tls-key")),
-        server_name: parameters.get("tls-server-name").map(str::to_owned),
-    }))
+    let mut tls = TlsSettings::new(syntax.scheme)?;
+    tls.ca = file("tls-ca");
+    tls.identity = file("tls-cert").zip(file("tls-key"));
+    tls.server_name = parameters.get("tls-server-name").map(str::to_owned);
+    tls.alpn = syntax.alpn;
+    Ok(Some(tls))
 }
 
 fn decode(text: &str) -> Result<String, UrlError> {
@@ -227,7 +213,7 @@ fn decode(text: &str) -> Result<String, UrlError> {
         .into_owned())
 }
 
-#[cfg(all(test, feature = "etcd", feature = "zookeeper", feature = "tls"))]
+#[cfg(all(test, feature = "etcd", feature = "zookeeper", feature = "tls-no-provider"))]
 mod tests {
     use super::*;
 

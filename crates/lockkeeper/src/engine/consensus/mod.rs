@@ -21,8 +21,6 @@ mod restore;
 mod semaphore;
 pub(crate) mod session;
 pub(crate) mod snapshot;
-#[cfg(feature = "tls")]
-pub(crate) mod tls;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};

@@ -3,21 +3,19 @@
 //! A slow reply may come from a busy cluster, or from a member that is frozen or cut off. So the client probes the
 //! member, and then tries new connections too. It moves only if one of those responds first.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::connection::{AuthToken, MemberConnection};
 use super::keys::KeyRoot;
 use super::messages::Rpc;
 use super::status::is_member_fault;
+use crate::engine::connect::{HostAddress, HostSearch};
 use crate::engine::consensus::config::ConsensusConfig;
 use crate::engine::consensus::session::SessionFuture;
 use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
@@ -146,9 +144,9 @@ impl EtcdClient {
                 .as_ref()
                 .and_then(|(result, _)| result.as_ref().ok()?.token());
             let result = match current {
-                Some(old) if old.is_retired() => self.connect(old.member + 1, token).await,
+                Some(old) if old.is_retired() => self.connect(Some(&old.address), token).await,
                 Some(old) => self.keep_or_replace(old, token).await,
-                None => self.connect(0, token).await,
+                None => self.connect(None, token).await,
             };
             if let Ok(connection) = &result {
                 *self.current() = Some(Arc::clone(connection));
@@ -162,7 +160,7 @@ impl EtcdClient {
         let started = Instant::now();
         let replacement = async {
             sleep(self.hedge_delay).await;
-            let new = self.connect(old.member + 1, token.clone()).await?;
+            let new = self.connect(Some(&old.address), token.clone()).await?;
             // After a stall of the whole cluster, both connections respond at about the same time.
             sleep(self.hedge_delay / 2).await;
             old.retire(Cause::NoReply("answer", started.elapsed()));
@@ -179,52 +177,23 @@ impl EtcdClient {
             old.retire(error.cause);
         }
         if old.is_retired() {
-            self.connect(old.member + 1, token).await
+            self.connect(Some(&old.address), token).await
         } else {
             Ok(old)
         }
     }
 
-    /// Tries all members from `first` on. Each attempt starts when the one before it has failed or is slow.
-    ///
-    /// While one member is silent, those that failed are tried again. They may be electing its successor.
-    async fn connect(&self, first: usize, token: AuthToken) -> MemberSearch {
-        let (count, limit) = (self.config.members.len(), self.config.connect_limit);
-        let open = |member, pause: Option<Duration>| {
-            let opening = MemberConnection::open(Arc::clone(&self.config), member % count, token.clone());
-            OptionFuture::from(pause.map(sleep))
-                .then(|_| opening)
-                .map(move |opened| (member, opened))
-                .boxed()
+    /// Tries all addresses of all members, and `previous` last.
+    async fn connect(&self, previous: Option<&HostAddress>, token: AuthToken) -> MemberSearch {
+        let search = HostSearch {
+            hosts: &self.config.members,
+            previous,
+            stagger: self.hedge_delay.min(self.config.connect_limit / 4),
+            // A session that outlasts an outage must not end while the client waits for an attempt from that outage.
+            repeat_after: (self.config.session_timeout / 8).max(NO_REPLY_AFTER),
+            limit: self.config.connect_limit,
         };
-        let (mut untried, mut attempts, mut errors) = (first..first + count, FuturesUnordered::new(), BTreeMap::new());
-        let stagger = self.hedge_delay.min(limit / u32::try_from(count).unwrap_or(u32::MAX));
-        let give_up = Instant::now() + limit;
-        while errors.len() < count && Instant::now() < give_up {
-            attempts.extend(untried.next().map(|member| open(member, None)));
-            match timeout_at(give_up.min(Instant::now() + stagger), attempts.next()).await {
-                Ok(Some((_, Ok(connection)))) => return Ok(Arc::new(connection)),
-                Ok(Some((member, Err(error)))) => {
-                    attempts.extend(error.is_transient().then(|| open(member, Some(self.hedge_delay))));
-                    errors.insert(member, error);
-                }
-                _ => {}
-            }
-        }
-        let cause = summary(errors.into_values().collect());
-        Err(StepError::none(cause.unwrap_or(Cause::NoReply("connection", limit))))
+        let open = |address| MemberConnection::open(Arc::clone(&self.config), address, token.clone()).boxed();
+        search.run(open).await.map(Arc::new)
     }
-}
-
-/// The error that an operator must act on, or else the failure of each member.
-fn summary(mut errors: Vec<StepError>) -> Option<Cause> {
-    errors.sort_by_key(StepError::is_transient);
-    errors.dedup();
-    errors
-        .into_iter()
-        .map(|error| error.cause)
-        .reduce(|all, next| match (all, next) {
-            (Cause::Unreachable(all), Cause::Unreachable(next)) => Cause::Unreachable(format!("{all}; {next}")),
-            (first, _) => first,
-        })
 }

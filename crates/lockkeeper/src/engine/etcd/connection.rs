@@ -10,16 +10,17 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::keys::KeyRoot;
 use super::messages::{AuthenticateRequest, RangeRequest, Rpc, WatchCreateRequest, WatchRequest, WatchResponse};
-use super::status;
+use super::{status, transport};
+use crate::engine::connect::HostAddress;
 use crate::engine::consensus::config::ConsensusConfig;
 use crate::engine::{Cause, StepError};
-use crate::error::{Refusal, UrlError};
+use crate::error::Refusal;
 
 /// The size limit of a response. It is enough for the entries of about 400,000 waiters.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -32,9 +33,7 @@ pub(super) type AuthToken = Option<AsciiMetadataValue>;
 
 #[derive(Debug)]
 pub(super) struct MemberConnection {
-    /// The member's index in the configuration.
-    pub(super) member: usize,
-    address: String,
+    pub(super) address: HostAddress,
     config: Arc<ConsensusConfig>,
     grpc: Grpc<Channel>,
     /// Locked during a login, which costs the server a password hash.
@@ -45,31 +44,16 @@ pub(super) struct MemberConnection {
     retirement: watch::Sender<Option<Cause>>,
 }
 
-/// The settings for a connection, with the current contents of the TLS files.
-pub(super) fn endpoint(config: &ConsensusConfig, member: usize) -> Result<Endpoint, UrlError> {
-    let scheme = if config.tls.is_some() { "https" } else { "http" };
-    let endpoint = Endpoint::from_shared(format!("{scheme}://{}", config.addresses()[member]))
-        .map_err(|_| UrlError::Limit("a member's host is not a valid host name"))?
-        .connect_timeout(config.connect_limit);
-    #[cfg(feature = "tls")]
-    if let Some(tls) = &config.tls {
-        return super::tls::secure(endpoint, tls, &config.members[member].0);
-    }
-    Ok(endpoint)
-}
-
 impl MemberConnection {
     /// Connects, logs in unless `token` is valid, and checks that the member reaches a majority.
-    pub(super) async fn open(config: Arc<ConsensusConfig>, member: usize, token: AuthToken) -> Result<Self, StepError> {
-        let address = config.addresses().swap_remove(member);
-        let endpoint = endpoint(&config, member).map_err(|error| StepError::not_sent(error.to_string()))?;
-        let channel = endpoint
-            .connect()
-            .await
-            .map_err(|error| status::transport_error(&address, &error))?;
+    pub(super) async fn open(
+        config: Arc<ConsensusConfig>,
+        address: HostAddress,
+        token: AuthToken,
+    ) -> Result<Self, StepError> {
+        let channel = transport::open(&address, config.tls.as_ref()).await?;
         let needs_login = token.is_none();
         let connection = Self {
-            member,
             address,
             config,
             grpc: Grpc::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES),
@@ -87,9 +71,10 @@ impl MemberConnection {
         let Err(error) = checked.await else {
             return Ok(connection);
         };
-        #[cfg(feature = "tls")]
-        if matches!(&error.cause, Cause::Unreachable(detail) if detail.ends_with(TLS_PORT_ADVICE))
-            && let Some(cause) = super::tls::rejection(&connection.config, member).await
+        let Self { address, config, .. } = &connection;
+        if let Some(tls) = &config.tls
+            && matches!(&error.cause, Cause::Unreachable(detail) if detail.ends_with(TLS_PORT_ADVICE))
+            && let Some(cause) = transport::rejection(address, tls, config.connect_limit / 2).await
         {
             return Err(StepError::none(cause));
         }
@@ -202,7 +187,7 @@ impl MemberConnection {
     }
 
     pub(super) fn error(&self, status: &Status) -> StepError {
-        let mut error = status::to_error(&self.address, status);
+        let mut error = status::to_error(&self.address.to_string(), status);
         // The port accepted the connection, but has never responded like etcd.
         if let (Cause::Unreachable(detail), 0, Some(_)) = (&mut error.cause, self.term(), status.source()) {
             detail.push_str(match self.config.tls {

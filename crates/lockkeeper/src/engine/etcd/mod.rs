@@ -13,8 +13,7 @@ mod read;
 mod session;
 mod status;
 mod survey;
-#[cfg(feature = "tls")]
-mod tls;
+mod transport;
 mod txn;
 mod watch;
 
@@ -36,10 +35,10 @@ pub(crate) struct EtcdCluster {
 }
 
 impl EtcdCluster {
-    /// Checks the addresses and the TLS files, without connecting.
+    /// Checks the addresses, without connecting.
     pub(crate) fn new(config: &ConsensusConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
-        for member in 0..config.members.len() {
-            connection::endpoint(config, member)?;
+        for authority in config.addresses() {
+            transport::endpoint(&authority, config.tls.as_ref())?;
         }
         let client = Arc::new(EtcdClient::new(config));
         Ok(Self { client, clock })

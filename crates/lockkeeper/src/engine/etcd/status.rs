@@ -1,7 +1,6 @@
 //! Turns a gRPC status into an error that says what to do.
 
 use std::error::Error;
-use std::io;
 use std::iter::successors;
 
 use tonic::{Code, ConnectError, Status};
@@ -85,21 +84,8 @@ pub(super) fn transport_error(member: &str, error: &(dyn Error + 'static)) -> St
     let detail = format!("{member}: {}", chain().last().unwrap_or(error));
     let is_unsent = chain().any(|error| error.is::<ConnectError>());
     let effect = if is_unsent { Effect::None } else { Effect::Possible };
-    #[cfg(feature = "tls")]
-    if let Some(cause) = chain().find_map(|error| super::tls::cause(error, &detail)) {
-        return StepError { cause, effect };
-    }
-    // Only a TLS handshake reads while connecting. A proxy may also close it during an outage, so this is transient.
-    let mut kinds = chain().filter_map(|error| error.downcast_ref().map(io::Error::kind));
-    let was_closed =
-        is_unsent && kinds.any(|kind| matches!(kind, io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset));
-    let advice = if was_closed {
-        " (if this port has no TLS, use etcd://)"
-    } else {
-        ""
-    };
     StepError {
-        cause: Cause::Unreachable(detail + advice),
+        cause: Cause::Unreachable(detail),
         effect,
     }
 }

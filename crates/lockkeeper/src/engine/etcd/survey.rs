@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
+
 use super::connection::MemberConnection;
 use super::messages::{MemberListRequest, StatusRequest};
 use super::status::has_no_leader;
 use crate::engine::StepError;
+use crate::engine::connect::HostSearch;
 use crate::engine::consensus::config::ConsensusConfig;
 use crate::engine::consensus::session::{MemberFacts, MemberRole};
 use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
@@ -15,7 +18,8 @@ const UPDATE: &str = "Update to etcd 3.5.23, 3.6.5 or a later release.";
 
 pub(super) async fn survey(config: Arc<ConsensusConfig>, member: usize) -> Result<MemberFacts, StepError> {
     let mut facts = MemberFacts::new("etcd", "P9");
-    let connection = match MemberConnection::open(config, member, None).await {
+    let open = |address| MemberConnection::open(Arc::clone(&config), address, None).boxed();
+    let connection = match HostSearch::of(&config.members[member..=member]).run(open).await {
         Err(error) if has_no_leader(&error) => return Ok(facts.without_leader()),
         opened => opened?,
     };

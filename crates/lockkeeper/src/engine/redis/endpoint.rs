@@ -1,16 +1,20 @@
-//! One address of a server, and the driver call that connects to it.
+//! One host and port of a server, and the driver's connection to it.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
-use redis::PushInfo;
+use futures_util::{FutureExt, TryFutureExt};
 use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, Client, ConnectionAddr, PushInfo, RedisResult};
 use tokio::sync::Notify;
+use tokio::task::AbortHandle;
 
 use super::config::RedisConfig;
 use super::refusal::not_connected;
 use crate::engine::StepError;
+use crate::engine::connect::{HostAddress, HostSearch};
 use crate::error::UrlError;
 
 /// The address of a server. A failover retires the endpoint of the old master.
@@ -24,7 +28,7 @@ impl Endpoint {
     /// Validates credentials and TLS files, so that a bad configuration fails before the first connection.
     pub(super) fn new(config: RedisConfig) -> Result<Arc<Self>, UrlError> {
         config.check_credentials()?;
-        config.client()?;
+        config.check_tls()?;
         Ok(Arc::new(Self {
             config,
             is_retired: AtomicBool::new(false),
@@ -56,6 +60,33 @@ impl Endpoint {
 /// Receives RESP3 push messages. It runs in the driver's task, must not block, and is dropped with that task.
 pub(super) type PushHandler = Box<dyn Fn(PushInfo) + Send + Sync>;
 
+/// A connection of the driver. Dropping it closes the socket, even if requests are unanswered or unsent.
+pub(super) struct DriverConnection {
+    connection: MultiplexedConnection,
+    /// `None` if the driver has opened the stream, and ends its task by itself.
+    task: Option<AbortHandle>,
+}
+
+impl Deref for DriverConnection {
+    type Target = MultiplexedConnection;
+
+    fn deref(&self) -> &MultiplexedConnection {
+        &self.connection
+    }
+}
+
+impl DerefMut for DriverConnection {
+    fn deref_mut(&mut self) -> &mut MultiplexedConnection {
+        &mut self.connection
+    }
+}
+
+impl Drop for DriverConnection {
+    fn drop(&mut self) {
+        self.task.iter().for_each(AbortHandle::abort);
+    }
+}
+
 /// Opens a connection of the driver on the current runtime, without a time limit.
 ///
 /// Error messages name `deployment` and omit its credentials. The future is boxed so that it is compiled only once.
@@ -63,16 +94,50 @@ pub(super) fn connect<'a>(
     target: &'a RedisConfig,
     deployment: &'a RedisConfig,
     on_push: PushHandler,
-) -> BoxFuture<'a, Result<MultiplexedConnection, StepError>> {
-    let settings = target.connection_config().set_push_sender(move |push: PushInfo| {
-        on_push(push);
-        Ok::<(), ()>(())
-    });
+) -> BoxFuture<'a, Result<DriverConnection, StepError>> {
+    let settings = AsyncConnectionConfig::new()
+        .set_connection_timeout(None)
+        .set_response_timeout(None)
+        // The requests of many tasks share one write. The defaults, 50 requests and 8 KiB, would split it.
+        .set_pipeline_buffer_size(1_024)
+        .set_write_backpressure_boundary(64 * 1_024)
+        .set_push_sender(move |push: PushInfo| {
+            on_push(push);
+            Ok::<(), ()>(())
+        });
+    let failed = move |error| not_connected(deployment, &error);
     Box::pin(async move {
-        let client = target
-            .client()
-            .map_err(|error| StepError::not_sent(error.to_string()))?;
-        let driver = client.get_multiplexed_async_connection_with_config(&settings).await;
-        driver.map_err(|error| not_connected(deployment, &error))
+        let hosts = match target.info.addr() {
+            ConnectionAddr::Tcp(host, port)
+            | ConnectionAddr::TcpTls {
+                host,
+                port,
+                tls_params: None,
+                ..
+            } => [(host.clone(), *port)],
+            _ => return open_by_driver(target, &settings).await.map_err(failed),
+        };
+        let attempt = |address| open(target, address, settings.clone()).map_err(failed).boxed();
+        HostSearch::of(&hosts).run(attempt).await
     })
+}
+
+/// Opens a stream, on which the driver logs in and waits for the server's reply.
+async fn open(
+    target: &RedisConfig,
+    address: HostAddress,
+    settings: AsyncConnectionConfig,
+) -> RedisResult<DriverConnection> {
+    let stream = address.open(target.tls.as_ref()).await?;
+    let (connection, task) =
+        MultiplexedConnection::new_with_config(target.info.redis_settings(), stream, settings).await?;
+    let task = Some(tokio::spawn(task.boxed()).abort_handle());
+    Ok(DriverConnection { connection, task })
+}
+
+/// Connects to a Unix socket, or with the certificates in a user's `redis::Client`, which only the driver can read.
+async fn open_by_driver(target: &RedisConfig, settings: &AsyncConnectionConfig) -> RedisResult<DriverConnection> {
+    let client = Client::open(target.info.clone())?;
+    let connection = client.get_multiplexed_async_connection_with_config(settings).await?;
+    Ok(DriverConnection { connection, task: None })
 }

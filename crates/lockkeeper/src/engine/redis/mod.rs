@@ -69,8 +69,6 @@ use super::{
 };
 use crate::base::clock::Clock;
 use crate::error::Error;
-#[cfg(all(feature = "tls", any(feature = "etcd", feature = "zookeeper")))]
-pub(crate) use config::tls;
 
 /// Keeps the state on one Redis or Valkey server.
 ///

@@ -1,16 +1,16 @@
 //! Classifies errors of the server and the driver, and decides whether the request may have had an effect.
 
+use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{ErrorKind, RedisError, ServerError, ServerErrorKind};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::config::RedisConfig;
-#[cfg(feature = "tls")]
-use super::config::tls;
 use crate::engine::{Cause, StepError};
-#[cfg(feature = "tls")]
-use crate::error::TlsFault;
-use crate::error::{Effect, Refusal};
+use crate::error::{Effect, Refusal, TlsFault};
 
 /// Error codes. The code is the first word of an error, but before Redis 7 a script error has it in the middle.
 const CODES: [(&str, Refusal); 21] = [
@@ -98,9 +98,8 @@ pub(super) fn broken(config: &RedisConfig, error: &RedisError) -> StepError {
 
 /// Converts an error from connecting. No request was sent yet.
 pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepError {
-    #[cfg(feature = "tls")]
-    if let Some(fault) = tls::fault(error) {
-        return StepError::none(tls_fault(config, fault, &error.to_string()));
+    if let Some(cause) = tls_cause(config, error) {
+        return StepError::none(cause);
     }
     let detail = error.detail().unwrap_or_default();
     let too_old = || {
@@ -144,20 +143,28 @@ pub(super) fn is_replica(cause: &Cause) -> bool {
 }
 
 /// Returns an error if a `rediss` port replies in plain text when probed after `delay`. Otherwise never returns.
-#[cfg_attr(not(feature = "tls"), allow(unused_variables))]
+///
+/// A server without TLS may treat the TLS handshake as an incomplete command and never reply. So the client sends it a
+/// plain `PING`, without credentials.
 pub(super) async fn plain_text_port(config: &RedisConfig, delay: Duration) -> StepError {
-    #[cfg(feature = "tls")]
-    if config.is_encrypted() {
-        tls::detect_plain_text(config, delay).await;
-        return StepError::none(tls_fault(config, TlsFault::NotTls, "the port replies in plain text"));
-    }
-    std::future::pending().await
+    let probe = async {
+        let advice = config.tls.as_ref()?.plain_text_advice();
+        tokio::time::sleep(delay).await;
+        let mut stream = TcpStream::connect(config.host_and_port()?).await.ok()?;
+        stream.write_all(b"PING\r\n").await.ok()?;
+        matches!(stream.read_u8().await.ok()?, b'+' | b'-').then_some(advice)
+    };
+    let Some(advice) = probe.await else {
+        return std::future::pending().await;
+    };
+    let message = format!("{}: the port replies in plain text; {advice}", config.server());
+    StepError::none(Cause::Tls(TlsFault::NotTls, message))
 }
 
-#[cfg(feature = "tls")]
-fn tls_fault(config: &RedisConfig, fault: TlsFault, detail: &str) -> Cause {
-    let (server, detail) = (config.server(), config.scrub(detail));
-    Cause::Tls(fault, format!("{server}: {detail}; {}", tls::remedy(fault)))
+fn tls_cause(config: &RedisConfig, error: &RedisError) -> Option<Cause> {
+    // The driver reports its `Arc` as the source, rather than the error inside.
+    let shared: &Arc<dyn Error + Send + Sync> = error.source()?.downcast_ref()?;
+    config.tls.as_ref()?.cause(&config.server(), shared.downcast_ref()?)
 }
 
 #[cfg(test)]

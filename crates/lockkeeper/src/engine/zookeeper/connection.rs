@@ -6,12 +6,14 @@
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, select};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -22,7 +24,9 @@ use zookeeper_client::{Client, Connector, Error as DriverError, MultiWriteError,
 
 use super::error::{DriverResult, step_error};
 use super::liveness::SignOfLife;
+use super::tunnel::Tunnel;
 use crate::base::clock::{Clock, Moment};
+use crate::engine::connect::ServerStream;
 use crate::engine::{Cause, SessionProof, StepError, task};
 
 /// How long a connection with watches may be silent before the client checks it.
@@ -40,9 +44,37 @@ impl spawns_core::Spawn for TaskCatcher {
     }
 }
 
+/// Like [`start`], with TLS. The returned task also runs the tunnel.
+pub(super) async fn start_encrypted(
+    connector: Connector,
+    session_timeout: Duration,
+    server: ServerStream,
+) -> io::Result<DriverResult<(Client, DriverTask)>> {
+    let tunnel = Tunnel::bind().await?;
+    let starting = start(connector, tunnel.secret_timeout(), tunnel.entrance()?);
+    let mut forwarding = Box::pin(async move {
+        if let Err(error) = tunnel.forward(server, session_timeout).await {
+            tracing::debug!(%error, "the TLS connection has ended");
+        }
+        // The driver must still read the last reply, and must never find another program on the port.
+        std::future::pending::<Infallible>().await
+    });
+    let started = tokio::select! {
+        started = starting => started,
+        never = &mut forwarding => match never {},
+    };
+    Ok(started.map(|(client, driver)| (client, select(driver, forwarding).map(drop).boxed())))
+}
+
 /// Connects, and returns the driver's task without starting it.
-pub(super) async fn start(connector: Connector, endpoint: &str) -> DriverResult<(Client, DriverTask)> {
-    let mut connecting = Box::pin(connector.connect(endpoint));
+pub(super) async fn start(
+    connector: Connector,
+    session_timeout: Duration,
+    address: SocketAddr,
+) -> DriverResult<(Client, DriverTask)> {
+    let endpoint = format!("tcp://{address}");
+    let connector = connector.with_session_timeout(session_timeout).with_fail_eagerly();
+    let mut connecting = Box::pin(connector.connect(&endpoint));
     poll_fn(|context| {
         let catcher = TaskCatcher(Cell::new(None));
         let _scope = spawns_core::enter(&catcher);

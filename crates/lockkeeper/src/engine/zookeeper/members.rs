@@ -1,22 +1,19 @@
 //! Finds a member that works, and opens or resumes a session there.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use tokio::net::TcpStream;
+use futures_util::FutureExt;
 use tokio::time::timeout;
-use zookeeper_client::{Client, Connector, Error as DriverError, SessionInfo};
+use zookeeper_client::{Client, Error as DriverError, SessionInfo};
 
 use super::connection::{self, ZooKeeperConnection};
 use super::error::step_error;
 use super::liveness::{REQUIRED_TICKS, WANTED_TICKS};
 use super::probe;
-#[cfg(feature = "tls")]
-use super::tls::{self, ZooKeeperTls};
 use crate::base::clock::{Clock, Moment};
+use crate::engine::connect::{HostAddress, HostSearch};
 use crate::engine::consensus::config::ConsensusConfig;
 use crate::engine::url::invalid;
 use crate::engine::{Cause, NO_REPLY_AFTER, SessionProof, StepError, no_reply};
@@ -31,16 +28,8 @@ const SILENCES_PER_TIMEOUT: u32 = 4;
 pub(super) struct ZooKeeperMembers {
     pub(super) config: ConsensusConfig,
     pub(super) clock: Arc<dyn Clock>,
-    addresses: Vec<String>,
-    /// The member to try first: the one after that of the last connection.
-    next: AtomicUsize,
-}
-
-/// A member that has just answered a probe.
-struct ProbedMember {
-    index: usize,
-    tick: Duration,
-    connector: Connector,
+    /// The address of the last connection, which is tried last.
+    previous: Mutex<Option<HostAddress>>,
 }
 
 /// What is needed to resume a session.
@@ -55,14 +44,15 @@ impl ZooKeeperMembers {
         if config.tick.is_some_and(|tick| tick.is_zero() || tick > MAX_TICK) {
             return Err(invalid("tick must be the servers' tickTime, such as 2s"));
         }
-        #[cfg(feature = "tls")]
-        config.tls.as_ref().map(ZooKeeperTls::load).transpose()?;
         Ok(Self {
             config: config.clone(),
             clock,
-            addresses: config.addresses(),
-            next: AtomicUsize::new(0),
+            previous: Mutex::default(),
         })
+    }
+
+    fn previous(&self) -> MutexGuard<'_, Option<HostAddress>> {
+        self.previous.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn now(&self) -> Moment {
@@ -80,26 +70,28 @@ impl ZooKeeperMembers {
             .connect_limit
             .min(old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT);
         let digest = self.digest().await?;
-        let ProbedMember {
-            index,
-            tick,
-            mut connector,
-        } = self.find_member(limit).await?;
-        self.next.store(index + 1, Ordering::Relaxed);
+        let (member, tick) = self.find_member(limit).await?;
+        *self.previous() = Some(member.clone());
 
         let wanted = old_timeout.unwrap_or(self.config.session_timeout.max(tick * WANTED_TICKS));
-        connector = connector.with_session_timeout(wanted).with_fail_eagerly();
+        let mut connector = Client::connector();
         if let Some(digest) = digest {
             connector = connector.with_auth("digest", digest.as_bytes());
         }
         if let Some(session) = resumed {
             connector = connector.with_session(session.info.clone());
         }
-        let (address, sent) = (&self.addresses[index], self.now());
-        let scheme = if self.config.tls.is_some() { "tcp+tls" } else { "tcp" };
-        let connected = timeout(limit, connection::start(connector, &format!("{scheme}://{address}"))).await;
+        let (address, sent) = (&member.to_string(), self.now());
+        let starting = async {
+            match &self.config.tls {
+                Some(tls) => connection::start_encrypted(connector, wanted, member.open(Some(tls)).await?).await,
+                None => Ok(connection::start(connector, wanted, member.socket).await),
+            }
+        };
+        let connected = timeout(limit, starting).await;
         let connected = connected.map_err(|_| StepError::none(Cause::NoReply("session", limit)))?;
         let (client, driver) = connected
+            .map_err(|error| self.stream_error(address, &error))?
             .and_then(|started| match resumed {
                 // ClickHouse Keeper silently replaces an expired session, and another member may have other limits.
                 Some(old) if started.0.session_id() != old.info.id() || started.0.session_timeout() < wanted => {
@@ -146,53 +138,31 @@ impl ZooKeeperMembers {
         Ok(Some(format!("{user}:{}", login.password)))
     }
 
-    /// Probes the members in turn, and returns the first that answers. A silent one delays the next only briefly.
-    async fn find_member(&self, limit: Duration) -> Result<ProbedMember, StepError> {
-        let (first, count) = (self.next.load(Ordering::Relaxed), self.addresses.len());
-        let mut untried = (first..first + count).map(|index| index % count);
-        let (mut probes, mut reasons, mut lasting) = (FuturesUnordered::new(), Vec::new(), None);
-        loop {
-            probes.extend(untried.next().map(|index| self.probe(index, limit)));
-            match timeout(NO_REPLY_AFTER.min(limit / 2), probes.next()).await {
-                Ok(Some(Ok(member))) => return Ok(member),
-                Ok(Some(Err(error))) => match error.cause {
-                    Cause::Unreachable(reason) => reasons.push(reason),
-                    _ => lasting = Some(error),
-                },
-                Ok(None) => return Err(lasting.unwrap_or_else(|| StepError::not_sent(reasons.join("; ")))),
-                Err(_) => {}
-            }
-        }
+    /// Probes all addresses of all members, and returns the first that answers, with its tick.
+    async fn find_member(&self, limit: Duration) -> Result<(HostAddress, Duration), StepError> {
+        let previous = self.previous().clone();
+        let search = HostSearch {
+            previous: previous.as_ref(),
+            stagger: NO_REPLY_AFTER.min(limit / 4),
+            // Each probe has its own limit, so that the error names the silent members.
+            limit: limit.saturating_mul(2),
+            ..HostSearch::of(&self.config.members)
+        };
+        search.run(|member| self.probe(member, limit).boxed()).await
     }
 
-    async fn probe(&self, index: usize, limit: Duration) -> Result<ProbedMember, StepError> {
-        let ((host, port), address) = (&self.config.members[index], &self.addresses[index]);
-        let ask = async {
-            let mut stream = TcpStream::connect((&**host, *port)).await?;
-            stream.set_nodelay(true)?;
-            #[cfg(feature = "tls")]
-            if let Some(files) = &self.config.tls {
-                let tls = ZooKeeperTls::load(files).map_err(std::io::Error::other)?;
-                let shortest = probe::shortest_timeout(&mut tls.handshake(host, stream).await?).await?;
-                return Ok((shortest, Client::connector().with_tls(tls.options)));
-            }
-            Ok((probe::shortest_timeout(&mut stream).await?, Client::connector()))
-        };
-        let reason = match timeout(limit, ask).await {
-            Ok(Ok((shortest, connector))) => {
-                let tick = self.config.tick.unwrap_or(shortest / 2);
-                return Ok(ProbedMember { index, tick, connector });
-            }
-            Ok(Err(error)) => {
-                #[cfg(feature = "tls")]
-                if let Some(error) = tls::step_error(&error, address) {
-                    return Err(error);
-                }
-                probe::describe(&error)
-            }
-            Err(_) => no_reply("session", limit),
-        };
-        Err(StepError::not_sent(format!("{address}: {reason}")))
+    async fn probe(&self, member: HostAddress, limit: Duration) -> Result<(HostAddress, Duration), StepError> {
+        let ask = async { probe::shortest_timeout(&mut member.open(self.config.tls.as_ref()).await?).await };
+        let shortest = timeout(limit, ask).await;
+        let shortest = shortest
+            .unwrap_or_else(|_| Err(io::Error::other(no_reply("session", limit))))
+            .map_err(|error| self.stream_error(&member.to_string(), &error))?;
+        Ok((member, self.config.tick.unwrap_or(shortest / 2)))
+    }
+
+    fn stream_error(&self, address: &str, error: &io::Error) -> StepError {
+        let cause = self.config.tls.as_ref().and_then(|tls| tls.cause(address, error));
+        StepError::none(cause.unwrap_or_else(|| Cause::Unreachable(format!("{address}: {}", probe::describe(error)))))
     }
 }
 

@@ -12,9 +12,8 @@ mod probe;
 mod read;
 mod session;
 mod survey;
-#[cfg(feature = "tls")]
-mod tls;
 mod tree;
+mod tunnel;
 mod uncontended;
 mod watch;
 mod write;

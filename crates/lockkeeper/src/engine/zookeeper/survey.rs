@@ -1,16 +1,14 @@
 //! Asks one member about itself, for a diagnosis.
 
-use std::io;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use futures_util::future::join;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::members::ZooKeeperMembers;
 use crate::engine::StepError;
-use crate::engine::consensus::config::ConsensusConfig;
+use crate::engine::connect::{HostAddress, HostSearch, TlsSettings};
 use crate::engine::consensus::session::{MemberFacts, MemberRole};
 use crate::engine::diagnosis::Severity::{Note, Serious};
 use crate::engine::diagnosis::parse_version;
@@ -22,11 +20,13 @@ pub(super) async fn survey(all: &ZooKeeperMembers, member: usize) -> Result<Memb
     config.members = vec![config.members.swap_remove(member)];
     let alone = ZooKeeperMembers::new(&config, Arc::clone(&all.clock));
     let alone = alone.map_err(|error| StepError::not_sent(error.to_string()))?;
-    // The server may reset the connection after its reply, so an error does not matter.
-    let mut status = Vec::new();
-    let reading = timeout(config.response_limit, read_status(&config, &mut status));
-    let (connected, _) = join(alone.connect(None), reading).await;
-    let (status, mut facts) = (String::from_utf8_lossy(&status), MemberFacts::new("ZooKeeper", "P10"));
+    let read = |address| read_status(address, config.tls.as_ref()).boxed();
+    let reading = HostSearch {
+        limit: config.response_limit,
+        ..HostSearch::of(&config.members)
+    };
+    let (connected, status) = join(alone.connect(None), reading.run(read)).await;
+    let (status, mut facts) = (status.unwrap_or_default(), MemberFacts::new("ZooKeeper", "P10"));
     let connection = match connected {
         Err(_) if status.contains("not currently serving requests") => return Ok(facts.without_leader()),
         connected => connected?.0,
@@ -44,22 +44,20 @@ pub(super) async fn survey(all: &ZooKeeperMembers, member: usize) -> Result<Memb
     Ok(facts)
 }
 
-async fn read_status(config: &ConsensusConfig, reply: &mut Vec<u8>) -> io::Result<usize> {
-    let (host, port) = &config.members[0];
-    let stream = TcpStream::connect((&**host, *port)).await?;
-    #[cfg(feature = "tls")]
-    if let Some(files) = &config.tls {
-        let tls = super::tls::ZooKeeperTls::load(files).map_err(io::Error::other)?;
-        return ask(tls.handshake(host, stream).await?, reply).await;
-    }
-    ask(stream, reply).await
-}
-
 /// Sends the only four-letter command that is allowed by default.
-async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, reply: &mut Vec<u8>) -> io::Result<usize> {
-    stream.write_all(b"srvr").await?;
-    stream.flush().await?;
-    stream.take(MAX_STATUS_BYTES).read_to_end(reply).await
+async fn read_status(address: HostAddress, tls: Option<&TlsSettings>) -> Result<String, StepError> {
+    let mut reply = Vec::new();
+    let ask = async {
+        let mut stream = address.open(tls).await?;
+        stream.write_all(b"srvr").await?;
+        stream.flush().await?;
+        stream.take(MAX_STATUS_BYTES).read_to_end(&mut reply).await
+    };
+    match ask.await {
+        // The server may reset the connection after its reply.
+        Err(error) if reply.is_empty() => Err(StepError::not_sent(error.to_string())),
+        _ => Ok(String::from_utf8_lossy(&reply).into_owned()),
+    }
 }
 
 fn add_status(status: &str, facts: &mut MemberFacts) {

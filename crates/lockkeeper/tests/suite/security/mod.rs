@@ -5,6 +5,7 @@
 mod anonymous;
 mod cluster_user;
 mod preloaded;
+mod provider;
 mod tls;
 mod tls_cluster;
 mod tls_quorum;

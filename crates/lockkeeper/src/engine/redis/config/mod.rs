@@ -10,8 +10,7 @@ mod quorum;
 mod scrub;
 mod security;
 mod sentinel;
-#[cfg(feature = "tls")]
-pub(crate) mod tls;
+mod tls;
 mod trial_log;
 mod url;
 
@@ -19,17 +18,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::io::tcp::{TcpSettings, socket2::TcpKeepalive};
 use redis::{ConnectionAddr, ConnectionInfo, ProtocolVersion, RedisConnectionInfo};
 
 pub(crate) use self::quorum::QuorumConfig;
 pub(super) use self::sentinel::SentinelConfig;
-#[cfg(feature = "tls")]
-use self::tls::Tls;
 pub(crate) use self::trial_log::TrialLog;
 pub(crate) use self::url::Deployment;
 use crate::base::process::{Process, ProcessId, label};
 use crate::engine::CredentialsSource;
+use crate::engine::connect::{TlsSettings, authority};
 use crate::engine::url::{
     DEFAULT_CONNECT_LIMIT, MAX_RESPONSE_LIMIT, check_connect_limit, check_response_limit, unreadable,
 };
@@ -48,7 +45,7 @@ use crate::error::UrlError;
 /// ```
 #[derive(Clone)]
 pub struct RedisConfig {
-    info: ConnectionInfo,
+    pub(super) info: ConnectionInfo,
     sentinels: Option<SentinelConfig>,
     pub(super) client_name: String,
     /// The keeper that uses this configuration.
@@ -70,8 +67,7 @@ pub struct RedisConfig {
     require_auth: bool,
     pub(super) preloaded_scripts: bool,
     /// Set exactly when the connections are encrypted.
-    #[cfg(feature = "tls")]
-    tls: Option<Tls>,
+    pub(super) tls: Option<TlsSettings>,
     /// Whether to use sharded pub/sub (`SPUBLISH`, `SSUBSCRIBE`).
     pub(super) sharded: bool,
     /// Whether to send `ASKING` before each request, for a slot that is migrating to this server.
@@ -114,18 +110,16 @@ impl RedisConfig {
                 "certificates are always verified: use a client without the insecure option",
             ));
         }
-        if !cfg!(feature = "tls") && matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
-            return Err(UrlError::MissingFeature("tls"));
-        }
         if info.redis_settings().db() < 0 {
             return Err(unreadable("Invalid database number"));
         }
         let redis = with_protocol(info.redis_settings().clone());
+        let tcp = info.tcp_settings().clone().set_nodelay(true);
+        let is_encrypted = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
         Ok(Self {
             sentinels: None,
-            #[cfg(feature = "tls")]
-            tls: matches!(info.addr(), ConnectionAddr::TcpTls { .. }).then(Tls::default),
-            info: info.set_redis_settings(redis).set_tcp_settings(tcp_settings()),
+            tls: is_encrypted.then(|| TlsSettings::new("redis")).transpose()?,
+            info: info.set_redis_settings(redis).set_tcp_settings(tcp),
             client_name: Process::current().program,
             process: ProcessId::default(),
             response_limit: MAX_RESPONSE_LIMIT,
@@ -342,8 +336,8 @@ impl RedisConfig {
     pub(crate) fn server(&self) -> String {
         match (&self.sentinels, self.host_and_port()) {
             (Some(sentinels), _) => sentinels.to_string(),
-            (None, Some((host, port))) if host.contains(':') => format!("[{host}]:{port}"),
-            (None, _) => self.info.addr().to_string(),
+            (None, Some((host, port))) => authority(host, port),
+            (None, None) => self.info.addr().to_string(),
         }
     }
 
@@ -375,19 +369,6 @@ fn with_host(info: ConnectionInfo, new_host: &str, new_port: u16) -> ConnectionI
         plain => *plain = ConnectionAddr::Tcp(new_host.to_owned(), new_port),
     }
     info.set_addr(address)
-}
-
-/// Enables keepalive and `TCP_NODELAY`. The driver's defaults miss a dead peer for minutes and delay small requests.
-fn tcp_settings() -> TcpSettings {
-    let keepalive = TcpKeepalive::new()
-        .with_time(Duration::from_secs(1))
-        .with_interval(Duration::from_secs(1));
-    #[cfg(any(target_os = "linux", target_os = "android", target_os = "macos", target_os = "ios"))]
-    let keepalive = keepalive.with_retries(3);
-    let settings = TcpSettings::default().set_nodelay(true).set_keepalive(keepalive);
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    let settings = settings.set_user_timeout(Duration::from_secs(4));
-    settings
 }
 
 #[cfg(test)]

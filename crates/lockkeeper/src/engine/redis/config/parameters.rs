@@ -63,14 +63,9 @@ impl UrlParameters {
                     ));
                 }
                 "sentinel_password" => config.sentinel_login(self.get("sentinel_user"), value),
-                #[cfg(feature = "tls")]
                 "tls-ca" => config.tls_ca(value)?,
-                #[cfg(feature = "tls")]
                 "tls-cert" => config.tls_client_certificate(value, self.get("tls-key").unwrap_or_default())?,
-                #[cfg(feature = "tls")]
                 "tls-server-name" => config.tls_server_name(value)?,
-                #[cfg(not(feature = "tls"))]
-                "tls-ca" | "tls-cert" | "tls-server-name" => return Err(super::security::NEEDS_REDISS),
                 "require-auth" => config.require_auth(flag()?),
                 "scripts" if value == "preloaded" => config.preloaded_scripts(true),
                 "scripts" if value == "loaded" => config.preloaded_scripts(false),

@@ -1,8 +1,7 @@
 //! Security settings: credentials and preloaded scripts.
 
-use redis::{AsyncConnectionConfig, Client, ConnectionAddr};
-
 use super::RedisConfig;
+use crate::engine::connect::TlsSettings;
 use crate::engine::url::{is_loopback, warn_of_anonymous};
 use crate::engine::{Credentials, CredentialsResult, CredentialsSource, StepError};
 use crate::error::UrlError;
@@ -64,7 +63,6 @@ impl RedisConfig {
     }
 
     fn has_credentials(&self) -> bool {
-        #[cfg(feature = "tls")]
         if self.tls.as_ref().is_some_and(|tls| tls.identity.is_some()) {
             return true;
         }
@@ -103,32 +101,13 @@ impl RedisConfig {
         }
     }
 
-    pub(crate) fn is_encrypted(&self) -> bool {
-        matches!(self.info.addr(), ConnectionAddr::TcpTls { .. })
+    pub(crate) const fn is_encrypted(&self) -> bool {
+        self.tls.is_some()
     }
 
-    /// Creates a client of the driver, with the certificates that are on disk now.
-    pub(crate) fn client(&self) -> Result<Client, UrlError> {
-        #[cfg(feature = "tls")]
-        if let Some(tls) = &self.tls {
-            return tls.client(self);
-        }
-        Client::open(self.info.clone()).map_err(|error| UrlError::Unreadable(self.scrub(&error.to_string())))
-    }
-
-    /// The driver's connection settings. Its timeouts are off, because each caller sets its own limit.
-    pub(crate) fn connection_config(&self) -> AsyncConnectionConfig {
-        let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(None)
-            .set_response_timeout(None)
-            // The requests of many tasks share one write. The defaults, 50 requests and 8 KiB, would split it.
-            .set_pipeline_buffer_size(1_024)
-            .set_write_backpressure_boundary(64 * 1_024);
-        #[cfg(feature = "tls")]
-        if let Some(resolver) = self.tls.as_ref().and_then(|tls| tls.resolver(self)) {
-            return config.set_dns_resolver(resolver);
-        }
-        config
+    /// Checks the TLS files that are on disk now.
+    pub(crate) fn check_tls(&self) -> Result<(), UrlError> {
+        self.tls.as_ref().map_or(Ok(()), TlsSettings::check)
     }
 }
 
@@ -209,7 +188,7 @@ mod tests {
             "rediss://localhost?tls-ca=/no/such/ca.pem".to_owned(),
             format!("rediss://localhost?tls-ca={}", folder.display()),
         ] {
-            let error = config(&url).client().unwrap_err();
+            let error = config(&url).check_tls().unwrap_err();
             assert!(
                 matches!(&error, UrlError::Certificate(text) if text.contains('/')),
                 "{error}"

@@ -5,6 +5,7 @@
 use redis::IntoConnectionInfo;
 
 use super::{QuorumConfig, RedisConfig, SentinelConfig, parameters};
+use crate::engine::connect::TlsSettings;
 use crate::engine::url::{scheme_of, split_at_hosts, unreadable};
 use crate::error::UrlError;
 
@@ -57,10 +58,8 @@ impl RedisConfig {
             None => (&*scheme, false),
         };
         match scheme {
-            "redis" | "valkey" => {}
+            "redis" | "valkey" | "rediss" | "valkeys" => {}
             "unix" | "redis+unix" | "valkey+unix" if !has_sentinels => {}
-            "rediss" | "valkeys" if cfg!(feature = "tls") => {}
-            "rediss" | "valkeys" => return Err(UrlError::MissingFeature("tls")),
             _ => return Err(UrlError::Scheme(scheme.to_owned())),
         }
         let (url, parameters) = parameters::split(url)?;
@@ -80,6 +79,13 @@ impl RedisConfig {
 
     /// Parses a URL that has one host and none of Lockkeeper's parameters.
     pub(super) fn from_driver_url(url: &str) -> Result<Self, UrlError> {
+        if let (Some("rediss" | "valkeys"), Some((_, rest))) = (scheme_of(url).as_deref(), url.split_once("://")) {
+            // The driver may have been built without TLS. It gets a stream that is already encrypted.
+            return Ok(Self {
+                tls: Some(TlsSettings::new("redis")?),
+                ..Self::from_driver_url(&format!("redis://{rest}"))?
+            });
+        }
         let info = url.into_connection_info().map_err(|error| {
             // Only the first part of the driver's message is fixed. The rest may quote the URL.
             let text = error.to_string();

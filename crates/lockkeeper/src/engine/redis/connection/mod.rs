@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
-use redis::aio::MultiplexedConnection;
 use redis::{Cmd, Pipeline, RedisResult, Value};
 use tokio::time::{Instant, timeout_at};
 
@@ -22,7 +21,7 @@ use self::batching::Batcher;
 use self::native::CompareAndDelete;
 use self::offset::ServerOffset;
 use self::quarantine::Quarantine;
-use super::endpoint::Endpoint;
+use super::endpoint::{DriverConnection, Endpoint};
 use super::refusal::{broken, is_replica, server_refused};
 use super::reply::not_understood;
 use super::server::Server;
@@ -55,7 +54,7 @@ pub(super) struct Connection {
     /// Whether the server accepted the connection's name.
     pub(super) is_named: bool,
     batcher: Batcher,
-    driver: MultiplexedConnection,
+    driver: DriverConnection,
     closed: Arc<AtomicBool>,
     replies: AtomicU64,
 }

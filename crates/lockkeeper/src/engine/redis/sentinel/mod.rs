@@ -55,7 +55,7 @@ impl Sentinels {
         let mut members = Vec::new();
         for (host, port) in &group.hosts {
             let sentinel = config.at(host, *port).with_login(|_| group.login.clone());
-            sentinel.client()?;
+            sentinel.check_tls()?;
             members.push(sentinel);
         }
         Ok(Self {

@@ -1,0 +1,136 @@
+//! Host names with several addresses, on real servers.
+//!
+//! The system's resolver cannot be changed without privileges, so these names are kept in a table. Each of their
+//! addresses is a relay to the same server. A relay that holds its traffic accepts connections like a frozen server.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use lockkeeper_testkit::{Authority, Ensemble, RedisServer, Relay, Store, wait_until};
+use tokio::time::timeout;
+
+use crate::{Error, Keeper, TlsFault};
+
+/// A generous time limit whose only purpose is to fail a hung test.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+static NAMES: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
+
+pub(super) fn addresses_of(host: &str) -> Option<Vec<SocketAddr>> {
+    NAMES.lock().unwrap().get(host).cloned()
+}
+
+fn publish(host: &str, relays: &[&Relay]) {
+    let addresses = relays.iter().map(|relay| relay.address()).collect();
+    NAMES.lock().unwrap().insert(host.to_owned(), addresses);
+}
+
+async fn lock_and_unlock(keeper: &Keeper) {
+    let mutex = keeper.mutex("free").wait(PATIENCE);
+    let guard = mutex.lock().await.unwrap();
+    // On an overloaded machine the reply may be late. The next call then shows that the lock was released.
+    drop(guard.unlock().await);
+}
+
+/// The keeper of `url` keeps its lock while the addresses of `host` freeze one after the other.
+async fn any_address_will_do(url: &str, host: &str, server: SocketAddr) {
+    let [first, second, third, later] = [(); 4].map(|()| Relay::start(server));
+    publish(host, &[&first, &second, &third]);
+    first.hold();
+    let keeper = Keeper::connect(url).await.unwrap();
+    let guard = keeper.mutex("held").wait(PATIENCE).lock().await.unwrap();
+    assert!(first.held_bytes() > 0);
+
+    second.hold();
+    lock_and_unlock(&keeper).await;
+
+    publish(host, &[&first, &later]);
+    third.hold();
+    lock_and_unlock(&keeper).await;
+    assert_eq!(keeper.inspect("held").await.unwrap().holders[0].owner, guard.owner());
+    guard.unlock().await.unwrap();
+}
+
+/// The certificate has only the name `host`, so it is valid for no other name of the same addresses.
+async fn any_address_will_do_with_tls(scheme: &str, host: &str, server: SocketAddr, authority: &Authority) {
+    let url = |host| {
+        let ca = authority.file().display();
+        format!(
+            "{scheme}://{host}?connect-limit=20s&tls-ca={ca}&{}",
+            identity(authority)
+        )
+    };
+    any_address_will_do(&url(host), host, server).await;
+
+    let (alias, relay) = (format!("other.{host}"), Relay::start(server));
+    publish(&alias, &[&relay]);
+    let error = Keeper::connect(&url(&alias)).await.unwrap_err();
+    assert!(
+        matches!(error, Error::Tls { fault, .. } if fault == TlsFault::WrongName),
+        "{error:?}"
+    );
+    let named = format!("{}&tls-server-name={host}", url(&alias));
+    Keeper::connect(&named).await.unwrap();
+    assert!(rustls::crypto::CryptoProvider::get_default().is_none());
+}
+
+/// The URL parameters for a client certificate. Its files last as long as the authority.
+fn identity(authority: &Authority) -> String {
+    let client = authority.issue(&["client"]);
+    let (certificate, key) = (client.certificate().display(), client.key().display());
+    format!("tls-cert={certificate}&tls-key={key}")
+}
+
+#[tokio::test]
+async fn every_address_of_a_redis_server_is_a_candidate() {
+    let server = RedisServer::start();
+    any_address_will_do("redis://redis.test?connect-limit=20s", "redis.test", server.address()).await;
+}
+
+#[tokio::test]
+async fn every_address_of_a_store_is_a_candidate() {
+    let on = async |store: Store| {
+        let (ensemble, host) = (Ensemble::shared(store).await, format!("{}.test", store.scheme()));
+        let url = format!("{}://{host}{}?connect-limit=20s", store.scheme(), ensemble.fresh_root());
+        any_address_will_do(&url, &host, ensemble.address(0)).await;
+    };
+    tokio::join!(on(Store::Etcd), on(Store::ZooKeeper));
+}
+
+#[tokio::test]
+async fn tls_verifies_the_name_at_every_address_of_a_redis_server() {
+    let (builder, authority, host) = (RedisServer::builder(), Authority::new(), "tls.redis.test");
+    if builder.can_speak_tls() {
+        let server = builder.tls(&authority.issue(&[host]), &authority).start();
+        any_address_will_do_with_tls("rediss", host, server.tls_address(), &authority).await;
+    }
+}
+
+#[tokio::test]
+async fn tls_verifies_the_name_at_every_address_of_a_store() {
+    let on = async |store: Store| {
+        let (authority, host) = (Authority::new(), format!("tls.{}.test", store.scheme()));
+        let builder = Ensemble::builder(store).tls(&authority.issue(&[&host]), &authority);
+        let ensemble = builder.start().await;
+        any_address_will_do_with_tls(&format!("{}s", store.scheme()), &host, ensemble.address(0), &authority).await;
+    };
+    tokio::join!(on(Store::Etcd), on(Store::ZooKeeper));
+}
+
+/// An attempt from an outage may never get a reply. Waiting for its limit would cost a short session its holds.
+#[tokio::test]
+async fn a_short_session_on_etcd_does_not_wait_for_an_attempt_from_an_outage() {
+    let ensemble = Ensemble::shared(Store::Etcd).await;
+    let (lost, healed) = (ensemble.relay(0), ensemble.relay(0));
+    publish("outage.test", &[&lost]);
+    lost.hold();
+    let healing = async {
+        wait_until("an attempt", PATIENCE, async || lost.held_bytes() > 0).await;
+        publish("outage.test", &[&healed]);
+    };
+    let connecting = Keeper::connect("etcd://outage.test/outage?session-timeout=4s&connect-limit=1h");
+    let (connected, ()) = tokio::join!(timeout(PATIENCE, connecting), healing);
+    connected.unwrap().unwrap();
+}
