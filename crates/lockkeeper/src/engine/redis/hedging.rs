@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::confirming::{ConfirmingPool, PoolCheckout};
 use super::connection::Connection;
 use super::connection::batching::BatchCandidate;
-use super::reconnecting::{Checkout, MIN_HEDGE_DELAY, ReconnectingConnection};
+use super::reconnecting::{Checkout, MIN_HEDGE_DELAY, ReconnectingConnection, Urgency};
 use super::{hold, inspect, renewal};
 use crate::engine::{
     Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, NO_REPLY_AFTER, Released, Reply, Step, StepError,
@@ -40,6 +40,10 @@ pub(super) async fn perform(
     let route = StepRoute {
         reconnecting,
         confirming,
+        urgency: match step {
+            Step::Renew(_) => Urgency::Renewal,
+            _ => Urgency::Ordinary,
+        },
     };
     let connection = route.connection(until).await?;
     request(route, connection, step, route.hedge_delay(step, limit), until).await
@@ -176,6 +180,7 @@ struct StepRoute<'a> {
     reconnecting: &'a Arc<ReconnectingConnection>,
     /// Set if replicas must confirm the step.
     confirming: Option<(&'a ConfirmingPool, &'a Semaphore)>,
+    urgency: Urgency,
 }
 
 impl<'a> StepRoute<'a> {
@@ -204,7 +209,10 @@ impl<'a> StepRoute<'a> {
                 .await
                 .map(Box::new)
                 .map(StepConnection::Pooled),
-            None => self.reconnecting.checkout(until).await.map(StepConnection::Shared),
+            None => {
+                let connection = self.reconnecting.connection_with(self.urgency, until).await?;
+                Ok(StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
+            }
         }
     }
 
@@ -213,7 +221,11 @@ impl<'a> StepRoute<'a> {
         if let Some((pool, _)) = self.confirming {
             return pool.checkout_new().await.ok().map(Box::new).map(StepConnection::Pooled);
         }
-        let connection = self.reconnecting.reconnect(Some(silent), until).await.ok()?;
+        let connection = self
+            .reconnecting
+            .reconnect(Some(silent), self.urgency, until)
+            .await
+            .ok()?;
         (connection.id != silent).then(|| StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
     }
 }

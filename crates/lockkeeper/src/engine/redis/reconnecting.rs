@@ -23,7 +23,8 @@ type ConnectResult = Result<Arc<Connection>, StepError>;
 
 /// A connection that reconnects, driven by one runtime.
 ///
-/// Callers that find no connection share one attempt to connect. Failed attempts are followed by a backoff.
+/// Callers that find no connection share one attempt to connect. The pauses between attempts grow during an outage,
+/// but an [urgent](Urgency::Renewal) caller cuts them short.
 ///
 /// A silent connection may be dead, or its server may be slow. To find out, the client pings it while it opens another
 /// connection, and keeps the one that replies first.
@@ -37,8 +38,8 @@ struct ReconnectState {
     connection: Option<Arc<Connection>>,
     attempt: Option<ConnectAttempt>,
     backoff: Backoff,
-    /// The earliest start of the next attempt, and the error of the last one.
-    failed: Option<(Instant, StepError)>,
+    /// When the last attempt failed, the pause before the next one, and the error.
+    failed: Option<(Instant, Duration, StepError)>,
 }
 
 impl ReconnectState {
@@ -60,6 +61,25 @@ struct ConnectAttempt {
     begin: Instant,
     /// This long after `begin`, another attempt may start in parallel, with twice the delay.
     hedge_delay: Duration,
+}
+
+/// How long a caller can wait for the next attempt to connect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    /// The caller accepts any pause, so that a flood of short calls causes no flood of connections.
+    Ordinary,
+    /// A hold is lost without a connection, so several new attempts must fit into the caller's time limit.
+    Renewal,
+}
+
+impl Urgency {
+    /// Shortens a pause between two attempts as far as a caller with the time limit `until` needs.
+    fn shorten(self, pause: Duration, until: Instant) -> Duration {
+        match self {
+            Self::Ordinary => pause,
+            Self::Renewal => pause.min(((until - Instant::now()) / 4).max(MIN_HEDGE_DELAY)),
+        }
+    }
 }
 
 /// What a caller that needs a connection gets.
@@ -92,10 +112,15 @@ impl ReconnectingConnection {
 
     /// Returns the current connection, or connects before `until`. A failed attempt is reported without a retry.
     pub(super) async fn connection(self: &Arc<Self>, until: Instant) -> ConnectResult {
+        self.connection_with(Urgency::Ordinary, until).await
+    }
+
+    /// Like [`connection`](Self::connection), for a caller that may be urgent.
+    pub(super) async fn connection_with(self: &Arc<Self>, urgency: Urgency, until: Instant) -> ConnectResult {
         if let Some(connection) = self.read().open_connection() {
             return Ok(connection);
         }
-        self.reconnect(None, until).await
+        self.reconnect(None, urgency, until).await
     }
 
     /// Like [`connection`](Self::connection), but probes the connection if the caller's request gets no reply.
@@ -104,26 +129,31 @@ impl ReconnectingConnection {
     }
 
     /// Waits for a new connection. Returns the connection with the id `silent` instead if that replies first.
-    pub(super) fn reconnect(self: &Arc<Self>, silent: Option<u64>, until: Instant) -> BoxFuture<'_, ConnectResult> {
+    pub(super) fn reconnect(
+        self: &Arc<Self>,
+        silent: Option<u64>,
+        urgency: Urgency,
+        until: Instant,
+    ) -> BoxFuture<'_, ConnectResult> {
         Box::pin(async move {
             let began = Instant::now();
             let mut results = Vec::new();
             // A single lost packet can stall an attempt for longer than a lease, so attempts may overlap.
             while results.is_empty() || Instant::now() < until {
-                let attempt = match self.start_connecting(silent, until) {
+                let attempt = match self.start_connecting(silent, urgency, until) {
                     Connecting::Done(result) => return result,
                     Connecting::Running(attempt) => attempt,
                 };
                 attempt.awaited.notify_one();
                 results.push(attempt.result);
-                let next_attempt = until.min(attempt.begin + attempt.hedge_delay);
+                let next_attempt = until.min(attempt.begin + urgency.shorten(attempt.hedge_delay, until));
                 if let Ok((result, ..)) = timeout_at(next_attempt, select_all(&mut results)).await {
                     return result;
                 }
             }
             // The error of the last attempt is more useful than a timeout.
             Err(match &self.read().failed {
-                Some((_, error)) => error.clone(),
+                Some((.., error)) => error.clone(),
                 None => StepError::none(Cause::NoReply("connection", self.server.silence(began.elapsed()))),
             })
         })
@@ -144,7 +174,7 @@ impl ReconnectingConnection {
     }
 
     /// Returns the current connection unless it is the silent one. Otherwise joins or starts an attempt.
-    fn start_connecting(self: &Arc<Self>, silent: Option<u64>, until: Instant) -> Connecting {
+    fn start_connecting(self: &Arc<Self>, silent: Option<u64>, urgency: Urgency, until: Instant) -> Connecting {
         let mut state = self.write();
         state.connection = state.open_connection();
         let silent = match state.connection.clone() {
@@ -152,17 +182,24 @@ impl ReconnectingConnection {
             silent => silent,
         };
         let now = Instant::now();
+        let begin = match &state.failed {
+            Some((at, pause, _)) => now.max(*at + urgency.shorten(*pause, until)),
+            None => now,
+        };
         let hedge_delay = match state.running_attempt() {
-            Some(attempt) if now < attempt.begin + attempt.hedge_delay => return Connecting::Running(attempt.clone()),
-            Some(stalled) => stalled.hedge_delay * 2,
+            Some(stalled) if now >= stalled.begin + stalled.hedge_delay => stalled.hedge_delay * 2,
+            // It still waits for the end of a backoff that is too long for this caller.
+            Some(distant) if distant.begin > begin + MIN_HEDGE_DELAY && urgency == Urgency::Renewal => {
+                distant.hedge_delay
+            }
+            Some(slow) if now >= slow.begin + urgency.shorten(slow.hedge_delay, until) => slow.hedge_delay,
+            Some(attempt) => return Connecting::Running(attempt.clone()),
             // Another attempt must still fit into the caller's time limit.
             None => ((until - now) / 4).clamp(MIN_HEDGE_DELAY, NO_REPLY_AFTER),
         };
-        let begin = match &state.failed {
-            Some((not_before, error)) if *not_before > until => return Connecting::Done(Err(error.clone())),
-            Some((not_before, _)) => now.max(*not_before),
-            None => now,
-        };
+        if let Some((.., error)) = state.failed.as_ref().filter(|_| begin > until) {
+            return Connecting::Done(Err(error.clone()));
+        }
         let awaited = Arc::new(Notify::new());
         let (this, server, notify) = (Arc::downgrade(self), Arc::clone(&self.server), Arc::clone(&awaited));
         let task = run_on(&self.runtime, async move {
@@ -197,7 +234,7 @@ impl ReconnectingConnection {
                 state.backoff.reset();
                 state.failed = None;
             }
-            Err(error) => state.failed = Some((Instant::now() + state.backoff.next(), error.clone())),
+            Err(error) => state.failed = Some((Instant::now(), state.backoff.next(), error.clone())),
         }
     }
 }
@@ -268,7 +305,7 @@ impl Drop for Checkout<'_> {
         if self.replies == Some(self.connection.replies()) && !self.is_closed() {
             // If the backoff allows no attempt by then, the next unanswered request starts one.
             let until = Instant::now() + NO_REPLY_AFTER * 4;
-            self.owner.start_connecting(Some(self.id), until);
+            self.owner.start_connecting(Some(self.id), Urgency::Ordinary, until);
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::{HoldState, Layout, Lease, Mutex, MutexGuard, Unlocked};
-use lockkeeper_testkit::{Matcher, Rule, wait_until};
+use lockkeeper::{HoldState, Keeper, Layout, Lease, Mutex, MutexGuard, Unlocked};
+use lockkeeper_testkit::{Matcher, Rule, free_address, wait_until};
 
 use super::bed::{Bed, SOON, soon};
 use super::in_both_layouts;
@@ -98,6 +98,52 @@ async fn the_next_hold_after_an_outage_survives(layout: Layout) {
         next.check().await;
         tokio::time::sleep(ms(20)).await;
     }
+}
+
+/// Begins an outage in which the keeper's own thread tries to release a lock, and ends it just after an attempt.
+///
+/// The pause before the next attempt has then grown beyond `lease`.
+async fn the_next_hold_survives(bed: &Bed, outage: impl FnOnce(), length: Duration, lease: Duration) {
+    let keeper = Keeper::connect(&format!("{}?connect-limit=30s", bed.proxy.url())).await;
+    let (keeper, other) = (keeper.unwrap(), bed.direct().await);
+    let guard = bed.mutex(&keeper, "before").lock().await.unwrap();
+    outage();
+    drop(guard);
+    tokio::time::sleep(length).await;
+    let hellos = || bed.proxy.requests_of("HELLO");
+    let (attempts, before) = (bed.proxy.connections(), hellos());
+    let has_failed = || hellos() > before || bed.proxy.open_connections() == 0;
+    wait_until("an attempt", SOON, async || {
+        bed.proxy.connections() > attempts && has_failed()
+    })
+    .await;
+    bed.proxy.clear();
+    bed.proxy.set_upstream(bed.server.address());
+
+    let mutex = |keeper, name| bed.mutex(keeper, name).lease(Lease::renewed(lease));
+    let mut next = Held::take(mutex(&keeper, "next"), mutex(&other, "calm").margin(lease * 2 / 5)).await;
+    let started = Instant::now();
+    while started.elapsed() < lease * 3 / 2 {
+        next.check().await;
+        tokio::time::sleep(ms(20)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_does_not_wait_for_an_attempt_from_an_outage() {
+    let bed = Bed::new(Layout::Redisson);
+    let outage = || drop(bed.proxy.on(Matcher::any()).black_hole());
+    the_next_hold_survives(&bed, outage, ms(3_000), ms(1_500)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_does_not_wait_for_the_backoff_from_an_outage() {
+    let bed = Bed::new(Layout::Redisson);
+    let outage = || {
+        bed.proxy.set_upstream(free_address());
+        bed.proxy.reset_all();
+    };
+    the_next_hold_survives(&bed, outage, ms(2_000), ms(500)).await;
 }
 
 /// Black-holes the open connections and asserts that `call` still finishes within the response limit.
