@@ -108,8 +108,8 @@ fn check_size(voters: usize, listed: usize, serving: usize, out: &mut Findings) 
             "members-not-listed",
             &format!("{size}, but the URL names {listed}"),
         )
-        .why("The others were not checked, and the client cannot move to them.")
-        .remedy("Name every member in the URL, unless it leads to a load balancer.");
+        .why("The others were not checked, and the client can move only to addresses that the URL leads to.")
+        .remedy("Name every member in the URL, unless its host is a load balancer or resolves to all of them.");
     }
 }
 
