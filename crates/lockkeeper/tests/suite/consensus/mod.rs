@@ -1,4 +1,6 @@
-//! Tests on real etcd and ZooKeeper servers. `./test --consensus` also runs the ignored ones, which are slow.
+//! Tests on real etcd and ZooKeeper servers.
+//!
+//! The ignored ones are slow. `.ci/run` runs those in `members`, and `./test --consensus` runs all.
 
 mod etcd;
 mod members;
