@@ -1,5 +1,6 @@
 //! Closing a keeper, and flushing its releases on drop.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,6 +95,7 @@ impl Keeper {
     fn shut_down(&self, limit: Duration) -> BoxFuture<'_, CloseReport> {
         Box::pin(async move {
             let core = &self.core;
+            let deadline = core.clock_now().plus(limit);
             core.mark_closed();
             let mut closing = Vec::new();
             let queues = core.queues.all();
@@ -105,7 +107,6 @@ impl Keeper {
                     closing.push(ClosingQueue { queue, releasing });
                 }
             }
-            let deadline = core.clock_now().plus(limit);
             let session_closed = core.engine.has_sessions().then(|| {
                 let (shared, mut closing) = (Arc::clone(core), closing.clone());
                 // This task outlasts the call. The releases go first, because they may have periods to revoke.
@@ -119,26 +120,24 @@ impl Keeper {
                 OptionFuture::from(session_closed).await
             };
             let timed_out = core.timeout_at(deadline, closed).await.is_none();
-            let mut report = CloseReport {
-                timed_out,
-                ..CloseReport::default()
-            };
-            for ClosingQueue { queue, releasing } in closing {
-                let names = if queue.is_in_flight() || queue.is_unconfirmed() {
-                    &mut report.unconfirmed
-                } else if releasing && !queue.had_nothing() {
-                    &mut report.freed
-                } else {
-                    continue;
-                };
-                let name = queue.target.name.as_str();
-                if !names.iter().any(|known| known == name) {
-                    names.push(name.to_owned());
+            // A name can have several queues, and is freed only if none of them is unconfirmed.
+            let mut is_confirmed = BTreeMap::new();
+            for ClosingQueue { queue, releasing } in &closing {
+                if queue.is_in_flight() || queue.is_unconfirmed() {
+                    is_confirmed.insert(queue.target.name.as_str(), false);
+                } else if *releasing && !queue.had_nothing() {
+                    is_confirmed.entry(queue.target.name.as_str()).or_insert(true);
                 }
             }
-            let CloseReport { freed, unconfirmed, .. } = &mut report;
-            freed.retain(|name| !unconfirmed.contains(name));
-            report
+            let names = |wanted| {
+                let matching = is_confirmed.iter().filter(|(_, confirmed)| **confirmed == wanted);
+                matching.map(|(name, _)| (*name).to_owned()).collect()
+            };
+            CloseReport {
+                freed: names(true),
+                unconfirmed: names(false),
+                timed_out,
+            }
         })
     }
 }

@@ -216,10 +216,6 @@ impl Attempt {
     /// Sends the request, and retries transient failures up to `until`.
     pub(super) async fn run(self: &Arc<Self>, core: &Core, lane: Lane, until: Moment) -> AttemptOutcome {
         let target = &self.step.target;
-        if lane == Lane::Foreground && !core.releases.is_empty() {
-            // Earlier releases of this process may be on another connection. Do not overtake them.
-            core.timeout_at(until, core.releases.settled(target)).await;
-        }
         // A grant is useless once its lease has expired, but a refusal is not.
         let until = until.min(core.clock_now().plus(self.spec.terms.trusted().max(NO_REPLY_AFTER)));
         let step = || {

@@ -1,5 +1,6 @@
 //! The client side of a barrier: a participant, and the heartbeat task that keeps it registered.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -239,7 +240,8 @@ impl BarrierHeartbeat {
             &self.arrival.idempotency_key,
         );
         let until = core.latest_expiry(self.lease.milliseconds);
-        match operate_until(core, Lane::Background, leave.clone(), until).await {
+        let request = || operate_until(core, Lane::Background, leave.clone(), until);
+        match core.hold_clean_up.run(core, pending(), request).await {
             Ok(answer) => Some(match answer.reply.participant_state() {
                 ParticipantState::Opened(seat) => RoundProgress::Ended(Ok(seat)),
                 // After an unanswered request, this participant may have broken the round itself.

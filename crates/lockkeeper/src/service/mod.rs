@@ -33,7 +33,7 @@ use tokio::time::Sleep;
 
 use self::executor::Executor;
 use self::holder_lookup::HolderLookup;
-use self::in_flight::{InFlightReleases, TaskCount};
+use self::in_flight::{CleanUpWindow, InFlightReleases, TaskCount};
 use self::manual_clock::ManualClock;
 use self::meters::Meters;
 use self::processes::{OwnRecord, ProcessCache};
@@ -71,6 +71,9 @@ pub(crate) struct Core {
     /// Replaces tokio's timers, if the engine runs on it.
     pub(crate) manual_clock: Option<ManualClock>,
     releases: Arc<InFlightReleases>,
+    /// For the releases of holds. Other processes may be waiting, so abandoned attempts must not delay them.
+    hold_clean_up: CleanUpWindow,
+    attempt_clean_up: CleanUpWindow,
     owners: OwnerSource,
     pub(crate) meters: Arc<Meters>,
     closed: SetOnce<()>,
@@ -178,6 +181,8 @@ impl Core {
             carried: Arc::default(),
             manual_clock,
             releases: Arc::default(),
+            hold_clean_up: CleanUpWindow::new(),
+            attempt_clean_up: CleanUpWindow::new(),
             owners: OwnerSource::of(id),
             meters: Arc::new(Meters::new()),
             closed: SetOnce::new(),

@@ -10,6 +10,7 @@
 //! `LOCKKEEPER_SIMULATION_SEED` replays the fault plans of one seed.
 
 mod budget_restart;
+mod bursts;
 mod network;
 mod world;
 

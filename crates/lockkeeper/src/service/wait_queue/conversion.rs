@@ -116,6 +116,8 @@ impl<'a> Conversion<'a> {
     async fn run(&self) -> AttemptOutcome {
         let (core, deadline) = (&self.to.core, self.from.hold.deadline());
         let until = core.clock_now().plus(core.settings.unreachable_after).min(deadline);
+        // An upgrade must not overtake the release of another reader of this process.
+        core.timeout_at(until, core.releases.settled(&self.to.target)).await;
         self.attempt.run(core, Lane::Foreground, until).await
     }
 

@@ -89,7 +89,16 @@ impl Dispatcher {
             let Some(hold) = hold else { return pending().await };
             hold.marked_lost().await;
         };
+        // The waiters of a mutex wait for its releases, which then skip any backlog.
+        let hurry_releases = async {
+            let (core, target) = (&self.queue.core, &self.queue.target);
+            if hold.is_none() && target.spec.has_one_hold() && !core.releases.is_empty() {
+                core.releases.settled(target).await;
+            }
+            pending().await
+        };
         tokio::select! {
+            () = hurry_releases => {}
             () = handed_off => {}
             () = signalled => {}
             () = hold_lost => {}

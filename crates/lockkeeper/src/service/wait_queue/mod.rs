@@ -37,9 +37,10 @@ use self::waiter::LocalWaiter;
 use super::attempt::{Attempt, AttemptOutcome, Budget, Grant, Request};
 use super::hold::{Hold, HoldState};
 use super::holder_lookup::lookup_time;
+use super::retry::is_long_silence;
 use super::{Core, OnDrop, lock};
 use crate::base::clock::Moment;
-use crate::engine::{Action, Lane, Operation, Released, Target};
+use crate::engine::{Action, Cause, Lane, Operation, Released, StepError, Target};
 use crate::error::{Error, LossReason};
 
 /// The waiters and holds of one keeper for one object.
@@ -101,7 +102,7 @@ impl WaitQueue {
 
     /// Makes a direct attempt. If it is not granted, a caller that is willing to wait does so at the head of the queue.
     ///
-    /// Returns `None` if the grant had expired on arrival, or if [`wait`](Self::wait) does.
+    /// Returns `None` if the grant had expired on arrival, at the deadline, or if [`wait`](Self::wait) does.
     async fn attempt_directly(
         self: &Arc<Self>,
         request: &Request,
@@ -129,6 +130,23 @@ impl WaitQueue {
         let revoke = OnDrop::new(|| self.revoke_in_order(&attempt));
         let sent = core.clock_now();
         let until = sent.plus(request.attempt_window(settings)).min(deadline);
+        // Earlier releases of this process may be on another connection. Do not overtake them.
+        if !core.releases.is_empty()
+            && core
+                .timeout_at(until, core.releases.admit(&self.target))
+                .await
+                .is_none()
+            && until == deadline
+        {
+            // A request now could only be abandoned, and would add to the releases that have delayed it.
+            revoke.disarm();
+            let silence = deadline.since(core.releases.silent_since.get());
+            if waits && !is_long_silence(settings, silence) {
+                return Ok(None);
+            }
+            let cause = Cause::NoReply("reply to a release", silence.max(deadline.since(sent)));
+            return Err(StepError::none(cause).into_error("acquiring", &self.target));
+        }
         let reply = match attempt.run(core, Lane::Foreground, until).await {
             AttemptOutcome::Granted(grant) => return Ok(self.guard_of(grant).inspect(|_| revoke.disarm())),
             AttemptOutcome::Busy(busy) => Ok(busy),

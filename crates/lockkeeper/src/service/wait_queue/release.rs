@@ -4,6 +4,7 @@
 //! A *revocation* therefore repeats the release until the reply is final, which means that no earlier request can still
 //! run. A revoked owner id is never used again.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ impl WaitQueue {
     /// If the request fails or the future is dropped, a revocation takes over.
     pub(super) async fn release(self: &Arc<Self>, hold: &Hold) -> Result<Unlocked, Error> {
         let core = &self.core;
-        let in_flight = core.releases.begin(&self.target);
+        let in_flight = core.releases.begin(&self.target, core.clock_now());
         let cancelled = OnDrop::new(|| self.release_in_background(hold));
         // The caller does not wait past the deadline, when the lease expires anyway.
         let deadline = hold.deadline();
@@ -96,6 +97,7 @@ async fn send_release(
     limit: Duration,
 ) -> Result<Answer<Released>, StepError> {
     let answer = core.engine.ask(lane, step(), limit).await?;
+    core.releases.silent_since.set(core.clock_now());
     if matches!(answer.reply, Released::Freed { receivers: 1.. }) && core.engine.hands_off() && step().skips_queue() {
         let mut contended = step();
         contended.is_contended = true;
@@ -114,6 +116,7 @@ pub(super) struct Revocation {
     requests: Arc<InFlightRequests>,
     /// When the key has expired even if no release arrives.
     expires: Moment,
+    is_of_hold: bool,
     /// Whether an unanswered release may have ended the hold.
     may_have_released: bool,
     /// Whether the queue is waiting for the first reply.
@@ -129,6 +132,7 @@ impl Revocation {
             release,
             requests: Arc::clone(&attempt.step.requests),
             expires: queue.core.latest_expiry(lease_ms),
+            is_of_hold: false,
             may_have_released: false,
             queue_waits: false,
             caller: None,
@@ -137,7 +141,10 @@ impl Revocation {
 
     fn of_hold(queue: &Arc<WaitQueue>, hold: &Hold) -> Self {
         let release = hold.release_step(queue.core.engine.hands_off());
-        Self::new(queue, &hold.grant.attempt, release, hold.longest_lease_ms())
+        Self {
+            is_of_hold: true,
+            ..Self::new(queue, &hold.grant.attempt, release, hold.longest_lease_ms())
+        }
     }
 
     pub(super) fn of_attempt(queue: &Arc<WaitQueue>, attempt: &Attempt) -> Self {
@@ -160,15 +167,23 @@ impl Revocation {
         }
         let core = Arc::clone(&self.queue.core);
         let running = core.revocations.begin();
-        let in_flight = core.releases.begin(&self.release.target);
+        let first = core.releases.begin(&self.release.target, core.clock_now());
         let mut task = FutureExt::boxed(async move {
+            let core = Arc::clone(&self.queue.core);
+            let window = if self.is_of_hold {
+                &core.hold_clean_up
+            } else {
+                &core.attempt_clean_up
+            };
             let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
-            let mut next = self.send(&mut backoff).await;
+            let mut next = window
+                .run(&core, first.awaited(), || self.send(&mut backoff).boxed())
+                .await;
             // Direct attempts wait only for the first request, whether or not it is answered.
-            drop(in_flight);
+            drop(first);
             while let Some(again) = next.filter(|again| *again < self.expires) {
-                self.queue.core.sleep_until(again).await;
-                next = self.send(&mut backoff).await;
+                core.sleep_until(again).await;
+                next = window.run(&core, pending(), || self.send(&mut backoff).boxed()).await;
             }
             self.report(None);
             drop(running);

@@ -9,6 +9,7 @@ mod handles;
 mod numbers;
 mod outages;
 mod polling;
+mod thousands;
 mod wakers;
 
 use std::time::Duration;

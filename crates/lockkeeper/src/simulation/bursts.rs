@@ -1,0 +1,101 @@
+//! The clean-up after many calls that were abandoned at once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+
+use super::network::{FaultyConnection, Network, Plan, Traffic};
+use crate::base::name::Name;
+use crate::engine::embedded::EmbeddedEngine;
+use crate::engine::{FAIR_MUTEX, MUTEX, ObjectSpec, READER};
+use crate::error::Error;
+use crate::object::options::Options;
+use crate::service::attempt::{Budget, Request};
+use crate::service::executor::Executor;
+use crate::service::wait_queue::GuardInner;
+use crate::service::{Core, Settings};
+
+const ROUND_TRIP: Duration = Duration::from_millis(2);
+const BURST: usize = 2_000;
+
+fn client() -> (Arc<Core>, Arc<Traffic>) {
+    let server = Arc::new(EmbeddedEngine::new());
+    let traffic = Traffic::new(&server, &Plan::default(), Network::default());
+    let engine = Arc::new(FaultyConnection::new(&server, &traffic));
+    let core = Core::new(engine, Executor::shared(Handle::current()), Settings::default());
+    (core, traffic)
+}
+
+async fn acquire(
+    core: &Arc<Core>,
+    spec: &'static ObjectSpec,
+    name: usize,
+    budget: Budget,
+) -> Result<Arc<GuardInner>, Error> {
+    let request = Request {
+        budget,
+        ..Options::default().waiting().unwrap()
+    };
+    let queue = core.queue(spec, Name::new(&name.to_string()).unwrap());
+    queue.acquire(&request).await
+}
+
+/// Starts a call for each name, and drops it before a reply.
+fn abandon(core: &Arc<Core>, spec: &'static ObjectSpec, names: impl Iterator<Item = usize>) {
+    for name in names {
+        assert!(acquire(core, spec, name, Budget::Unlimited).now_or_never().is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn live_callers_overtake_the_clean_up() {
+    for spec in [&MUTEX, &FAIR_MUTEX, &READER] {
+        let (core, traffic) = client();
+        let guard = acquire(&core, spec, BURST, Budget::Try).await.unwrap();
+        abandon(&core, spec, 0..BURST);
+        let (before, began) = (traffic.sent(), Instant::now());
+        drop(guard);
+        sleep(ROUND_TRIP / 2).await;
+        assert!(traffic.sent() - before < BURST / 4, "{}", traffic.sent() - before);
+        sleep(ROUND_TRIP).await;
+        assert!(core.queues.all().iter().all(|queue| {
+            let is_dropped_guard = queue.target.name.as_str() == BURST.to_string();
+            !(is_dropped_guard && queue.is_in_flight())
+        }));
+
+        // These names are the last to be cleaned up.
+        let tried = acquire(&core, spec, BURST - 1, Budget::Try);
+        let guards = tokio::try_join!(tried, acquire(&core, spec, BURST - 2, Budget::Unlimited));
+        assert!(
+            guards.is_ok() && began.elapsed() < ROUND_TRIP * 4,
+            "{:?}",
+            began.elapsed()
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_times_out_behind_the_clean_up_adds_nothing_to_it() {
+    let (core, traffic) = client();
+    abandon(&core, &FAIR_MUTEX, 0..1);
+    let late = acquire(&core, &FAIR_MUTEX, 0, Budget::Within(ROUND_TRIP / 2)).await;
+    assert!(matches!(late, Err(Error::TimedOut { .. })), "{late:?}");
+    sleep(ROUND_TRIP).await;
+    assert_eq!(traffic.sent(), 2, "the first call's acquire and release");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_clean_up_stays_bounded_if_calls_are_abandoned_faster() {
+    let (core, _) = client();
+    for round in 0..10 {
+        abandon(&core, &FAIR_MUTEX, round * BURST..(round + 1) * BURST);
+        sleep(ROUND_TRIP).await;
+    }
+    assert!(core.revocations.running() < 5 * BURST, "{}", core.revocations.running());
+    let began = Instant::now();
+    let _guard = acquire(&core, &MUTEX, 10 * BURST, Budget::Try).await.unwrap();
+    assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
+}

@@ -1,0 +1,69 @@
+//! A keeper with thousands of holds closes.
+
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, stream};
+use lockkeeper::{Keeper, Lease};
+use lockkeeper_testkit::{Ensemble, RedisServer, Relay, Store};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Takes `count` holds, and closes while `relay` is silent. The releases must go on afterwards.
+async fn closes_within_its_limit(keeper: Keeper, other: Keeper, count: usize, relay: Option<Relay>) {
+    let (limit, began) = (Duration::from_secs(1), Instant::now());
+    let name = |number| format!("order:{number:05}");
+    let lock = |number| {
+        let mutex = keeper.mutex(name(number)).lease(Lease::renewed(2 * PATIENCE));
+        async move { mutex.wait(PATIENCE).lock().await.unwrap() }
+    };
+    let guards: Vec<_> = stream::iter(0..count).map(lock).buffer_unordered(64).collect().await;
+    // Work for each hold is slow on a slow machine, but not slower than acquiring it.
+    let allowance = began.elapsed().max(limit);
+
+    relay.iter().for_each(Relay::hold);
+    let began = Instant::now();
+    let report = keeper.close_within(limit).await;
+    assert!(began.elapsed() < limit + allowance, "{:?}", began.elapsed());
+    let expected = if relay.is_some() { (0, count) } else { (count, 0) };
+    assert_eq!((report.freed.len(), report.unconfirmed.len()), expected);
+
+    relay.iter().for_each(Relay::release);
+    for number in [0, count / 2, count - 1] {
+        drop(other.mutex(name(number)).wait(PATIENCE).lock().await.unwrap());
+    }
+    drop(guards);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_keeps_its_limit_on_the_embedded_engine() {
+    let keeper = Keeper::embedded();
+    let other = keeper.embedded_peer().unwrap();
+    closes_within_its_limit(keeper, other, 10_000, None).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_keeps_its_limit_on_redis() {
+    let server = RedisServer::start();
+    let relay = Relay::start(server.address());
+    let keeper = Keeper::connect(&format!("redis://{}", relay.address())).await.unwrap();
+    let other = Keeper::connect(&server.url()).await.unwrap();
+    closes_within_its_limit(keeper, other, 10_000, Some(relay)).await;
+}
+
+async fn closing_keeps_its_limit_on(store: Store) {
+    let ensemble = Ensemble::shared(store).await;
+    let (relay, root) = (ensemble.relay(0), ensemble.fresh_root() + "?session-timeout=4m");
+    let keeper = Keeper::connect(&(ensemble.url_of(&[relay.address()]) + &root)).await;
+    let other = Keeper::connect(&(ensemble.url() + &root)).await;
+    closes_within_its_limit(keeper.unwrap(), other.unwrap(), 600, Some(relay)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_keeps_its_limit_on_etcd() {
+    closing_keeps_its_limit_on(Store::Etcd).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_keeps_its_limit_on_zookeeper() {
+    closing_keeps_its_limit_on(Store::ZooKeeper).await;
+}
