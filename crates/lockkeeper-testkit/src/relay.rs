@@ -29,6 +29,8 @@ struct Controls {
     trigger: Option<(&'static str, bool)>,
     /// Processes whose connections are held in both directions.
     held_processes: Vec<u32>,
+    /// A connection goes silent for good at a request that contains this text.
+    jam: Option<&'static str>,
     /// How often each of these was called.
     cuts: u64,
     strandings: u64,
@@ -40,6 +42,7 @@ struct State {
     controls: watch::Sender<Controls>,
     /// How many bytes were held back since the last release.
     held: AtomicUsize,
+    reply_bytes: AtomicUsize,
 }
 
 /// A relay in front of one server. Dropping it closes its connections.
@@ -89,6 +92,17 @@ impl Relay {
     /// Delivers the next request that contains `text`, and holds back all replies from then on.
     pub fn hold_replies_from(&self, text: &'static str) {
         self.change(|controls| controls.trigger = Some((text, false)));
+    }
+
+    /// Silences each connection for good at its first request that contains `text`. The others keep working.
+    pub fn jam_connections_with(&self, text: &'static str) {
+        self.change(|controls| controls.jam = Some(text));
+    }
+
+    /// How many bytes the server has sent to its clients.
+    #[must_use]
+    pub fn reply_bytes(&self) -> usize {
+        self.state.reply_bytes.load(Ordering::SeqCst)
     }
 
     /// Holds back both directions, like a silent network.
@@ -188,6 +202,7 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
             break;
         }
         releases = now.releases;
+        silent |= (now.jam).is_some_and(|text| requests.windows(text.len()).any(|part| part == text.as_bytes()));
         if let Some((text, holds_requests)) = now.trigger
             && requests.windows(text.len()).any(|part| part == text.as_bytes())
         {
@@ -207,12 +222,15 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
         }
         let held = |direction: bool| (silent || direction).then_some(&state.held);
         let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
+        let undelivered = replies.len();
         let ended = tokio::select! {
             biased;
             _ = changes.changed() => false,
             ended = forward(from_client, &mut requests, to_server, held(now.hold_requests)) => ended?,
             ended = forward(from_server, &mut replies, to_client, held(now.hold_replies)) => ended?,
         };
+        let received = replies.len().saturating_sub(undelivered);
+        state.reply_bytes.fetch_add(received, Ordering::SeqCst);
         if ended {
             return Ok(());
         }

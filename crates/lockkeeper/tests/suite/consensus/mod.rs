@@ -2,7 +2,9 @@
 //!
 //! The ignored ones are slow. `.ci/run` runs those in `members`, and `./test --consensus` runs all.
 
+mod crowds;
 mod etcd;
+mod footprint;
 mod members;
 mod moving;
 mod multi;

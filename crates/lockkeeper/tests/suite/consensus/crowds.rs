@@ -1,0 +1,225 @@
+//! What hundreds of callers of one keeper cost the servers, and the keeper's heartbeat.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::Keeper;
+use lockkeeper_testkit::{Ensemble, Relay, Store, wait_until};
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{sleep, timeout};
+
+use super::PATIENCE;
+
+super::on_both_stores!(
+    fair_waiters_do_not_each_read_the_queue,
+    readers_do_not_each_read_the_queue,
+    multi_mutexes_do_not_each_read_the_queue,
+    permits_do_not_each_read_all_others,
+    a_long_queue_keeps_its_order_when_the_connection_breaks,
+);
+
+const CALLERS: usize = 300;
+
+/// One listing of all callers is three to five times as long.
+const MAX_BYTES_PER_CALLER: usize = 8_000;
+
+/// A keeper whose traffic is counted, and one for everything else.
+struct Crowd {
+    keeper: Keeper,
+    other: Keeper,
+    relay: Relay,
+}
+
+impl Crowd {
+    async fn on(store: Store, parameters: &str) -> Self {
+        let ensemble = Ensemble::shared(store).await;
+        let (root, relay) = (ensemble.fresh_root(), ensemble.relay(0));
+        let url = |members: String| format!("{members}{root}?response-limit=30s&connect-limit=30s{parameters}");
+        let (relayed, direct) = (url(ensemble.url_of(&[relay.address()])), url(ensemble.url()));
+        let (keeper, other) = tokio::try_join!(Keeper::connect(&relayed), Keeper::connect(&direct)).unwrap();
+        Self { keeper, other, relay }
+    }
+
+    async fn has_waiters(&self, count: usize) {
+        wait_until("the waiters", PATIENCE, async || {
+            sleep(Duration::from_millis(100)).await;
+            self.other.inspect("hot").await.unwrap().waiting.len() == count
+        })
+        .await;
+    }
+
+    #[track_caller]
+    fn assert_cheap(&self) {
+        let bytes = self.relay.reply_bytes() / CALLERS;
+        println!("{bytes} bytes for each caller");
+        assert!(bytes < MAX_BYTES_PER_CALLER);
+    }
+}
+
+/// Counts the readers inside a lock, and panics if a writer meets any other holder.
+#[derive(Clone, Default)]
+struct Inside(Arc<AtomicI32>);
+
+impl Inside {
+    async fn write(&self) {
+        assert_eq!(self.0.swap(-1, Ordering::SeqCst), 0);
+        yield_now().await;
+        assert_eq!(self.0.swap(0, Ordering::SeqCst), -1);
+    }
+
+    async fn read(&self) {
+        assert!(self.0.fetch_add(1, Ordering::SeqCst) >= 0);
+        yield_now().await;
+        assert!(self.0.fetch_sub(1, Ordering::SeqCst) > 0);
+    }
+}
+
+/// Queues fair waiters, calls `disturb`, and checks that they are served one at a time and in their order.
+async fn serve_fair_waiters(crowd: &Crowd, count: usize, disturb: impl Fn()) {
+    let guard = crowd.other.fair_mutex("hot").lock().await.unwrap();
+    let (mut waiters, inside) = (JoinSet::new(), Inside::default());
+    for _ in 0..count {
+        let (mutex, inside) = (crowd.keeper.fair_mutex("hot"), inside.clone());
+        waiters.spawn(async move {
+            let guard = mutex.lock().await.unwrap();
+            inside.write().await;
+            (guard.token(), guard.owner().to_owned())
+        });
+    }
+    crowd.has_waiters(count).await;
+    let queue = crowd.other.inspect("hot").await.unwrap().waiting;
+    disturb();
+    assert!(waiters.try_join_next().is_none());
+    guard.unlock().await.unwrap();
+    let mut served = timeout(PATIENCE * 2, waiters.join_all()).await.unwrap();
+    served.sort();
+    assert!(served.is_sorted_by(|one, next| one.0 < next.0));
+    assert!(served.iter().map(|one| &one.1).eq(queue.iter().map(|one| &one.owner)));
+}
+
+async fn fair_waiters_do_not_each_read_the_queue(store: Store) {
+    let crowd = Crowd::on(store, "").await;
+    serve_fair_waiters(&crowd, CALLERS, || {}).await;
+    crowd.assert_cheap();
+}
+
+async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: Store) {
+    let crowd = Crowd::on(store, "").await;
+    serve_fair_waiters(&crowd, 40, || crowd.relay.cut()).await;
+}
+
+/// The first writer downgrades, so that a new entry takes a position ahead of all waiters.
+async fn readers_do_not_each_read_the_queue(store: Store) {
+    let crowd = Crowd::on(store, "").await;
+    let guard = crowd.other.rwlock("hot").write().await.unwrap();
+    let (mut waiters, inside) = (JoinSet::new(), Inside::default());
+    let (lock, writer) = (crowd.keeper.rwlock("hot"), inside.clone());
+    waiters.spawn(async move {
+        let _guard = lock.write().await.unwrap();
+        writer.write().await;
+    });
+    crowd.has_waiters(1).await;
+    for _ in 1..CALLERS {
+        let (lock, inside) = (crowd.keeper.rwlock("hot"), inside.clone());
+        waiters.spawn(async move {
+            let _guard = lock.read().await.unwrap();
+            inside.read().await;
+        });
+    }
+    crowd.has_waiters(CALLERS).await;
+    let guard = guard.downgrade().await.unwrap();
+    crowd.has_waiters(CALLERS).await;
+    assert!(waiters.try_join_next().is_none());
+    guard.unlock().await.unwrap();
+    timeout(PATIENCE * 2, waiters.join_all()).await.unwrap();
+    crowd.assert_cheap();
+}
+
+async fn multi_mutexes_do_not_each_read_the_queue(store: Store) {
+    let crowd = Crowd::on(store, "").await;
+    let guard = crowd.other.mutex("hot").lock().await.unwrap();
+    let (mut waiters, inside) = (JoinSet::new(), Inside::default());
+    for number in 0..CALLERS {
+        let mutex = crowd.keeper.multi_mutex(["hot".to_owned(), format!("own{number}")]);
+        let inside = inside.clone();
+        waiters.spawn(async move {
+            let _guard = mutex.lock().await.unwrap();
+            inside.write().await;
+        });
+    }
+    crowd.has_waiters(CALLERS).await;
+    guard.unlock().await.unwrap();
+    timeout(PATIENCE * 2, waiters.join_all()).await.unwrap();
+    crowd.assert_cheap();
+}
+
+async fn permits_do_not_each_read_all_others(store: Store) {
+    let crowd = Crowd::on(store, "").await;
+    let semaphore = crowd.keeper.semaphore("hot").permits(CALLERS as u32);
+    let mut permits = Vec::new();
+    for _ in 0..CALLERS {
+        permits.push(semaphore.acquire().await.unwrap());
+    }
+    assert!(matches!(
+        semaphore.try_acquire().await,
+        Err(lockkeeper::Error::Busy { .. })
+    ));
+    crowd.assert_cheap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_heartbeat_on_etcd_does_not_share_the_fate_of_other_requests() {
+    let crowd = Crowd::on(Store::Etcd, "&session-timeout=12s").await;
+    let guard = crowd.keeper.mutex("held").lock().await.unwrap();
+    crowd.relay.jam_connections_with("jammed");
+    let callers = join_all((0..CALLERS).map(async |number| {
+        let mutex = crowd.keeper.mutex(format!("jammed{number}")).wait(PATIENCE);
+        mutex.lock().await.map(drop)
+    }));
+    let heartbeats = async {
+        for _ in 0..2 {
+            let mut least = guard.remaining();
+            wait_until("a heartbeat", PATIENCE / 2, async || {
+                least = least.min(guard.remaining());
+                guard.remaining() > least
+            })
+            .await;
+        }
+    };
+    tokio::select! {
+        results = callers => panic!("{:?}", results[0]),
+        () = heartbeats => {}
+    }
+}
+
+/// A session has only one connection, whose requests are answered in order.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
+    let crowd = Crowd::on(Store::ZooKeeper, "").await;
+    crowd
+        .keeper
+        .mutex("first")
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
+    crowd.relay.hold_requests();
+    let name = |number| format!("{number:0400}");
+    let callers = join_all((0..CALLERS).map(async |number| crowd.keeper.mutex(name(number)).lock().await.unwrap()));
+    let (_guards, sent) = tokio::join!(callers, async {
+        wait_until("the first requests", PATIENCE, async || {
+            crowd.relay.held_bytes() > 20_000
+        })
+        .await;
+        sleep(Duration::from_secs(1)).await;
+        let sent = crowd.relay.held_bytes();
+        crowd.relay.release();
+        sent
+    });
+    // Each request has the name twice.
+    assert!(sent < CALLERS / 3 * 800, "{sent} bytes are ahead of the next heartbeat");
+}
