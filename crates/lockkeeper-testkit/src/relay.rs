@@ -94,7 +94,7 @@ impl Relay {
         self.change(|controls| controls.trigger = Some((text, false)));
     }
 
-    /// Silences each connection for good at its first request that contains `text`. The others keep working.
+    /// Silences for good each connection that carries a request with `text`, and all new ones. The others keep working.
     pub fn jam_connections_with(&self, text: &'static str) {
         self.change(|controls| controls.jam = Some(text));
     }
@@ -193,7 +193,7 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
     server.set_nodelay(true)?;
     let (mut requests, mut replies) = (Vec::new(), Vec::new());
     let mut releases = first.releases;
-    let (mut processes, mut silent) = (Vec::new(), false);
+    let (mut processes, mut silent) = (Vec::new(), first.jam.is_some());
     loop {
         let now = changes.borrow_and_update().clone();
         if now.cuts != first.cuts {

@@ -29,6 +29,8 @@ pub enum Refusal {
     TokenExhausted,
     /// A script is missing and this user may not load it (`NOSCRIPT`). An administrator must load it.
     ScriptMissing,
+    /// The keeper has as many holds and waiters as one ZooKeeper session can bear. Renewing and releasing still work.
+    SessionFull,
     /// Any other error.
     Other,
 }
@@ -57,6 +59,7 @@ impl fmt::Display for Refusal {
             Self::TooOld => "too old",
             Self::TokenExhausted => "token exhausted",
             Self::ScriptMissing => "script missing",
+            Self::SessionFull => "session full",
             Self::Other => "error",
         })
     }

@@ -372,7 +372,7 @@ impl Contender {
             .target
             .parts()
             .iter()
-            .map(|part| NameChange::of(&part.name))
+            .map(|part| NameChange::for_owner(&part.name, &self.step.owner))
             .collect();
         Ok(self.commit_in_session(&names).await?.snapshots)
     }

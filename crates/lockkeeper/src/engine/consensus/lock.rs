@@ -146,7 +146,7 @@ impl Contender {
     /// The change that reads one member, after adding an entry if the owner id `needs_entry` there.
     fn change(&self, member: usize, needs_entry: bool, will_wait: bool) -> NameChange {
         let role = Role::of(self.step.target.spec);
-        let mut change = NameChange::of(self.step.target.name_of(member));
+        let mut change = NameChange::for_owner(self.step.target.name_of(member), &self.step.owner);
         // An older state of the queue never grants too early, and the watch reports what came after it.
         change.may_lag = !needs_entry;
         if needs_entry {

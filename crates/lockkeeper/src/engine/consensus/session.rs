@@ -137,10 +137,12 @@ pub(crate) trait Session: NameAccess {
 pub(crate) struct NameChange {
     pub(crate) name: Name,
     /// Allows the session to refuse the transaction if anything is stored under the name, which saves removing the new
-    /// entries again. ZooKeeper cannot check that.
+    /// entries again. The snapshot may then have only some of the entries. ZooKeeper cannot check that.
     pub(crate) if_empty: bool,
     /// Allows a read to miss the latest writes of other clients, though nothing that this session has seen.
     pub(crate) may_lag: bool,
+    /// Allows the snapshot of a name without a record to be an [excerpt](super::snapshot::excerpt) for this owner id.
+    pub(crate) excerpt_for: Option<Owner>,
     /// Refuses the transaction unless the record has this version, where `Some(None)` stands for no record.
     pub(crate) if_record: Option<Option<u64>>,
     pub(crate) add: Vec<NewEntry>,
@@ -159,11 +161,20 @@ impl NameChange {
             name: name.clone(),
             if_empty: false,
             may_lag: false,
+            excerpt_for: None,
             if_record: None,
             add: Vec::new(),
             remove: Vec::new(),
             record: None,
             is_record_ephemeral: false,
+        }
+    }
+
+    /// A change that writes nothing, and reads only what concerns the lock of `owner`.
+    pub(super) fn for_owner(name: &Name, owner: &Owner) -> Self {
+        Self {
+            excerpt_for: Some(owner.clone()),
+            ..Self::of(name)
         }
     }
 

@@ -7,6 +7,9 @@ use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{Cause, ObjectSpec, READER, StepError};
 
+/// A name with more entries is not read again and again. A keeper lists it once, and then follows its changes.
+pub(crate) const SHORT_QUEUE: usize = 16;
+
 /// The state of one name: a queue of entries that belong to sessions, and a record that belongs to none.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
@@ -86,7 +89,7 @@ impl Role {
         }
     }
 
-    pub(super) const fn kind(self) -> ObjectKind {
+    pub(crate) const fn kind(self) -> ObjectKind {
         match self {
             Self::Mutex | Self::Job | Self::Cooldown => ObjectKind::Mutex,
             Self::Candidate => ObjectKind::Election,
@@ -162,6 +165,86 @@ impl Snapshot {
             Ok(())
         } else {
             Err(StepError::none(Cause::WrongKind(found.to_owned())))
+        }
+    }
+}
+
+/// The entries of a queue that decide whether `owner` holds the lock, and which entry it waits for.
+///
+/// They are its own entries and the cooldowns. Of the readers, and of the rest, they are the first two and the last
+/// ahead of its own.
+pub(crate) fn excerpt<'a>(entries: &(impl Iterator<Item = &'a Entry> + Clone), owner: &Owner) -> Vec<&'a Entry> {
+    let is_needed = |entry: &&Entry| entry.role == Role::Cooldown || entry.belongs_to(owner);
+    let own: Vec<_> = entries.clone().filter(is_needed).collect();
+    let (mut kept, position) = (own.clone(), |entry: &&Entry| entry.position);
+    for is_reader in [false, true] {
+        let alike = || {
+            (entries.clone())
+                .filter(move |entry| entry.role != Role::Cooldown && (entry.role == Role::Reader) == is_reader)
+        };
+        let Some(first) = alike().min_by_key(position) else {
+            continue;
+        };
+        kept.push(first);
+        kept.extend(
+            alike()
+                .filter(|entry| !std::ptr::eq(*entry, first))
+                .min_by_key(position),
+        );
+        for own in &own {
+            kept.extend(
+                alike()
+                    .filter(|entry| entry.position < own.position)
+                    .max_by_key(position),
+            );
+        }
+    }
+    kept.sort_by_key(|entry| &entry.key);
+    kept.dedup_by_key(|entry| &entry.key);
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The positions of the first entry, and of the first and the last blocker of an owner id.
+    fn blockers_of<'a>(entries: impl Iterator<Item = &'a Entry>, owner: &Owner) -> Vec<i64> {
+        let mut snapshot = Snapshot {
+            name: Name::new("name").unwrap(),
+            revision: 0,
+            entries: entries.cloned().collect(),
+            record: None,
+        };
+        snapshot.entries.sort_by_key(|entry| entry.position);
+        let blockers: Vec<_> = snapshot.blockers(snapshot.entry_of(owner)).collect();
+        let ends = [
+            snapshot.entries.first(),
+            blockers.first().copied(),
+            blockers.last().copied(),
+        ];
+        ends.into_iter().flatten().map(|entry| entry.position).collect()
+    }
+
+    #[test]
+    fn an_excerpt_has_the_same_blockers_as_the_whole_queue() {
+        for readers in 0..256 {
+            let entry = |position: i64| Entry {
+                key: position.to_string(),
+                owner: Owner::from_text(&position.to_string()),
+                is_foreign: false,
+                role: [Role::Writer, Role::Reader][usize::from(readers & (1 << position) != 0)],
+                position,
+                token: None,
+                text: None,
+                session: None,
+                time_left: None,
+            };
+            let all = [5, 2, 7, 0, 3, 6, 1, 4].map(entry);
+            for Entry { owner, .. } in &all {
+                let some = excerpt(&all.iter(), owner);
+                assert_eq!(blockers_of(some.into_iter(), owner), blockers_of(all.iter(), owner));
+            }
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::engine::consensus::session::SessionFuture;
 use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
 use crate::error::Effect;
 
-/// Further requests wait in the client, so that a burst cannot delay a heartbeat for long.
+/// Further requests wait in the client, so that a burst neither floods the member nor runs into the response limit.
 const MAX_IN_FLIGHT: usize = 64;
 
 #[derive(Debug)]

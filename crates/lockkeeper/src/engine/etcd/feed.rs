@@ -1,9 +1,9 @@
-//! The watch stream of a session. All waiters and holders of a name share one watch of its prefix.
+//! The watch stream of a session, which keeps one [mirror](super::mirror) current for each name that is watched.
 //!
 //! The server handles a watch that starts in the past only every 100 ms. So each watch starts at the present, and the
-//! client keeps the latest events for subscribers whose read is slightly older.
+//! keys are read after that.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,52 +11,38 @@ use std::time::Duration;
 
 use futures_util::stream::poll_fn;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tonic::Status;
 
 use super::client::EtcdClient;
 use super::connection::MemberConnection;
-use super::messages::{KeyValue, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use super::messages::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use super::mirror::KeyMirror;
 use super::txn::end_of;
-use crate::engine::task;
+use crate::engine::{StepError, task};
 
 /// How often unused watches are cancelled, and a silent member is probed.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many events of a name are kept. A subscriber that needs older ones reads the name instead.
-const MAX_EVENTS: usize = 128;
-
-/// The value of `WatchCreateRequest::filters` that leaves only deletions.
-const NO_PUT: i32 = 0;
-
-/// The events that a watch reports.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct FeedFilter {
-    pub(super) prefix: String,
-    pub(super) only_deletions: bool,
-}
-
-/// The latest events of a watch. Those of one revision arrive together.
-#[derive(Debug, Default)]
-pub(super) struct FeedHistory {
-    /// No event after this revision is left out. `None` until the server has confirmed the watch.
-    pub(super) complete_after: Option<i64>,
-    pub(super) events: VecDeque<KeyValue>,
-}
-
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Feed {
-    history: watch::Sender<FeedHistory>,
+    mirror: Arc<KeyMirror>,
     /// Whether there was a new subscriber since the last upkeep. A busy name thus keeps its watch between two waits.
     is_recent: bool,
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.mirror.end(StepError::not_sent("the watch stream ended"));
+    }
 }
 
 #[derive(Debug, Default)]
 struct FeedTable {
     /// The requests of the stream, while one runs.
     requests: Option<mpsc::UnboundedSender<WatchRequest>>,
-    ids: HashMap<FeedFilter, i64>,
+    ids: HashMap<String, i64>,
     feeds: HashMap<i64, Feed>,
     last_id: i64,
     /// Whether a response has arrived since the last upkeep.
@@ -67,32 +53,38 @@ struct FeedTable {
 pub(super) struct Feeds(Mutex<FeedTable>);
 
 impl Feeds {
-    /// Subscribes to events. The channel closes if the stream breaks, or if the server cancels a watch.
-    pub(super) fn subscribe(
-        self: &Arc<Self>,
-        client: &Arc<EtcdClient>,
-        filter: FeedFilter,
-    ) -> watch::Receiver<FeedHistory> {
+    /// Returns the mirror of a name's prefix. It ends if the stream breaks, or if the server cancels a watch.
+    pub(super) fn subscribe(self: &Arc<Self>, client: &Arc<EtcdClient>, prefix: &str) -> Arc<KeyMirror> {
         let table = &mut *self.table();
+        if let Some(feed) = table.feed_of(prefix) {
+            feed.is_recent = true;
+            return Arc::clone(&feed.mirror);
+        }
         let requests = table.requests.get_or_insert_with(|| {
             let (sender, requests) = mpsc::unbounded_channel();
             task::spawn(&Handle::current(), Arc::clone(self).run(Arc::clone(client), requests));
             sender
         });
-        let id = table.ids.entry(filter).or_insert_with_key(|filter| {
-            table.last_id += 1;
-            let create = Some(WatchCreateRequest {
-                key: filter.prefix.clone().into(),
-                range_end: end_of(&filter.prefix),
-                filters: Vec::from_iter(filter.only_deletions.then_some(NO_PUT)),
-                watch_id: table.last_id,
-            });
-            drop(requests.send(WatchRequest { create, cancel: None }));
-            table.last_id
+        table.last_id += 1;
+        let create = Some(WatchCreateRequest {
+            key: prefix.into(),
+            range_end: end_of(prefix),
+            watch_id: table.last_id,
         });
-        let feed = table.feeds.entry(*id).or_default();
-        feed.is_recent = true;
-        feed.history.subscribe()
+        drop(requests.send(WatchRequest { create, cancel: None }));
+        let mirror = Arc::new(KeyMirror::new(prefix));
+        let feed = Feed {
+            mirror: Arc::clone(&mirror),
+            is_recent: true,
+        };
+        table.ids.insert(prefix.to_owned(), table.last_id);
+        table.feeds.insert(table.last_id, feed);
+        mirror
+    }
+
+    /// Returns the mirror of a prefix if there is one already.
+    pub(super) fn existing(&self, prefix: &str) -> Option<Arc<KeyMirror>> {
+        self.table().feed_of(prefix).map(|feed| Arc::clone(&feed.mirror))
     }
 
     fn table(&self) -> MutexGuard<'_, FeedTable> {
@@ -103,7 +95,7 @@ impl Feeds {
     async fn run(self: Arc<Self>, client: Arc<EtcdClient>, requests: mpsc::UnboundedReceiver<WatchRequest>) {
         if let Ok(connection) = client.connection().await {
             tokio::select! {
-                Err(status) = self.receive(&connection, requests) => tracing::debug!(%status, "the watch stream ended"),
+                Err(status) = self.receive(&client, &connection, requests) => tracing::debug!(%status, "the watch stream ended"),
                 _ = connection.retired() => {}
                 () = self.keep_up(&client) => {}
             }
@@ -113,6 +105,7 @@ impl Feeds {
 
     async fn receive(
         &self,
+        client: &Arc<EtcdClient>,
         connection: &MemberConnection,
         mut requests: mpsc::UnboundedReceiver<WatchRequest>,
     ) -> Result<Infallible, Status> {
@@ -120,7 +113,7 @@ impl Feeds {
             .watch(poll_fn(move |context| requests.poll_recv(context)))
             .await?;
         while let Some(response) = responses.message().await? {
-            self.table().deliver(response)?;
+            self.table().deliver(client, response)?;
         }
         Err(Status::unavailable("closed by the server"))
     }
@@ -141,7 +134,12 @@ impl Feeds {
 }
 
 impl FeedTable {
-    fn deliver(&mut self, response: WatchResponse) -> Result<(), Status> {
+    fn feed_of(&mut self, prefix: &str) -> Option<&mut Feed> {
+        let feed = self.feeds.get_mut(self.ids.get(prefix)?);
+        feed.filter(|feed| !feed.mirror.has_ended())
+    }
+
+    fn deliver(&mut self, client: &Arc<EtcdClient>, response: WatchResponse) -> Result<(), Status> {
         self.has_responded = true;
         let feed = self.feeds.get(&response.watch_id);
         // The stream's token has expired, or a compaction has overtaken the watch. A new stream mends both.
@@ -149,22 +147,24 @@ impl FeedTable {
             return Err(Status::cancelled(response.cancel_reason));
         }
         let Some(feed) = feed else { return Ok(()) };
-        feed.history.send_modify(|history| {
-            if response.created {
-                history.complete_after = Some(response.header.revision);
-            }
-            history.events.extend(response.events.into_iter().map(|event| event.kv));
-            let excess = history.events.len().saturating_sub(MAX_EVENTS);
-            let forgotten = history.events.drain(..excess).map(|event| event.mod_revision).max();
-            history.complete_after = history.complete_after.max(forgotten);
-        });
+        if response.created {
+            let (client, mirror) = (Arc::clone(client), Arc::clone(&feed.mirror));
+            mirror.begin_loading();
+            task::spawn(&Handle::current(), async move {
+                match client.read_keys(&mirror.prefix).await {
+                    Ok((revision, keys)) => mirror.load(revision, keys),
+                    Err(error) => mirror.end(error),
+                }
+            });
+        }
+        feed.mirror.apply(response.events);
         Ok(())
     }
 
     /// Cancels the watches without subscribers. Returns whether any are left.
     fn cancel_unused(&mut self) -> bool {
         self.feeds.retain(|&watch_id, feed| {
-            let is_used = mem::take(&mut feed.is_recent) || !feed.history.is_closed();
+            let is_used = mem::take(&mut feed.is_recent) || Arc::strong_count(&feed.mirror) > 1;
             if let (false, Some(requests)) = (is_used, &self.requests) {
                 let cancel = Some(WatchCancelRequest { watch_id });
                 drop(requests.send(WatchRequest { create: None, cancel }));

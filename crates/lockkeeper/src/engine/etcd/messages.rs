@@ -67,8 +67,16 @@ pub(super) struct RangeRequest {
     pub(super) range_end: Vec<u8>,
     #[prost(int64, tag = "3")]
     pub(super) limit: i64,
+    #[prost(int64, tag = "4")]
+    pub(super) revision: i64,
+    #[prost(int32, tag = "5")]
+    pub(super) sort_order: i32,
+    #[prost(int32, tag = "6")]
+    pub(super) sort_target: i32,
     #[prost(bool, tag = "8")]
     pub(super) keys_only: bool,
+    #[prost(int64, tag = "10")]
+    pub(super) min_mod_revision: i64,
 }
 
 #[derive(Clone, Message)]
@@ -79,6 +87,9 @@ pub(super) struct RangeResponse {
     pub(super) kvs: Vec<KeyValue>,
     #[prost(bool, tag = "3")]
     pub(super) more: bool,
+    /// The keys in the range, whatever the limit and the filters leave of them.
+    #[prost(int64, tag = "4")]
+    pub(super) count: i64,
 }
 
 #[derive(Clone, Message)]
@@ -241,8 +252,6 @@ pub(super) struct WatchCreateRequest {
     pub(super) key: Vec<u8>,
     #[prost(bytes, tag = "2")]
     pub(super) range_end: Vec<u8>,
-    #[prost(int32, repeated, tag = "5")]
-    pub(super) filters: Vec<i32>,
     #[prost(int64, tag = "7")]
     pub(super) watch_id: i64,
 }
@@ -271,6 +280,8 @@ pub(super) struct WatchResponse {
 
 #[derive(Clone, Message)]
 pub(super) struct KeyEvent {
+    #[prost(bool, tag = "1")]
+    pub(super) is_deletion: bool,
     #[prost(message, required, tag = "2")]
     pub(super) kv: KeyValue,
 }

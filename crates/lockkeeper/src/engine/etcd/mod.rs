@@ -9,13 +9,14 @@ mod fence;
 mod keys;
 mod lease;
 mod messages;
+mod mirror;
+mod queue;
 mod read;
 mod session;
 mod status;
 mod survey;
 mod transport;
 mod txn;
-mod watch;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,10 +28,11 @@ use super::consensus::session::{Ensemble, MemberFacts, NameAccess, Session, Sess
 use crate::base::clock::Clock;
 use crate::error::Error;
 
-/// The members of an etcd cluster. All sessions share one connection.
+/// The members of an etcd cluster. All sessions share one connection, and one more for their heartbeats.
 #[derive(Debug)]
 pub(crate) struct EtcdCluster {
     client: Arc<EtcdClient>,
+    heartbeat_client: Arc<EtcdClient>,
     clock: Arc<dyn Clock>,
 }
 
@@ -40,14 +42,18 @@ impl EtcdCluster {
         for authority in config.addresses() {
             transport::endpoint(&authority, config.tls.as_ref())?;
         }
-        let client = Arc::new(EtcdClient::new(config));
-        Ok(Self { client, clock })
+        Ok(Self {
+            client: Arc::new(EtcdClient::new(config)),
+            heartbeat_client: Arc::new(EtcdClient::new(config)),
+            clock,
+        })
     }
 }
 
 impl Ensemble for EtcdCluster {
     fn open(&self) -> SessionFuture<'_, Arc<dyn Session>> {
-        let opening = EtcdSession::open(Arc::clone(&self.client), Arc::clone(&self.clock));
+        let (client, heartbeat_client) = (Arc::clone(&self.client), Arc::clone(&self.heartbeat_client));
+        let opening = EtcdSession::open(client, heartbeat_client, Arc::clone(&self.clock));
         Box::pin(async move { Ok(Arc::new(opening.await?) as _) })
     }
 

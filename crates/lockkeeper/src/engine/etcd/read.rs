@@ -20,10 +20,25 @@ const MAX_TIMED_ENTRIES: usize = 16;
 
 impl EtcdClient {
     pub(super) async fn read_name(&self, name: &Name, is_inspection: bool) -> Result<Snapshot, StepError> {
-        let found = self.read(RangeRequest::prefix(&self.root.prefix(name))).await?;
-        Ok(self
-            .snapshot(name, found.header.revision, found.kvs, is_inspection)
-            .await)
+        let (revision, keys) = self.read_keys(&self.root.prefix(name)).await?;
+        Ok(self.snapshot(name, revision, keys, is_inspection).await)
+    }
+
+    /// Reads all keys under a prefix in pages. Returns them with their common revision.
+    pub(super) async fn read_keys(&self, prefix: &str) -> Result<(i64, Vec<KeyValue>), StepError> {
+        let (mut request, mut keys) = (RangeRequest::prefix(prefix), Vec::new());
+        request.limit = KEYS_PER_PAGE;
+        loop {
+            let page = self.read(request.clone()).await?;
+            if request.revision == 0 {
+                request.revision = page.header.revision;
+            }
+            keys.extend(page.kvs);
+            match keys.last().filter(|_| page.more) {
+                Some(last) => request.key = [&last.key[..], &[0]].concat(),
+                None => return Ok((request.revision, keys)),
+            }
+        }
     }
 
     /// Interprets the keys of a name. It sends requests only for a cooldown or an inspection.

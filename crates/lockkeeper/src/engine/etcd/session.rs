@@ -5,40 +5,47 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
+use tokio::runtime::Handle;
 
 use super::access::still_exists;
 use super::client::EtcdClient;
-use super::feed::Feeds;
 use super::lease::SessionLease;
-use super::messages::{Compare, RangeRequest, RequestOp, TimeToLiveRequest, TxnRequest};
-use super::watch::EntryWatch;
+use super::messages::{Compare, RequestOp, TimeToLiveRequest, TxnRequest};
+use super::queue::QueueReader;
 use super::{keys, status};
 use crate::base::clock::Clock;
 use crate::base::name::Name;
 use crate::engine::consensus::session::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::engine::consensus::snapshot::{Entry, Snapshot};
-use crate::engine::{Cause, Cursor, Page, SessionProof, StepError};
+use crate::engine::{Cursor, Page, SessionProof, StepError, task};
 
 #[derive(Debug)]
 pub(super) struct EtcdSession {
     client: Arc<EtcdClient>,
+    /// Has its own connection, so that no other request can delay a heartbeat or make it fail.
+    heartbeat_client: Arc<EtcdClient>,
     /// The first lease, which is part of each key.
     id: i64,
     lease: SessionLease,
-    feeds: Arc<Feeds>,
+    queues: QueueReader,
     /// The number in the key of the next entry.
     next_number: AtomicU64,
 }
 
 impl EtcdSession {
-    pub(super) async fn open(client: Arc<EtcdClient>, clock: Arc<dyn Clock>) -> Result<Self, StepError> {
+    pub(super) async fn open(
+        client: Arc<EtcdClient>,
+        heartbeat_client: Arc<EtcdClient>,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Self, StepError> {
         let lease = SessionLease::open(&client, clock).await?;
         Ok(Self {
             id: lease.fence.lease(),
             lease,
-            feeds: Arc::default(),
+            queues: QueueReader::new(&client),
             next_number: AtomicU64::new(1),
             client,
+            heartbeat_client,
         })
     }
 
@@ -54,7 +61,7 @@ impl EtcdSession {
             let prefix = self.client.root.prefix(&change.name);
             add_conditions(&mut conditions, &prefix, change);
             self.add_writes(&mut writes, &prefix, change);
-            reads.push(RequestOp::read(RangeRequest::prefix(&prefix)));
+            reads.push(RequestOp::read(self.queues.first_keys(&prefix)));
         }
         let response = match changes {
             _ if !writes.is_empty() => {
@@ -64,11 +71,12 @@ impl EtcdSession {
                     .await?
             }
             [change] if conditions.is_empty() => {
-                let snapshots = vec![self.client.read_name(&change.name, false).await?];
-                return Ok(Committed {
-                    is_applied: true,
-                    snapshots,
-                });
+                let first_keys = self.queues.first_keys(&self.client.root.prefix(&change.name));
+                let found = self.client.read(first_keys).await?;
+                return self
+                    .queues
+                    .committed(changes, true, found.header.revision, vec![found])
+                    .await;
             }
             _ => {
                 self.client
@@ -76,17 +84,11 @@ impl EtcdSession {
                     .await?
             }
         };
-        let (is_applied, revision, mut snapshots) = (response.succeeded, response.header.revision, Vec::new());
-        let mut responses = response.flatten().into_iter();
-        for change in changes {
-            let Some(found) = responses.find_map(|response| response.range) else {
-                return Err(StepError::possible(Cause::Unreachable(
-                    "the reply is incomplete".to_owned(),
-                )));
-            };
-            snapshots.push(self.client.snapshot(&change.name, revision, found.kvs, false).await);
-        }
-        Ok(Committed { is_applied, snapshots })
+        let (is_applied, revision) = (response.succeeded, response.header.revision);
+        let found = response.flatten().into_iter().filter_map(|response| response.range);
+        self.queues
+            .committed(changes, is_applied, revision, found.collect())
+            .await
     }
 
     fn add_writes(&self, writes: &mut Vec<RequestOp>, prefix: &str, change: &NameChange) {
@@ -119,7 +121,7 @@ fn add_conditions(conditions: &mut Vec<Compare>, prefix: &str, change: &NameChan
 
 impl NameAccess for EtcdSession {
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        NameAccess::read(&*self.client, name)
+        Box::pin(async move { Ok(self.commit(&[NameChange::of(name)]).await?.snapshots.remove(0)) })
     }
 
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
@@ -155,8 +157,11 @@ impl Session for EtcdSession {
     }
 
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
+        // The other connection must not go stale while the keeper is idle.
+        let client = Arc::clone(&self.client);
+        task::spawn(&Handle::current(), async move { drop(client.search().await) });
         self.lease
-            .renew(&self.client)
+            .renew(&self.heartbeat_client)
             .inspect_err(|error| self.note_failure(error))
             .boxed()
     }
@@ -180,9 +185,8 @@ impl Session for EtcdSession {
     }
 
     fn watch(self: Arc<Self>, seen: Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
-        EntryWatch::new(seen, entries)
-            .wait(Arc::clone(&self.client), Arc::clone(&self.feeds))
-            .boxed()
+        let Snapshot { name, revision, .. } = seen;
+        Box::pin(async move { self.queues.mirror(&name).watch(revision.cast_signed(), &entries).await })
     }
 
     fn close(&self) -> SessionFuture<'_, ()> {

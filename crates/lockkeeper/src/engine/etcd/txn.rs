@@ -17,6 +17,10 @@ const CREATE_REVISION: i32 = 1;
 const MOD_REVISION: i32 = 2;
 const LEASE: i32 = 4;
 
+// Values of `RangeRequest::sort_order` and `sort_target`.
+const DESCENDING: i32 = 2;
+const BY_MOD_REVISION: i32 = 3;
+
 /// The first key after all keys that start with `prefix`. For an empty prefix, this is etcd's mark for no end.
 pub(super) fn end_of(prefix: &str) -> Vec<u8> {
     match prefix.as_bytes() {
@@ -38,6 +42,18 @@ impl RangeRequest {
         Self {
             range_end: end_of(prefix),
             ..Self::key(prefix)
+        }
+    }
+
+    /// The key under a prefix that was written last, if that was after `revision`.
+    pub(super) fn newest_after(prefix: &str, revision: i64) -> Self {
+        Self {
+            limit: 1,
+            sort_order: DESCENDING,
+            sort_target: BY_MOD_REVISION,
+            keys_only: true,
+            min_mod_revision: revision + 1,
+            ..Self::prefix(prefix)
         }
     }
 }

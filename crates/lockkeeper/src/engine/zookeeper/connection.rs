@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber;
@@ -31,6 +31,9 @@ use crate::engine::{Cause, SessionProof, StepError, task};
 
 /// How long a connection with watches may be silent before the client checks it.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Further calls wait in the client. A session has only one connection, so a heartbeat waits for those in flight.
+const MAX_IN_FLIGHT: usize = 64;
 
 /// The driver's task, which owns the socket.
 type DriverTask = BoxFuture<'static, ()>;
@@ -122,6 +125,7 @@ pub(super) struct ZooKeeperConnection {
     terms: MemberTerms,
     is_closed: watch::Sender<bool>,
     traffic: Mutex<MemberTraffic>,
+    in_flight: Semaphore,
 }
 
 #[derive(Debug)]
@@ -167,6 +171,7 @@ impl ZooKeeperConnection {
             terms,
             is_closed,
             traffic,
+            in_flight: Semaphore::new(MAX_IN_FLIGHT),
         };
         let write = connection.write_nothing().await?;
         connection.traffic().unproven = write;
@@ -186,6 +191,11 @@ impl ZooKeeperConnection {
         *self.is_closed.borrow()
     }
 
+    /// Says from now on whether the connection is closed.
+    pub(super) fn closing(&self) -> watch::Receiver<bool> {
+        self.is_closed.subscribe()
+    }
+
     /// Closes the socket. The session lives on.
     pub(super) fn close(&self) {
         self.is_closed.send_replace(true);
@@ -198,6 +208,15 @@ impl ZooKeeperConnection {
 
     /// Makes requests, and closes the connection if they get no answer.
     pub(super) async fn run<T, F: Future<Output = DriverResult<T>>>(
+        &self,
+        requests: impl FnOnce(Arc<Client>) -> F,
+    ) -> Result<T, StepError> {
+        let _permit = self.in_flight.acquire().await;
+        self.run_at_once(requests).await
+    }
+
+    /// Like [`run`](Self::run), ahead of the calls that wait in the client.
+    pub(super) async fn run_at_once<T, F: Future<Output = DriverResult<T>>>(
         &self,
         requests: impl FnOnce(Arc<Client>) -> F,
     ) -> Result<T, StepError> {
@@ -249,14 +268,14 @@ impl ZooKeeperConnection {
             };
             if is_due {
                 // This needs the leader but not its disk. Without a reply, `run` closes the connection.
-                drop(self.run(async |client| client.sync("/").await).boxed().await);
+                drop(self.run_at_once(async |client| client.sync("/").await).boxed().await);
             }
         }
     }
 
-    pub(super) async fn write_nothing(&self) -> Result<SignOfLife, StepError> {
+    async fn write_nothing(&self) -> Result<SignOfLife, StepError> {
         let sent = self.now();
-        self.run(async |client| empty_write(&client).await).await?;
+        self.run_at_once(async |client| empty_write(&client).await).await?;
         Ok(SignOfLife {
             sent,
             answered: self.now(),

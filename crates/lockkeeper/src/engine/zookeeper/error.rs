@@ -5,6 +5,10 @@ use zookeeper_client::Error as DriverError;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
+/// The text of the driver's error for a transaction that does not fit.
+pub(super) const SESSION_FULL: &str = "one keeper may have 1 MB of paths on ZooKeeper, which is about 8,000 holds, \
+    waiters and permits with short names; release some, limit concurrent calls, or spread them over more keepers";
+
 pub(super) type DriverResult<T> = Result<T, DriverError>;
 
 /// Turns the error for a missing node into `None`.
@@ -29,6 +33,9 @@ pub(super) fn step_error(error: &DriverError, address: &str) -> StepError {
         DriverError::Unimplemented => (Refusal::TooOld, "use ZooKeeper 3.6 or later"),
         DriverError::Throttled => (Refusal::NotReady, "retry later"),
         DriverError::QuotaExceeded => (Refusal::Other, "raise the quota with setquota"),
+        DriverError::BadArguments(text) if **text == SESSION_FULL => {
+            return StepError::none(Cause::Refused(Refusal::SessionFull, SESSION_FULL.to_owned()));
+        }
         DriverError::BadArguments(_) => (Refusal::Other, "use fewer or shorter names, or fewer permits"),
         DriverError::NoChildrenForEphemerals
         | DriverError::NoNode

@@ -4,13 +4,16 @@
 //! what they prove. It needs ZooKeeper 3.6 or later.
 
 mod connection;
+mod containers;
 mod error;
 mod liveness;
 mod members;
+mod mirror;
 mod node;
 mod probe;
 mod read;
 mod session;
+mod size;
 mod survey;
 mod tree;
 mod tunnel;
@@ -48,7 +51,7 @@ impl Ensemble for ZooKeeperEnsemble {
     fn open(&self) -> SessionFuture<'_, Arc<dyn Session>> {
         Box::pin(async {
             let session = ZooKeeperSession::open(Arc::clone(&self.members), Arc::clone(&self.round_trips)).await?;
-            Ok(Arc::new(session) as _)
+            Ok(session as _)
         })
     }
 

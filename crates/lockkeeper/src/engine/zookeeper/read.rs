@@ -7,11 +7,13 @@ use zookeeper_client::{Client, CreateMode, Error as DriverError, MultiReadResult
 
 use super::connection::empty_write;
 use super::error::{DriverResult, if_present};
+use super::mirror::ChildMirror;
 use super::node::{self, APPLICANTS, LAST_NUMBER, PERMITS, RECORD};
 use super::tree::{NodeTree, or_slash};
 use crate::base::name::Name;
+use crate::base::owner::Owner;
 use crate::engine::consensus::path::unescape;
-use crate::engine::consensus::snapshot::{Entry, ObjectRecord, Role, Snapshot};
+use crate::engine::consensus::snapshot::{Entry, ObjectRecord, Role, Snapshot, excerpt};
 
 /// The children of a name's node whose contents belong to its snapshot.
 const FOLDERS: [&str; 3] = [PERMITS, APPLICANTS, RECORD];
@@ -25,22 +27,39 @@ pub(super) struct NodeContents {
     pub(super) children: Vec<String>,
 }
 
-/// Reads several nodes at the same instant.
-pub(super) async fn read_nodes(client: &Client, paths: &[String]) -> DriverResult<Vec<Option<NodeContents>>> {
+/// Reads several nodes at the same instant, with the children of those that it `lists`.
+pub(super) async fn read_nodes(
+    client: &Client,
+    paths: &[String],
+    lists: impl Fn(&String) -> bool,
+) -> DriverResult<Vec<Option<NodeContents>>> {
     let mut reader = client.new_multi_reader();
     for path in paths {
         reader.add_get_data(path)?;
-        reader.add_get_children(path)?;
+        if lists(path) {
+            reader.add_get_children(path)?;
+        }
     }
     let mut results = reader.commit().await?.into_iter();
-    let next = |_| match (results.next(), results.next()) {
-        (Some(MultiReadResult::Data { data, stat }), Some(MultiReadResult::Children { children })) => {
-            Ok(Some(NodeContents { data, stat, children }))
+    let next = |path| {
+        let (node, unlisted) = (results.next(), MultiReadResult::Children { children: Vec::new() });
+        match (node, if lists(path) { results.next() } else { Some(unlisted) }) {
+            (Some(MultiReadResult::Data { data, stat }), Some(MultiReadResult::Children { children })) => {
+                Ok(Some(NodeContents { data, stat, children }))
+            }
+            (Some(MultiReadResult::Error { err }), _) => if_present(Err(err)),
+            _ => Err(DriverError::MarshallingError),
         }
-        (Some(MultiReadResult::Error { err }), _) => if_present(Err(err)),
-        _ => Err(DriverError::MarshallingError),
     };
     paths.iter().map(next).collect()
+}
+
+/// The revision of the snapshot that a listing of this name's node would return.
+pub(super) async fn revision_of(client: &Client, path: String) -> DriverResult<u64> {
+    let found = read_nodes(client, &with_folders(path), |_| false).await?;
+    // The record is created anew by each write, and has no children.
+    let revisions = found.iter().flatten().map(|node| node.stat.pzxid.cast_unsigned());
+    Ok(revisions.max().unwrap_or(0))
 }
 
 pub(super) fn empty_snapshot(name: &Name) -> Snapshot {
@@ -56,6 +75,10 @@ fn folders_of(path: &str) -> [String; 3] {
     FOLDERS.map(|folder| [path, folder].join("/"))
 }
 
+fn with_folders(path: String) -> Vec<String> {
+    folders_of(&path).into_iter().chain([path]).collect()
+}
+
 impl NodeTree {
     /// Whether a name's node had a record or the folders of a semaphore when it was last read.
     pub(super) fn has_folders(&self, path: &str) -> bool {
@@ -63,8 +86,21 @@ impl NodeTree {
     }
 
     /// Reads the record and the names of the entries, as far as the member knows them. The entries are not ordered.
-    pub(super) async fn list(&self, client: &Client, name: &Name) -> DriverResult<Snapshot> {
+    pub(super) async fn list(
+        &self,
+        client: &Client,
+        name: &Name,
+        excerpt_for: Option<&Owner>,
+    ) -> DriverResult<Snapshot> {
         let (path, mut snapshot) = (self.path_of(name), empty_snapshot(name));
+        if self.mirrors.is_long(&path)
+            && !self.has_folders(&path)
+            && let Some(stat) = client.check_stat(&path).await?
+            && let Some((entries, now)) = self.mirrored(client, (&path, &stat), None, excerpt_for).await?
+        {
+            (snapshot.entries, snapshot.revision) = (entries, now.pzxid.cast_unsigned());
+            return Ok(snapshot);
+        }
         if !self.has_folders(&path) {
             let found = if_present(client.get_children(&path).await)?;
             self.set_known(&path, found.is_some());
@@ -77,8 +113,27 @@ impl NodeTree {
             }
             self.count_round_trip();
         }
-        let paths: Vec<_> = folders_of(&path).into_iter().chain([path]).collect();
-        for (index, found) in read_nodes(client, &paths).await?.into_iter().enumerate() {
+        let paths = with_folders(path);
+        let long = Vec::from_iter(paths[..2].iter().filter(|folder| self.mirrors.is_long(folder)));
+        let mut nodes = read_nodes(client, &paths, |path| !long.contains(&path)).await?;
+        for index in (0..2).filter(|index| long.contains(&&paths[*index])) {
+            let Some(NodeContents { stat, .. }) = nodes[index] else {
+                continue;
+            };
+            match self
+                .mirrored(client, (&paths[index], &stat), Some(FOLDERS[index]), None)
+                .await?
+            {
+                Some((entries, now)) if now.pzxid == stat.pzxid => snapshot.entries.extend(entries),
+                // The permits must be those of the same instant as the record.
+                _ => {
+                    snapshot.entries.clear();
+                    nodes = read_nodes(client, &paths, |_| true).await?;
+                    break;
+                }
+            }
+        }
+        for (index, found) in nodes.into_iter().enumerate() {
             self.set_known(&paths[index], found.is_some());
             let Some(NodeContents { data, stat, children }) = found else {
                 continue;
@@ -95,6 +150,30 @@ impl NodeTree {
         Ok(snapshot)
     }
 
+    /// The entries below a parent with many children, and the parent at that time, which is no earlier than `stat`.
+    async fn mirrored(
+        &self,
+        client: &Client,
+        (parent, stat): (&str, &Stat),
+        folder: Option<&str>,
+        excerpt_for: Option<&Owner>,
+    ) -> DriverResult<Option<(Vec<Entry>, Stat)>> {
+        let parse = |child: &str| node::parse(parent, folder, child, self.uses_selector);
+        let read = |mirror: &ChildMirror| {
+            if FOLDERS.iter().any(|folder| mirror.children.contains_key(*folder)) {
+                return None;
+            }
+            let all = mirror.children.values().flatten();
+            // Past the last number, the order is not known yet.
+            let entries = match excerpt_for.filter(|_| all.clone().all(|entry| entry.position < LAST_NUMBER)) {
+                Some(owner) => excerpt(&all, owner).into_iter().cloned().collect(),
+                None => all.cloned().collect(),
+            };
+            Some((entries, mirror.stat))
+        };
+        self.mirrors.read(client, (parent, stat), &parse, read).await
+    }
+
     fn add_children(
         &self,
         snapshot: &mut Snapshot,
@@ -104,6 +183,7 @@ impl NodeTree {
         stat: &Stat,
     ) {
         snapshot.revision = snapshot.revision.max(stat.pzxid.cast_unsigned());
+        self.mirrors.note_listing(parent, children.len());
         let parse = |child: &String| node::parse(parent, folder, child, self.uses_selector);
         snapshot.entries.extend(children.iter().filter_map(parse));
     }
@@ -171,7 +251,7 @@ impl NodeTree {
     pub(super) async fn inspect(&self, client: &Client, name: &Name) -> DriverResult<Snapshot> {
         self.count_round_trip();
         let caught_up = empty_write(client);
-        let mut snapshot = self.list(client, name).await?;
+        let mut snapshot = self.list(client, name, None).await?;
         caught_up.await?;
         self.complete(client, &mut snapshot, &|_| true).await?;
         snapshot.entries.retain(|entry| entry.token.is_some());
@@ -186,7 +266,7 @@ impl NodeTree {
             let name = Name::new(&unescape(parts.next()?)?).ok()?;
             Some((name, node::parse(parent, parts.next(), child, self.uses_selector)?))
         };
-        Ok(client.list_ephemerals("/").await?.iter().filter_map(parse).collect())
+        Ok(self.size.list(client).await?.iter().filter_map(parse).collect())
     }
 
     /// Returns all names that start with `prefix`. ZooKeeper cannot list children in pages.

@@ -6,17 +6,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
-use tokio::time::Instant;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
 use zookeeper_client::Client;
 
+use super::connection::empty_write;
+use super::containers::{CONTAINER_IDLE_TIME, CONTAINERS_PER_REQUEST};
 use super::error::DriverResult;
 use super::members::{SessionIdentity, ZooKeeperMembers};
+use super::mirror::ChildMirrors;
 use super::tree::NodeTree;
 use super::watch::WatchingConnection;
 use crate::base::name::Name;
 use crate::engine::consensus::session::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::engine::consensus::snapshot::{Entry, Snapshot};
-use crate::engine::{Cursor, Page, SessionProof, StepError};
+use crate::engine::{Cursor, Page, SessionProof, StepError, task};
 use crate::error::Effect;
 
 pub(super) struct ZooKeeperSession {
@@ -26,22 +30,52 @@ pub(super) struct ZooKeeperSession {
     latest: Mutex<Arc<WatchingConnection>>,
     /// Why and when reconnecting last failed. It is locked during an attempt.
     last_failure: tokio::sync::Mutex<Option<(StepError, Instant)>>,
+    /// Keeps the session from closing in the middle of that work.
+    deleting_containers: tokio::sync::Mutex<()>,
 }
 
 impl ZooKeeperSession {
-    pub(super) async fn open(members: Arc<ZooKeeperMembers>, round_trips: Arc<AtomicU64>) -> Result<Self, StepError> {
+    pub(super) async fn open(
+        members: Arc<ZooKeeperMembers>,
+        round_trips: Arc<AtomicU64>,
+    ) -> Result<Arc<Self>, StepError> {
         let (connection, identity) = members.connect(None).await?;
-        let config = &members.config;
+        let (config, mirrors) = (&members.config, ChildMirrors::new(connection.closing()));
         let tree = connection
-            .run(async |client| NodeTree::open(&client, config, round_trips).await)
+            .run(async |client| NodeTree::open(&client, config, mirrors, round_trips).await)
             .await?;
-        Ok(Self {
+        let session = Arc::new(Self {
             members,
             identity,
             tree,
             latest: Mutex::new(WatchingConnection::new(connection)),
             last_failure: tokio::sync::Mutex::default(),
-        })
+            deleting_containers: tokio::sync::Mutex::default(),
+        });
+        let weak = Arc::downgrade(&session);
+        task::spawn(&Handle::current(), async move {
+            loop {
+                sleep(CONTAINER_IDLE_TIME).await;
+                let Some(session) = weak.upgrade() else { return };
+                session.delete_containers(CONTAINER_IDLE_TIME).await;
+            }
+        });
+        Ok(session)
+    }
+
+    /// Deletes the containers that have been empty for `idle`. After a failure it leaves them to the servers.
+    async fn delete_containers(&self, idle: Duration) {
+        let _deleting = self.deleting_containers.lock().await;
+        // Reconnecting would keep an abandoned session alive.
+        let latest = Arc::clone(&self.latest());
+        // The folders of a semaphore go first, and then its own node.
+        for _ in 0..2 {
+            for paths in self.tree.take_emptied(idle).chunks(CONTAINERS_PER_REQUEST) {
+                // Behind the callers, this could not keep up with them.
+                let delete = async |client: Arc<Client>| self.tree.delete_containers(&client, paths).await;
+                drop(latest.connection.run_at_once(delete).await);
+            }
+        }
     }
 
     fn latest(&self) -> MutexGuard<'_, Arc<WatchingConnection>> {
@@ -61,6 +95,7 @@ impl ZooKeeperSession {
             let (connection, _) = (self.members.connect(Some(&self.identity)).boxed().await)
                 .map_err(|error| StepError::none(error.cause))
                 .inspect_err(|error| *last_failure = Some((error.clone(), Instant::now())))?;
+            self.tree.mirrors.move_to(connection.closing());
             *self.latest() = WatchingConnection::new(connection);
         }
         Ok(Arc::clone(&self.latest()))
@@ -128,7 +163,7 @@ impl Session for ZooKeeperSession {
     /// A request of an older connection is either ordered before this write, or refused because the session has moved.
     fn settle(&self) -> SessionFuture<'_, ()> {
         self.tree.count_round_trip();
-        Box::pin(async { self.connected().await?.connection.write_nothing().await.map(drop) })
+        self.run(async |client| empty_write(&client).await).boxed()
     }
 
     fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool> {
@@ -155,6 +190,7 @@ impl Session for ZooKeeperSession {
             if self.proof().is_gone() {
                 return Ok(());
             }
+            self.delete_containers(Duration::ZERO).await;
             self.connected().await?.connection.end_session().await
         })
     }

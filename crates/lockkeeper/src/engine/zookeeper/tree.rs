@@ -1,13 +1,16 @@
 //! The nodes below the URL's path: where they are, who may use them, and which of them probably exist.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use tokio::time::Instant;
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, CreateOptions, Permission};
 
 use super::error::{DriverResult, if_present};
+use super::mirror::ChildMirrors;
 use super::node::serial_of;
+use super::size::SessionSize;
 use super::uncontended::SoleEntries;
 use crate::base::name::Name;
 use crate::engine::consensus::config::ConsensusConfig;
@@ -20,6 +23,10 @@ pub(super) struct NodeTree {
     /// Empty, or a path without a trailing slash.
     pub(super) root: String,
     pub(super) uses_selector: bool,
+    pub(super) size: SessionSize,
+    pub(super) mirrors: ChildMirrors,
+    /// The parents that may be empty, and when the session last deleted a child of each.
+    emptied: Mutex<HashMap<String, Instant>>,
     /// The ACL of every new node.
     acl: Vec<Acl>,
     /// The parents that existed when they were last read. A wrong guess costs one round trip.
@@ -38,6 +45,7 @@ impl NodeTree {
     pub(super) async fn open(
         client: &Client,
         config: &ConsensusConfig,
+        mirrors: ChildMirrors,
         round_trips: Arc<AtomicU64>,
     ) -> DriverResult<Self> {
         let found = if_present(client.get_acl(or_slash(&config.root)).await)?;
@@ -55,6 +63,9 @@ impl NodeTree {
         Ok(Self {
             root: config.root.clone(),
             uses_selector: config.uses_selector,
+            size: SessionSize::default(),
+            mirrors,
+            emptied: Mutex::default(),
             acl,
             known_paths: Mutex::default(),
             sole_entries: Mutex::default(),
@@ -107,6 +118,10 @@ impl NodeTree {
 
     pub(super) fn sole_entries(&self) -> MutexGuard<'_, SoleEntries> {
         self.sole_entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn emptied(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
+        self.emptied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn known_paths(&self) -> MutexGuard<'_, HashSet<String>> {

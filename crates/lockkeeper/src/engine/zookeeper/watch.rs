@@ -11,6 +11,7 @@ use zookeeper_client::{AddWatchMode, EventType};
 
 use super::connection::ZooKeeperConnection;
 use super::error::if_present;
+use super::read::revision_of;
 use super::tree::NodeTree;
 use crate::base::name::Name;
 use crate::engine::consensus::session::WatchEvent;
@@ -47,12 +48,13 @@ impl WatchingConnection {
 
     /// Waits for any change below a name, after the revision `seen`.
     pub(super) async fn watch_name(&self, tree: &NodeTree, name: &Name, seen: u64) -> Result<WatchEvent, StepError> {
-        let watching = self.connection.run(async |client| {
+        // The caller may stop polling this future, which must then not keep others waiting.
+        let watching = self.connection.run_at_once(async |client| {
             tree.count_round_trip();
             let path = tree.path_of(name);
             let watcher = client.watch(&path, AddWatchMode::PersistentRecursive);
-            let found = tree.list(&client, name).await?;
-            Ok((watcher.await?, found.revision))
+            let revision = revision_of(&client, path.clone()).await?;
+            Ok((watcher.await?, revision))
         });
         let (mut watcher, revision) = watching.await?;
         if revision == seen {

@@ -1,7 +1,7 @@
 //! Writes entries and records.
 //!
-//! Parents are containers, which the servers delete some time after their last child. A container that never had a
-//! child would stay, so each is created in the same transaction as its first child.
+//! Parents are containers, which are deleted some time after their last child. The servers would keep a container that
+//! never had a child, so each is created in the same transaction as its first child.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,14 +12,16 @@ use zookeeper_client::{
 };
 
 use super::connection::empty_write;
+use super::containers::CONTAINER_MARK;
 use super::error::{DriverResult, if_present};
 use super::node::{self, RECORD, STAMP, parent_of};
 use super::read::{empty_snapshot, read_nodes};
+use super::size::path_bytes;
 use super::tree::NodeTree;
 use super::uncontended::SoleEntry;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::consensus::session::{Committed, NameChange, NewEntry};
-use crate::engine::consensus::snapshot::{Entry, Snapshot};
+use crate::engine::consensus::snapshot::{Entry, Role, Snapshot};
 use crate::error::Effect;
 
 /// How often a transaction is sent while its parents appear or disappear.
@@ -42,7 +44,7 @@ enum NodeWrite<'a> {
 
 const ANY_VERSION: i32 = -1;
 
-const NEW_PARENT: NodeWrite<'_> = NodeWrite::Create(CreateMode::Container, "");
+const NEW_PARENT: NodeWrite<'_> = NodeWrite::Create(CreateMode::Container, CONTAINER_MARK);
 
 /// The operations of a transaction, each with its path.
 type NodeWrites<'a> = Vec<(String, NodeWrite<'a>)>;
@@ -73,7 +75,9 @@ impl NodeTree {
                 }
                 self.plan_entries(change, &mut writes);
             }
-            let written = self.transaction(client, &writes)?.commit();
+            let (mut writer, bytes) = (self.transaction(client, &writes)?, ephemeral_bytes(&writes));
+            let epoch = self.size.add(client, bytes).await?;
+            let written = writer.commit();
             *effect = Effect::Possible;
             self.count_round_trip();
             let (written, listed) = if let Some(previous) = self.expects_to_be_alone(changes, &writes) {
@@ -94,6 +98,7 @@ impl NodeTree {
                 Err(MultiWriteError::RequestFailed { source }) => return Err(source),
             };
             *effect = Effect::None;
+            self.size.subtract(epoch, bytes);
             // The listing has corrected the guesses about the parents.
             let ((path, write), snapshots) = (writes.get(index).ok_or(DriverError::MarshallingError)?, listed?);
             match (write, error) {
@@ -125,7 +130,12 @@ impl NodeTree {
     }
 
     async fn list_all(&self, client: &Client, changes: &[NameChange]) -> DriverResult<Vec<Snapshot>> {
-        try_join_all(changes.iter().map(|change| self.list(client, &change.name))).await
+        try_join_all(
+            changes
+                .iter()
+                .map(|change| self.list(client, &change.name, change.excerpt_for.as_ref())),
+        )
+        .await
     }
 
     /// Returns `Some` if the transaction only adds one entry, either to a new parent or after a sole entry.
@@ -225,7 +235,7 @@ impl NodeTree {
         let text = change.record.as_ref().and_then(Option::as_deref);
         if let Some(expected) = expected {
             self.count_round_trip();
-            let found = read_nodes(client, &[parent.clone(), path.clone()]).await?;
+            let found = read_nodes(client, &[parent.clone(), path.clone()], |_| true).await?;
             let siblings = match &found[..] {
                 [Some(node), Some(record)] if record.stat.mzxid.cast_unsigned() == expected => &node.children,
                 _ => return Ok(false),
@@ -297,7 +307,10 @@ impl NodeTree {
             match *write {
                 NodeWrite::Create(mode, text) => writer.add_create(path, text.as_bytes(), &self.options(mode)),
                 NodeWrite::Check => writer.add_check_version(path, ANY_VERSION),
-                NodeWrite::Delete => writer.add_delete(path, None),
+                NodeWrite::Delete => {
+                    self.note_deletion(path);
+                    writer.add_delete(path, None)
+                }
             }?;
         }
         if bytes > MAX_REQUEST_BYTES {
@@ -310,11 +323,16 @@ impl NodeTree {
 
     pub(super) async fn remove(&self, client: &Client, entries: &[Entry]) -> DriverResult<usize> {
         self.count_round_trip();
+        entries.iter().for_each(|entry| self.note_deletion(&entry.key));
+        let epoch = self.size.epoch();
         let results = join_all(entries.iter().map(|entry| client.delete(&entry.key, None))).await;
         let mut existed = 0;
         for (entry, result) in entries.iter().zip(results) {
             if if_present(result)?.is_some() {
                 self.sole_entries().mark_removed(&entry.key);
+                if self.has_added(entry) && entry.role != Role::Cooldown {
+                    self.size.subtract(epoch, path_bytes(&entry.key, false));
+                }
                 existed += 1;
             }
         }
@@ -341,6 +359,16 @@ impl NodeTree {
             written => Ok(if_present(written)?.is_some()),
         }
     }
+}
+
+/// What a transaction adds to the [size](super::size) of its session.
+fn ephemeral_bytes(writes: &NodeWrites<'_>) -> usize {
+    let bytes = |(path, write): &(String, NodeWrite<'_>)| match write {
+        NodeWrite::Create(CreateMode::Ephemeral, _) => path_bytes(path, false),
+        NodeWrite::Create(CreateMode::EphemeralSequential, _) => path_bytes(path, true),
+        _ => 0,
+    };
+    writes.iter().map(bytes).sum()
 }
 
 /// The token of a new node. Older servers do not report it in the reply to a transaction.

@@ -36,7 +36,7 @@ impl Crowd {
     async fn on(store: Store, parameters: &str) -> Self {
         let ensemble = Ensemble::shared(store).await;
         let (root, relay) = (ensemble.fresh_root(), ensemble.relay(0));
-        let url = |members: String| format!("{members}{root}?response-limit=30s&connect-limit=30s{parameters}");
+        let url = |members: String| format!("{members}{root}?response-limit=2s&connect-limit=30s{parameters}");
         let (relayed, direct) = (url(ensemble.url_of(&[relay.address()])), url(ensemble.url()));
         let (keeper, other) = tokio::try_join!(Keeper::connect(&relayed), Keeper::connect(&direct)).unwrap();
         Self { keeper, other, relay }
@@ -81,7 +81,7 @@ async fn serve_fair_waiters(crowd: &Crowd, count: usize, disturb: impl Fn()) {
     let guard = crowd.other.fair_mutex("hot").lock().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
     for _ in 0..count {
-        let (mutex, inside) = (crowd.keeper.fair_mutex("hot"), inside.clone());
+        let (mutex, inside) = (crowd.keeper.fair_mutex("hot").wait(PATIENCE * 2), inside.clone());
         waiters.spawn(async move {
             let guard = mutex.lock().await.unwrap();
             inside.write().await;
@@ -115,14 +115,14 @@ async fn readers_do_not_each_read_the_queue(store: Store) {
     let crowd = Crowd::on(store, "").await;
     let guard = crowd.other.rwlock("hot").write().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
-    let (lock, writer) = (crowd.keeper.rwlock("hot"), inside.clone());
+    let (lock, writer) = (crowd.keeper.rwlock("hot").wait(PATIENCE * 2), inside.clone());
     waiters.spawn(async move {
         let _guard = lock.write().await.unwrap();
         writer.write().await;
     });
     crowd.has_waiters(1).await;
     for _ in 1..CALLERS {
-        let (lock, inside) = (crowd.keeper.rwlock("hot"), inside.clone());
+        let (lock, inside) = (crowd.keeper.rwlock("hot").wait(PATIENCE * 2), inside.clone());
         waiters.spawn(async move {
             let _guard = lock.read().await.unwrap();
             inside.read().await;
@@ -142,7 +142,10 @@ async fn multi_mutexes_do_not_each_read_the_queue(store: Store) {
     let guard = crowd.other.mutex("hot").lock().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
     for number in 0..CALLERS {
-        let mutex = crowd.keeper.multi_mutex(["hot".to_owned(), format!("own{number}")]);
+        let mutex = crowd
+            .keeper
+            .multi_mutex(["hot".to_owned(), format!("own{number}")])
+            .wait(PATIENCE * 2);
         let inside = inside.clone();
         waiters.spawn(async move {
             let _guard = mutex.lock().await.unwrap();
@@ -173,24 +176,20 @@ async fn permits_do_not_each_read_all_others(store: Store) {
 async fn a_heartbeat_on_etcd_does_not_share_the_fate_of_other_requests() {
     let crowd = Crowd::on(Store::Etcd, "&session-timeout=12s").await;
     let guard = crowd.keeper.mutex("held").lock().await.unwrap();
-    crowd.relay.jam_connections_with("jammed");
-    let callers = join_all((0..CALLERS).map(async |number| {
-        let mutex = crowd.keeper.mutex(format!("jammed{number}")).wait(PATIENCE);
-        mutex.lock().await.map(drop)
-    }));
-    let heartbeats = async {
-        for _ in 0..2 {
-            let mut least = guard.remaining();
-            wait_until("a heartbeat", PATIENCE / 2, async || {
-                least = least.min(guard.remaining());
-                guard.remaining() > least
-            })
-            .await;
-        }
+    let next_heartbeat = async || {
+        let mut least = guard.remaining();
+        wait_until("a heartbeat", PATIENCE / 2, async || {
+            least = least.min(guard.remaining());
+            guard.remaining() > least
+        })
+        .await;
     };
+    next_heartbeat().await;
+    crowd.relay.jam_connections_with("jammed");
+    let jammed = crowd.keeper.mutex("jammed").wait(PATIENCE);
     tokio::select! {
-        results = callers => panic!("{:?}", results[0]),
-        () = heartbeats => {}
+        result = jammed.lock() => panic!("{result:?}"),
+        () = async { next_heartbeat().await; next_heartbeat().await } => {}
     }
 }
 
@@ -215,7 +214,7 @@ async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
             crowd.relay.held_bytes() > 20_000
         })
         .await;
-        sleep(Duration::from_secs(1)).await;
+        sleep(Duration::from_millis(500)).await;
         let sent = crowd.relay.held_bytes();
         crowd.relay.release();
         sent

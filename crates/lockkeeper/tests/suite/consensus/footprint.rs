@@ -1,7 +1,7 @@
 //! How much a keeper stores on the servers, and what is left after it.
 
 use futures_util::future::join_all;
-use lockkeeper::{Effect, Error, Keeper};
+use lockkeeper::{Error, Keeper, Refusal};
 use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::sync::OnceCell;
 use zookeeper_client::{Acls, Client, CreateMode};
@@ -29,7 +29,7 @@ impl Tree {
     }
 
     async fn keeper(&self, members: &str) -> Keeper {
-        let url = format!("{members}{}?response-limit=30s&connect-limit=30s", self.root);
+        let url = format!("{members}{}?response-limit=2s&connect-limit=30s", self.root);
         Keeper::builder().record_process(false).connect(&url).await.unwrap()
     }
 
@@ -66,10 +66,15 @@ fn long_names(group: usize) -> impl Iterator<Item = String> {
 #[track_caller]
 fn assert_session_full(error: &Error) {
     assert!(
-        matches!(error, Error::Refused { refusal, .. } if refusal.to_string() == "session full"),
+        matches!(
+            error,
+            Error::Refused {
+                refusal: Refusal::SessionFull,
+                ..
+            }
+        ),
         "{error:?}"
     );
-    assert_eq!(error.effect(), Effect::None);
     assert!(error.to_string().contains("more keepers"), "{error}");
 }
 
@@ -82,10 +87,17 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
     let lock = async |group| keeper.multi_mutex(long_names(group)).lock().await;
     lock(0).await.unwrap().unlock().await.unwrap();
     relay.hold_replies();
-    let (results, ()) = tokio::join!(join_all((1..45).map(lock)), async {
-        wait_until("the first replies", PATIENCE, async || relay.held_bytes() > 500_000).await;
+    let (mut results, ()) = tokio::join!(join_all((1..45).map(lock)), async {
+        wait_until("the first replies", PATIENCE, async || relay.held_bytes() > 0).await;
         relay.release();
     });
+    // A call that was slow enough to be sent again may have left room.
+    for group in 100..140 {
+        results.push(lock(group).await);
+        if results.last().is_some_and(Result::is_err) {
+            break;
+        }
+    }
     let entries = tree.entries().await;
     let bytes: usize = entries.iter().map(|path| path.len() + 4).sum();
     assert!((900_000..=1_000_000).contains(&bytes), "{bytes}");

@@ -28,7 +28,10 @@ super::on_both_stores!(
 );
 
 /// Part of each request that writes a record for an operation.
-const WRITE: &str = "lockkeeper_result";
+const WRITE: &str = "process-";
+
+/// The start of the names under which a keeper stores the receipts for those writes.
+const RECEIPTS: &str = "lockkeeper_result";
 
 /// A path of its own on the shared server, which keepers reach directly or through a relay.
 struct Site {
@@ -59,7 +62,7 @@ impl Site {
         // On ZooKeeper the first write under a name may fail, and only teach the client which nodes exist.
         keeper.latch("first").try_set_count(1).await.unwrap();
         keeper.latch("first").remove().await.unwrap();
-        self.is_without(WRITE).await;
+        self.is_without(RECEIPTS).await;
         keeper
     }
 
@@ -128,7 +131,7 @@ async fn a_count_down_whose_reply_is_lost_counts_once(store: Store) {
         site.lose_replies();
     });
     assert_eq!((left, other.count().await), (Ok(1), Ok(2)));
-    site.is_without(WRITE).await;
+    site.is_without(RECEIPTS).await;
 }
 
 async fn a_count_down_is_not_repeated_in_a_new_session(store: Store) {
@@ -139,7 +142,7 @@ async fn a_count_down_is_not_repeated_in_a_new_session(store: Store) {
     let (left, ()) = tokio::join!(latch.count_down(), async {
         wait_until("the write", PATIENCE, async || other.count().await == Ok(4)).await;
         site.relay.hold();
-        site.is_without(WRITE).await;
+        site.is_without(RECEIPTS).await;
         site.lose_replies();
     });
     assert_eq!(left.unwrap_err().effect(), lockkeeper::Effect::Possible);
@@ -169,7 +172,7 @@ async fn an_arrival_whose_reply_is_lost_takes_one_seat(store: Store) {
     let (barrier, other) = (site.relayed("30s").await.barrier("b", 2), keeper.barrier("b", 2));
     other.reset().await.unwrap();
     for index in [0, 1] {
-        site.is_without(WRITE).await;
+        site.is_without(RECEIPTS).await;
         site.relay.hold_replies_from(WRITE);
         let unanswered = async {
             has_waiters(&keeper, "b", index).await;
@@ -223,7 +226,7 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(store: Store) {
     counts.sort_unstable();
     assert_eq!((end, counts), (Ok(LatchEnd::Open), (0..1_200).collect()));
     site.is_without("done").await;
-    site.is_without(WRITE).await;
+    site.is_without(RECEIPTS).await;
 }
 
 /// All callers find the permits available at the same time.
