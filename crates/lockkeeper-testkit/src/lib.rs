@@ -10,6 +10,7 @@
 //! | [`replicated`] | a master with replicas and sentinels: fail over, cut replication, find the master |
 //! | [`cluster`] | start, kill, freeze and inspect a cluster of masters and replicas |
 //! | [`independent`] | independent masters for a quorum |
+//! | [`managed`] | stand-ins for rented Redis: proxies, checked slots and withheld commands |
 //! | [`ensemble`] | start, kill, freeze and isolate etcd and ZooKeeper servers |
 //! | [`certificates`] | create a certificate authority and valid or invalid certificates |
 //! | [`proxy`] | delay, hold, lose, repeat and cut traffic at an exact request or reply |
@@ -33,6 +34,7 @@ pub mod cluster;
 pub mod ensemble;
 pub mod history;
 pub mod independent;
+pub mod managed;
 pub mod port;
 pub mod process;
 pub mod proxy;
@@ -52,6 +54,7 @@ pub use clock::boot_time_ns;
 pub use cluster::RedisCluster;
 pub use ensemble::{Ensemble, EnsembleBuilder, LossyRelay, Store};
 pub use independent::independent_masters;
+pub use managed::{ManagedRedis, Restriction};
 pub use port::free_address;
 pub use process::Process;
 pub use proxy::{Matcher, Proxy, Rule};

@@ -16,7 +16,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::free_address;
 
 /// Runs all relays, so that they work from any runtime and outlive it.
-static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+pub(crate) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
     runtime.expect("a runtime for the relays")
 });

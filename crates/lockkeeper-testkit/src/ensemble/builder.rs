@@ -219,10 +219,15 @@ pub(super) fn etcd_program() -> PathBuf {
     env::var_os("LOCKKEEPER_ETCD").map_or_else(|| installed("etcd"), PathBuf::from)
 }
 
+/// The folder into which `.ci/stores` installs.
+pub(crate) fn stores_folder() -> PathBuf {
+    let default = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/stores");
+    env::var_os("LOCKKEEPER_STORES").unwrap_or(default.into()).into()
+}
+
 /// The path of a program or folder that `.ci/stores` installs.
 pub(super) fn installed(name: &str) -> PathBuf {
-    let default = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/stores");
-    let path = PathBuf::from(env::var_os("LOCKKEEPER_STORES").unwrap_or(default.into())).join(name);
+    let path = stores_folder().join(name);
     assert!(
         path.exists(),
         "{} is missing: run .ci/stores to install it",

@@ -15,6 +15,7 @@ use tokio::sync::OnceCell;
 
 pub use builder::EnsembleBuilder;
 pub use lossy::LossyRelay;
+pub(crate) use builder::stores_folder;
 use member::Member;
 
 use crate::{Process, Relay, free_address, real_time, signal, wait_until};

@@ -17,6 +17,7 @@ mod holders;
 mod lifecycle;
 mod listing;
 mod lost_replies;
+mod managed;
 mod manual_clock;
 mod observing;
 mod package;

@@ -1,0 +1,128 @@
+//! Stand-ins for rented Redis: real servers with the restrictions that providers impose.
+
+mod gateway;
+
+use std::fs;
+use std::io::{self, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use self::gateway::{Gateway, Quirk};
+use crate::ensemble::stores_folder;
+use crate::{Process, RedisCluster, RedisServer, free_address, wait_until};
+
+/// The commands that one provider or another withholds, although locks need none of them.
+pub const WITHHELD_COMMANDS: [&str; 7] = ["MEMORY", "CONFIG", "CLIENT", "INFO", "SCRIPT", "WAIT", "PUBSUB"];
+
+/// How a stand-in differs from a bare server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restriction {
+    /// One address that refuses a script with keys of different slots: a cluster of one node.
+    ChecksSlots,
+    /// Two servers behind a proxy that routes each request by the hash tag of its first key, and checks nothing.
+    RoutesByFirstKey,
+    /// The same, but the proxy hashes the whole key. Most signals then miss their subscribers.
+    IgnoresHashTags,
+    /// These commands do not exist.
+    Renamed(&'static [&'static str]),
+    /// The user may not run these commands.
+    Forbidden(&'static [&'static str]),
+    /// `TIME` replies with integers, inside scripts too.
+    IntegerTime,
+}
+
+/// The servers of a stand-in. Dropping it stops them.
+#[derive(Debug)]
+pub struct ManagedRedis {
+    url: String,
+    servers: Vec<RedisServer>,
+    cluster: Option<RedisCluster>,
+    _gateway: Option<Gateway>,
+}
+
+impl ManagedRedis {
+    /// Starts the servers, and returns once they accept writes.
+    pub async fn start(restriction: Restriction) -> Self {
+        let (mut servers, mut cluster, mut gateway) = (Vec::new(), None, None);
+        let mut behind_gateway = |count, quirk| {
+            servers.extend((0..count).map(|_| RedisServer::start()));
+            let upstreams = servers.iter().map(RedisServer::address).collect();
+            format!("redis://{}", gateway.insert(Gateway::start(upstreams, quirk)).address)
+        };
+        let url = match restriction {
+            Restriction::ChecksSlots => cluster.insert(RedisCluster::start(1, false).await).master(0).url(),
+            Restriction::RoutesByFirstKey => behind_gateway(2, None),
+            Restriction::IgnoresHashTags => behind_gateway(2, Some(Quirk::IgnoresHashTags)),
+            Restriction::IntegerTime => behind_gateway(1, Some(Quirk::IntegerTime)),
+            Restriction::Renamed(commands) => {
+                let builder = commands.iter().fold(RedisServer::builder(), |builder, command| {
+                    builder.config("rename-command", &format!("{command} \"\""))
+                });
+                servers.push(builder.start());
+                servers[0].url()
+            }
+            Restriction::Forbidden(commands) => {
+                let rules = format!("on >secret ~* &* +@all -{}", commands.join(" -"));
+                servers.push(RedisServer::builder().user("app", &rules).start());
+                format!("redis://app:secret@{}", servers[0].address())
+            }
+        };
+        Self {
+            url,
+            servers,
+            cluster,
+            _gateway: gateway,
+        }
+    }
+
+    /// The one address that the provider gives its customer.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// The servers that store the keys.
+    pub fn servers(&self) -> impl Iterator<Item = &RedisServer> {
+        self.servers
+            .iter()
+            .chain(self.cluster.iter().flat_map(RedisCluster::nodes))
+    }
+
+    /// The keys of all servers.
+    pub async fn keys(&self) -> Vec<String> {
+        let mut keys = Vec::new();
+        for server in self.servers() {
+            keys.extend(server.keys().await);
+        }
+        keys
+    }
+}
+
+/// Starts twemproxy in front of a server, and returns its process and URL.
+///
+/// Returns `None`, with a notice that bypasses output capture, if `.ci/stores` could not install it.
+///
+/// # Panics
+///
+/// If it does not start.
+pub async fn twemproxy(server: &RedisServer) -> Option<(Process, String)> {
+    let program = stores_folder().join("nutcracker");
+    if !program.exists() {
+        let _ = writeln!(io::stderr(), "SKIPPED: twemproxy is not installed");
+        return None;
+    }
+    let (address, file) = (free_address(), server.folder().join("twemproxy.yml"));
+    let pool = format!(
+        "pool:\n  listen: {address}\n  redis: true\n  servers:\n   - {}:1\n",
+        server.address()
+    );
+    fs::write(&file, pool).expect("a file in the server's folder");
+    let (file, statistics) = (file.to_string_lossy(), free_address().port().to_string());
+    let arguments = ["-c", &file, "-a", "127.0.0.1", "-s", &statistics, "-o", "/dev/null"];
+    let process = Process::start(program, arguments).expect("twemproxy starts");
+    wait_until("twemproxy", Duration::from_secs(30), async || {
+        TcpStream::connect(address).is_ok()
+    })
+    .await;
+    Some((process, format!("redis://{address}")))
+}

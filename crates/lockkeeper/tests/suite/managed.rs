@@ -1,0 +1,217 @@
+//! Redis as providers sell it: behind one address that checks slots, behind a proxy, or with commands withheld.
+//!
+//! The conformance cases run on these stand-ins too. The tests here need several names at once, or expect a refusal.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Refusal};
+use lockkeeper_testkit::managed::{WITHHELD_COMMANDS, twemproxy};
+use lockkeeper_testkit::{ManagedRedis, Matcher, Proxy, RedisServer, Restriction, wait_until};
+use redis::cmd;
+
+const PATIENCE: Duration = Duration::from_secs(20);
+
+const SHARDED: [Restriction; 3] = [
+    Restriction::ChecksSlots,
+    Restriction::RoutesByFirstKey,
+    Restriction::IgnoresHashTags,
+];
+
+/// Names of many slots, names with a common hash tag, and pairs of names that share a slot by chance.
+fn names() -> Vec<String> {
+    let names = (0..16).flat_map(|number| [format!("n{number}"), format!("{{tag}}{number}")]);
+    let pairs = [
+        388_031, 950_280, 182_137, 1_084_903, 1_433_339, 1_457_096, 2_043_102, 2_914_192,
+    ];
+    names.chain(pairs.map(|number| format!("order:{number}"))).collect()
+}
+
+async fn assert_held(other: &Keeper, layout: Layout, names: &[String], restriction: Restriction) {
+    for name in names {
+        let second = other.mutex(name).layout(layout).try_lock().await;
+        assert!(
+            matches!(second, Err(Error::Busy { .. })),
+            "{restriction:?}, {name}: {second:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn holds_that_are_renewed_together_stay_held() {
+    join_all(SHARDED.map(async |restriction| {
+        let redis = ManagedRedis::start(restriction).await;
+        let keeper = Keeper::connect(redis.url()).await.unwrap();
+        let lease = Lease::renewed(Duration::from_secs(4));
+        let mut names = names();
+        let rwlock = |name| keeper.rwlock(format!("{name}/w")).lease(lease);
+        let single: Vec<_> = names.iter().map(rwlock).collect();
+        let guards = join_all(single.iter().map(|lock| lock.write())).await;
+        // Few names are renewed in another way than many.
+        let pair = names.split_off(names.len() - 2);
+        let other = Keeper::connect(redis.url()).await.unwrap();
+        let many = keeper.multi_mutex(&names).lease(lease).lock().await.unwrap();
+        let few = other.multi_mutex(&pair).lease(lease).lock().await.unwrap();
+        tokio::time::sleep(lease.duration()).await;
+        let states = guards.iter().map(|guard| guard.as_ref().unwrap().state());
+        for state in states.chain([many.state(), few.state()]) {
+            assert!(!matches!(state, HoldState::Lost(_)), "{restriction:?}: {state:?}");
+        }
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn a_multi_mutex_excludes_the_callers_of_each_name() {
+    for restriction in SHARDED {
+        let redis = ManagedRedis::start(restriction).await;
+        let [keeper, other] = [(); 2].map(|()| Keeper::connect_lazy(redis.url()).unwrap());
+        let all = names();
+        let tagged: Vec<_> = all.iter().filter(|name| name.starts_with('{')).cloned().collect();
+        for names in [&all[..], &tagged].into_iter().chain(all.rchunks(2).take(4)) {
+            let multi = keeper.multi_mutex(names).wait(PATIENCE);
+            let guard = multi.lock().await.unwrap();
+            assert_held(&other, Layout::Redisson, names, restriction).await;
+            guard.unlock().await.unwrap();
+
+            // One busy name leaves all others free.
+            let one = other.mutex(&names[1]).try_lock().await.unwrap();
+            assert!(matches!(multi.try_lock().await, Err(Error::Busy { name, .. }) if name == names[1]));
+            let keys = redis.keys().await;
+            assert!(names.iter().filter(|name| keys.contains(name)).eq([&names[1]]));
+            one.unlock().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn concurrent_acquires_exclude_other_callers() {
+    for restriction in SHARDED {
+        let redis = ManagedRedis::start(restriction).await;
+        for layout in [Layout::Redisson, Layout::Plain] {
+            let [keeper, other] = [(); 2].map(|()| Keeper::connect_lazy(redis.url()).unwrap());
+            keeper.inspect("connects").await.unwrap();
+            let names = names();
+            let mutexes: Vec<_> = names.iter().map(|name| keeper.mutex(name).layout(layout)).collect();
+            let guards = join_all(mutexes.iter().map(|mutex| mutex.lock())).await;
+            assert_held(&other, layout, &names, restriction).await;
+            for unlocked in join_all(guards.into_iter().map(|guard| guard.unwrap().unlock())).await {
+                unlocked.unwrap();
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_single_server_gets_batches_whatever_it_withholds() {
+    for restriction in [
+        Restriction::Renamed(&[]),
+        Restriction::Renamed(&WITHHELD_COMMANDS),
+        Restriction::IntegerTime,
+    ] {
+        let redis = ManagedRedis::start(restriction).await;
+        let keeper = Keeper::connect(redis.url()).await.unwrap();
+        keeper.inspect("connects").await.unwrap();
+        let mutexes: Vec<_> = names().iter().map(|name| keeper.mutex(name)).collect();
+        let guards = join_all(mutexes.iter().map(|mutex| mutex.lock())).await;
+        // A token is the time at which its script ran.
+        let scripts: HashSet<_> = guards.iter().map(|guard| guard.as_ref().unwrap().token()).collect();
+        assert!(scripts.len() < guards.len() / 2, "{restriction:?}: {scripts:?}");
+        let keys = redis.keys().await;
+        assert!(!keys.iter().any(|key| key.contains("probe")), "{keys:?}");
+    }
+}
+
+#[tokio::test]
+async fn locks_and_operators_need_none_of_the_withheld_commands() {
+    let each = WITHHELD_COMMANDS.chunks(1);
+    let each = each.flat_map(|one| [Restriction::Renamed(one), Restriction::Forbidden(one)]);
+    for restriction in each.chain([Restriction::IntegerTime]) {
+        let redis = ManagedRedis::start(restriction).await;
+        let work = async {
+            let keeper = Keeper::connect(redis.url()).await?;
+            let lock = keeper.rwlock("rw");
+            lock.read().await?.unlock().await?;
+            let _writer = lock.try_write().await?;
+            let _guard = keeper.mutex("m").lock().await?;
+            assert_eq!(keeper.inspect("m").await?.holders.len(), 1);
+            assert!(keeper.scan("*")?.next().await?.is_some());
+            keeper.mutex("m").force_unlock().await
+        };
+        assert_eq!(work.await, Ok(true), "{restriction:?}");
+    }
+}
+
+#[track_caller]
+fn assert_refused<T>(result: Result<T, Error>, cause: &str) {
+    let error = result.map(drop).unwrap_err();
+    let text = error.to_string();
+    assert!(matches!(error, Error::Refused { .. }) && text.contains(cause), "{text}");
+    assert!(
+        !["too old", "older", "TLS", "secret"]
+            .iter()
+            .any(|wrong| text.contains(wrong)),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn a_server_without_hello_is_refused_for_that() {
+    let builder = RedisServer::builder().config("rename-command", "HELLO \"\"");
+    let server = builder.password("secret").start();
+    assert_refused(Keeper::connect(&server.url()).await, "RESP3");
+
+    // Some proxies close the connection at a command that they do not know.
+    let server = RedisServer::start();
+    let proxy = Proxy::start(server.address());
+    let _closing = proxy
+        .on(Matcher::command("HELLO"))
+        .times(u64::MAX / 2)
+        .swallow_reply_then_reset();
+    assert_refused(Keeper::connect(&proxy.url()).await, "RESP3");
+    if let Some((_process, url)) = twemproxy(&server).await {
+        assert_refused(Keeper::connect(&url).await, "RESP3");
+    }
+}
+
+#[tokio::test]
+async fn a_missing_command_that_is_needed_is_named() {
+    let lock = async |url: &str| Keeper::connect(url).await?.mutex("a").lock().await;
+    for (commands, parameters) in [
+        (&["TIME"], ""),
+        (&["EVALSHA"], ""),
+        (&["WAIT"], "?replicas=1"),
+        (&["INFO"], "?quarantine=1m"),
+    ] {
+        let redis = ManagedRedis::start(Restriction::Renamed(commands)).await;
+        assert_refused(lock(&format!("{}{parameters}", redis.url())).await, commands[0]);
+    }
+}
+
+/// The proxy sends `WAIT` and `INFO` to one server, which says nothing about the others.
+#[tokio::test]
+async fn promises_that_need_one_server_are_refused_behind_a_proxy() {
+    let redis = ManagedRedis::start(Restriction::RoutesByFirstKey).await;
+    for parameters in ["replicas=1", "quarantine=1m"] {
+        let connected = Keeper::connect(&format!("{}?{parameters}", redis.url())).await;
+        assert_refused(connected, "several servers");
+    }
+}
+
+#[tokio::test]
+async fn a_lost_hold_names_the_failure_of_its_renewal() {
+    let redis = ManagedRedis::start(Restriction::Forbidden(&["WAIT"])).await;
+    let keeper = Keeper::connect(redis.url()).await.unwrap();
+    let lease = Lease::renewed(Duration::from_secs(2));
+    let guard = keeper.mutex("a").lease(lease).lock().await.unwrap();
+    let server = redis.servers().next().unwrap();
+    let () = server.query(cmd("ACL").arg(("SETUSER", "app", "-evalsha"))).await;
+    wait_until("the loss", PATIENCE, async || {
+        matches!(guard.state(), HoldState::Lost(_))
+    })
+    .await;
+    let text = guard.unlock().await.unwrap_err().to_string();
+    let refusal = Refusal::Permission.to_string();
+    assert!(text.contains(&refusal) && text.contains("evalsha"), "{text}");
+}
