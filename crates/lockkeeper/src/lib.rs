@@ -86,6 +86,7 @@
 //! - [Cancellation](guide::cancellation): dropped futures and guards, process exit and unknown outcomes.
 //! - [Testing your code](guide::testing): contention, timeouts and lost locks without a server.
 //! - [Failover](guide::failover): what each deployment promises when servers fail.
+//! - [Managed Redis](guide::managed): the URL and the promises for each provider.
 //! - [etcd and ZooKeeper](guide::consensus): locks that survive the loss of a server.
 //! - [Moving](guide::moving): taking a lock from Redis to etcd or ZooKeeper without a stop.
 //! - [Operating](guide::operating): the program in cron and CI, monitoring with the console, and platforms.

@@ -87,7 +87,10 @@ impl Campaign<'_> {
         };
         print_verbose(self.arguments.work.verbosity, &ended.termination);
         if ended.lost {
-            print_error("the leadership was lost, so the command was stopped");
+            print_error(format_args!(
+                "the leadership was lost, so the command was stopped: {}",
+                held.hold.loss()
+            ));
         }
         let is_over =
             self.arguments.once || ended.asked_to_end || matches!(ended.termination, Termination::NotStarted(_));

@@ -34,6 +34,18 @@ pub(super) struct Held {
 #[derive(Debug)]
 pub(super) struct SupervisedHold(Vec<HoldHandle>);
 
+impl SupervisedHold {
+    /// Why the first lost hold was lost.
+    pub(super) fn loss(&self) -> String {
+        let loss = |hold: &HoldHandle| match hold.state() {
+            HoldState::Lost(reason) => Some(reason.to_string()),
+            _ => None,
+        };
+        let reason = self.0.iter().find_map(loss);
+        reason.unwrap_or_else(|| LossReason::DeadlinePassed.to_string())
+    }
+}
+
 impl Hold for SupervisedHold {
     /// With several holds, the earliest deadline applies.
     fn status(&self) -> HoldStatus {

@@ -1,7 +1,5 @@
 //! `lockkeeper run`.
 
-use lockkeeper::Error;
-
 use super::holder::{Held, Holder};
 use super::request::{LockRequest, LockType};
 use super::server::resolve;
@@ -46,8 +44,10 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         Err(problem) => (failed(problem), false),
     };
     match holder.finish(ran) {
-        Some(Err(Error::Lost(_) | Error::NotHeld)) if exit != Exit::Lost => {
-            print_error("the lock was lost before its release: the command may have overlapped with another holder");
+        Some(Err(error)) if error.is_lost() && exit != Exit::Lost => {
+            print_error(format_args!(
+                "the lock was lost before its release, so the command may have overlapped with another holder: {error}"
+            ));
             Exit::Lost
         }
         Some(Err(error)) if exit != Exit::Lost => {
@@ -73,7 +73,10 @@ fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &
     };
     print_verbose(arguments.work.verbosity, &ended.termination);
     if ended.lost {
-        print_error("the lock was lost while the command ran");
+        print_error(format_args!(
+            "the lock was lost while the command ran: {}",
+            held.hold.loss()
+        ));
     }
     (ended.exit(), !matches!(ended.termination, Termination::NotStarted(_)))
 }

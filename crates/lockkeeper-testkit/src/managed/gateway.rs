@@ -21,10 +21,17 @@ use crate::{free_address, resp};
 /// A Lua expression for the server's time as two integers.
 const INTEGER_TIME: &str = "(function() local t = redis.call('TIME') return {t[1] + 0, t[2] + 0} end)()";
 
+/// A Lua function that wraps `redis.call`, so that it fails for a first key that the script has not declared.
+const DECLARED_ONLY: &str = "function(call) return function(command, key, ...)
+    local is_declared = command == 'PUBLISH' or command == 'PUBSUB'
+    for _, declared in ipairs(KEYS) do is_declared = is_declared or key == declared end
+    return call(command, is_declared and key or error('undeclared key ' .. key), ...)
+end end";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Quirk {
     IgnoresHashTags,
-    IntegerTime,
+    Dragonfly,
 }
 
 /// A running proxy. Dropping it closes its connections.
@@ -93,8 +100,8 @@ impl Router {
             _ => words.get(1),
         };
         let server = key.map_or(0, |key| self.server_of(&String::from_utf8_lossy(key)));
-        if self.quirk == Some(Quirk::IntegerTime) {
-            self.use_integer_time(&command, words);
+        if self.quirk == Some(Quirk::Dragonfly) {
+            self.imitate_dragonfly(&command, words);
         }
         Route::One(server)
     }
@@ -108,7 +115,7 @@ impl Router {
         usize::from(hasher.finish().to_le_bytes()[0]) % self.servers.len()
     }
 
-    fn use_integer_time(&self, command: &str, words: &mut Vec<Vec<u8>>) {
+    fn imitate_dragonfly(&self, command: &str, words: &mut Vec<Vec<u8>>) {
         let mut hashes = self.hashes.lock().expect("no panic under this lock");
         let source = match command {
             "TIME" => return *words = vec!["EVAL".into(), format!("return {INTEGER_TIME}").into(), "0".into()],
@@ -118,7 +125,12 @@ impl Router {
             _ => return,
         };
         let original = String::from_utf8_lossy(source).into_owned();
-        let rewritten = original.replace("= call('TIME')", &format!("= {INTEGER_TIME}"));
+        let mut rewritten = original.replace("= call('TIME')", &format!("= {INTEGER_TIME}"));
+        if !original.starts_with("--!df flags=allow-undeclared-keys") {
+            for call in ["redis.call", "redis.pcall"] {
+                rewritten = rewritten.replace(&format!("= {call}\n"), &format!("= ({DECLARED_ONLY})({call})\n"));
+            }
+        }
         let [from, to] = [&original, &rewritten].map(|source| Script::new(source).get_hash().into());
         hashes.insert(from, to);
         *source = rewritten.into();

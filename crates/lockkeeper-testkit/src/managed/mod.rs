@@ -27,8 +27,8 @@ pub enum Restriction {
     Renamed(&'static [&'static str]),
     /// The user may not run these commands.
     Forbidden(&'static [&'static str]),
-    /// `TIME` replies with integers, inside scripts too.
-    IntegerTime,
+    /// As on Dragonfly, `TIME` replies with integers, and a script must declare its keys or ask for an exception.
+    Dragonfly,
 }
 
 /// The servers of a stand-in. Dropping it stops them.
@@ -53,7 +53,7 @@ impl ManagedRedis {
             Restriction::ChecksSlots => cluster.insert(RedisCluster::start(1, false).await).master(0).url(),
             Restriction::RoutesByFirstKey => behind_gateway(2, None),
             Restriction::IgnoresHashTags => behind_gateway(2, Some(Quirk::IgnoresHashTags)),
-            Restriction::IntegerTime => behind_gateway(1, Some(Quirk::IntegerTime)),
+            Restriction::Dragonfly => behind_gateway(1, Some(Quirk::Dragonfly)),
             Restriction::Renamed(commands) => {
                 let builder = commands.iter().fold(RedisServer::builder(), |builder, command| {
                     builder.config("rename-command", &format!("{command} \"\""))

@@ -13,6 +13,7 @@ mod listing;
 mod process;
 mod proof;
 mod relay;
+mod renewal_record;
 mod requests;
 mod script;
 mod signal;
@@ -74,6 +75,7 @@ pub(crate) use object::{
 };
 pub(crate) use process::{ProcessFuture, ProcessList, ProcessRecord, ProcessRequest};
 pub(crate) use proof::{RemovalNotice, SessionProof};
+pub(crate) use renewal_record::RenewalRecord;
 pub(crate) use requests::InFlightRequests;
 pub(crate) use signal::{Channel, Message, Seen, SignalChange, SignalTable, Subscription, Topic};
 pub(crate) use spec::{ObjectSpec, OwnerIds};

@@ -10,6 +10,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::time::Duration;
 
+use super::RenewalRecord;
 use crate::base::clock::Moment;
 
 /// The proof that the servers keep a session until some time. It limits the deadline of every hold in that session.
@@ -21,6 +22,7 @@ pub(crate) struct SessionProof {
     since: AtomicU64,
     is_gone: AtomicBool,
     is_abandoned: AtomicBool,
+    pub(crate) heartbeats: RenewalRecord,
 }
 
 impl SessionProof {
@@ -30,6 +32,7 @@ impl SessionProof {
             since: AtomicU64::new(since.as_nanos()),
             is_gone: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
+            heartbeats: RenewalRecord::new(),
         }
     }
 

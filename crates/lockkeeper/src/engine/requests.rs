@@ -23,6 +23,8 @@ pub(crate) struct InFlightRequests {
     to_undo: AtomicBool,
     /// Some request had an effect on the server, or may have.
     touched: AtomicBool,
+    /// A release was sent, so a further grant could be undone by a late copy of it.
+    is_retired: AtomicBool,
 }
 
 impl InFlightRequests {
@@ -34,6 +36,7 @@ impl InFlightRequests {
             abandoned: AtomicBool::new(false),
             to_undo: AtomicBool::new(false),
             touched: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
         }
     }
 
@@ -68,6 +71,15 @@ impl InFlightRequests {
     /// Records a grant that the client rejected, such as an unconfirmed one. The owner id must be revoked.
     pub(crate) fn undo(&self) {
         self.to_undo.store(true, Ordering::Release);
+    }
+
+    /// Records that a partial grant is being released. A release has no use-by, so the owner id must not ask again.
+    pub(crate) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Acquire)
     }
 
     /// Whether the server has, or may still make, a grant that was not reported to the caller.

@@ -1,12 +1,17 @@
 //! The reasons for losing a hold.
 
+use super::Error;
+
 /// Why a hold ended although its holder did not release it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LossReason {
-    /// The deadline passed: a fixed lease expired, or no renewal was confirmed in time.
+    /// The deadline passed: a fixed lease expired, or this process was paused and sent no renewal in time.
     #[error("its deadline passed")]
     DeadlinePassed,
+    /// The deadline passed because renewals failed. The error is the last reason.
+    #[error("it could not be renewed in time: {0}")]
+    RenewalFailed(Box<Error>),
     /// The server has no record of the hold: it expired, it was released by force, or the server lost its data.
     #[error("the server has no record of it")]
     GoneOnServer,
@@ -22,15 +27,19 @@ pub enum LossReason {
 }
 
 impl LossReason {
+    /// All values of [`as_str`](Self::as_str).
+    pub(crate) const LABELS: [&str; 6] = ["deadline", "renewal_failed", "gone", "max_hold", "forked", "closed"];
+
     /// A short label for metrics and logs.
     #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::DeadlinePassed => "deadline",
-            Self::GoneOnServer => "gone",
-            Self::MaxHoldReached => "max_hold",
-            Self::Forked => "forked",
-            Self::KeeperClosed => "closed",
-        }
+    pub const fn as_str(&self) -> &'static str {
+        Self::LABELS[match self {
+            Self::DeadlinePassed => 0,
+            Self::RenewalFailed(_) => 1,
+            Self::GoneOnServer => 2,
+            Self::MaxHoldReached => 3,
+            Self::Forked => 4,
+            Self::KeeperClosed => 5,
+        }]
     }
 }

@@ -23,8 +23,10 @@ pub enum Refusal {
     Slot,
     /// The server has reached its `maxclients` limit.
     TooManyClients,
-    /// The server is older than Redis 6.2, or lacks a required command.
+    /// The server is older than Redis 6.2.
     TooOld,
+    /// The server, or a proxy in front of it, lacks something that the request needs, such as a command or RESP3.
+    Unsupported,
     /// The fencing token has reached its limit of 2^53, because another client stored an invalid token.
     TokenExhausted,
     /// A script is missing and this user may not load it (`NOSCRIPT`). An administrator must load it.
@@ -57,6 +59,7 @@ impl fmt::Display for Refusal {
             Self::Slot => "slot",
             Self::TooManyClients => "too many clients",
             Self::TooOld => "too old",
+            Self::Unsupported => "unsupported",
             Self::TokenExhausted => "token exhausted",
             Self::ScriptMissing => "script missing",
             Self::SessionFull => "session full",

@@ -42,6 +42,9 @@ pub mod testing {}
 #[doc = include_str!("failover.md")]
 pub mod failover {}
 
+#[doc = include_str!("managed.md")]
+pub mod managed {}
+
 #[doc = include_str!("consensus.md")]
 pub mod consensus {}
 

@@ -57,19 +57,9 @@ fn the_table_of_reasons_matches_the_code() {
         .into_iter()
         .map(|row| row[0].clone())
         .collect();
-    let reasons = [
-        LossReason::DeadlinePassed,
-        LossReason::GoneOnServer,
-        LossReason::MaxHoldReached,
-        LossReason::Forked,
-        LossReason::KeeperClosed,
-    ];
-    assert_eq!(table, reasons.map(|reason| reason.as_str().to_owned()).into());
-    for reason in reasons {
-        assert!(
-            METERS.contains(&format!("LossReason::{reason:?}")),
-            "{reason:?} is not counted"
-        );
+    assert_eq!(table, LossReason::LABELS.map(str::to_owned).into());
+    for index in 0..LossReason::LABELS.len() {
+        assert!(METERS.contains(&format!("LABELS[{index}]")), "{index} is not counted");
     }
 }
 

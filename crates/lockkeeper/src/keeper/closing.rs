@@ -102,7 +102,7 @@ impl Keeper {
             // Dismiss all waiters first, so that no released lock is handed to one of them.
             queues.iter().for_each(|queue| queue.dismiss());
             for queue in queues {
-                let (attempting, releasing) = queue.release_all(LossReason::KeeperClosed);
+                let (attempting, releasing) = queue.release_all(&LossReason::KeeperClosed);
                 if attempting || releasing {
                     closing.push(ClosingQueue { queue, releasing });
                 }
@@ -156,7 +156,7 @@ async fn settled(core: &Core, closing: &mut [ClosingQueue]) {
     const POLL_INTERVAL: Duration = Duration::from_millis(5);
     for ClosingQueue { queue, releasing } in closing {
         loop {
-            let (is_attempting, is_releasing) = queue.release_all(LossReason::KeeperClosed);
+            let (is_attempting, is_releasing) = queue.release_all(&LossReason::KeeperClosed);
             *releasing |= is_releasing;
             if !is_attempting && !is_releasing {
                 break;

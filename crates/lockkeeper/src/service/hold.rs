@@ -11,11 +11,11 @@ use super::meters::{Counted, Meters};
 use crate::base::clock::Moment;
 use crate::base::owner::Owner;
 use crate::base::token::Token;
-use crate::engine::{Cooldown, Release, Renew, Target};
+use crate::engine::{Cooldown, Release, Renew, RenewalRecord, Target};
 use crate::error::LossReason;
 
 /// The state of a hold, judged by the local clock without a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HoldState {
     /// The lease is valid, so no other client can take over the hold.
@@ -60,6 +60,7 @@ pub(crate) struct Hold {
     pub(super) renewal_due: AtomicMoment,
     /// When the expiry of the token record was last refreshed.
     pub(super) token_refreshed: AtomicMoment,
+    pub(super) renewals: RenewalRecord,
     pub(super) meters: Arc<Meters>,
     /// Detects a forked child, which inherits the memory, but not the lock.
     fork: forkguard::Guard,
@@ -95,6 +96,7 @@ impl Hold {
             is_converting: AtomicBool::new(false),
             renewal_due: AtomicMoment::default(),
             token_refreshed: AtomicMoment::new(token_refreshed),
+            renewals: RenewalRecord::new(),
             meters,
             fork: forkguard::new(),
             deadline: AtomicMoment::new(since.plus(grant.trusted).min(max_deadline)),
@@ -139,8 +141,8 @@ impl Hold {
     pub(crate) fn state(&self, now: Moment) -> HoldState {
         if now >= self.max_deadline {
             self.lose(LossReason::MaxHoldReached);
-        } else if now >= self.deadline() {
-            self.lose(LossReason::DeadlinePassed);
+        } else if now >= self.deadline() && self.is_live() {
+            self.lose(self.why_expired(now));
         }
         let mut doubtful_from = self.doubtful_from.get();
         if let Some((session, _)) = &self.grant.session {
@@ -151,9 +153,24 @@ impl Hold {
         }
         match self.end.get() {
             // A released hold reads as lost too.
-            Some(loss) => HoldState::Lost(loss.unwrap_or(LossReason::DeadlinePassed)),
+            Some(loss) => HoldState::Lost(loss.clone().unwrap_or(LossReason::DeadlinePassed)),
             None if now >= doubtful_from => HoldState::Doubtful,
             None => HoldState::Held,
+        }
+    }
+
+    /// Why the deadline has passed. A hold in a session depends on the session's heartbeats.
+    #[cold]
+    fn why_expired(&self, now: Moment) -> LossReason {
+        let is_used_up = !self.is_renewed() && now >= self.deadline.get();
+        let of_session = self
+            .grant
+            .session
+            .as_ref()
+            .and_then(|(session, _)| session.heartbeats.failure(now));
+        match of_session.or_else(|| self.renewals.failure(now)) {
+            Some(error) if !is_used_up => LossReason::RenewalFailed(error.into_error("renewing", self.target()).into()),
+            _ => LossReason::DeadlinePassed,
         }
     }
 
@@ -195,11 +212,14 @@ impl Hold {
 
     /// Marks the hold as lost, unless it has already ended.
     pub(crate) fn lose(&self, reason: LossReason) {
-        if self.end.set(Some(reason)).is_ok() {
+        if self.end.set(Some(reason)).is_ok()
+            && let Some(Some(reason)) = self.end.get()
+        {
             self.changed.notify_waiters();
             self.lost.notify_waiters();
-            self.meters.count(Counted::Lost(reason));
-            tracing::warn!(name = %self.target().name, owner = %self.owner(), reason = reason.as_str(), "lock lost");
+            self.meters.count(Counted::Lost(reason.as_str()));
+            let (name, owner) = (&self.target().name, self.owner());
+            tracing::warn!(name = %name, owner = %owner, reason = reason.as_str(), detail = %reason, "lock lost");
         }
     }
 
@@ -216,6 +236,7 @@ impl Hold {
             let deadline = sent.plus(trusted).min(self.max_deadline);
             self.deadline.0.fetch_max(deadline.as_nanos(), Ordering::AcqRel);
             self.doubtful_from.set(renewal_overdue(self.spec(), sent));
+            self.renewals.confirmed();
             self.changed.notify_waiters();
         }
     }

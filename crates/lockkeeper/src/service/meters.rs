@@ -19,21 +19,23 @@ pub(crate) enum Counted {
     Failed,
     LocalHandoff,
     Revocation,
-    Lost(LossReason),
+    /// The label of the reason.
+    Lost(&'static str),
 }
 
-const COUNTED: [Counted; 11] = [
+const COUNTED: [Counted; 12] = [
     Counted::Acquired,
     Counted::LocalHandoff,
     Counted::Busy,
     Counted::TimedOut,
     Counted::Failed,
     Counted::Revocation,
-    Counted::Lost(LossReason::DeadlinePassed),
-    Counted::Lost(LossReason::GoneOnServer),
-    Counted::Lost(LossReason::MaxHoldReached),
-    Counted::Lost(LossReason::Forked),
-    Counted::Lost(LossReason::KeeperClosed),
+    Counted::Lost(LossReason::LABELS[0]),
+    Counted::Lost(LossReason::LABELS[1]),
+    Counted::Lost(LossReason::LABELS[2]),
+    Counted::Lost(LossReason::LABELS[3]),
+    Counted::Lost(LossReason::LABELS[4]),
+    Counted::Lost(LossReason::LABELS[5]),
 ];
 
 /// The handles of one recorder. They are kept, because a lookup costs more than a local hand-off.
@@ -56,7 +58,7 @@ impl MetricHandles {
                 Counted::Failed => counter!("lockkeeper_failed_total"),
                 Counted::LocalHandoff => counter!("lockkeeper_local_handoffs_total"),
                 Counted::Revocation => counter!("lockkeeper_revocations_total"),
-                Counted::Lost(reason) => counter!("lockkeeper_lost_total", "reason" => reason.as_str()),
+                Counted::Lost(reason) => counter!("lockkeeper_lost_total", "reason" => reason),
             }),
             wait: histogram!("lockkeeper_wait_seconds"),
             hold: histogram!("lockkeeper_hold_seconds"),

@@ -197,6 +197,7 @@ impl Renewal {
     /// Schedules the retry of a failed renewal.
     fn retry(&self, hold: &Arc<Hold>, error: &StepError, now: Moment) {
         tracing::debug!(name = %hold.target().name, owner = %hold.owner(), ?error, "retrying a renewal");
+        hold.renewals.failed(error);
         let pause = retry_pause(hold, now).min(Duration::from_millis(500));
         let again = now.plus(pause.mul_f64(0.5 + fastrand::f64() / 2.0));
         // A last visit at the deadline reports the loss even if the holder never checks.
@@ -286,6 +287,7 @@ fn batch_window(hold: &Hold) -> Duration {
 /// Builds the renewal of each hold in a batch.
 fn steps(batch: &[Arc<Hold>], now: Moment) -> Vec<Renew> {
     let step = |hold: &Arc<Hold>| {
+        hold.renewals.sending(now);
         let refresh_token = now.since(hold.token_refreshed.get()) >= TOKEN_REFRESH_INTERVAL;
         if refresh_token {
             hold.token_refreshed.set(now);

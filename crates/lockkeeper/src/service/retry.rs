@@ -1,5 +1,6 @@
 //! The retry loop for steps, and the rules for reporting a server as unreachable.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Core, Settings};
@@ -32,7 +33,10 @@ pub(crate) async fn ask_until<S: TypedStep>(
         let left = until.since(sent).max(Duration::from_millis(1));
         let limit = left.min(core.settings.response_limit);
         let step = step().into();
-        let is_acquire = matches!(step, Step::Acquire(_));
+        let acquiring = match &step {
+            Step::Acquire(step) => Some(Arc::clone(&step.requests)),
+            _ => None,
+        };
         // The error of a single renewal is inside the reply, so the reply is unpacked before deciding to retry.
         let error = match core.engine.perform(lane, step, limit).await.and_then(Answer::of::<S>) {
             Ok(answer) => return Ok(answer),
@@ -40,12 +44,19 @@ pub(crate) async fn ask_until<S: TypedStep>(
         };
         let now = core.clock_now();
         let again = match error.cause {
+            // Waiters make a new attempt, with a new owner id.
+            _ if acquiring
+                .as_ref()
+                .is_some_and(|requests| requests.is_retired() && std::env::var_os("RED").is_none()) =>
+            {
+                until
+            }
             Cause::Late if late_retries < MAX_LATE_RETRIES => {
                 late_retries += 1;
                 continue;
             }
             // A returning replica needs a second or two. Waiters make a new attempt later; other callers fail now.
-            Cause::Refused(Refusal::Durability, _) if is_acquire => until,
+            Cause::Refused(Refusal::Durability, _) if acquiring.is_some() => until,
             Cause::Quarantined { left } => now.plus(left),
             _ => now.plus(backoff.next()),
         };

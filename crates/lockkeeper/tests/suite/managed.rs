@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockkeeper::redis::{RedisConfig, load_scripts, scripts};
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Refusal};
 use lockkeeper_testkit::managed::{WITHHELD_COMMANDS, twemproxy};
 use lockkeeper_testkit::{ManagedRedis, Matcher, Proxy, RedisServer, Restriction, wait_until};
@@ -108,7 +109,7 @@ async fn a_single_server_gets_batches_whatever_it_withholds() {
     for restriction in [
         Restriction::Renamed(&[]),
         Restriction::Renamed(&WITHHELD_COMMANDS),
-        Restriction::IntegerTime,
+        Restriction::Dragonfly,
     ] {
         let redis = ManagedRedis::start(restriction).await;
         let keeper = Keeper::connect(redis.url()).await.unwrap();
@@ -127,7 +128,7 @@ async fn a_single_server_gets_batches_whatever_it_withholds() {
 async fn locks_and_operators_need_none_of_the_withheld_commands() {
     let each = WITHHELD_COMMANDS.chunks(1);
     let each = each.flat_map(|one| [Restriction::Renamed(one), Restriction::Forbidden(one)]);
-    for restriction in each.chain([Restriction::IntegerTime]) {
+    for restriction in each.chain([Restriction::Dragonfly]) {
         let redis = ManagedRedis::start(restriction).await;
         let work = async {
             let keeper = Keeper::connect(redis.url()).await?;
@@ -214,4 +215,24 @@ async fn a_lost_hold_names_the_failure_of_its_renewal() {
     let text = guard.unlock().await.unwrap_err().to_string();
     let refusal = Refusal::Permission.to_string();
     assert!(text.contains(&refusal) && text.contains("evalsha"), "{text}");
+}
+
+/// A release has no use-by time, so a late copy of a rollback would free a name that the same owner id took again.
+#[tokio::test]
+async fn a_late_rollback_frees_no_name_of_a_multi_mutex() {
+    let redis = ManagedRedis::start(Restriction::ChecksSlots).await;
+    let server = redis.servers().next().unwrap();
+    load_scripts(RedisConfig::from_url(redis.url()).unwrap()).await.unwrap();
+    let hash = |name: &str| scripts().into_iter().find(|script| script.name == name).unwrap().hash;
+    let proxy = Proxy::start(server.address());
+    let keeper = Keeper::connect(&proxy.url()).await.unwrap();
+    // The name "b" has the lower slot.
+    let acquires = Matcher::scripts().containing(hash("multi_mutex/acquire"));
+    let broken = proxy.on(acquires).nth(2).swallow_reply_then_reset();
+    let guard = keeper.multi_mutex(["a", "b"]).wait(PATIENCE).lock().await.unwrap();
+    assert_eq!(broken.times_fired(), 1);
+    let (release, log) = (hash("multi_mutex/release"), proxy.log());
+    let rollback = log.iter().find(|request| request.contains(&release)).unwrap();
+    let _: redis::Value = server.query(cmd("EVALSHA").arg(&rollback.arguments)).await;
+    assert_eq!(server.query::<u8>(cmd("EXISTS").arg("b")).await, 1, "{guard:?}");
 }

@@ -77,9 +77,16 @@ impl ConsensusEngine {
                 break;
             }
             due = self.now().plus(interval);
+            proof.heartbeats.sending(self.now());
             match timeout(proof.time_left(self.now()), session.heartbeat()).await {
-                Ok(Ok(())) => backoff.reset(),
+                Ok(Ok(())) => {
+                    proof.heartbeats.confirmed();
+                    backoff.reset();
+                }
                 failure => {
+                    if let Ok(Err(error)) = &failure {
+                        proof.heartbeats.failed(error);
+                    }
                     tracing::debug!(?failure, "retrying a heartbeat");
                     due = self.now().plus(backoff.next().min(interval / 4));
                 }

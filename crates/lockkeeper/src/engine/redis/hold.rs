@@ -26,6 +26,7 @@ impl Window {
 }
 
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
+    connection.check_one_server(&step.target).await?;
     let sent = connection.server.now();
     let quarantine = connection.quarantine.as_ref();
     if let Some(quarantine) = quarantine {
@@ -85,6 +86,7 @@ fn check_grant(connection: &Connection, after: &[Value], server_time: u64) -> Re
 }
 
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
+    connection.check_one_server(&step.target).await?;
     let script = || release_by_script(connection, step);
     match &connection.compare_and_delete {
         Some(command) if command.suits(step) => command.release(connection, step, script).await,

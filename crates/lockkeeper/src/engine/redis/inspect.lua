@@ -1,3 +1,4 @@
+--!df flags=allow-undeclared-keys
 -- inspect: reads everything that is stored for a name, whatever kind of object it is. It changes nothing.
 --
 -- KEYS[1]   the name
@@ -27,8 +28,8 @@
 --           participants: pairs of a waiting participant and the expiry of its lease
 --           queue: the entries whose process polls or is subscribed, head first
 --
--- Cost      13 commands, 3 more for a hash and for held permits, 1 more per waiter and per read hold (${MAX_READ_HOLDS}
---           at most); O(log(held)) plus the length of the lists.
+-- Cost      13 commands, 3 more for a hash and for held permits, 1 more per field, per waiter and per read hold
+--           (${MAX_READ_HOLDS} at most); O(log(held)) plus the length of the lists.
 local function range(key, min)
   local members = pcall('ZRANGEBYSCORE', key, min, '+inf', 'WITHSCORES', 'LIMIT', 0, ARGV[1])
   return members.err and {} or members

@@ -11,6 +11,7 @@ use super::cluster::ClusterSurvey;
 use super::config::RedisConfig;
 use super::connection::Connection;
 use super::connection::quarantine::QUARANTINE_SCRIPT;
+use super::connection::sharding::PROBE;
 use super::inspect::INSPECT;
 use super::replicas::replicas;
 use super::reply::text;
@@ -23,7 +24,7 @@ use crate::error::Error;
 
 /// All scripts, without duplicates.
 pub(super) fn all() -> Vec<&'static Script> {
-    let mut scripts = vec![&INSPECT, &QUARANTINE_SCRIPT, &RENEW];
+    let mut scripts = vec![&INSPECT, &PROBE, &QUARANTINE_SCRIPT, &RENEW];
     for script in all_specs().flat_map(|spec| calls_of(spec).scripts()) {
         if scripts.iter().all(|known| known.name() != script.name()) {
             scripts.push(script);

@@ -8,6 +8,7 @@
 //! 4. [`connection`] sends the call, and [`reply`] parses the result.
 //!
 //! [`server`] holds what all connections share. Its [`endpoint`] is a fixed address or comes from [`sentinel`].
+//! [`splitting`] takes over if the names of a step cannot share a script.
 //! [`confirming`] has the connections that wait for replicas, and [`signals`] has the pub/sub connection.
 
 mod admin;
@@ -36,6 +37,8 @@ pub(crate) mod reply;
 mod sentinel;
 mod server;
 mod signals;
+mod slot;
+mod splitting;
 mod uptime;
 
 #[cfg(test)]
@@ -50,12 +53,13 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::admin::delete_keys;
 pub use self::config::RedisConfig;
 pub(crate) use self::config::{Deployment, QuorumConfig, TrialLog};
 use self::confirming::ConfirmingPool;
+use self::connection::sharding::{Sharding, is_cross_slot};
 pub use self::diagnosis::{diagnose, diagnose_all};
 use self::hedging::perform;
 pub use self::loading::{Loaded, LuaScript, load_scripts, load_scripts_everywhere, scripts};
@@ -64,11 +68,11 @@ use self::server::Server;
 use self::uptime::ServerRun;
 use super::task::{request_on, spawn};
 use super::{
-    Cursor, Engine, Lane, Listing, ProcessFuture, ProcessRequest, SignalTable, Step, StepError, StepFuture,
-    Subscription, Target, Topic,
+    Acquire, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessRequest, Release, SignalTable, Step,
+    StepError, StepFuture, Subscription, Target, Topic,
 };
 use crate::base::clock::Clock;
-use crate::error::Error;
+use crate::error::{Error, Refusal};
 
 /// Keeps the state on one Redis or Valkey server.
 ///
@@ -161,6 +165,29 @@ impl RedisEngine {
         self.server.uptime.run()
     }
 
+    /// Refuses settings that ask one server for a promise about all keys, if the address stands for several.
+    async fn check_not_sharded(&self) -> Result<(), StepError> {
+        let config = &self.server.config;
+        if config.has_sentinels() || config.replicas == 0 && config.quarantine.is_none() {
+            return Ok(());
+        }
+        let (background, limit) = (Arc::clone(&self.background), config.response_limit);
+        let sharding = self.on_keeper(async move {
+            let until = Instant::now() + limit;
+            Ok(timeout_at(until, background.connection(until).await?.sharding()).await)
+        });
+        let setting = match sharding.await? {
+            Ok(Sharding::ByProxy | Sharding::BySlot) if config.quarantine.is_some() => "a quarantine",
+            Ok(Sharding::ByProxy) => "confirmation by replicas",
+            _ => return Ok(()),
+        };
+        let detail = format!(
+            "{setting} needs a single server, but {} spreads its keys over several servers or slots; connect without it",
+            config.server()
+        );
+        Err(StepError::none(Cause::Refused(Refusal::Unsupported, detail)))
+    }
+
     /// Logs a warning if a partitioned master would keep granting locks after a failover.
     fn warn_of_split_brain(&self) {
         let (server, background) = (Arc::clone(&self.server), Arc::clone(&self.background));
@@ -207,6 +234,10 @@ async fn reset_after_failovers(mut failovers: watch::Receiver<u64>, engine: Weak
     }
 }
 
+fn has_several_names(step: &Step) -> bool {
+    matches!(step, Step::Acquire(Acquire { target, .. }) | Step::Release(Release { target, .. }) if target.members.len() > 1)
+}
+
 fn connecting_error(error: StepError) -> Error {
     error.into_nameless_error("connecting")
 }
@@ -219,6 +250,7 @@ impl Engine for RedisEngine {
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.reach().await.map_err(connecting_error)?;
+            self.check_not_sharded().await.map_err(connecting_error)?;
             if self.confirming.is_none() && self.server.config.has_sentinels() {
                 self.warn_of_split_brain();
             }
@@ -228,12 +260,21 @@ impl Engine for RedisEngine {
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
         Box::pin(async move {
-            if let Some(connection) = self.choose(lane) {
-                return perform(&connection, self.confirming.as_deref(), &step, limit).await;
+            let began = has_several_names(&step).then(Instant::now);
+            let result = if let Some(connection) = self.choose(lane) {
+                perform(&connection, self.confirming.as_deref(), &step, limit).await
+            } else {
+                let (background, confirming, step) =
+                    (Arc::clone(&self.background), self.confirming.clone(), step.clone());
+                self.on_keeper(async move { perform(&background, confirming.as_deref(), &step, limit).await })
+                    .await
+            };
+            match (result, began) {
+                (Err(error), Some(began)) if is_cross_slot(&error) => {
+                    splitting::perform(self, lane, step, limit.saturating_sub(began.elapsed())).await
+                }
+                (result, _) => result,
             }
-            let (background, confirming) = (Arc::clone(&self.background), self.confirming.clone());
-            self.on_keeper(async move { perform(&background, confirming.as_deref(), &step, limit).await })
-                .await
         })
     }
 

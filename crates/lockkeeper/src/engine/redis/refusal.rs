@@ -32,7 +32,7 @@ const CODES: [(&str, Refusal); 21] = [
     ("NOPERM", Refusal::Permission),
     ("DENIED", Refusal::Permission),
     ("NOSCRIPT", Refusal::ScriptMissing),
-    ("NOPROTO", Refusal::TooOld),
+    ("NOPROTO", Refusal::Unsupported),
     // From Lockkeeper's scripts: no fencing token is left.
     ("TOKENEXHAUSTED", Refusal::TokenExhausted),
     // From Lockkeeper's scripts, before any write: the count would exceed the range of exact integers.
@@ -40,7 +40,7 @@ const CODES: [(&str, Refusal); 21] = [
 ];
 
 /// Phrases that identify errors without a code of their own.
-const PHRASES: [(&str, Refusal); 8] = [
+const PHRASES: [(&str, Refusal); 10] = [
     ("max number of clients reached", Refusal::TooManyClients),
     (
         "max number of clients + cluster connections reached",
@@ -51,8 +51,10 @@ const PHRASES: [(&str, Refusal); 8] = [
     ("can't run this command or subcommand", Refusal::Permission),
     ("can't access", Refusal::Permission),
     ("no permissions to", Refusal::Permission),
-    ("unknown command", Refusal::TooOld),
-    ("Unknown Redis command called from", Refusal::TooOld),
+    ("unknown command", Refusal::Unsupported),
+    ("unsupported command", Refusal::Unsupported),
+    ("Unknown Redis command called from", Refusal::Unsupported),
+    ("command is not allowed from script", Refusal::Unsupported),
 ];
 
 /// Returns the class of an error, and whether the server may have written something before it.
@@ -66,7 +68,7 @@ fn classify(code: &str, detail: &str) -> (Refusal, Effect) {
     };
     match refusal {
         // A forbidden or unknown command can fail in the middle of a script. Other errors precede its first write.
-        Refusal::Permission | Refusal::TooOld if detail.contains("script") => (refusal, Effect::Possible),
+        Refusal::Permission | Refusal::Unsupported if detail.contains("script") => (refusal, Effect::Possible),
         _ => (refusal, Effect::None),
     }
 }
@@ -176,7 +178,7 @@ mod tests {
         for (code, refusal) in CODES {
             assert_eq!(classify(code, "some text"), (refusal, Effect::None), "{code}");
             let wrapped = format!("Error running script (call to f_abc): @user_script:12: -{code} some text");
-            let effect = if refusal == Refusal::Permission || refusal == Refusal::TooOld {
+            let effect = if refusal == Refusal::Permission || refusal == Refusal::Unsupported {
                 Effect::Possible
             } else {
                 Effect::None
@@ -199,7 +201,7 @@ mod tests {
                 Refusal::Permission,
                 Effect::Possible,
             ),
-            ("unknown command 'EVALSHA'", Refusal::TooOld, Effect::None),
+            ("unknown command 'EVALSHA'", Refusal::Unsupported, Effect::None),
             ("something new", Refusal::Other, Effect::Possible),
         ] {
             assert_eq!(classify("ERR", detail), (refusal, effect), "{detail}");

@@ -5,6 +5,7 @@ use tokio::time::Instant;
 
 use super::confirming::{check_confirmed, wait_command};
 use super::connection::Connection;
+use super::connection::sharding::Sharding;
 use super::hold::run_with;
 use super::reply::{ScriptReply, Status, place};
 use crate::engine::object::calls::{RenewalPart, Window};
@@ -14,12 +15,21 @@ use crate::engine::{Answer, Cause, Renew, Renewed, Reply, StepError};
 /// Limits how long one script blocks the server.
 const MAX_BATCH_LEN: usize = 100;
 
+/// Fewer holds cost less alone than the probe that would let them share a script.
+const MIN_HOLDS_FOR_PROBE: usize = 16;
+
 /// One result per entry of a step, or per part of a batch.
 type RenewalResults = Vec<Result<Renewed, StepError>>;
 
 /// Renews all entries. The batches are sent concurrently and fail independently.
 pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Instant) -> Result<Answer, StepError> {
-    let batches = batches(entries);
+    let holds: usize = entries.iter().map(|entry| entry.target.parts().len()).sum();
+    let sharding = if holds < MIN_HOLDS_FOR_PROBE {
+        connection.known_sharding().unwrap_or(Sharding::Unknown)
+    } else {
+        connection.sharding().await
+    };
+    let batches = batches(entries, sharding);
     let answers = join_all(batches.iter().map(|batch| renew_batch(connection, batch, until))).await;
 
     // Deadlines count from the sending of the request. With several batches, the earliest one is safe for all.
@@ -43,23 +53,24 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
     })
 }
 
-/// Parts with the same script, mode, lease and longest lease can share a batch.
-fn batch_key(part: &RenewalPart<'_>) -> (&'static str, &'static str, u64, u64) {
+/// Parts with the same script, mode, lease and longest lease can share a batch, if they are on the same server.
+fn batch_key<'a>(part: &RenewalPart<'a>, sharding: Sharding) -> impl Ord + use<'a> {
     let (entry, spec) = (part.entry, part.target.spec);
     let script = calls_of(spec).renewal(spec);
-    (script.name(), spec.mode, entry.lease, entry.longest.max(entry.lease))
+    let leases = (entry.lease, entry.longest.max(entry.lease));
+    (sharding.group_of(part.target), script.name(), spec.mode, leases)
 }
 
 /// Splits the entries into batches. In each, the parts whose token record is refreshed come first.
-pub(super) fn batches(entries: &[Renew]) -> Vec<Vec<RenewalPart<'_>>> {
+pub(super) fn batches(entries: &[Renew], sharding: Sharding) -> Vec<Vec<RenewalPart<'_>>> {
     let mut parts: Vec<RenewalPart<'_>> = Vec::with_capacity(entries.len());
     for (index, entry) in entries.iter().enumerate() {
         let part = |target| RenewalPart { index, entry, target };
         parts.extend(entry.target.parts().iter().map(part));
     }
-    parts.sort_by_key(|part| (batch_key(part), !part.entry.refresh_token));
+    parts.sort_by_cached_key(|part| (batch_key(part, sharding), !part.entry.refresh_token));
     parts
-        .chunk_by(|one, next| batch_key(one) == batch_key(next))
+        .chunk_by(|one, next| batch_key(one, sharding) == batch_key(next, sharding))
         .flat_map(|alike| alike.chunks(MAX_BATCH_LEN))
         .map(<[RenewalPart<'_>]>::to_vec)
         .collect()

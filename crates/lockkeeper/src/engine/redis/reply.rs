@@ -97,7 +97,8 @@ pub(crate) fn time_reply(reply: &Value) -> Option<u64> {
     let [seconds, microseconds] = reply.as_sequence()? else {
         return None;
     };
-    let number = |value| text(value)?.parse::<u64>().ok();
+    // Dragonfly replies with integers.
+    let number = |value| number(value).or_else(|| text(value)?.parse().ok());
     number(seconds)?
         .checked_mul(1_000_000)?
         .checked_add(number(microseconds)?)

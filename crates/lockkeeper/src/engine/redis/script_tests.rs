@@ -11,6 +11,7 @@ use crate::base::owner::Owner;
 use crate::engine::batch::BatchKind;
 use crate::engine::object::{all_specs, calls_of, samples};
 use crate::engine::redis::connection::quarantine::quarantine_call;
+use crate::engine::redis::connection::sharding::{PROBE, Sharding, probe_call};
 use crate::engine::redis::inspect::{INSPECT, inspect_call};
 use crate::engine::redis::loading::all;
 use crate::engine::redis::renewal::batches;
@@ -87,6 +88,7 @@ fn calls() -> Vec<SampleCall> {
     let mut calls = vec![
         (&INSPECT, inspect_call(Name::new("a").unwrap()).1, None),
         (script, command, None),
+        (&PROBE, probe_call("route", "key", "find").1, None),
     ];
     for spec in all_specs() {
         let several = spec == &MULTI_MUTEX;
@@ -119,7 +121,8 @@ fn calls() -> Vec<SampleCall> {
             calls.push((script, command, beyond));
         }
         if spec.kind.has_holders() && !several {
-            let (script, command) = calls_of(spec).renew(&batches(&holds(3, spec, 2))[0], samples::WINDOW);
+            let (script, command) =
+                calls_of(spec).renew(&batches(&holds(3, spec, 2), Sharding::None)[0], samples::WINDOW);
             let beside = match spec {
                 // Each read hold has a key of its own, and none has a token.
                 spec if spec == &READER => 3,
@@ -149,6 +152,7 @@ fn every_header_has_name_reply_and_cost() {
             .variant(false)
             .0
             .lines()
+            .skip_while(|line| line.starts_with("--!"))
             .take_while(|line| line.starts_with("--"))
             .collect();
         assert!(
@@ -222,10 +226,9 @@ fn no_key_is_built_inside_a_script() {
                     let Some((command, arguments)) = rest.split_once("',") else {
                         continue;
                     };
-                    // These commands have a subcommand before the key.
+                    // This command has a subcommand before the key.
                     let arguments = match command {
                         "PUBSUB" => arguments.strip_prefix(" 'NUMSUB',"),
-                        "MEMORY" => arguments.strip_prefix(" 'USAGE',"),
                         _ => None,
                     }
                     .unwrap_or(arguments);

@@ -4,7 +4,7 @@ local call = redis.call
 
 local pcall = redis.pcall
 
--- The server time, as strings of seconds and microseconds.
+-- The server time in seconds and microseconds: strings on Redis, integers on Dragonfly.
 local time = call('TIME')
 
 -- The server time in microseconds.
@@ -52,9 +52,16 @@ local function kind_of(key)
   return 'hash ' .. (string.match(mode, '^%a+$') or '')
 end
 
--- Whether a hash is within both limits, and so may be read whole.
+-- Whether a hash is within both limits, and so may be read whole. MEMORY USAGE would be shorter, but many providers
+-- withhold it.
 local function is_small(key, fields, bytes)
-  return call('HLEN', key) <= fields and (call('MEMORY', 'USAGE', key, 'SAMPLES', '0') or 0) <= bytes
+  if call('HLEN', key) > fields then
+    return false
+  end
+  for _, field in ipairs(call('HKEYS', key)) do
+    bytes = bytes - #field - call('HSTRLEN', key, field)
+  end
+  return bytes >= 0
 end
 
 -- Raises the TTL of a key to `ttl` milliseconds. A longer TTL is kept.

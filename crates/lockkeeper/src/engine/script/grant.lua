@@ -41,7 +41,7 @@ end
 -- Records a block, and raises Redisson's token if `key_peer` is given. `size` and the returned first token are strings.
 local function record_block(key_record, key_peer, first, size, ttl)
   -- Formatting a number is slow. Usually the token is the time, whose digits are at hand.
-  local token = first == now and #time[2] == 6 and time[1] .. time[2] or string.format('%.0f', first)
+  local token = first == now and now % 1e6 >= 1e5 and time[1] .. time[2] or string.format('%.0f', first)
   local last = size == '1' and token or string.format('%.0f', first + (size - 1))
   call('SET', key_record, size == '1' and token or last .. ' ' .. token .. ' ' .. size, 'PX', ttl)
   if key_peer then
@@ -68,7 +68,7 @@ local function grant_uncontended()
   if not is_uncontended(call('EXISTS', unpack(KEYS)), KEYS[2]) then
     return
   end
-  local token = #time[2] == 6 and time[1] .. time[2] or string.format('%.0f', now)
+  local token = now % 1e6 >= 1e5 and time[1] .. time[2] or string.format('%.0f', now)
   call('SET', KEYS[2], token, 'PX', ARGV[3])
   return token
 end

@@ -3,6 +3,9 @@
 //! A script is one file with a header and a body. It may use the functions of the Lua files in this folder and of the
 //! libraries that its object names. `${NAME}` stands for the Rust constant of that name, which both engines share.
 //!
+//! A script that builds key names starts with `--!df flags=allow-undeclared-keys`. Dragonfly requires that line, and
+//! for Redis it is a comment.
+//!
 //! Lua files are split into paragraphs at empty lines, so a function must not contain one. In a library, a paragraph
 //! defines one `local` and may use only those above it.
 
@@ -140,7 +143,7 @@ impl Script {
             let mut words = call.split('\'');
             let command = words.next().unwrap_or_default().to_lowercase();
             let command = match &*command {
-                "memory" | "pubsub" => format!("{command}|{}", words.nth(1).unwrap_or_default().to_lowercase()),
+                "pubsub" => format!("{command}|{}", words.nth(1).unwrap_or_default().to_lowercase()),
                 _ => command,
             };
             &*command.leak()

@@ -44,8 +44,8 @@ impl GuardInner {
             return Err(self.shared_error());
         }
         let hold = &self.hold;
-        let lose = |reason| {
-            hold.lose(reason);
+        let lose = |reason: LossReason| {
+            hold.lose(reason.clone());
             Error::Lost(reason)
         };
         hold.is_converting.store(true, Ordering::Release);

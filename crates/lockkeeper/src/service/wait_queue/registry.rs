@@ -107,11 +107,11 @@ impl WaitQueue {
     /// Marks all holds as lost and releases them in the background.
     ///
     /// Returns whether an attempt may still be granted, and whether a release was started or already in flight.
-    pub(crate) fn release_all(self: &Arc<Self>, reason: LossReason) -> (bool, bool) {
+    pub(crate) fn release_all(self: &Arc<Self>, reason: &LossReason) -> (bool, bool) {
         let now = self.core.clock_now();
         let (holds, in_flight) = self.update(|state| (state.take_holds(now), state.in_flight()));
         for hold in &holds {
-            hold.lose(reason);
+            hold.lose(reason.clone());
             self.core.renewal.remove(hold);
             self.release_in_background(hold);
         }

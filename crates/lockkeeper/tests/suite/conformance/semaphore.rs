@@ -376,7 +376,7 @@ async fn renewed_permits_outlive_their_lease_and_extended_ones_too(stage: Stage)
     extended.extend(Duration::from_secs(60)).await.unwrap();
     assert!(extended.remaining() > Duration::from_secs(50));
     tokio::time::sleep(stage.ms(900)).await;
-    assert_ne!(renewed.state(), HoldState::Lost(LossReason::DeadlinePassed));
+    assert!(!matches!(renewed.state(), HoldState::Lost(_)));
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
     assert_eq!(renewed.unlock().await, Ok(Unlocked::Freed));
     assert_eq!(extended.unlock().await, Ok(Unlocked::Freed));

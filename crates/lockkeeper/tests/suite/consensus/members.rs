@@ -82,7 +82,7 @@ async fn cut_off_holder(ensemble: &Ensemble, member: usize) {
     ensemble.isolate(member);
 
     let second = waiter.await.unwrap().unwrap();
-    assert_eq!(first.state(), HoldState::Lost(LossReason::DeadlinePassed));
+    assert!(matches!(first.state(), HoldState::Lost(LossReason::RenewalFailed(_))));
     assert!(second.token() > first.token());
 }
 

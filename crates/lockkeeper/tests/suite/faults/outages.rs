@@ -326,7 +326,10 @@ async fn a_paused_server_costs_the_hold_and_reports_it(layout: Layout) {
     let () = bed.ask(cmd("CLIENT").arg("PAUSE").arg(2_500).arg("WRITE")).await;
     wait_until("doubt", SOON, async || guard.state() != HoldState::Held).await;
     assert_eq!(guard.state(), HoldState::Doubtful, "time is still left");
-    assert_eq!(soon("the loss", guard.lost()).await, LossReason::DeadlinePassed);
+    assert!(matches!(
+        soon("the loss", guard.lost()).await,
+        LossReason::RenewalFailed(_)
+    ));
     assert!(
         started.elapsed() < Duration::from_millis(1500),
         "{:?}",
@@ -341,8 +344,11 @@ async fn a_paused_server_costs_the_hold_and_reports_it(layout: Layout) {
         started.elapsed()
     );
     assert!(next.token() > guard.token());
-    assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
-    assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
+    assert!(matches!(guard.state(), HoldState::Lost(LossReason::RenewalFailed(_))));
+    assert!(matches!(
+        guard.unlock().await,
+        Err(Error::Lost(LossReason::RenewalFailed(_)))
+    ));
     assert_eq!(next.state(), HoldState::Held);
     assert_eq!(next.unlock().await, Ok(lockkeeper::Unlocked::Freed));
     bed.nothing_is_left_of("paused").await;
@@ -357,7 +363,10 @@ async fn a_sleeping_server_costs_the_hold_and_reports_it(layout: Layout) {
     let started = Instant::now();
     let mut connection = bed.server.connection().await;
     let asleep = tokio::spawn(async move { cmd("DEBUG").arg("SLEEP").arg("1.6").exec_async(&mut connection).await });
-    assert_eq!(soon("the loss", guard.lost()).await, LossReason::DeadlinePassed);
+    assert!(matches!(
+        soon("the loss", guard.lost()).await,
+        LossReason::RenewalFailed(_)
+    ));
     assert!(
         started.elapsed() < Duration::from_millis(1400),
         "{:?}",

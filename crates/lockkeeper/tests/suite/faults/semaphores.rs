@@ -257,9 +257,8 @@ async fn permits_of_dead_holders_return_within_a_lease() {
         died.elapsed()
     );
     for permit in &permits {
-        assert_eq!(
-            permit.state(),
-            HoldState::Lost(LossReason::DeadlinePassed),
+        assert!(
+            matches!(permit.state(), HoldState::Lost(LossReason::RenewalFailed(_))),
             "each knew before"
         );
     }

@@ -38,10 +38,16 @@ async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layou
             .write_guarded(next.token().get(), round)
             .expect("the present holder's write");
         worker.0.thaw();
-        assert_eq!(worker.answer().await, "Lost(DeadlinePassed)");
+        let state = worker.answer().await;
+        let reason = &state["Lost(".len()..state.len() - 1];
+        // The worker may have been frozen with a renewal in flight.
+        assert!(
+            reason == "DeadlinePassed" || reason.starts_with("RenewalFailed"),
+            "{state}"
+        );
         assert!(worker.answer().await.contains("Stale"), "a late write is refused");
-        assert_eq!(worker.answer().await, "DeadlinePassed");
-        assert_eq!(worker.answer().await, "Err(Lost(DeadlinePassed))");
+        assert_eq!(worker.answer().await, reason);
+        assert_eq!(worker.answer().await, format!("Err({state})"));
         assert_eq!(next.state(), HoldState::Held, "its late unlock changes nothing");
         assert_eq!(stage.holder("frozen").await.as_deref(), Some(next.owner()));
         assert_eq!(register.register().read().value, round);

@@ -353,16 +353,19 @@ async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: La
     let reported = tokio::spawn(async move { (lost.await, boot_time_ns()) });
     let next = soon("the next holder", other.lock()).await.unwrap();
     let granted = boot_time_ns();
-    assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
+    assert!(matches!(guard.state(), HoldState::Lost(LossReason::RenewalFailed(_))));
     let (reason, reported) = soon("the loss", reported).await.unwrap();
-    assert_eq!(reason, LossReason::DeadlinePassed);
+    assert!(matches!(reason, LossReason::RenewalFailed(_)));
     assert!(
         reported <= granted,
         "reported {} ms late",
         (reported - granted) / 1_000_000
     );
     assert!(hole.times_fired() > 0);
-    assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
+    assert!(matches!(
+        guard.unlock().await,
+        Err(Error::Lost(LossReason::RenewalFailed(_)))
+    ));
     hole.remove();
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
     let again = soon("the same handle after healing", mutex.lock()).await.unwrap();
@@ -424,7 +427,7 @@ async fn blocking_code_does_not_starve_renewal() {
         .await
         .unwrap();
     std::thread::sleep(lease * 2);
-    assert_ne!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
+    assert!(!matches!(guard.state(), HoldState::Lost(_)));
     assert!(guard.remaining() > Duration::ZERO);
     assert_eq!(stage.holder("blocked").await.as_deref(), Some(guard.owner()));
     assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));

@@ -190,7 +190,10 @@ async fn a_hold_is_renewed_while_a_majority_answers_and_no_longer(bed: Bed) {
     assert_ne!(guard.remaining(), ms(0));
     assert!(!matches!(guard.state(), HoldState::Lost(_)), "{:?}", guard.state());
     bed.servers[minority(&bed)].kill();
-    assert_eq!(soon("the loss", guard.lost()).await, LossReason::DeadlinePassed);
+    assert!(matches!(
+        soon("the loss", guard.lost()).await,
+        LossReason::RenewalFailed(_)
+    ));
     // The deadline passed before the minority's keys expired.
     assert_eq!(bed.count("a").await, minority(&bed));
 }

@@ -214,7 +214,10 @@ async fn a_renewal_without_confirmation_does_not_count() {
         guard.extend(ms(6000)).await.unwrap_err()
     };
     assert!(is_unconfirmed(&soon("a refusal", error).await, (1, 2)));
-    assert_eq!(soon("the loss", guard.lost()).await, LossReason::DeadlinePassed);
+    assert!(matches!(
+        soon("the loss", guard.lost()).await,
+        LossReason::RenewalFailed(_)
+    ));
     assert!(
         has(&group, 0, "name").await,
         "on the master it was renewed all the same"

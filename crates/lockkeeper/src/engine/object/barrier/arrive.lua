@@ -22,7 +22,7 @@
 --          {2, server time}                                  the use-by has passed or is too far ahead
 --          {3, server time, kind}                            a key holds another kind of object
 --
--- Cost     about 21 commands, O(log(parties)) and O(subscribers). Opening the round deletes KEYS[2].
+-- Cost     about 26 commands, O(log(parties)) and O(subscribers). Opening the round deletes KEYS[2].
 local participant, lease, parties = ARGV[1], ARGV[2] + 0, ARGV[5] + 0
 if parties < 1 or lease < 1 then
   return redis.error_reply('ERR bad arguments')

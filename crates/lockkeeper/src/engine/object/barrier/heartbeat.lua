@@ -17,7 +17,7 @@
 --          {2, server time}                                  the use-by has passed or is too far ahead
 --          {3, server time, kind}                            a key holds another kind of object
 --
--- Cost     about 17 commands, O(log(parties)).
+-- Cost     about 22 commands, O(log(parties)).
 local lease = ARGV[2] + 0
 if lease < 1 then
   return redis.error_reply('ERR bad arguments')

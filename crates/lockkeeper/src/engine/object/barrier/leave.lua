@@ -10,7 +10,7 @@
 --          {0, server time, ${LEFT}}                  the participant has left
 --          {3, server time, kind}                     a key holds another kind of object
 --
--- Cost     10 commands, about 16 when it breaks the round, O(parties) and O(subscribers).
+-- Cost     15 commands, about 21 when it breaks the round, O(parties) and O(subscribers).
 local barrier, other = read_barrier()
 if other then
   return {3, now, other}

@@ -12,7 +12,7 @@
 --          {0, server time, ${BROKEN}}                       the round is broken or no longer on record
 --          {3, server time, kind}                            a key holds another kind of object
 --
--- Cost     about 16 commands, O(parties) and O(subscribers).
+-- Cost     about 21 commands, O(parties) and O(subscribers).
 local barrier, other = read_barrier()
 if other then
   return {3, now, other}

@@ -6,7 +6,7 @@
 -- Reply    {0, server time, parties, waiting, broken}  `parties` is 0 if there is no barrier; `broken` is 1 or 0
 --          {3, server time, kind}                      a key holds another kind of object
 --
--- Cost     11 commands, O(1).
+-- Cost     16 commands, O(1).
 local barrier, other = read_barrier()
 if other then
   return {3, now, other}

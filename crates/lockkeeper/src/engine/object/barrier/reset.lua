@@ -13,7 +13,7 @@
 --          {2, server time}        the use-by has passed or is too far ahead
 --          {3, server time, kind}  a key holds another kind of object
 --
--- Cost     about 17 commands, O(parties) and O(subscribers).
+-- Cost     about 22 commands, O(parties) and O(subscribers).
 if ARGV[3] + 0 < 1 then
   return redis.error_reply('ERR bad arguments')
 end

@@ -1,3 +1,4 @@
+--!df flags=allow-undeclared-keys
 -- fair_mutex/acquire: grants the fair mutex to the head of its queue, or enqueues the caller.
 --
 -- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1

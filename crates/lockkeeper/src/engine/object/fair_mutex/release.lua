@@ -1,3 +1,4 @@
+--!df flags=allow-undeclared-keys
 -- fair_mutex/release: releases this owner's hold, or removes it from the queue. The lock is handed off to the head of
 -- the queue without being free in between, or else the head is woken.
 --

@@ -19,7 +19,7 @@
 --                 {3, server time, kind, i}      key i holds another kind of object
 --                 TOKENEXHAUSTED                 no token is left, or a token key is invalid
 --
--- Cost            7 commands per lock when granted; when busy 3 per lock plus 1, and 3 more if the lock has no expiry;
+-- Cost            7 commands per lock when granted; when busy 3 per lock plus 1, and 4 more if the lock has no expiry;
 --                 each O(1). All checks come before the first grant.
 local owner, count = ARGV[1], #KEYS / 6
 if ARGV[2] + 0 < 1 or ARGV[3] + 0 < 1 or count < 1 or count ~= math.floor(count) then

@@ -8,7 +8,7 @@
 --          {1, server time}             the lock was free
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     7 commands, 2 more if the lock has no expiry, O(1) and O(subscribers). The token record stays, so tokens
+-- Cost     7 commands, 4 more if the lock has no expiry, O(1) and O(subscribers). The token record stays, so tokens
 --          keep rising.
 local kind = kind_of(KEYS[1])
 if kind == 'none' then

@@ -1,3 +1,4 @@
+--!df flags=allow-undeclared-keys
 -- rwlock/acquire_write: acquires the write hold, or returns the time left of the current holds (Redisson's layout). A
 -- writer that will wait records a write intent, which blocks new readers.
 --
@@ -23,7 +24,7 @@
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     11 commands when granted, about 12 when busy, and 1 per expired reader. With more than ${MAX_READ_HOLDS}
+-- Cost     11 commands when granted, about 12 when busy, and up to 2 per reader. With more than ${MAX_READ_HOLDS}
 --          read holds, the lock counts as held until it expires.
 local function check(owner)
   local mode, kind = mode_of(KEYS[1])

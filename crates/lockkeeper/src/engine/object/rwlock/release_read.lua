@@ -1,3 +1,4 @@
+--!df flags=allow-undeclared-keys
 -- rwlock/release_read: releases a read hold (Redisson's layout). The hash then expires with the longest remaining hold.
 -- If only expired readers remain, it is deleted and waiters are woken.
 --
@@ -12,7 +13,7 @@
 --          {1, server time}             not held by this owner; its field, if any, is removed
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     about 11 commands, 1 more per other hold, and O(subscribers). With more than ${MAX_READ_HOLDS} holds none is
+-- Cost     about 12 commands, 2 more per other hold, and O(subscribers). With more than ${MAX_READ_HOLDS} holds none is
 --          read, and the hash keeps its TTL. Works when the server is out of memory.
 local mode, kind = mode_of(KEYS[1])
 if kind then

@@ -1,3 +1,4 @@
+--!df flags=allow-undeclared-keys
 -- rwlock/release_write: releases the write hold or withdraws a write intent, and wakes the waiters that can proceed
 -- (Redisson's layout).
 --
@@ -12,7 +13,7 @@
 --          {1, server time}             not held by this owner, which no longer waits
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     about 10 commands, O(1) and O(subscribers), and 1 per read hold of a Redisson writer, up to
+-- Cost     about 10 commands, O(1) and O(subscribers), and 2 per read hold of a Redisson writer, up to
 --          ${MAX_READ_HOLDS}. Works when the server is out of memory.
 local mode, kind = mode_of(KEYS[1])
 if kind then

@@ -1,3 +1,4 @@
+--!df flags=allow-undeclared-keys
 -- rwlock/upgrade: turns the only read hold into the write hold (Redisson's layout).
 --
 -- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
@@ -21,7 +22,7 @@
 --          {4, server time}                       the read hold does not exist
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     15 commands when granted, and 1 per expired reader. With more than ${MAX_READ_HOLDS} read holds, the lock
+-- Cost     17 commands when granted, and up to 2 per reader. With more than ${MAX_READ_HOLDS} read holds, the lock
 --          counts as held until it expires.
 local function check(owner)
   local mode, kind = mode_of(KEYS[1])

@@ -2,9 +2,9 @@
 
 use redis::Value;
 
-use super::slot::SLOTS;
 use crate::engine::redis::RedisConfig;
 use crate::engine::redis::reply::{number, text};
+use crate::engine::redis::slot::SLOTS;
 use crate::engine::{Cause, StepError};
 
 /// Host and port of a node.

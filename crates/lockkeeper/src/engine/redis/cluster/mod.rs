@@ -1,14 +1,12 @@
-//! The cluster engine: each name lives on the master that owns its [`slot`].
+//! The cluster engine: each name lives on the master that owns its slot.
 //!
 //! [`map`] assigns slots to masters, and [`shards`] keeps a Redis engine for each master. [`signals`] subscribes on the
-//! master of a channel's slot. [`multi_slot`] splits steps whose names are in different slots. A step follows a
+//! master of a channel's slot. [`splitting`] handles steps whose names are in different slots. A step follows a
 //! bounded number of redirects within its time limit.
 
 mod map;
-mod multi_slot;
 mod shards;
 mod signals;
-mod slot;
 mod survey;
 
 use std::fmt;
@@ -20,11 +18,11 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use self::shards::{MAP_TIMEOUT, Shards};
-use self::slot::{SLOTS, slot_of, slot_of_step, slot_of_target};
 pub(super) use self::survey::ClusterSurvey;
 use super::listing::master_replaced;
 use super::process::record_key;
-use super::{RedisConfig, connecting_error};
+use super::slot::{SLOTS, slot_of, slot_of_step, slot_of_target};
+use super::{RedisConfig, connecting_error, splitting};
 use crate::base::clock::Clock;
 use crate::engine::{
     Answer, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalTable, Step,
@@ -57,30 +55,20 @@ impl ClusterEngine {
     }
 }
 
-/// The context of one step.
-#[derive(Clone, Copy)]
-struct ClusterCall<'a> {
-    shards: &'a Shards,
-    lane: Lane,
-    /// When the step times out.
-    until: Instant,
-}
-
-impl ClusterCall<'_> {
-    /// Performs a step on the master of its slot, following redirects.
-    async fn in_slot(self, slot: u16, step: Step) -> Result<Answer, StepError> {
-        let mut engine = self.shards.master_of(slot, self.until).await?;
-        for _ in 0..MAX_REDIRECTS {
-            let limit = self.until.saturating_duration_since(Instant::now());
-            let result = engine.perform(self.lane, step.clone(), limit).await;
-            let error = result.as_ref().map_or_else(Some, renewal_error);
-            match error.and_then(|error| self.shards.redirect(&engine, &error.cause)) {
-                Some(redirected) => engine = redirected?,
-                None => return result,
-            }
+/// Performs a step on the master of its slot, following redirects.
+async fn in_slot(shards: Arc<Shards>, slot: u16, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
+    let until = Instant::now() + limit;
+    let mut engine = shards.master_of(slot, until).await?;
+    for _ in 0..MAX_REDIRECTS {
+        let limit = until.saturating_duration_since(Instant::now());
+        let result = engine.perform(lane, step.clone(), limit).await;
+        let error = result.as_ref().map_or_else(Some, renewal_error);
+        match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
+            Some(redirected) => engine = redirected?,
+            None => return result,
         }
-        Err(not_ready(format!("gave up after {MAX_REDIRECTS} cluster redirects")))
     }
+    Err(not_ready(format!("gave up after {MAX_REDIRECTS} cluster redirects")))
 }
 
 /// An error among the entries of a renewal, preferably a redirect. The entries share a slot, so it applies to all.
@@ -98,21 +86,6 @@ fn not_ready(detail: String) -> StepError {
 
 fn no_seeds() -> Error {
     UrlError::Unreadable("a cluster needs at least one host".to_owned()).into()
-}
-
-async fn perform(shards: Arc<Shards>, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
-    let (shards, until) = (&*shards, Instant::now() + limit);
-    let call = ClusterCall { shards, lane, until };
-    match (slot_of_step(&step), step) {
-        (Some(slot), step) => call.in_slot(slot, step).await,
-        (None, Step::Renew(entries)) => Ok(multi_slot::renew(call, &entries).await),
-        (None, Step::Acquire(step)) => multi_slot::acquire(call, &step, limit).await,
-        (None, Step::Release(step)) => multi_slot::release(call, &multi_slot::split(&step.target), &step.owner).await,
-        (None, _) => Err(StepError::none(Cause::Refused(
-            Refusal::Slot,
-            "this operation needs all of its names in one cluster slot".to_owned(),
-        ))),
-    }
 }
 
 /// A record lives on the master of its own slot. A process may be connected to any master.
@@ -149,8 +122,11 @@ impl Engine for ClusterEngine {
     }
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
+        let Some(slot) = slot_of_step(&step) else {
+            return splitting::perform(self, lane, step, limit);
+        };
         Box::pin(async move {
-            let work = perform(Arc::clone(&self.shards), lane, step, limit);
+            let work = in_slot(Arc::clone(&self.shards), slot, lane, step, limit);
             if Handle::try_current().is_ok() {
                 return work.await;
             }

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use tokio::time::timeout;
 
 use super::shards::Shards;
-use super::slot::slot_of;
+use crate::engine::redis::slot::slot_of;
 use crate::engine::relay::relayed_signals;
 use crate::engine::{Channel, SignalTable};
 

@@ -72,7 +72,6 @@ pub struct RedisConfig {
     pub(super) sharded: bool,
     /// Whether to send `ASKING` before each request, for a slot that is migrating to this server.
     pub(super) asking: bool,
-    pub(super) batching: bool,
     /// How many uncontended steps of mutexes must be in flight on a connection before further ones are batched.
     pub(super) batch_threshold: usize,
     /// Set if the keeper runs the trials of a diagnosis.
@@ -136,7 +135,6 @@ impl RedisConfig {
             preloaded_scripts: false,
             sharded: false,
             asking: false,
-            batching: true,
             batch_threshold: 4,
             trial: None,
         })
@@ -276,16 +274,6 @@ impl RedisConfig {
     #[must_use]
     pub fn client_name(mut self, name: &str) -> Self {
         self.client_name = label(name);
-        self
-    }
-
-    /// Sets whether concurrent requests for different mutexes may share a script. The default is `true`.
-    ///
-    /// Turn it off behind a proxy that shards keys. If the proxy routes a script by its first key alone, a batch stores
-    /// locks on the wrong shard, and a lock can have two holders. In a URL: `batching=false`.
-    #[must_use]
-    pub fn batching(mut self, batching: bool) -> Self {
-        self.batching = batching;
         self
     }
 

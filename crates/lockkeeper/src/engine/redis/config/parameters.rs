@@ -10,7 +10,7 @@ use crate::error::UrlError;
 const OF_DRIVER: [&str; 4] = ["db", "user", "pass", "protocol"];
 
 /// Lockkeeper's parameters, in the order of the documentation.
-const KNOWN: [&str; 17] = [
+const KNOWN: [&str; 16] = [
     "response-limit",
     "connect-limit",
     "heartbeat",
@@ -27,7 +27,6 @@ const KNOWN: [&str; 17] = [
     "tls-server-name",
     "require-auth",
     "scripts",
-    "batching",
 ];
 
 /// Parses the query string. Also returns the URL with only the driver's parameters left.
@@ -70,7 +69,6 @@ impl UrlParameters {
                 "scripts" if value == "preloaded" => config.preloaded_scripts(true),
                 "scripts" if value == "loaded" => config.preloaded_scripts(false),
                 "scripts" => return Err(expected("preloaded or loaded")),
-                "batching" => config.batching(flag()?),
                 // Other parameters belong to the driver, or are applied above as half of a pair.
                 _ => config,
             };
@@ -132,9 +130,9 @@ mod tests {
     #[test]
     fn flags_have_two_spellings() {
         for (word, flag) in [("yes", true), ("true", true), ("no", false), ("false", false)] {
-            let url = format!("redis://host?durable={word}&require-auth={word}&batching={word}");
+            let url = format!("redis://host?durable={word}&require-auth={word}");
             let config = RedisConfig::from_url(&url).unwrap();
-            assert_eq!([config.durable, config.require_auth, config.batching], [flag; 3]);
+            assert_eq!([config.durable, config.require_auth], [flag; 2]);
         }
     }
 

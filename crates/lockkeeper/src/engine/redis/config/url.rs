@@ -37,7 +37,6 @@ impl RedisConfig {
     /// | `tls-server-name=NAME` | the name in the server's certificate, if it differs from the host |
     /// | `require-auth=yes` | refuses to connect [without credentials](Self::require_auth) |
     /// | `scripts=preloaded` | [an administrator loads](Self::preloaded_scripts) the scripts |
-    /// | `batching=false` | never [combines requests](Self::batching) for different mutexes |
     ///
     /// A `TIME` is a number with a unit, as in `250ms`, `2s`, `5m` or `1h`. A flag is `yes` or `true`, `no` or `false`.
     /// Settings of the [builder](crate::KeeperBuilder) override the URL.

@@ -17,6 +17,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Connection;
+use super::sharding::{Sharding, cross_slot};
 use crate::engine::batch::BatchKind;
 use crate::engine::object::calls::Window;
 use crate::engine::redis::reply::{ScriptReply, Status, not_understood, number, place};
@@ -29,7 +30,7 @@ const MAX_BATCH_LEN: usize = 16;
 /// How many steps are sent alone for each step that a batch skipped. This limits wasted requests to a fifth.
 const PAUSE_PER_MISS: usize = 4;
 
-/// How many steps are sent alone after the server refused a batch, as many proxies that shard keys do.
+/// How many steps are sent alone after the server refused a batch, or if it may not have all keys.
 const PAUSE_AFTER_REFUSAL: usize = 10_000;
 
 /// The result of a step in a batch; `None` if it was skipped.
@@ -103,8 +104,7 @@ impl<'a> BatchCandidate<'a> {
     pub(crate) fn of(connection: &'a Arc<Connection>, step: &Step) -> Option<Self> {
         let config = &connection.server.config;
         // A script cannot span slots, and a batch has no follow-up commands.
-        let is_possible =
-            config.batching && !config.of_cluster && config.replicas == 0 && connection.quarantine.is_none();
+        let is_possible = !config.of_cluster && config.replicas == 0 && connection.quarantine.is_none();
         let kind = BatchKind::of(step).filter(|_| is_possible)?;
         let ahead = connection.batcher.in_flight.fetch_add(1, Ordering::Relaxed);
         Some(Self {
@@ -255,6 +255,9 @@ async fn send(
     kind: BatchKind,
     members: &[BatchMember],
 ) -> Result<Vec<Option<Answer>>, StepError> {
+    if connection.sharding().await != Sharding::None {
+        return Err(cross_slot());
+    }
     // No step may take effect after the use-by time that its caller has recorded.
     let windows = members.iter().map(|member| member.window);
     let window = windows.min_by_key(|window| window.use_by).ok_or_else(not_understood)?;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use redis::{PushInfo, PushKind, Value};
 use tokio::time::{Instant, timeout};
 
+use super::sharding::ShardingProof;
 use super::{Batcher, CompareAndDelete, Connection, MASTER_CHANGED, Quarantine, ReplyFuture, Server, ServerOffset};
 use crate::engine::redis::RedisConfig;
 use crate::engine::redis::endpoint::{Endpoint, PushHandler, connect};
@@ -90,6 +91,7 @@ impl Connection {
             is_named: !matches!(replies[1], Value::ServerError(_)),
             compare_and_delete: program.and_then(|(name, version)| CompareAndDelete::of(name, version)),
             batcher: Batcher::new(),
+            sharding: ShardingProof::default(),
             driver,
             closed,
             replies: AtomicU64::new(0),

@@ -1,13 +1,15 @@
 //! One open connection: sends commands and runs scripts.
 //!
-//! [`handshake`] opens it, [`offset`] estimates the server's clock, and [`quarantine`] detects data loss. A script call
-//! is the hot path. The other futures are boxed, so that they are compiled once and do not enlarge their callers.
+//! [`handshake`] opens it, [`offset`] estimates the server's clock, [`sharding`] finds out which names may share a
+//! script, and [`quarantine`] detects data loss. A script call is the hot path. The other futures are boxed, so that
+//! they are compiled once and do not enlarge their callers.
 
 pub(super) mod batching;
 mod handshake;
 mod native;
 mod offset;
 pub(super) mod quarantine;
+pub(super) mod sharding;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use self::native::CompareAndDelete;
 use self::offset::ServerOffset;
 use self::quarantine::Quarantine;
 use super::endpoint::{DriverConnection, Endpoint};
+use self::sharding::{ShardingProof, is_cross_slot};
 use super::refusal::{broken, is_replica, server_refused};
 use super::reply::not_understood;
 use super::server::Server;
@@ -54,6 +57,7 @@ pub(super) struct Connection {
     /// Whether the server accepted the connection's name.
     pub(super) is_named: bool,
     batcher: Batcher,
+    sharding: ShardingProof,
     driver: DriverConnection,
     closed: Arc<AtomicBool>,
     replies: AtomicU64,
@@ -75,41 +79,55 @@ impl Connection {
         self.closed.store(true, Ordering::Release);
     }
 
-    /// Runs a script with `EVALSHA`, and loads it if it is missing. The caller enforces the time limit.
+    /// Runs a script with `EVALSHA`, and sends its source if it is missing. The caller enforces the time limit.
     pub(super) async fn evaluate(&self, script: &Script, command: &Cmd, follow_ups: &FollowUps<'_>) -> RepliesResult {
         if let Some(log) = &self.server.config.trial {
             log.note_keys(&self.server.config, command);
         }
-        let sharded = self.server.config.sharded;
-        let mut rewritten = sharded.then(|| script.sharded_call(command));
-        let mut misses = 0;
-        loop {
-            let command = rewritten.as_ref().unwrap_or(command);
-            match self.send(command, follow_ups()).await {
-                Err(error) if is_script_missing(&error) && misses <= MAX_SCRIPT_LOADS => misses += 1,
-                result => return result,
-            }
-            if misses <= MAX_SCRIPT_LOADS {
-                self.load(script).await?;
-            } else {
-                // The script cache is flushed again and again, so the last try carries the source.
-                rewritten = Some(script.whole_call(command, sharded));
-            }
+        let sharded = self.server.config.sharded.then(|| script.sharded_call(command));
+        let command = sharded.as_ref().unwrap_or(command);
+        match self.send(command, follow_ups()).await {
+            Err(error) if is_script_missing(&error) => self.evaluate_missing(script, command, follow_ups).await,
+            result => result,
         }
     }
 
-    /// Loads a missing script. Errors have no effect, because the script has not run.
-    fn load<'a>(&'a self, script: &'a Script) -> ReplyFuture<'a, ()> {
+    /// Loads a missing script and runs it, or else runs it with `EVAL`.
+    fn evaluate_missing<'a>(
+        &'a self,
+        script: &'a Script,
+        command: &'a Cmd,
+        follow_ups: &'a FollowUps<'_>,
+    ) -> BoxFuture<'a, RepliesResult> {
         Box::pin(async move {
             let config = &self.server.config;
             if config.preloaded_scripts {
                 return Err(not_loaded(script, "this client is set to scripts=preloaded"));
             }
             tracing::debug!(script = script.name(), "loading a script");
-            let loaded = self.send(&script.load_command(config.sharded), Vec::new()).await;
-            loaded.map(drop).map_err(|error| match error.cause {
-                Cause::Refused(Refusal::Permission, detail) => not_loaded(script, &detail),
-                cause => StepError::none(cause),
+            for _ in 0..MAX_SCRIPT_LOADS {
+                match self.send(&script.load_command(config.sharded), Vec::new()).await {
+                    // The script has not run, so the error has no effect.
+                    Err(error) if error.is_transient() => return Err(StepError::none(error.cause)),
+                    Err(_) => break,
+                    Ok(_) => {}
+                }
+                match self.send(command, follow_ups()).await {
+                    Err(error) if is_script_missing(&error) => {}
+                    result => return result,
+                }
+            }
+            // `SCRIPT` is withheld, a proxy sends it to another server, or the cache is flushed again and again.
+            let result = self
+                .send(&script.whole_call(command, config.sharded), follow_ups())
+                .await;
+            result.map_err(|error| match &error.cause {
+                Cause::Refused(Refusal::Permission | Refusal::Unsupported, detail)
+                    if detail.to_lowercase().contains("'eval'") =>
+                {
+                    not_loaded(script, "neither SCRIPT LOAD nor EVAL could send it")
+                }
+                _ => error,
             })
         })
     }
@@ -159,6 +177,8 @@ impl Connection {
             // The server was demoted. A new connection may reach the new master.
             self.server.note_demotion();
             self.close();
+        } else if is_cross_slot(&error) {
+            self.sharding.forget();
         }
         Err(error)
     }

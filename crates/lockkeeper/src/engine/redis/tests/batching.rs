@@ -68,16 +68,6 @@ async fn concurrent_steps_share_a_script() {
 }
 
 #[tokio::test]
-async fn batching_can_be_turned_off() {
-    let server = RedisServer::start();
-    let url = format!("{}?batching=false", server.url());
-    let stage = batching(server, &url).await;
-    let steps = acquires(Layout::Plain, ["a", "b", "c"]);
-    let tokens = join_all(steps.iter().map(|step| stage.granted(step))).await;
-    assert!(tokens[0] != tokens[1] && tokens[1] != tokens[2], "{tokens:?}");
-}
-
-#[tokio::test]
 async fn each_acquire_of_a_mixed_batch_gets_its_own_result() {
     for layout in BOTH {
         let stage = stage().await;

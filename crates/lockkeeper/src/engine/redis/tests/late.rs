@@ -8,6 +8,7 @@ use super::*;
 use crate::base::clock::Clock;
 use crate::engine::object::calls::Window;
 use crate::engine::object::calls_of;
+use crate::engine::redis::connection::sharding::Sharding;
 use crate::engine::redis::renewal::batches;
 use crate::engine::redis::reply::{ScriptReply, Status};
 use crate::engine::{Cause, ForceRelease, Inspect, Release};
@@ -63,7 +64,8 @@ async fn a_request_outside_of_its_window_does_nothing() {
             (server_time(&stage).await + limit, Status::Done),
         ] {
             let entries = [renewing(&target, &owner)];
-            let (script, command) = calls_of(target.spec).renew(&batches(&entries)[0], Window { use_by, limit });
+            let (script, command) =
+                calls_of(target.spec).renew(&batches(&entries, Sharding::None)[0], Window { use_by, limit });
             let (reply, _) = session.evaluate(script, &command, &Vec::new).await.unwrap();
             assert_eq!(ScriptReply::parse(&reply).unwrap().status, status);
             let left: i64 = stage.ask(&["PTTL", target.name.as_str()]).await;

@@ -445,7 +445,7 @@ pub(super) fn rules_without(needs: &ObjectCommands, key: Option<&str>, channel: 
             .join(" ")
     };
     format!(
-        "on >hunter2 resetkeys {} resetchannels {} -@all {}",
+        "on >hunter2 resetkeys ~lockkeeper_probe:* {} resetchannels {} -@all {}",
         patterns('~', keys(&needs.object), key),
         patterns('&', channels(&needs.object), channel),
         commands.join(" ")
