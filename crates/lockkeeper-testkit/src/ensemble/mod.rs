@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
 
 pub use builder::EnsembleBuilder;
-pub use lossy::LossyRelay;
 pub(crate) use builder::stores_folder;
+pub use lossy::LossyRelay;
 use member::Member;
 
 use crate::{Process, Relay, free_address, real_time, signal, wait_until};

@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use lockkeeper::{Diagnosis, Keeper, Severity, Verdict};
-use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisServer, independent_masters, wait_until};
+use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
+use lockkeeper_testkit::{
+    ManagedRedis, Matcher, Proxy, RedisCluster, RedisServer, Restriction, independent_masters, wait_until,
+};
 
 async fn diagnose(url: &str) -> Diagnosis {
     Keeper::builder().diagnose(url, "shop:[order]").await.unwrap().remove(0)
@@ -146,6 +150,26 @@ async fn a_missing_command_is_found_by_the_trial_that_needs_it() {
             "quarantine-hidden"
         ),
     );
+}
+
+#[tokio::test]
+async fn stand_ins_for_rented_redis_work() {
+    let cases = [
+        (Restriction::ChecksSlots, true),
+        (Restriction::RoutesByFirstKey, true),
+        (Restriction::Renamed(&WITHHELD_COMMANDS), false),
+        (Restriction::Forbidden(&WITHHELD_COMMANDS), false),
+        (Restriction::Dragonfly, false),
+    ];
+    join_all(cases.map(async |(restriction, is_sharded)| {
+        let redis = ManagedRedis::start(restriction).await;
+        let report = diagnose(redis.url()).await;
+        assert_healthy(&report);
+        assert_eq!(severity(&report, "sharded").is_some(), is_sharded, "{report:#?}");
+        assert!(report.worst() < Some(Severity::Serious), "{report:#?}");
+        assert_empty(redis.servers()).await;
+    }))
+    .await;
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::{ErrorKind, RedisError, ServerError, ServerErrorKind};
+use redis::{ErrorKind, RedisError, ServerError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -104,25 +104,19 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
         return StepError::none(cause);
     }
     let detail = error.detail().unwrap_or_default();
-    let too_old = || {
-        Cause::Refused(
-            Refusal::TooOld,
-            "a server without HELLO is older than Redis 6".to_owned(),
-        )
-    };
     let cause = match error.kind() {
-        // Before Redis 6 the server's message quotes the handshake with the password, so it is not shown.
-        ErrorKind::RESP3NotSupported => too_old(),
-        ErrorKind::Server(ServerErrorKind::ResponseError) if detail.contains("unknown command") => too_old(),
+        ErrorKind::RESP3NotSupported => without_resp3(config),
         ErrorKind::Server(_) | ErrorKind::Extension => {
             let code = error.code().unwrap_or_default();
-            let (refusal, _) = classify(code, detail);
-            Cause::Refused(refusal, config.scrub(&format!("{code} {detail}")))
+            match classify(code, detail).0 {
+                // The server's message may quote the handshake with the password, so it is not shown.
+                Refusal::Unsupported => without_resp3(config),
+                refusal => Cause::Refused(refusal, config.scrub(&format!("{code} {detail}"))),
+            }
         }
         ErrorKind::AuthenticationFailed => Cause::Refused(Refusal::Permission, config.scrub(&error.to_string())),
         kind => {
-            let is_dropped = error.is_connection_dropped() && !error.is_connection_refusal();
-            let cut = kind == ErrorKind::Parse || is_dropped;
+            let cut = kind == ErrorKind::Parse || is_dropped(error);
             let hint = if cut && !config.is_encrypted() {
                 " (if this port expects TLS, use rediss://)"
             } else {
@@ -133,6 +127,21 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
         }
     };
     StepError::none(cause)
+}
+
+/// Whether the server accepted the connection and then closed it.
+pub(super) fn is_dropped(error: &RedisError) -> bool {
+    error.is_connection_dropped() && !error.is_connection_refusal()
+}
+
+/// The cause if a server or proxy does not know `HELLO 3`.
+pub(super) fn without_resp3(config: &RedisConfig) -> Cause {
+    let message = format!(
+        "{} does not accept HELLO 3, and Lockkeeper needs RESP3; connect directly to Redis 6.2 or later or to Valkey, \
+         because proxies such as twemproxy and Envoy lack it",
+        config.server()
+    );
+    Cause::Refused(Refusal::Unsupported, message)
 }
 
 /// Whether the error shows that the server is a replica, such as a demoted master.

@@ -6,8 +6,10 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
 use lockkeeper_testkit::{
-    Authority, Ensemble, Identity, RedisCluster, RedisServer, ReplicatedGroup, Store, independent_masters,
+    Authority, Ensemble, Identity, ManagedRedis, RedisCluster, RedisServer, ReplicatedGroup, Restriction, Store,
+    independent_masters,
 };
 use redis::{Value, cmd};
 
@@ -33,6 +35,8 @@ pub(crate) enum Topology {
     TlsCluster,
     /// Three independent masters. Supports only the mutex and the multi mutex.
     Quorum,
+    /// A stand-in for rented Redis.
+    Managed(Restriction),
     /// One etcd server.
     Etcd,
     /// Three etcd members.
@@ -44,6 +48,12 @@ pub(crate) enum Topology {
 }
 
 impl Topology {
+    pub(crate) const CHECKS_SLOTS: Self = Self::Managed(Restriction::ChecksSlots);
+    pub(crate) const SHARDING_PROXY: Self = Self::Managed(Restriction::RoutesByFirstKey);
+    pub(crate) const RENAMED: Self = Self::Managed(Restriction::Renamed(&WITHHELD_COMMANDS));
+    pub(crate) const FORBIDDEN: Self = Self::Managed(Restriction::Forbidden(&WITHHELD_COMMANDS));
+    pub(crate) const DRAGONFLY: Self = Self::Managed(Restriction::Dragonfly);
+
     /// The topology in `LOCKKEEPER_TOPOLOGY`. Default: a single server.
     pub(crate) fn chosen() -> Self {
         match env::var("LOCKKEEPER_TOPOLOGY").as_deref() {
@@ -55,6 +65,11 @@ impl Topology {
             Ok("cluster") => Self::Cluster,
             Ok("tls-cluster") => Self::TlsCluster,
             Ok("quorum") => Self::Quorum,
+            Ok("checks-slots") => Self::CHECKS_SLOTS,
+            Ok("sharding-proxy") => Self::SHARDING_PROXY,
+            Ok("renamed") => Self::RENAMED,
+            Ok("forbidden") => Self::FORBIDDEN,
+            Ok("dragonfly") => Self::DRAGONFLY,
             Ok("etcd") => Self::Etcd,
             Ok("etcd-3") => Self::EtcdThree,
             Ok("zookeeper") => Self::ZooKeeper,
@@ -96,6 +111,7 @@ enum Servers {
     Group(Box<ReplicatedGroup>),
     Cluster(RedisCluster),
     Masters(Vec<RedisServer>),
+    Managed(ManagedRedis),
     /// etcd or ZooKeeper, on which each case has a path of its own.
     Shared,
 }
@@ -155,6 +171,11 @@ impl Deployment {
                 let (masters, url) = independent_masters(3);
                 (Servers::Masters(masters), url, None)
             }
+            Topology::Managed(restriction) => {
+                let redis = ManagedRedis::start(restriction).await;
+                let url = redis.url().to_owned();
+                (Servers::Managed(redis), url, None)
+            }
             Topology::Etcd => shared(Ensemble::shared(Store::Etcd).await),
             Topology::EtcdThree => shared(Ensemble::shared_three(Store::Etcd).await),
             Topology::ZooKeeper => shared(Ensemble::shared(Store::ZooKeeper).await),
@@ -188,12 +209,17 @@ impl Deployment {
         matches!(self.servers, Servers::Shared)
     }
 
+    fn starts_quickly(&self) -> bool {
+        matches!(self.topology, Topology::Single | Topology::Managed(_)) && self.topology != Topology::CHECKS_SLOTS
+    }
+
     fn masters(&self) -> Vec<&RedisServer> {
         match &self.servers {
             Servers::One(server) => vec![server],
             Servers::Group(group) => vec![&group.nodes()[0]],
             Servers::Cluster(cluster) => cluster.nodes().collect(),
             Servers::Masters(masters) => masters.iter().collect(),
+            Servers::Managed(redis) => redis.servers().collect(),
             Servers::Shared => Vec::new(),
         }
     }
@@ -255,7 +281,7 @@ impl Drop for Checkout {
         let deployment = self
             .0
             .take()
-            .filter(|one| one.topology != Topology::Single && !one.has_sessions() && !thread::panicking());
+            .filter(|one| !one.starts_quickly() && !one.has_sessions() && !thread::panicking());
         if let Some(deployment) = deployment {
             FREE.lock().unwrap_or_else(PoisonError::into_inner).push(deployment);
         }

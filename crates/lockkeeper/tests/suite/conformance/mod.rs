@@ -55,7 +55,8 @@ macro_rules! on_both_engines {
 }
 pub(crate) use on_both_engines;
 
-/// Also runs some of those cases over TLS, with sentinels, with confirming replicas and on a cluster.
+/// Also runs some of those cases over TLS, with sentinels, with confirming replicas, on a cluster and on the
+/// stand-ins for rented Redis.
 ///
 /// The prefix `quorum:` adds a quorum. Each object lists only a few cases here, and `./test --topologies` runs all.
 macro_rules! on_every_topology {
@@ -73,6 +74,11 @@ macro_rules! on_every_topology {
             $crate::conformance::on_topology!(sentinel, Sentinel, $($case),*);
             $crate::conformance::on_topology!(replicas, Replicas, $($case),*);
             $crate::conformance::on_topology!(cluster, Cluster, $($case),*);
+            $crate::conformance::on_topology!(checks_slots, CHECKS_SLOTS, $($case),*);
+            $crate::conformance::on_topology!(sharding_proxy, SHARDING_PROXY, $($case),*);
+            $crate::conformance::on_topology!(renamed, RENAMED, $($case),*);
+            $crate::conformance::on_topology!(forbidden, FORBIDDEN, $($case),*);
+            $crate::conformance::on_topology!(dragonfly, DRAGONFLY, $($case),*);
         }
     };
 }

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use redis::{Cmd, cmd};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::redis::admin;
 use crate::engine::redis::config::RedisConfig;
 use crate::engine::redis::connection::Connection;
 use crate::engine::redis::connection::quarantine::Quarantine;
+use crate::engine::redis::connection::sharding::Sharding;
 use crate::engine::redis::replicas::replicas;
 use crate::engine::redis::reply::{any_text, time_reply};
 use crate::engine::redis::sentinel::SentinelSurvey;
@@ -91,6 +92,7 @@ pub(super) struct ServerFacts {
     pub(super) unrestricted_publishers: Option<usize>,
     /// The distinct run ids that connections to this address reported.
     pub(super) run_ids: Vec<String>,
+    pub(super) sharding: Sharding,
     pub(super) clock_samples: Vec<ClockSample>,
     /// Each reachable replica, and how many microseconds its clock is ahead of this server's.
     pub(super) replica_clocks: Vec<(String, i64)>,
@@ -120,6 +122,9 @@ impl ServerFacts {
         Ok(Self {
             settings: read_settings(connection).await.unwrap_or_default(),
             unrestricted_publishers: unrestricted_publishers(connection).await,
+            sharding: timeout(REPLY_TIMEOUT, connection.sharding())
+                .await
+                .unwrap_or(Sharding::Unknown),
             clock_samples: sample_clock(connection).await?,
             replica_clocks: replica_clocks(connection).await,
             config: config.clone(),

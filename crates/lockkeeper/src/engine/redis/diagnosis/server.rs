@@ -3,16 +3,29 @@
 use super::facts::ServerFacts;
 use crate::engine::diagnosis::Findings;
 use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
+use crate::engine::redis::connection::sharding::Sharding;
 
 const DEFAULT_LEASE_SECS: u64 = 30;
 
 /// Checks that the address leads directly to one master.
 pub(super) fn check_address(facts: &ServerFacts, out: &mut Findings) {
-    if let servers @ 2.. = facts.run_ids.len() {
+    if let servers @ 2.. = facts.run_ids.len()
+        && facts.sharding != Sharding::ByProxy
+    {
         let found = format!("connections to this address reach {servers} different servers");
         out.add(Serious, "several-servers", &found)
             .why("A lock that is held on one server is free on the others.")
             .remedy("Use the address of a single server, or redis+cluster:// if the servers form a cluster.");
+    }
+    let spread = match facts.sharding {
+        Sharding::BySlot if !facts.config.of_cluster => Some("this address checks slots"),
+        Sharding::ByProxy => Some("a proxy spreads the keys over several servers"),
+        _ => None,
+    };
+    if let Some(found) = spread {
+        out.add(Note, "sharded", found)
+            .why("Names cannot share a request, so many locks at once are slower. They are as safe.")
+            .remedy("Nothing needs to change. The other findings may describe only one of the servers.");
     }
     if facts.is_replica() {
         out.add(Serious, "replica", "this server is a replica")
