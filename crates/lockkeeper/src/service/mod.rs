@@ -74,6 +74,8 @@ pub(crate) struct Core {
     /// For the releases of holds. Other processes may be waiting, so abandoned attempts must not delay them.
     hold_clean_up: CleanUpWindow,
     attempt_clean_up: CleanUpWindow,
+    /// Retries have their own window, so that those of a silent shard delay no first request.
+    repeated_clean_up: CleanUpWindow,
     owners: OwnerSource,
     pub(crate) meters: Arc<Meters>,
     closed: SetOnce<()>,
@@ -183,6 +185,7 @@ impl Core {
             releases: Arc::default(),
             hold_clean_up: CleanUpWindow::new(),
             attempt_clean_up: CleanUpWindow::new(),
+            repeated_clean_up: CleanUpWindow::new(),
             owners: OwnerSource::of(id),
             meters: Arc::new(Meters::new()),
             closed: SetOnce::new(),

@@ -45,12 +45,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
         let now = core.clock_now();
         let again = match error.cause {
             // Waiters make a new attempt, with a new owner id.
-            _ if acquiring
-                .as_ref()
-                .is_some_and(|requests| requests.is_retired() && std::env::var_os("RED").is_none()) =>
-            {
-                until
-            }
+            _ if acquiring.as_ref().is_some_and(|requests| requests.is_retired()) => until,
             Cause::Late if late_retries < MAX_LATE_RETRIES => {
                 late_retries += 1;
                 continue;

@@ -35,11 +35,12 @@ impl EtcdClient {
         let key = keys::entry_key(prefix, lease.id, 0, &NewEntry::cooldown_of(run));
         let put = RequestOp::put(key, &value, lease.id);
         let request = TxnRequest::new(vec![Compare::exists(&run.key)], vec![put], Vec::new());
-        let is_added = self.write(request).await?.succeeded;
-        if !is_added {
+        let is_added = self.write(request).await.map(|response| response.succeeded);
+        if is_added != Ok(true) {
+            // Without a key, no client would find this lease again.
             drop(self.write(RevokeRequest { id: lease.id }).await);
         }
-        Ok(is_added)
+        is_added
     }
 
     /// Removes a cooldown by revoking its lease, which would otherwise stay behind. Returns whether it existed.

@@ -118,15 +118,16 @@ impl Feeds {
         Err(Status::unavailable("closed by the server"))
     }
 
-    /// Returns when no watch is left, or when no member responds.
+    /// Returns when no watch is left, when the stream has stalled, or when no member responds.
     async fn keep_up(&self, client: &EtcdClient) {
         loop {
             sleep(UPKEEP_INTERVAL).await;
+            let has_stalled = self.table().feeds.values().any(|feed| feed.mirror.has_ended());
             if !self.table().cancel_unused() {
                 return;
             }
             let is_silent = !mem::take(&mut self.table().has_responded);
-            if is_silent && client.search().await.is_err() {
+            if is_silent && (has_stalled || client.search().await.is_err()) {
                 return;
             }
         }

@@ -26,6 +26,9 @@ impl Window {
 }
 
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
+    if step.requests.is_retired() {
+        return Err(StepError::none(Cause::Late));
+    }
     connection.check_one_server(&step.target).await?;
     let sent = connection.server.now();
     let quarantine = connection.quarantine.as_ref();

@@ -179,7 +179,8 @@ impl RedisEngine {
         let setting = match sharding.await? {
             Ok(Sharding::ByProxy | Sharding::BySlot) if config.quarantine.is_some() => "a quarantine",
             Ok(Sharding::ByProxy) => "confirmation by replicas",
-            _ => return Ok(()),
+            Ok(_) => return Ok(()),
+            Err(_) => return Err(StepError::none(Cause::NoReply("answer", limit))),
         };
         let detail = format!(
             "{setting} needs a single server, but {} spreads its keys over several servers or slots; connect without it",

@@ -1,11 +1,12 @@
 //! The state that all connections to one server share.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::config::RedisConfig;
 use super::endpoint::Endpoint;
@@ -21,6 +22,8 @@ pub(super) struct Server {
     pub(super) clock: Arc<dyn Clock>,
     /// Tracked only if [`RedisConfig::learns_uptime`] is true.
     pub(super) uptime: Uptime,
+    /// When the oldest probe of the sharding began that got no reply.
+    pub(super) unanswered_probe: Mutex<Option<Instant>>,
     locator: Locator,
     round_trips: AtomicU64,
     /// When the oldest unanswered request was sent, in nanoseconds. Any reply resets it to 0.
@@ -45,6 +48,7 @@ impl Server {
             config,
             clock,
             uptime: Uptime::default(),
+            unanswered_probe: Mutex::default(),
             locator,
             round_trips: AtomicU64::new(0),
             silent_since: AtomicU64::new(0),

@@ -98,6 +98,7 @@ impl NodeTree {
             && let Some(stat) = client.check_stat(&path).await?
             && let Some((entries, now)) = self.mirrored(client, (&path, &stat), None, excerpt_for).await?
         {
+            self.set_known(&path, true);
             (snapshot.entries, snapshot.revision) = (entries, now.pzxid.cast_unsigned());
             return Ok(snapshot);
         }

@@ -183,7 +183,10 @@ impl Revocation {
             drop(first);
             while let Some(again) = next.filter(|again| *again < self.expires) {
                 core.sleep_until(again).await;
-                next = window.run(&core, pending(), || self.send(&mut backoff).boxed()).await;
+                next = core
+                    .repeated_clean_up
+                    .run(&core, pending(), || self.send(&mut backoff).boxed())
+                    .await;
             }
             self.report(None);
             drop(running);

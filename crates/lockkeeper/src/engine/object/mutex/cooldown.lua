@@ -15,7 +15,7 @@
 --          {1, server time}             not held by this owner
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     8 commands, each O(1). Works when the server is out of memory, because the first write needs none.
+-- Cost     9 commands, each O(1). Works when the server is out of memory, because the first write needs none.
 local left = math.min(ARGV[3] - now_ms, ARGV[4] + 0)
 local kind = kind_of(KEYS[1])
 if kind ~= 'none' and kind ~= 'hash' then
@@ -34,4 +34,6 @@ end
 call('PEXPIRE', KEYS[1], integer(left))
 call('HSET', KEYS[1], ARGV[2], '1')
 call('HDEL', KEYS[1], ARGV[1])
+-- On some versions the first PEXPIRE deletes the key if its time passes within the command.
+call('PEXPIRE', KEYS[1], integer(left))
 return {0, now, 0, left}

@@ -31,5 +31,5 @@ if left < 1 then
   return {0, now, publish(KEYS[2], '0')}
 end
 call('PEXPIRE', KEYS[1], integer(left))
-call('SET', KEYS[1], ARGV[2], 'KEEPTTL')
+call('SET', KEYS[1], ARGV[2], 'PX', integer(left))
 return {0, now, 0, left}

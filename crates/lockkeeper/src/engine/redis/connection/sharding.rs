@@ -28,6 +28,12 @@ const ROUTES: usize = 64;
 /// How long a result is used. A provider may add shards without closing connections.
 const RESULT_TTL: Duration = Duration::from_secs(60);
 
+/// How long no connection probes after a probe got no reply. A silent shard would block each that does.
+const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(10);
+
+/// The reply of a server that has the key.
+const FOUND: Value = Value::Int(1);
+
 /// The code with which a server refuses keys of different slots.
 const CROSS_SLOT: &str = "CROSSSLOT";
 
@@ -65,12 +71,8 @@ pub(super) struct ShardingProof {
 }
 
 impl ShardingProof {
-    fn result(&self) -> MutexGuard<'_, Option<(Sharding, Instant)>> {
-        self.result.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn forget(&self) {
-        *self.result() = None;
+        *lock(&self.result) = None;
     }
 }
 
@@ -80,7 +82,7 @@ impl Connection {
         if self.server.config.of_cluster {
             return Some(Sharding::BySlot);
         }
-        let (sharding, expiry) = (*self.sharding.result())?;
+        let (sharding, expiry) = (*lock(&self.sharding.result))?;
         (Instant::now() < expiry).then_some(sharding)
     }
 
@@ -95,12 +97,21 @@ impl Connection {
             if let Some(known) = self.known_sharding() {
                 return known;
             }
-            let (sharding, ttl) = match self.probe().await {
+            let unanswered = &self.server.unanswered_probe;
+            let age = lock(unanswered).get_or_insert_with(Instant::now).elapsed();
+            if age > PAUSE_AFTER_SILENCE {
+                *lock(unanswered) = Some(Instant::now());
+            } else if age > self.server.config.response_limit / 4 {
+                return Sharding::Unknown;
+            }
+            let probed = self.probe().await;
+            *lock(unanswered) = None;
+            let (sharding, ttl) = match probed {
                 Ok(sharding) => (sharding, RESULT_TTL),
                 Err(error) if error.is_transient() => (Sharding::Unknown, Duration::from_secs(1)),
                 Err(_) => (Sharding::Unknown, RESULT_TTL),
             };
-            *self.sharding.result() = Some((sharding, Instant::now() + ttl));
+            *lock(&self.sharding.result) = Some((sharding, Instant::now() + ttl));
             sharding
         })
     }
@@ -120,7 +131,6 @@ impl Connection {
             let is_it = |reply: &Value| matches!(reply, Value::ServerError(error) if error.code() == code);
             replies.iter().any(is_it)
         };
-        const FOUND: Value = Value::Int(1);
         Ok(if replies.iter().all(|reply| *reply == FOUND) {
             Sharding::None
         } else if has_code(CROSS_SLOT) {
@@ -157,6 +167,10 @@ pub(super) fn cross_slot() -> StepError {
 /// Whether a request was refused because its names cannot share a script.
 pub(in crate::engine::redis) fn is_cross_slot(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Refused(Refusal::Slot, detail) if detail.starts_with(CROSS_SLOT))
+}
+
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn probe_key(number: u64) -> String {
