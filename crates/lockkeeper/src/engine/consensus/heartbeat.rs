@@ -28,6 +28,7 @@ impl ConsensusEngine {
         if let Ok(session) = &opened {
             task::spawn(&self.runtime, Arc::clone(self).keep_alive(Arc::clone(session)));
             task::spawn(&self.runtime, Arc::clone(self).undo_restores(Arc::downgrade(session)));
+            task::spawn(&self.runtime, Arc::clone(self).keep_sweeping(Arc::downgrade(session)));
             inspect::record_process(self, &**session).await;
         }
         *last_opening = Some((opened.clone(), self.now()));
@@ -61,6 +62,11 @@ impl ConsensusEngine {
             session.proof().abandon();
         }
         !has_lapsed
+    }
+
+    /// Whether background work may still send requests in the session.
+    pub(super) fn is_in_use(&self, session: &dyn Session) -> bool {
+        !self.closed.initialized() && self.is_alive(session)
     }
 
     /// Sends heartbeats until the session is closed or gone, or its proof has run out.

@@ -21,8 +21,10 @@ mod restore;
 mod semaphore;
 pub(crate) mod session;
 pub(crate) mod snapshot;
+mod sweep;
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -71,6 +73,8 @@ pub(crate) struct ConsensusEngine {
     last_opening: tokio::sync::Mutex<Option<SessionOpening>>,
     lost_sessions: watch::Sender<u64>,
     closed: SetOnce<()>,
+    /// Whether a caller has got a hold or changed a record. A keeper that only reads never sweeps.
+    has_stored: AtomicBool,
     contenders: Mutex<Contenders>,
     record_writers: Mutex<RecordWriters>,
     /// One channel for each waiter, which its contender signals.
@@ -97,6 +101,7 @@ impl ConsensusEngine {
             last_opening: tokio::sync::Mutex::default(),
             lost_sessions: watch::Sender::new(0),
             closed: SetOnce::new(),
+            has_stored: AtomicBool::new(false),
             contenders: Mutex::default(),
             record_writers: Mutex::default(),
             waiter_signals: Arc::new(SignalTable::new(|_| {})),
@@ -164,6 +169,9 @@ impl ConsensusEngine {
                 .send(ContenderStep::Acquire(sender)),
         );
         let result = reply_of(reply).await;
+        if matches!(result, Ok(Acquired::InSession { .. })) {
+            self.has_stored.store(true, Ordering::Relaxed);
+        }
         match &result {
             Ok(_) => request.answered(),
             Err(error) if error.is_final() => request.refused(error.effect),

@@ -9,6 +9,7 @@
 use std::collections::{HashMap, HashSet};
 use std::iter::{from_fn, repeat};
 use std::mem::take;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -269,6 +270,7 @@ impl RecordWriter {
                     return Err(error);
                 }
             };
+            self.engine.has_stored.store(true, Ordering::Relaxed);
             if let Some(receipt) = receipt.and_then(|receipt| committed.snapshots[1].entry_of(&receipt)) {
                 self.engine.discard(session, receipt);
             }

@@ -25,8 +25,7 @@ impl ConsensusEngine {
         };
         loop {
             sleep(timeout / CHECKS_PER_TIMEOUT).await;
-            let is_in_use = |session: &Arc<dyn Session>| !self.closed.initialized() && self.is_alive(&**session);
-            let Some(session) = session.upgrade().filter(is_in_use) else {
+            let Some(session) = session.upgrade().filter(|session| self.is_in_use(&**session)) else {
                 return;
             };
             if let Err(error) = self.remove_revived(&*session).await {

@@ -123,6 +123,14 @@ pub(crate) trait Session: NameAccess {
     /// The cooldown outlives the session, and lasts at least `length`. A repeated call may add a second one.
     fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool>;
 
+    /// Whether more than a [short queue](super::snapshot::SHORT_QUEUE) lies under a name. It reads no contents.
+    fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool>;
+
+    /// Deletes the empty parents that Lockkeeper has created for a name. Returns whether there were any.
+    fn delete_empty_parents<'a>(&'a self, _name: &'a Name) -> SessionFuture<'a, bool> {
+        Box::pin(async { Ok(false) })
+    }
+
     /// Waits for a change after `seen`: of the given entries, or of anything under the name if none are given.
     ///
     /// It may also end without a change. It fails when the connection breaks or stops responding.

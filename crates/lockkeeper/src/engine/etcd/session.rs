@@ -10,13 +10,14 @@ use tokio::runtime::Handle;
 use super::access::still_exists;
 use super::client::EtcdClient;
 use super::lease::SessionLease;
-use super::messages::{Compare, RequestOp, TimeToLiveRequest, TxnRequest};
+use super::messages::{Compare, RangeRequest, RequestOp, TimeToLiveRequest, TxnRequest};
 use super::queue::QueueReader;
 use super::{keys, status};
 use crate::base::clock::Clock;
 use crate::base::name::Name;
 use crate::engine::consensus::session::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
-use crate::engine::consensus::snapshot::{Entry, Snapshot};
+use crate::engine::consensus::snapshot::{Entry, SHORT_QUEUE, Snapshot};
+use crate::engine::store::signed;
 use crate::engine::{Cursor, Page, SessionProof, StepError, task};
 
 #[derive(Debug)]
@@ -182,6 +183,15 @@ impl Session for EtcdSession {
 
     fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool> {
         self.client.add_cooldown(entry, length).boxed()
+    }
+
+    fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
+        let request = RangeRequest {
+            limit: signed(SHORT_QUEUE),
+            keys_only: true,
+            ..RangeRequest::prefix(&self.client.root.prefix(name))
+        };
+        self.client.read(request).map_ok(|page| page.more).boxed()
     }
 
     fn watch(self: Arc<Self>, seen: Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {

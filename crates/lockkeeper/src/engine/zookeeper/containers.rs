@@ -37,8 +37,8 @@ impl NodeTree {
         }
     }
 
-    /// Deletes those of the nodes that are empty containers of Lockkeeper.
-    pub(super) async fn delete_containers(&self, client: &Client, paths: &[String]) -> DriverResult<()> {
+    /// Deletes those of the nodes that are empty containers of Lockkeeper. Returns whether it deleted any.
+    pub(super) async fn delete_containers(&self, client: &Client, paths: &[String]) -> DriverResult<bool> {
         let (mut reader, mut writer, mut empty) = (client.new_multi_reader(), client.new_multi_writer(), Vec::new());
         paths.iter().try_for_each(|path| reader.add_get_data(path))?;
         for (path, found) in paths.iter().zip(reader.commit().await?) {
@@ -53,13 +53,13 @@ impl NodeTree {
             }
         }
         match writer.commit().await {
-            Ok(_) => {}
+            Ok(_) => Ok(!empty.is_empty()),
             // One of them is in use again, or gone.
             Err(MultiWriteError::OperationFailed { .. }) => {
-                join_all(empty.iter().map(|path| client.delete(path, None))).await;
+                let results = join_all(empty.iter().map(|path| client.delete(path, None))).await;
+                Ok(results.iter().any(Result::is_ok))
             }
-            Err(MultiWriteError::RequestFailed { source }) => return Err(source),
+            Err(MultiWriteError::RequestFailed { source }) => Err(source),
         }
-        Ok(())
     }
 }

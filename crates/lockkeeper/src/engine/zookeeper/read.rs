@@ -71,7 +71,7 @@ pub(super) fn empty_snapshot(name: &Name) -> Snapshot {
     }
 }
 
-fn folders_of(path: &str) -> [String; 3] {
+pub(super) fn folders_of(path: &str) -> [String; 3] {
     FOLDERS.map(|folder| [path, folder].join("/"))
 }
 

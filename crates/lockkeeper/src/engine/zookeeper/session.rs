@@ -15,11 +15,12 @@ use super::containers::{CONTAINER_IDLE_TIME, CONTAINERS_PER_REQUEST};
 use super::error::DriverResult;
 use super::members::{SessionIdentity, ZooKeeperMembers};
 use super::mirror::ChildMirrors;
+use super::read::folders_of;
 use super::tree::NodeTree;
 use super::watch::WatchingConnection;
 use crate::base::name::Name;
 use crate::engine::consensus::session::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
-use crate::engine::consensus::snapshot::{Entry, Snapshot};
+use crate::engine::consensus::snapshot::{Entry, SHORT_QUEUE, Snapshot};
 use crate::engine::{Cursor, Page, SessionProof, StepError, task};
 use crate::error::Effect;
 
@@ -169,6 +170,25 @@ impl Session for ZooKeeperSession {
     fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool> {
         self.run(async move |client| self.tree.add_cooldown(&client, entry, length).await)
             .boxed()
+    }
+
+    fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
+        self.tree.count_round_trip();
+        self.run(async move |client| {
+            let found = client.check_stat(&self.tree.path_of(name)).await?;
+            Ok(found.is_some_and(|stat| usize::try_from(stat.num_children).unwrap_or(0) > SHORT_QUEUE))
+        })
+        .boxed()
+    }
+
+    fn delete_empty_parents<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
+        self.run(async move |client| {
+            let path = self.tree.path_of(name);
+            let had_folders =
+                self.tree.has_folders(&path) && self.tree.delete_containers(&client, &folders_of(&path)).await?;
+            Ok(self.tree.delete_containers(&client, &[path]).await? || had_folders)
+        })
+        .boxed()
     }
 
     fn watch(self: Arc<Self>, seen: Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {

@@ -1,5 +1,7 @@
 //! How much a keeper stores on the servers, and what is left after it.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use lockkeeper::{Error, Keeper, Refusal};
 use lockkeeper_testkit::{Ensemble, Store, wait_until};
@@ -7,6 +9,8 @@ use tokio::sync::OnceCell;
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::PATIENCE;
+
+super::on_both_stores!(a_later_keeper_sweeps_what_has_ended_and_nothing_else);
 
 /// A path on a ZooKeeper that never deletes a container by itself, and a plain client for looking at it.
 struct Tree {
@@ -151,4 +155,89 @@ async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent
     drop(guard);
     other.close().await;
     assert_eq!(tree.names().await, ["curator", "kazoo"]);
+}
+
+async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: Store) {
+    let tree = match store {
+        Store::Etcd => None,
+        Store::ZooKeeper => Some(Tree::new().await),
+    };
+    let (ensemble, root) = if let Some(tree) = &tree {
+        let (path, options) = (
+            format!("{}/foreign", tree.root),
+            CreateMode::Persistent.with_acls(Acls::anyone_all()),
+        );
+        tree.client.mkdir(&path, &options).await.unwrap();
+        (tree.ensemble, tree.root.clone())
+    } else {
+        let ensemble = Ensemble::shared(store).await;
+        let root = ensemble.fresh_root();
+        let put = ensemble
+            .etcdctl()
+            .args(["put", &format!("{root}/foreign/key"), "value"])
+            .output();
+        assert!(put.unwrap().status.success());
+        (ensemble, root)
+    };
+    // A keeper's own listing would remove expired records.
+    let names = async || {
+        if let Some(tree) = &tree {
+            return tree.names().await;
+        }
+        let prefix = format!("{root}/");
+        let listed = ensemble
+            .etcdctl()
+            .args(["get", "--prefix", "--keys-only", &prefix])
+            .output();
+        let keys = String::from_utf8(listed.unwrap().stdout).unwrap();
+        let name_of = |key: &str| Some(key.strip_prefix(&prefix)?.split_once('/')?.0.to_owned());
+        keys.lines().filter_map(name_of).collect::<Vec<_>>()
+    };
+    let connect = async |session_timeout: &str, records_process: bool| {
+        let url = format!(
+            "{}{root}?connect-limit=30s&session-timeout={session_timeout}",
+            ensemble.url()
+        );
+        Keeper::builder()
+            .record_process(records_process)
+            .connect(&url)
+            .await
+            .unwrap()
+    };
+
+    // On ZooKeeper, the record of this process leaves an empty container.
+    let (earlier, holder) = (connect("5m", true).await, connect("5m", false).await);
+    let guard = holder.mutex("held").lock().await.unwrap();
+    earlier.semaphore("declared").try_set_permits(1).await.unwrap();
+    for (job, semaphore, seconds) in [("running", "lasting", 3_600), ("ended", "expired", 2)] {
+        let length = Duration::from_secs(seconds);
+        earlier
+            .semaphore(semaphore)
+            .try_set_permits_for(1, length)
+            .await
+            .unwrap();
+        drop(
+            earlier
+                .job_lock(job)
+                .at_least(length)
+                .try_start()
+                .await
+                .unwrap()
+                .unwrap(),
+        );
+    }
+    earlier.close().await;
+
+    let later = connect("4s", false).await;
+    wait_until("the sweep", PATIENCE, async || {
+        // This also replaces a session that a slow machine has lost.
+        drop(later.latch("latch").try_set_count(1).await);
+        let mut names = names().await;
+        names.dedup();
+        let expected = ["declared", "foreign", "held", "lasting", "latch", "running"];
+        if names == expected { Ok(()) } else { Err(names) }
+    })
+    .await;
+    assert!(holder.inspect("running").await.unwrap().cooldown.is_some());
+    guard.unlock().await.unwrap();
 }
