@@ -34,7 +34,12 @@ impl Tree {
 
     async fn keeper(&self, members: &str) -> Keeper {
         let url = format!("{members}{}?response-limit=2s&connect-limit=30s", self.root);
-        Keeper::builder().record_process(false).connect(&url).await.unwrap()
+        Keeper::builder()
+            .record_process(false)
+            .unreachable_after(PATIENCE)
+            .connect(&url)
+            .await
+            .unwrap()
     }
 
     async fn names(&self) -> Vec<String> {
