@@ -111,9 +111,9 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
         let wanted = if *gone { Renewed::Gone } else { Renewed::Held };
         assert_eq!(*result, Ok(wanted), "{}", target.name);
     }
-    // Each layout needs three calls, for 125 short and 100 long leases. Each call may also need a script load and a
-    // retry.
-    assert!(stage.engine.round_trips() - before <= 6 * 3);
+    // Each layout needs three calls, for 125 short and 100 long leases, after one probe. Each call may also need a
+    // script load and a retry.
+    assert!(stage.engine.round_trips() - before <= 7 * 3);
     let before = stage.engine.round_trips();
     stage.renew(entries.clone()).await.unwrap();
     assert_eq!(stage.engine.round_trips() - before, 6);
