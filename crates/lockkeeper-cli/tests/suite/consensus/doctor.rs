@@ -62,11 +62,16 @@ async fn everything_is_tried_and_nothing_is_left(store: Store) {
     if store == Store::Etcd {
         return assert_eq!(etcdctl(ensemble, &format!("get --prefix --keys-only {root}/")), "");
     }
-    // Only containers have no data and no owner. The server removes them once they are empty.
+    // Only containers have no owner, and no data but Lockkeeper's mark. The server removes them once they are empty.
     let (client, mut paths) = (zookeeper_client(ensemble).await, vec![root]);
     while let Some(path) = paths.pop() {
-        if let Ok((children, stat)) = client.get_children(&path).await {
-            assert_eq!((stat.data_length, stat.ephemeral_owner), (0, 0), "{path}");
+        if let Ok((data, stat)) = client.get_data(&path).await
+            && let Ok(children) = client.list_children(&path).await
+        {
+            assert!(
+                matches!(&data[..], b"" | b"lockkeeper") && stat.ephemeral_owner == 0,
+                "{path}"
+            );
             paths.extend(children.iter().map(|child| format!("{path}/{child}")));
         }
     }

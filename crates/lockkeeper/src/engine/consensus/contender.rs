@@ -257,7 +257,7 @@ impl Contender {
         let Standing::Waiting { is_next, .. } = self.standing else {
             match event {
                 Ok(WatchEvent::FirstRemoved { .. } | WatchEvent::AllAheadRemoved { .. }) => {
-                    self.set_standing(Standing::Idle)
+                    self.set_standing(Standing::Idle);
                 }
                 Ok(WatchEvent::Changed) => self.next_check = self.engine.now(),
                 Err(_) => self.next_check = self.engine.now().plus(WATCH_DELAY),

@@ -95,7 +95,7 @@ impl Dispatcher {
             if hold.is_none() && target.spec.has_one_hold() && !core.releases.is_empty() {
                 core.releases.settled(target).await;
             }
-            pending().await
+            pending::<()>().await;
         };
         tokio::select! {
             () = hurry_releases => {}

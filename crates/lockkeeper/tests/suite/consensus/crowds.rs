@@ -160,7 +160,7 @@ async fn multi_mutexes_do_not_each_read_the_queue(store: Store) {
 
 async fn permits_do_not_each_read_all_others(store: Store) {
     let crowd = Crowd::on(store, "").await;
-    let semaphore = crowd.keeper.semaphore("hot").permits(CALLERS as u32);
+    let semaphore = crowd.keeper.semaphore("hot").permits(u32::try_from(CALLERS).unwrap());
     let mut permits = Vec::new();
     for _ in 0..CALLERS {
         permits.push(semaphore.acquire().await.unwrap());

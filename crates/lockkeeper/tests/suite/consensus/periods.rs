@@ -29,7 +29,7 @@ async fn observer_and_job(store: Store, session_timeout: &str) -> (Keeper, JobLo
 async fn wait_until_free(observer: &Keeper) {
     wait_until("a free name", PATIENCE, async || {
         let found = observer.inspect("a").await.unwrap();
-        found.kind.map_or(Ok(()), |_| Err(found))
+        found.kind.is_none().then_some(()).ok_or(found)
     })
     .await;
 }
