@@ -10,7 +10,7 @@ pub enum LossReason {
     #[error("its deadline passed")]
     DeadlinePassed,
     /// The deadline passed because renewals failed. The error is the last reason.
-    #[error("it could not be renewed in time: {0}")]
+    #[error("its renewal failed: {0}")]
     RenewalFailed(Box<Error>),
     /// The server has no record of the hold: it expired, it was released by force, or the server lost its data.
     #[error("the server has no record of it")]
