@@ -109,7 +109,9 @@ pub mod blocking;
 pub mod guide;
 pub mod redis;
 
+mod backend;
 mod base;
+mod connect;
 mod doctor;
 mod engine;
 mod error;

@@ -1,6 +1,6 @@
 //! Redis-specific features: connection settings, diagnosis, script loading and optimistic updates.
 
-pub use crate::engine::redis::{
+pub use crate::backend::redis::{
     Loaded, LuaScript, RedisConfig, diagnose, diagnose_all, load_scripts, load_scripts_everywhere, scripts,
 };
 
@@ -9,5 +9,5 @@ pub mod optimistic {
     #![doc = ""]
     #![doc = "See [`Keeper::optimistic`](crate::Keeper::optimistic) and [`Updates`]."]
 
-    pub use crate::engine::redis::optimistic::{Change, Decision, Updates};
+    pub use crate::backend::redis::optimistic::{Change, Decision, Updates};
 }

@@ -8,4 +8,5 @@ pub(crate) mod name;
 pub(crate) mod owner;
 pub(crate) mod pattern;
 pub(crate) mod process;
+pub(crate) mod task;
 pub(crate) mod token;

@@ -7,9 +7,9 @@ use tokio::time::timeout;
 
 use super::bench::{Bench, CALL_LIMIT, LEASE, Shortfall, TrialResult, failed, is_forbidden, judged, spread, within};
 use super::objects::{LATCH, SEMAPHORE};
+use crate::backend::redis::delete_keys;
 use crate::base::lease::Lease;
 use crate::engine::diagnosis::{Trial, Verdict};
-use crate::engine::redis::delete_keys;
 use crate::engine::{Subscription, Topic};
 use crate::error::Error;
 use crate::object::MutexGuard;

@@ -20,7 +20,7 @@ pub struct Diagnosis {
 
 impl Diagnosis {
     /// The diagnosis of a server that could not be queried. `explain` adds the finding for `error`.
-    pub(super) fn failed(server: String, error: &str, explain: fn(&str, &mut Findings)) -> Self {
+    pub(crate) fn failed(server: String, error: &str, explain: fn(&str, &mut Findings)) -> Self {
         let mut out = Findings::default();
         explain(error, &mut out);
         Self {
@@ -178,13 +178,13 @@ impl FindingDraft<'_> {
 }
 
 /// A number with its noun: "1 replica", "2 replicas".
-pub(super) fn counted(number: u64, noun: &str) -> String {
+pub(crate) fn counted(number: u64, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")
 }
 
 /// The major, minor and patch number of a version.
-pub(super) fn parse_version(version: &str) -> Option<(u32, u32, u32)> {
+pub(crate) fn parse_version(version: &str) -> Option<(u32, u32, u32)> {
     let mut numbers = version.split(['.', '-']).map(|number| number.parse().ok());
     Some((numbers.next()??, numbers.next()??, numbers.next()??))
 }

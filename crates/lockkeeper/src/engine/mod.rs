@@ -3,44 +3,23 @@
 //! An engine performs a step once, within a time limit. It returns a reply, or a [`StepError`] that says whether the
 //! step may have run. Retrying, waiting, clean-up and guards belong to the services above.
 
-mod batch;
-mod credentials;
-mod handoff;
-mod hold;
-mod inspection;
-mod layout;
-mod listing;
-mod process;
-mod proof;
-mod relay;
-mod renewal_record;
-mod requests;
-mod script;
-mod signal;
-mod spec;
-mod step;
-mod store;
-mod target;
-
-pub(crate) mod connect;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
-pub(crate) mod consensus;
 pub(crate) mod diagnosis;
-pub(crate) mod embedded;
-#[cfg(feature = "etcd")]
-pub(crate) mod etcd;
-pub(crate) mod object;
-pub(crate) mod quorum;
-pub(crate) mod redis;
-pub(crate) mod task;
-pub(crate) mod url;
-#[cfg(feature = "zookeeper")]
-pub(crate) mod zookeeper;
+pub(crate) mod handoff;
+pub(crate) mod hold;
+pub(crate) mod inspection;
+pub(crate) mod layout;
+pub(crate) mod listing;
+pub(crate) mod process;
+pub(crate) mod proof;
+pub(crate) mod renewal_record;
+pub(crate) mod requests;
+pub(crate) mod signal;
+pub(crate) mod spec;
+pub(crate) mod step;
+pub(crate) mod target;
 
 #[cfg(test)]
-mod tests;
-#[cfg(test)]
-pub(crate) use object::{PLAIN_JOB_LOCK, PLAIN_MUTEX};
+pub(crate) use crate::backend::recipes::{PLAIN_JOB_LOCK, PLAIN_MUTEX};
 
 use std::fmt;
 use std::sync::Arc;
@@ -54,8 +33,14 @@ use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::error::{Effect, Error, LeaseError, NodeOutcome, NodeReport, Refusal, TlsFault, may_find_a_quorum, rounded};
 
-pub(crate) use credentials::CredentialsSource;
-pub use credentials::{Credentials, CredentialsResult};
+pub use crate::backend::recipes::BarrierState;
+pub(crate) use crate::backend::recipes::{
+    Action, BARRIER, BarrierAction, BarrierSeat, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK,
+    LATCH, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, MULTI_MUTEX, MUTEX, Operation, Outcome, ParticipantState, READER,
+    SEMAPHORE, WRITER, job_lock_in, kind_of_found, mutex_in,
+};
+pub(crate) use crate::connect::credentials::CredentialsSource;
+pub use crate::connect::credentials::{Credentials, CredentialsResult};
 pub(crate) use handoff::{HandoffMessage, RemoteGrant};
 pub(crate) use hold::{
     Acquire, Acquired, Busy, Cooldown, ForceRelease, QUEUE_POLL_INTERVAL, QueueEntry, Release, Released, Renew,
@@ -67,12 +52,6 @@ pub(crate) use layout::{
     IDEMPOTENCY_TTL, NEVER, UNLOCK_LATCH, cooldown_marker, is_cooldown_marker, is_data, is_number, is_unlock_latch,
 };
 pub(crate) use listing::{Cursor, KEYS_PER_STEP, Listing, Page};
-pub use object::BarrierState;
-pub(crate) use object::{
-    Action, BARRIER, BarrierAction, BarrierSeat, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK,
-    LATCH, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, MULTI_MUTEX, MUTEX, Operation, Outcome, ParticipantState, READER,
-    SEMAPHORE, WRITER, job_lock_in, kind_of_found, mutex_in,
-};
 pub(crate) use process::{ProcessFuture, ProcessList, ProcessRecord, ProcessRequest};
 pub(crate) use proof::{RemovalNotice, SessionProof};
 pub(crate) use renewal_record::RenewalRecord;

@@ -40,7 +40,7 @@ pub(crate) type ProcessFuture<'a> = BoxFuture<'a, Result<ProcessList, StepError>
 
 impl ProcessList {
     /// The reply to a read that found a record.
-    pub(super) fn of(id: ProcessId, process: Process, is_listable: bool) -> Self {
+    pub(crate) fn of(id: ProcessId, process: Process, is_listable: bool) -> Self {
         Self {
             records: HashMap::from([(id, ProcessRecord { process, is_listable })]),
             is_complete: false,
@@ -48,7 +48,7 @@ impl ProcessList {
     }
 
     /// Merges the lists of all servers. `None` stands for a server that sent no list.
-    pub(super) fn merged(lists: Vec<Option<Self>>) -> Self {
+    pub(crate) fn merged(lists: Vec<Option<Self>>) -> Self {
         let is_complete = |list: &Option<Self>| list.as_ref().is_some_and(|list| list.is_complete);
         Self {
             is_complete: !lists.is_empty() && lists.iter().all(is_complete),

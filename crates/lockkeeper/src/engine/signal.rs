@@ -204,7 +204,7 @@ pub(crate) enum Message {
 }
 
 /// The payload of [`Message::OutsideTurn`].
-pub(super) const OUTSIDE_TURN: &str = "00";
+pub(crate) const OUTSIDE_TURN: &str = "00";
 
 impl Message {
     /// Parses a payload. An unknown one still wakes the waiters, but carries no number.

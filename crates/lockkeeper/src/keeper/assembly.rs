@@ -6,20 +6,20 @@ use futures_util::future::BoxFuture;
 
 use super::servers::ServerConfigs;
 use super::{Keeper, KeeperBuilder};
+use crate::backend::quorum::QuorumEngine;
+use crate::backend::redis::cluster::ClusterEngine;
+use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::SystemClock;
 use crate::base::process::ProcessId;
 use crate::engine::Engine;
-use crate::engine::quorum::QuorumEngine;
-use crate::engine::redis::cluster::ClusterEngine;
-use crate::engine::redis::{RedisConfig, RedisEngine};
 use crate::error::{Error, UrlError};
 use crate::service::Core;
 use crate::service::executor::Executor;
 use crate::service::manual_clock::ManualClock;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use crate::{
+    backend::session::{ConsensusEngine, config::ConsensusConfig, session::Ensemble},
     base::clock::Clock,
-    engine::consensus::{ConsensusEngine, config::ConsensusConfig, session::Ensemble},
 };
 
 impl KeeperBuilder {
@@ -70,12 +70,12 @@ impl KeeperBuilder {
             }
             #[cfg(feature = "etcd")]
             ServerConfigs::Etcd(config) => {
-                self.consensus_engine(*config, crate::engine::etcd::EtcdCluster::new, clock, runtime)?
+                self.consensus_engine(*config, crate::backend::session::etcd::EtcdCluster::new, clock, runtime)?
             }
             #[cfg(feature = "zookeeper")]
             ServerConfigs::ZooKeeper(config) => self.consensus_engine(
                 *config,
-                crate::engine::zookeeper::ZooKeeperEnsemble::new,
+                crate::backend::session::zookeeper::ZooKeeperEnsemble::new,
                 clock,
                 runtime,
             )?,

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::Keeper;
 use super::servers::ServerConfigs;
+use crate::backend::embedded::EmbeddedEngine;
+use crate::backend::redis::{QuorumConfig, RedisConfig, TrialLog};
 use crate::base::clock::Clock;
 use crate::base::process::ProcessId;
-use crate::engine::embedded::EmbeddedEngine;
-use crate::engine::redis::{QuorumConfig, RedisConfig, TrialLog};
 use crate::engine::{Credentials, CredentialsSource};
 use crate::error::Error;
 use crate::service::{HandoffBudget, Settings};

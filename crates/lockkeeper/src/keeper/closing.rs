@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, OptionFuture};
 
 use super::Keeper;
-use crate::engine::task;
+use crate::base::task;
 use crate::error::LossReason;
 use crate::service::Core;
 use crate::service::in_flight::TaskCount;

@@ -4,8 +4,8 @@ use futures_util::future::BoxFuture;
 
 use super::KeeperBuilder;
 use super::servers::ServerConfigs;
+use crate::backend::redis::diagnose_all;
 use crate::engine::diagnosis::Diagnosis;
-use crate::engine::redis::diagnose_all;
 use crate::error::Error;
 
 impl KeeperBuilder {

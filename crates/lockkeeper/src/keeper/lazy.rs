@@ -4,8 +4,8 @@ use std::sync::{Arc, Weak};
 
 use super::servers::ServerConfigs;
 use super::{Keeper, KeeperBuilder};
+use crate::backend::redis::{QuorumConfig, RedisConfig};
 use crate::base::backoff::Backoff;
-use crate::engine::redis::{QuorumConfig, RedisConfig};
 use crate::error::Error;
 use crate::service::Core;
 

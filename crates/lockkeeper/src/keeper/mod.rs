@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use closing::FlushOnDrop;
 
-use crate::engine::embedded::EmbeddedEngine;
-use crate::engine::redis::optimistic::Updates;
+use crate::backend::embedded::EmbeddedEngine;
+use crate::backend::redis::optimistic::Updates;
 use crate::error::Error;
 use crate::service::executor::Executor;
 use crate::service::parking::block_on;

@@ -1,9 +1,9 @@
 //! The kinds of deployment that a URL can name.
 
+use crate::backend::redis::{Deployment, QuorumConfig, RedisConfig};
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
-use crate::engine::consensus::config::{ConsensusConfig, UrlSyntax};
-use crate::engine::redis::{Deployment, QuorumConfig, RedisConfig};
-use crate::engine::url::scheme_of;
+use crate::backend::session::config::{ConsensusConfig, UrlSyntax};
+use crate::connect::url::scheme_of;
 use crate::error::UrlError;
 
 /// The servers to connect to.

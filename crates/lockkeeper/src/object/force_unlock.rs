@@ -2,8 +2,8 @@
 
 use futures_util::future::BoxFuture;
 
+use crate::backend::recipes::all_specs;
 use crate::base::name::Name;
-use crate::engine::object::all_specs;
 use crate::engine::{Inspection, OwnerIds, mutex_in};
 use crate::error::Error;
 use crate::keeper::Keeper;

@@ -341,10 +341,10 @@ impl Attempt {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backend::embedded::EmbeddedEngine;
+    use crate::backend::embedded::tests::Foreign;
     use crate::base::name::Name;
     use crate::engine::MUTEX;
-    use crate::engine::embedded::EmbeddedEngine;
-    use crate::engine::embedded::tests::Foreign;
     use crate::object::options::Options;
     use crate::service::executor::Executor;
 

@@ -10,8 +10,8 @@ use tokio::sync::Notify;
 
 use super::hold::{AtomicMoment, Hold};
 use super::{CLOCK_CHECK_INTERVAL, lock};
+use crate::backend::embedded::{EmbeddedEngine, ScheduledWork};
 use crate::base::clock::Moment;
-use crate::engine::embedded::{EmbeddedEngine, ScheduledWork};
 use crate::engine::{Answer, Engine, Lane, Renew, Renewed, StepError};
 use crate::error::LossReason;
 

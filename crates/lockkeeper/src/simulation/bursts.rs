@@ -8,8 +8,8 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
 use super::network::{FaultyConnection, Network, Plan, Traffic};
+use crate::backend::embedded::EmbeddedEngine;
 use crate::base::name::Name;
-use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::{FAIR_MUTEX, MUTEX, ObjectSpec, READER};
 use crate::error::Error;
 use crate::object::options::Options;

@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
+use crate::backend::embedded::EmbeddedEngine;
 use crate::base::clock::{Clock, Moment};
 use crate::base::name::Name;
-use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::{
     Acquired, Answer, Cause, Cursor, Engine, InFlightRequests, Inspect, Lane, Listing, Reply, SignalChange,
     SignalTable, Step, StepError, StepFuture, Subscription, Target, Topic,

@@ -8,10 +8,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::network::{FaultyConnection, Network, Plan, Traffic};
+use crate::backend::embedded::EmbeddedEngine;
 use crate::base::clock::Moment;
 use crate::base::lease::Lease;
 use crate::base::name::Name;
-use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::{Action, Engine, Inspect, ObjectSpec, Operation, SEMAPHORE};
 use crate::object::options::Options;
 use crate::service::executor::Executor;

@@ -26,7 +26,11 @@ fn every_test_that_is_named_exists() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     let root = package.join("../..");
     let mut there = HashSet::new();
-    for folder in [root.join("crates"), root.join("interop/tests")] {
+    for folder in [
+        root.join("crates"),
+        root.join("dev/testkit"),
+        root.join("dev/interop/tests"),
+    ] {
         functions(&folder, &mut there);
     }
     let texts =

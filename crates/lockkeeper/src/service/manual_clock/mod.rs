@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 use self::idle::IdleWait;
 use super::parking::{ParkedThread, block_on_alone};
 use super::{Core, OnDrop, lock};
+use crate::backend::embedded::ScheduledWork;
 use crate::base::clock::{Clock, Moment};
-use crate::engine::embedded::ScheduledWork;
 use crate::error::Error;
 
 /// A clock for tests that moves only when you advance it.

@@ -204,7 +204,7 @@ fn the_library_reads_no_wall_clock() {
         // The embedded engine seeds its server time.
         "engine/embedded/mod.rs",
         // The doctor only reports the offset from the server's clock.
-        "engine/redis/diagnosis/facts.rs",
+        "backend/redis/diagnosis/facts.rs",
         // A user who may only read is shown an estimate of a cooldown.
         "engine/zookeeper/read.rs",
     ];

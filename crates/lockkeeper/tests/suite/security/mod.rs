@@ -1,6 +1,6 @@
 //! TLS, and servers without credentials.
 //!
-//! The ACL permissions of each object are tested in `src/engine/redis/tests/permissions/`.
+//! The ACL permissions of each object are tested in `src/backend/redis/tests/permissions/`.
 
 mod anonymous;
 mod cluster_user;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use super::state::{Admission, DispatcherStep, QueueState};
 use super::waiter::LocalWaiter;
+use crate::backend::embedded::EmbeddedEngine;
 use crate::base::clock::Moment;
 use crate::base::name::Name;
-use crate::engine::embedded::EmbeddedEngine;
 use crate::engine::{
     Busy, COUNTING_SEMAPHORE, Cause, FENCED_MUTEX, MUTEX, ObjectSpec, Released, SEMAPHORE, StepError, Target, Topic,
     WRITER,

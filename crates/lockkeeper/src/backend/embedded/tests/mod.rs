@@ -1,0 +1,146 @@
+//! Tests of the embedded engine, and their access to its clock and keys.
+
+mod hand_off;
+mod multi;
+mod rwlock;
+mod semaphores;
+mod steps;
+mod virtual_time;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::{EmbeddedEngine, EmbeddedState};
+use crate::backend::recipes::store::keyspace::{Keyspace, Now, Value};
+use crate::base::clock::{Clock, Moment};
+
+/// A clock that moves only when the test sets it.
+#[derive(Debug, Default)]
+pub(crate) struct HandClock(AtomicU64);
+
+impl HandClock {
+    /// Advances it to this time since its origin. It never goes back.
+    pub(crate) fn set(&self, microseconds: u64) {
+        self.0.fetch_max(microseconds, Ordering::Relaxed);
+    }
+
+    pub(crate) fn advance(&self, span: Duration) {
+        let span = u64::try_from(span.as_micros()).unwrap();
+        self.0.fetch_add(span, Ordering::Relaxed);
+    }
+}
+
+impl Clock for HandClock {
+    fn now(&self) -> Duration {
+        Duration::from_micros(self.0.load(Ordering::Relaxed))
+    }
+}
+
+/// A value that another client wrote.
+#[derive(Clone, Debug)]
+pub(crate) enum Foreign {
+    Text(String),
+    List,
+    Queue(Vec<String>),
+    Scores(Vec<(String, i64)>),
+    /// Permit ids in hex digits. Redis stores them as bytes.
+    Permits(Vec<(String, i64)>),
+    Hash(Vec<(String, String)>),
+}
+
+/// Direct access to the keys, as another client would have.
+impl EmbeddedEngine {
+    /// An engine on a manual clock, whose server time starts at `epoch` microseconds since 1970.
+    pub(crate) fn by_hand(epoch: u64) -> (Self, Arc<HandClock>) {
+        let clock = Arc::new(HandClock::default());
+        (Self::on_since(clock.clone(), epoch), clock)
+    }
+
+    fn with_state<T>(&self, work: impl FnOnce(&mut EmbeddedState, Now) -> T) -> T {
+        let mut state = self.state();
+        let at = state.reached.max(Moment::of(&*self.clock));
+        let now = Now {
+            at,
+            server_time: self.server_time(at),
+        };
+        work(&mut state, now)
+    }
+
+    /// Brings every expiry forward by `span`.
+    pub(crate) fn lapse(&self, span: Duration) {
+        self.with_state(|state, now| state.keyspace.lapse(span, now));
+    }
+
+    /// Writes a key, with an optional TTL in milliseconds.
+    pub(crate) fn put_foreign(&self, key: &str, value: Foreign, life: Option<u64>) {
+        let value = match value {
+            Foreign::Text(text) => Value::Text(text),
+            Foreign::List => Value::List(["x".to_owned()].into()),
+            Foreign::Queue(members) => Value::List(members.into()),
+            Foreign::Scores(scores) | Foreign::Permits(scores) => Value::Scores(scores.into_iter().collect()),
+            Foreign::Hash(fields) => Value::Hash(BTreeMap::from_iter(fields)),
+        };
+        self.with_state(|state, now| {
+            let expiry = life.map(|life| now.at.plus(Duration::from_millis(life)));
+            state.keyspace.put(key, value, expiry, now);
+        });
+    }
+
+    /// Whether any expiry, or the timeout of a fair waiter, is within `span` of now.
+    pub(crate) fn is_near_an_expiry(&self, span: Duration) -> bool {
+        self.with_state(|state, now| {
+            let mut expiries = state.keyspace.entries().filter_map(|(_, entry)| entry.expiry);
+            let is_near = |timeout: &i64| Duration::from_millis(timeout.abs_diff(now.milliseconds())) < span;
+            expiries.any(|expiry| expiry.since(now.at).max(now.at.since(expiry)) < span)
+                || state.keyspace.entries().any(|(key, entry)| {
+                    matches!(&entry.value, Value::Scores(scores)
+                        if key.starts_with("redisson_lock_timeout:") && scores.values().any(is_near))
+                })
+        })
+    }
+
+    /// Adopts these TTLs (in milliseconds) for the keys whose own TTL differs by at most `within`.
+    pub(crate) fn adopt_ttls(&self, ttls: &BTreeMap<String, Option<u64>>, within: Duration) {
+        self.with_state(|state, now| {
+            for (key, life) in ttls {
+                let Some(entry) = state.keyspace.get(key, now) else {
+                    continue;
+                };
+                if let (Some(present), Some(life)) = (entry.time_left(now), *life)
+                    && Duration::from_millis(present.abs_diff(life)) <= within
+                {
+                    entry.expiry = Some(now.at.plus(Duration::from_millis(life)));
+                }
+            }
+        });
+    }
+
+    pub(crate) fn clear(&self) {
+        self.with_state(|state, _| state.keyspace = Keyspace::default());
+    }
+
+    pub(crate) fn remove_key(&self, key: &str) {
+        self.with_state(|state, _| state.keyspace.remove(key));
+    }
+
+    /// The string under a key.
+    pub(crate) fn text(&self, key: &str) -> Option<String> {
+        self.with_state(|state, now| match &state.keyspace.get(key, now)?.value {
+            Value::Text(text) => Some(text.clone()),
+            _ => None,
+        })
+    }
+
+    /// The TTL of each live key in milliseconds; `None` if it has no expiry.
+    pub(crate) fn ttls(&self) -> BTreeMap<String, Option<u64>> {
+        self.with_state(|state, now| {
+            let entries = state.keyspace.entries();
+            entries
+                .filter(|(_, entry)| entry.time_left(now) != Some(0))
+                .map(|(key, entry)| (key.clone(), entry.time_left(now)))
+                .collect()
+        })
+    }
+}

@@ -1,0 +1,356 @@
+//! Each rule of the latch's and the semaphores' steps, with a clock that is set by hand.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Foreign, HandClock};
+use crate::backend::embedded::EmbeddedEngine;
+use crate::base::lease::whole_milliseconds;
+use crate::base::name::Name;
+use crate::base::owner::{Owner, OwnerSource};
+use crate::engine::{
+    Acquire, Acquired, Action, Busy, COUNTING_SEMAPHORE, Cause, InFlightRequests, Inspect, Inspection, LATCH,
+    LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, NEVER, ObjectSpec, Operation, Outcome, Release, Released, Renew, Renewed,
+    SEMAPHORE, StepError, Target, TypedStep,
+};
+
+const EPOCH: u64 = 1_800_000_000_000_000;
+
+/// An engine with its clock, one name, and shorthands for the steps.
+struct Stage {
+    engine: EmbeddedEngine,
+    clock: Arc<HandClock>,
+    owners: OwnerSource,
+    target: Arc<Target>,
+}
+
+impl Stage {
+    fn new(kind: &'static ObjectSpec) -> Self {
+        let (engine, clock) = EmbeddedEngine::by_hand(EPOCH);
+        Self {
+            engine,
+            clock,
+            owners: OwnerSource::new(),
+            target: Arc::new(Target::new(kind, Name::new("s").unwrap())),
+        }
+    }
+
+    fn pass(&self, milliseconds: u64) {
+        self.clock.advance(Duration::from_millis(milliseconds));
+    }
+
+    /// The server's time, in microseconds.
+    fn now(&self) -> u64 {
+        let step = Inspect(self.target.name.clone());
+        self.engine.perform_now(step).unwrap().server_time
+    }
+
+    fn reply<S: TypedStep>(&self, step: S) -> Result<S::Reply, StepError> {
+        self.engine.perform_now(step).map(|answer| answer.reply)
+    }
+
+    fn acquire(&self, owner: &Owner, lease: u64, permits: u32) -> Acquired {
+        let step = Acquire {
+            permits,
+            ..Acquire::new(&self.target, owner, lease)
+        };
+        self.reply(step).unwrap()
+    }
+
+    fn take(&self, count: u32, lease: u64) -> Owner {
+        let owner = self.owners.next_permits(count);
+        assert_eq!(self.acquire(&owner, lease, count), GRANTED);
+        owner
+    }
+
+    fn busy(&self, count: u32) -> Option<u64> {
+        match self.acquire(&self.owners.next_permits(count), 1000, count) {
+            Acquired::Busy(busy) => busy.time_left,
+            granted => panic!("{granted:?}"),
+        }
+    }
+
+    fn release(&self, owner: &Owner) -> Released {
+        let step = Release::new(&self.target, owner);
+        self.reply(step).unwrap()
+    }
+
+    fn renew(&self, owner: &Owner, lease: u64, longest: u64) -> Renewed {
+        let step = Renew {
+            target: Arc::clone(&self.target),
+            owner: owner.clone(),
+            lease,
+            longest,
+            refresh_token: true,
+            requests: Arc::new(InFlightRequests::new()),
+        };
+        self.reply(step).unwrap()
+    }
+
+    fn operate_as(&self, action: Action, idempotency_key: &Owner) -> Result<i64, StepError> {
+        let step = Operation::new(&self.target, action, idempotency_key);
+        self.reply(step).map(|outcome| outcome.number())
+    }
+
+    fn operate(&self, action: Action) -> i64 {
+        self.operate_as(action, &self.owners.next()).unwrap()
+    }
+
+    fn counts(&self) -> (i64, i64) {
+        let step = Operation::new(&self.target, Action::CountPermits, &self.owners.next());
+        match self.reply(step) {
+            Ok(Outcome::Permits { available, acquired }) => (available, acquired),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn inspect(&self) -> Inspection {
+        let step = Inspect(self.target.name.clone());
+        self.reply(step).unwrap()
+    }
+}
+
+const GRANTED: Acquired = Acquired::Granted {
+    first_token: 0,
+    block: 1,
+};
+const FREED: Released = Released::Freed { receivers: 0 };
+
+fn set(permits: u64) -> Action {
+    Action::TrySetPermits { permits, life: None }
+}
+
+fn add(permits: i64) -> Action {
+    Action::AddPermits {
+        permits,
+        if_there: false,
+    }
+}
+
+/// The layout's test vector.
+#[test]
+fn leased_permits_go_as_redissons_do() {
+    let stage = Stage::new(&SEMAPHORE);
+    let channel = stage.engine.listen(&stage.target.channel);
+    let said = || channel.channel().last_message();
+    assert_eq!(stage.operate(set(3)), 1);
+    assert_eq!(said(), Some(3));
+    let short = stage.take(1, 200);
+    assert_eq!(stage.counts(), (2, 1));
+    let never = stage.owners.next_permits(2);
+    let ids = never.permits().chain(short.permits()).map(str::to_owned);
+    let end = i64::try_from(EPOCH / 1000).unwrap() + 200;
+    let ends = [NEVER, NEVER, end];
+    let key = stage.target.permits_key();
+    stage
+        .engine
+        .put_foreign(&key, Foreign::Permits(ids.zip(ends).collect()), None);
+    stage.operate(add(-2));
+    assert_eq!(stage.busy(1), Some(200));
+    stage.pass(199);
+    assert_eq!(stage.busy(1), Some(1), "it ends at its moment, not before");
+    stage.pass(1);
+    let next = stage.take(1, 30_000);
+    assert_eq!((said(), stage.counts()), (Some(1), (0, 3)));
+    assert_eq!(
+        stage.busy(1),
+        Some(30_000),
+        "a permit without expiry is not the next to expire"
+    );
+    assert_eq!(stage.release(&short), Released::NotThere);
+    assert_eq!(stage.release(&next), Released::Freed { receivers: 1 });
+    assert_eq!((said(), stage.counts()), (Some(1), (1, 2)));
+    assert_eq!(stage.release(&never), Released::Freed { receivers: 1 });
+    assert_eq!(
+        (said(), stage.counts()),
+        (Some(3), (3, 0)),
+        "the available count, where Redisson publishes the released count"
+    );
+}
+
+#[test]
+fn the_same_ids_are_granted_once_and_never_shortened() {
+    let stage = Stage::new(&SEMAPHORE);
+    stage.operate(set(3));
+    let held = stage.take(2, 10_000);
+    assert_eq!(stage.acquire(&held, 1_000, 2), GRANTED);
+    assert_eq!(
+        stage.inspect().holders[0].time_left.map(whole_milliseconds),
+        Some(10_000)
+    );
+    assert_eq!(stage.acquire(&held, 20_000, 2), GRANTED);
+    assert_eq!(
+        (
+            stage.inspect().holders[0].time_left.map(whole_milliseconds),
+            stage.counts()
+        ),
+        (Some(20_000), (1, 2))
+    );
+}
+
+#[test]
+fn renewal_is_for_those_who_hold_all_of_their_permits() {
+    let stage = Stage::new(&SEMAPHORE);
+    stage.operate(set(3));
+    let held = stage.take(2, 10_000);
+    stage.pass(5_000);
+    assert_eq!(stage.renew(&held, 10_000, 10_000), Renewed::Held);
+    assert_eq!(
+        stage.inspect().holders[0].time_left.map(whole_milliseconds),
+        Some(10_000)
+    );
+    assert_eq!(stage.renew(&held, 1_000, 10_000), Renewed::Held);
+    assert_eq!(
+        stage.inspect().holders[0].time_left.map(whole_milliseconds),
+        Some(10_000),
+        "never shortened"
+    );
+    assert_eq!(stage.renew(&held, 1_000, 4_000), Renewed::Held);
+    assert_eq!(
+        stage.inspect().holders[0].time_left.map(whole_milliseconds),
+        Some(4_000),
+        "unless it is more than was ever asked for"
+    );
+    stage.pass(4_000);
+    assert_eq!(stage.renew(&held, 10_000, 10_000), Renewed::Gone);
+    assert_eq!(stage.counts(), (3, 0));
+    assert_eq!(stage.release(&held), Released::NotThere);
+    assert_eq!(stage.release(&held), Released::NotThere);
+    assert_eq!(stage.counts(), (3, 0), "given back once");
+}
+
+#[test]
+fn both_keys_of_a_semaphore_with_a_ttl_expire_together() {
+    let stage = Stage::new(&SEMAPHORE);
+    let life = Some(5_000);
+    assert_eq!(stage.operate(Action::TrySetPermits { permits: 2, life }), 1);
+    let held = stage.take(1, 60_000);
+    stage.operate(add(1));
+    stage.pass(4_999);
+    assert_eq!(stage.counts(), (2, 1));
+    stage.pass(1);
+    assert_eq!(stage.counts(), (0, 0));
+    assert_eq!(stage.release(&held), Released::NotThere);
+    assert_eq!(stage.counts(), (0, 0), "nothing is made by giving back");
+}
+
+#[test]
+fn a_repeated_change_is_answered_and_not_made_again() {
+    let stage = Stage::new(&SEMAPHORE);
+    let idempotency_key = stage.owners.next();
+    for _ in 0..3 {
+        assert_eq!(stage.operate_as(add(5), &idempotency_key), Ok(1));
+    }
+    let idempotency_key = stage.owners.next();
+    for _ in 0..3 {
+        assert_eq!(stage.operate_as(Action::DrainPermits, &idempotency_key), Ok(5));
+    }
+    assert_eq!(stage.counts(), (0, 0));
+}
+
+#[test]
+fn numbers_stay_exact_or_are_refused() {
+    let stage = Stage::new(&COUNTING_SEMAPHORE);
+    let most = (1 << 53) - 1;
+    assert_eq!(stage.operate(add(most)), 1);
+    let refused = stage.operate_as(add(1), &stage.owners.next()).unwrap_err();
+    assert!(matches!(refused.cause, Cause::Refused(..)), "{refused:?}");
+    assert_eq!(stage.counts(), (most, 0));
+    for text in ["007", "+1", "-0", "1.5", "9007199254740992", "x", ""] {
+        stage.engine.put_foreign("s", Foreign::Text(text.to_owned()), None);
+        let refused = stage.operate_as(add(1), &stage.owners.next()).unwrap_err();
+        assert_eq!(refused.cause, Cause::WrongKind("string".to_owned()), "{text}");
+    }
+}
+
+#[test]
+fn a_cancelled_grant_is_returned_once() {
+    let stage = Stage::new(&COUNTING_SEMAPHORE);
+    stage.operate(set(3));
+    let (taker, early) = (stage.owners.next(), stage.owners.next());
+    assert_eq!(stage.acquire(&taker, 1000, 2), GRANTED);
+    assert_eq!(stage.acquire(&taker, 1000, 2), GRANTED);
+    assert_eq!(stage.counts(), (1, 0));
+    assert_eq!(
+        (stage.release(&taker), stage.release(&taker)),
+        (FREED, Released::NotThere)
+    );
+    assert_eq!(stage.counts(), (3, 0));
+    assert_eq!(stage.release(&early), Released::NotThere);
+    for owner in [&taker, &early] {
+        assert_eq!(
+            stage.acquire(owner, 1000, 2),
+            Acquired::Busy(Busy::until(None)),
+            "a late duplicate"
+        );
+    }
+    assert_eq!(stage.counts(), (3, 0));
+}
+
+#[test]
+fn leased_permits_are_no_plain_number() {
+    let stage = Stage::new(&SEMAPHORE);
+    stage.operate(set(2));
+    let held = stage.take(1, 1000);
+    let plain = Stage {
+        target: Arc::new(Target::new(&COUNTING_SEMAPHORE, Name::new("s").unwrap())),
+        ..stage
+    };
+    let refused = plain.operate_as(add(1), &plain.owners.next()).unwrap_err();
+    assert_eq!(refused.cause, Cause::WrongKind("semaphore".to_owned()));
+    let stage = Stage {
+        target: Arc::new(Target::new(&SEMAPHORE, Name::new("s").unwrap())),
+        ..plain
+    };
+    assert_eq!(stage.release(&held), FREED);
+}
+
+#[test]
+fn a_waiter_learns_how_a_latch_ended_since_its_last_poll() {
+    let stage = Stage::new(&LATCH);
+    assert_eq!(stage.operate(Action::AwaitLatch { since: 0 }), LATCH_OPENED);
+    stage.operate(Action::SetCount(1));
+    assert_eq!(stage.operate(Action::AwaitLatch { since: 0 }), 1);
+    let looked = stage.now();
+    stage.pass(1);
+    stage.operate(Action::CountDown);
+    stage.operate(Action::SetCount(7));
+    assert_eq!(
+        stage.operate(Action::AwaitLatch { since: looked }),
+        LATCH_OPENED,
+        "though it is closed again"
+    );
+    assert_eq!(
+        stage.operate(Action::AwaitLatch { since: stage.now() }),
+        7,
+        "for a later waiter"
+    );
+    stage.pass(1);
+    stage.operate(Action::RemoveLatch);
+    assert_eq!(stage.operate(Action::AwaitLatch { since: looked }), LATCH_REMOVED);
+    let looked = stage.now();
+    stage.engine.put_foreign("s", Foreign::Text("1".to_owned()), None);
+    assert_eq!(stage.operate(Action::AwaitLatch { since: looked }), 1);
+    stage.engine.remove_key("s");
+    assert_eq!(stage.operate(Action::AwaitLatch { since: looked }), LATCH_GONE);
+}
+
+#[test]
+fn a_latch_publishes_zero_only_when_it_opens() {
+    let stage = Stage::new(&LATCH);
+    let channel = stage.engine.listen(&stage.target.channel);
+    let heard = || (channel.channel().messages(), channel.channel().last_message());
+    stage.operate(Action::CountDown);
+    stage.operate(Action::RemoveLatch);
+    stage.operate(Action::SetCount(0));
+    assert_eq!(heard(), (0, None));
+    stage.operate(Action::SetCount(2));
+    assert_eq!(heard(), (1, Some(1)));
+    stage.operate(Action::CountDown);
+    assert_eq!(heard(), (1, Some(1)));
+    stage.operate(Action::CountDown);
+    assert_eq!(heard(), (2, Some(0)));
+    stage.operate(Action::SetCount(2));
+    stage.operate(Action::RemoveLatch);
+    assert_eq!(heard(), (4, Some(1)));
+}

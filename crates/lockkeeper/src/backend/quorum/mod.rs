@@ -1,0 +1,256 @@
+//! The quorum engine: several independent masters, of which a majority decides (Redlock).
+//!
+//! Each [`node`] has its own Redis engine. [`acquire`], [`renewal`], [`release`] and [`inspect`] send one step to all
+//! nodes ([`broadcast`]) and merge the replies ([`tally`]). [`owner_state`] tracks what an owner id may still hold on
+//! each node. [`signals`] subscribes on all nodes, and [`backoff`] spreads the retries of competing clients.
+
+mod acquire;
+mod backoff;
+mod broadcast;
+mod inspect;
+mod node;
+mod owner_state;
+mod release;
+mod renewal;
+mod signals;
+mod tally;
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use self::backoff::ContentionBackoff;
+use self::broadcast::Broadcast;
+use self::node::QuorumNode;
+use self::owner_state::OwnerStates;
+use crate::backend::redis::QuorumConfig;
+use crate::base::clock::{Clock, Moment};
+use crate::base::task;
+use crate::engine::{
+    Answer, Cause, Cursor, Engine, Lane, Listing, ObjectSpec, ProcessFuture, ProcessRequest, Reply, SignalTable, Step,
+    StepError, StepFuture, Subscription, Target, Topic,
+};
+use crate::error::{Error, UrlError};
+
+/// Minimum wait for the remaining nodes once a majority is connected, so that duplicate nodes are detected at once.
+const CONNECT_GRACE: Duration = Duration::from_millis(50);
+
+/// How often a request that arrived after its use-by is retried at once. The refusal reveals the node's time.
+const MAX_LATE_RETRIES: u32 = 2;
+
+const DUPLICATE_NODE: &str = "two nodes of the quorum are the same server";
+
+/// Keeps the state on several independent masters.
+pub(crate) struct QuorumEngine {
+    quorum: Arc<Quorum>,
+    signals: Arc<SignalTable>,
+}
+
+/// The nodes, and the state that all steps share.
+struct Quorum {
+    nodes: Vec<QuorumNode>,
+    /// The smallest number of nodes that is more than half.
+    majority: usize,
+    clock: Arc<dyn Clock>,
+    keeper: Handle,
+    owners: OwnerStates,
+    backoff: ContentionBackoff,
+    /// The configured quarantine of a restarted node.
+    min_quarantine: Duration,
+    /// The longest lease requested so far.
+    longest_lease_ms: AtomicU64,
+    /// Only the first attempt to connect logs the unreachable nodes.
+    has_tried_connecting: AtomicBool,
+}
+
+/// The context of one step, cloned into the request to each node.
+#[derive(Clone)]
+struct QuorumCall {
+    quorum: Arc<Quorum>,
+    lane: Lane,
+    /// When the step began. Deadlines count from here.
+    sent: Moment,
+    /// When the step times out.
+    until: Instant,
+}
+
+impl QuorumEngine {
+    /// Creates an engine that connects on first use.
+    pub(crate) fn new(config: QuorumConfig, clock: Arc<dyn Clock>, keeper: Handle) -> Result<Arc<Self>, Error> {
+        let node = |config| QuorumNode::new(config, &clock, &keeper);
+        let quorum = Arc::new(Quorum {
+            majority: config.nodes.len() / 2 + 1,
+            nodes: config.nodes.into_iter().map(node).collect::<Result<_, _>>()?,
+            clock,
+            keeper,
+            owners: OwnerStates::default(),
+            backoff: ContentionBackoff::default(),
+            min_quarantine: config.quarantine,
+            longest_lease_ms: AtomicU64::new(0),
+            has_tried_connecting: AtomicBool::new(false),
+        });
+        let signals = signals::start(&quorum);
+        Ok(Arc::new(Self { quorum, signals }))
+    }
+}
+
+impl Quorum {
+    async fn connect(self: Arc<Self>) -> Result<(), StepError> {
+        let is_first = !self.has_tried_connecting.swap(true, Ordering::Relaxed);
+        let mut broadcast = Broadcast::new();
+        for (index, QuorumNode { engine, name }) in self.nodes.iter().cloned().enumerate() {
+            broadcast.send(index, async move {
+                let reached = engine.reach().await;
+                if is_first && let Err(error) = &reached {
+                    tracing::warn!(node = name, ?error, "a quorum node is unreachable");
+                }
+                reached
+            });
+        }
+        broadcast.majority(&self, CONNECT_GRACE).await.map(drop)
+    }
+
+    /// Raises the quarantine to a requested lease.
+    fn note_lease(&self, lease_ms: u64) {
+        self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel);
+    }
+
+    /// The uptime after which a node counts. By then every lock that it lost in a restart has expired.
+    fn quarantine(&self) -> Duration {
+        let longest_lease = Duration::from_millis(self.longest_lease_ms.load(Ordering::Acquire));
+        self.min_quarantine.max(longest_lease)
+    }
+
+    /// Whether a node is known to be the same server as an earlier one. That server could form a majority alone.
+    fn is_duplicate(&self, node: usize) -> bool {
+        let run_id = self.nodes[node].run_id();
+        run_id.is_some() && self.nodes[..node].iter().any(|other| other.run_id() == run_id)
+    }
+}
+
+impl QuorumCall {
+    /// Performs a step on one node. Retries if a wrong estimate of the node's clock made the request late.
+    async fn on_node(&self, node: usize, step: Step) -> Result<Answer, StepError> {
+        let engine = &self.quorum.nodes[node].engine;
+        let mut retries = 0;
+        loop {
+            let limit = self.until.saturating_duration_since(Instant::now());
+            match engine.perform(self.lane, step.clone(), limit).await {
+                Err(StepError { cause: Cause::Late, .. }) if retries < MAX_LATE_RETRIES => retries += 1,
+                result => return result,
+            }
+        }
+    }
+
+    /// Performs the same step on all nodes, and returns their replies as [`Broadcast::majority`] does.
+    async fn on_all_nodes(&self, step: Step, grace: Duration) -> Result<Vec<Option<Reply>>, StepError> {
+        let mut broadcast = Broadcast::new();
+        for node in 0..self.quorum.nodes.len() {
+            let (call, step) = (self.clone(), step.clone());
+            broadcast.send(node, async move { Ok(call.on_node(node, step).await?.reply) });
+        }
+        broadcast.majority(&self.quorum, grace).await
+    }
+}
+
+async fn perform(quorum: Arc<Quorum>, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
+    let call = QuorumCall {
+        sent: Moment::of(&*quorum.clock),
+        until: Instant::now() + limit,
+        quorum,
+        lane,
+    };
+    // A quorum has no single server time. Only a release reports one, to say that it is final.
+    let mut server_time = 0;
+    let reply = match step {
+        Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),
+        Step::Renew(entries) => Reply::Renewed(renewal::renew(&call, entries).await),
+        Step::Release(step) => {
+            let (released, is_final) = release::release(&call, &step).await?;
+            server_time = if is_final { owner_state::FINAL_TIME } else { 0 };
+            Reply::Released(released)
+        }
+        Step::ForceRelease(step) => Reply::ForceReleased(release::force_release(&call, step).await?),
+        Step::Operate(step) => return Err(StepError::not_offered(&step.target)),
+        Step::Inspect(step) => Reply::Inspected(Box::new(inspect::inspect(&call, step).await?)),
+    };
+    Ok(Answer {
+        reply,
+        sent: call.sent,
+        server_time,
+    })
+}
+
+impl Engine for QuorumEngine {
+    fn clock(&self) -> &Arc<dyn Clock> {
+        &self.quorum.clock
+    }
+
+    /// Connects to all nodes and waits for a majority. The others may connect later.
+    fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let quorum = &self.quorum;
+            let connected = task::request_on(&quorum.keeper, Arc::clone(quorum).connect()).await;
+            connected.map_err(|error| error.into_nameless_error("connecting"))?;
+            if (0..quorum.nodes.len()).any(|node| quorum.is_duplicate(node)) {
+                return Err(UrlError::Limit(DUPLICATE_NODE).into());
+            }
+            Ok(())
+        })
+    }
+
+    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
+        Box::pin(async move {
+            let work = perform(Arc::clone(&self.quorum), lane, step, limit);
+            if Handle::try_current().is_ok() {
+                return work.await;
+            }
+            // The caller is outside any tokio runtime, so the keeper's runtime does the work.
+            task::request_on(&self.quorum.keeper, work).await
+        })
+    }
+
+    /// Scans the nodes in turn. An unreachable minority is skipped, since every held lock is also on another node.
+    fn list<'a>(&'a self, mut cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
+        Box::pin(async move {
+            let Quorum { nodes, majority, .. } = &*self.quorum;
+            let (keys, next) = match nodes[cursor.server].engine.list(cursor.clone(), pattern, limit).await {
+                Err(error) if error.is_unanswered() && cursor.skipped + 1 < *majority => {
+                    cursor.skipped += 1;
+                    (Vec::new(), None)
+                }
+                page => page?,
+            };
+            Ok((keys, next.or_else(|| cursor.next_server(nodes.len()))))
+        })
+    }
+
+    fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
+        let work = inspect::processes(Arc::clone(&self.quorum), request, limit);
+        task::request_on(&self.quorum.keeper, work)
+    }
+
+    fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
+        self.signals.subscribe(&target.channel_of(topic))
+    }
+
+    fn supports(&self, spec: &ObjectSpec) -> Result<(), &'static str> {
+        spec.not_on_quorum.map_or(Ok(()), Err)
+    }
+
+    fn round_trips(&self) -> u64 {
+        self.quorum.nodes.iter().map(|node| node.engine.round_trips()).sum()
+    }
+}
+
+impl fmt::Debug for QuorumEngine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let nodes: Vec<_> = self.quorum.nodes.iter().map(|node| &node.name).collect();
+        f.debug_struct("QuorumEngine").field("nodes", &nodes).finish()
+    }
+}

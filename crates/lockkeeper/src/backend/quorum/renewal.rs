@@ -1,0 +1,123 @@
+//! Renews holds on a majority, and restores them on nodes that lost their record.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::QuorumCall;
+use super::acquire::acquire_on_node;
+use super::broadcast::Broadcast;
+use super::owner_state::{OPEN_USE_BY, OwnerState};
+use super::tally::NodeTally;
+use crate::base::task;
+use crate::engine::{Acquire, Acquired, Renew, Renewed, Reply, StepError};
+use crate::error::NodeOutcome;
+
+/// Minimum wait for slow nodes once part of a batch is decided. The undecided holds are retried.
+const RENEWAL_GRACE: Duration = Duration::from_millis(10);
+
+/// Time limit for restoring a hold on one node.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How many holds one task restores in sequence. A burst of restores would delay the node's next renewals.
+const RESTORES_PER_TASK: usize = 32;
+
+/// The entries of one renewal, each with the state of its owner id.
+type TrackedRenewals = Arc<[(Renew, Arc<OwnerState>)]>;
+
+pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<Renewed, StepError>> {
+    let quorum = &call.quorum;
+    let track = |entry: Renew| {
+        quorum.note_lease(entry.lease);
+        drop(entry.requests.sending(call.sent, OPEN_USE_BY));
+        let state = quorum.owners.track(&entry.owner, &entry.requests, quorum.nodes.len());
+        (entry, state)
+    };
+    let batch: TrackedRenewals = entries.into_iter().map(track).collect();
+    let mut broadcast = Broadcast::new();
+    for node in 0..quorum.nodes.len() {
+        broadcast.send(node, renew_on_node(call.clone(), node, Arc::clone(&batch)));
+    }
+
+    let mut tallies: Vec<_> = batch.iter().map(|_| NodeTally::new(quorum)).collect();
+    let mut replies = Vec::new();
+    while tallies.iter().any(|tally| verdict(tally).is_none())
+        && let Some((node, reply)) = broadcast.next().await
+    {
+        for (index, tally) in tallies.iter_mut().enumerate() {
+            match entry_result(&reply, index) {
+                Some(Ok(Renewed::Held)) => tally.set(node, NodeOutcome::Done),
+                Some(Ok(Renewed::Gone)) => tally.set(node, NodeOutcome::NotThere),
+                Some(Err(error)) => tally.failed(node, error),
+                None => {}
+            }
+        }
+        replies.push((node, reply));
+        if tallies.iter().any(|tally| verdict(tally).is_some()) {
+            broadcast.limit_wait(RENEWAL_GRACE);
+        }
+    }
+
+    // Only holds that a majority has just confirmed are restored. That includes nodes that reply later.
+    let confirmed: Vec<_> = tallies.iter().map(NodeTally::has_majority).collect();
+    let call = call.clone();
+    let restore_missing = move |(node, reply)| {
+        let is_missing = |index: &usize| confirmed[*index] && entry_result(&reply, *index) == Some(Ok(&Renewed::Gone));
+        let missing: Vec<_> = (0..batch.len()).filter(is_missing).collect();
+        for indices in missing.chunks(RESTORES_PER_TASK) {
+            task::spawn(
+                &call.quorum.keeper,
+                restore(call.clone(), node, Arc::clone(&batch), indices.to_vec()),
+            );
+        }
+    };
+    replies.into_iter().for_each(&restore_missing);
+    broadcast.detach(restore_missing);
+
+    let result = |tally| verdict(&tally).ok_or_else(|| tally.no_quorum_with_effect());
+    tallies.into_iter().map(result).collect()
+}
+
+/// The result on which a majority agrees, if any.
+fn verdict(tally: &NodeTally<'_>) -> Option<Renewed> {
+    let gone = || tally.is_gone().then_some(Renewed::Gone);
+    tally.has_majority().then_some(Renewed::Held).or_else(gone)
+}
+
+/// One node's result for one entry. A failed request fails all entries.
+fn entry_result(reply: &Result<Reply, StepError>, index: usize) -> Option<Result<&Renewed, &StepError>> {
+    match reply {
+        Ok(Reply::Renewed(results)) => results.get(index).map(Result::as_ref),
+        other => other.as_ref().err().map(Err),
+    }
+}
+
+async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) -> Result<Reply, StepError> {
+    let entries = batch.iter().map(|(entry, state)| Renew {
+        requests: Arc::clone(&state.nodes[node].requests),
+        ..entry.clone()
+    });
+    let entries: Vec<_> = entries.collect();
+    let answer = call.on_node(node, entries.into()).await?.of::<Vec<Renew>>()?;
+    for (result, (_, state)) in answer.reply.iter().zip(&*batch) {
+        if matches!(result, Ok(Renewed::Held)) {
+            state.nodes[node].note_held(answer.server_time);
+        }
+    }
+    Ok(Reply::Renewed(answer.reply))
+}
+
+/// Recreates the records of confirmed holds on a node that lacks them.
+async fn restore(mut call: QuorumCall, node: usize, batch: TrackedRenewals, indices: Vec<usize>) {
+    for index in indices {
+        let (entry, state) = &batch[index];
+        call.until = Instant::now() + RESTORE_TIMEOUT;
+        let step = Acquire::new(&entry.target, &entry.owner, entry.lease);
+        let acquired = acquire_on_node(&call, node, step, state).await;
+        if let Ok(Acquired::Granted { .. } | Acquired::GrantedAll { .. }) = acquired {
+            let (name, node) = (&entry.target.name, &call.quorum.nodes[node].name);
+            tracing::info!(%name, node, "restored a hold on a quorum node");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Merges the signals of all nodes into one channel.
+//!
+//! A signal from any node counts. A release is published on a majority, so the merged subscription is live while the
+//! subscriptions of a majority are.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::select_all;
+use tokio::time::{Instant, timeout_at};
+
+use super::Quorum;
+use crate::backend::redis::relay::relayed_signals;
+use crate::engine::{Channel, SignalTable, Subscription};
+
+/// How long the first signal of a release waits for those of a majority. An earlier attempt would be refused.
+const MAJORITY_SIGNAL_WAIT: Duration = Duration::from_millis(2);
+
+/// For this long after a relayed signal, one signal from each remaining node counts as the same release.
+const SIGNAL_DEDUP_WINDOW: Duration = Duration::from_millis(20);
+
+pub(super) fn start(quorum: &Arc<Quorum>) -> Arc<SignalTable> {
+    let weak = Arc::downgrade(quorum);
+    relayed_signals(&quorum.keeper, move |channel| relay(weak.clone(), channel).boxed())
+}
+
+/// The subscription to a channel on one node.
+struct NodeSubscription {
+    subscription: Subscription,
+    signals_seen: u64,
+    is_live: bool,
+    /// The node has sent a signal that is not relayed yet.
+    has_signal: bool,
+    /// Until then, the node's next signal duplicates one that was already relayed.
+    duplicate_until: Option<Instant>,
+}
+
+impl NodeSubscription {
+    /// Reads the state of the channel.
+    fn update(&mut self) {
+        let channel = self.subscription.channel();
+        let (count, is_live) = (channel.count(), channel.is_live());
+        // A change of liveness also raises the count, but is not a release.
+        if count - self.signals_seen > u64::from(is_live != self.is_live) {
+            self.has_signal |= self.duplicate_until.take().is_none_or(|until| Instant::now() >= until);
+        }
+        (self.signals_seen, self.is_live) = (count, is_live);
+    }
+}
+
+/// Relays the nodes' signals to `channel` until the task is aborted.
+async fn relay(quorum: Weak<Quorum>, channel: Arc<Channel>) {
+    let Some(quorum) = quorum.upgrade() else { return };
+    let nodes = quorum.nodes.iter().map(|node| NodeSubscription {
+        subscription: node.engine.listen(channel.name()),
+        signals_seen: 0,
+        is_live: false,
+        has_signal: false,
+        duplicate_until: None,
+    });
+    let (mut nodes, majority): (Vec<_>, _) = (nodes.collect(), quorum.majority);
+    drop(quorum);
+    let count_signals = |nodes: &mut [NodeSubscription]| {
+        nodes.iter_mut().for_each(NodeSubscription::update);
+        channel.set_live(nodes.iter().filter(|node| node.is_live).count() >= majority);
+        nodes.iter().filter(|node| node.has_signal).count()
+    };
+    loop {
+        while count_signals(&mut nodes) == 0 {
+            any_changed(&nodes).await;
+        }
+        let until = Instant::now() + MAJORITY_SIGNAL_WAIT;
+        while count_signals(&mut nodes) < majority {
+            if timeout_at(until, any_changed(&nodes).boxed()).await.is_err() {
+                break;
+            }
+        }
+        channel.message(Some(0));
+        for node in &mut nodes {
+            node.duplicate_until = (!node.has_signal).then(|| Instant::now() + SIGNAL_DEDUP_WINDOW);
+            node.has_signal = false;
+        }
+    }
+}
+
+/// Waits until the channel of any node has changed since its last update.
+async fn any_changed(nodes: &[NodeSubscription]) {
+    let nodes = nodes.iter();
+    select_all(nodes.map(|node| node.subscription.channel().changed(node.signals_seen).boxed())).await;
+}

@@ -1,0 +1,253 @@
+//! The embedded steps of the barrier.
+//!
+//! A barrier is a hash with the current round, a sorted set with the leases of its participants, and a *seat* for
+//! each participant. The seat records the round and the arrival index, so a late request still learns how it ended.
+//!
+//! A past round has opened if it is still on record and not listed as broken. So an opened round needs no entry, and
+//! a round whose data was lost counts as broken.
+
+use super::record::{BarrierRecord, read};
+use super::{BARRIER_IDLE_TTL, BarrierSteps, REVOKED_SEAT};
+use crate::backend::recipes::steps::Steps;
+use crate::backend::recipes::store::{Store, Value, signed};
+use crate::engine::{
+    Action, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, Operation, Outcome, ParticipantState, StepError,
+    Target,
+};
+
+impl Steps for BarrierSteps {
+    fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
+        let Action::Barrier(action) = step.action else {
+            return Err(StepError::not_offered(&step.target));
+        };
+        let target = &*step.target;
+        let mut context = BarrierContext {
+            barrier: read(store, target)?,
+            leases_key: target.barrier_parties_key(),
+            seat_key: target.result_key(&step.idempotency_key),
+            participant: step.idempotency_key.as_str(),
+            target,
+            store,
+        };
+        Ok(Outcome::ParticipantState(match action {
+            BarrierAction::Arrive { parties, lease, acts } => context.arrive(parties, lease, acts),
+            BarrierAction::Heartbeat { lease } => context.heartbeat(lease),
+            BarrierAction::Open => context.open(),
+            BarrierAction::Leave => context.leave(),
+            BarrierAction::Reset { parties } => return Ok(context.reset(parties)),
+            BarrierAction::Query => return Ok(Outcome::Barrier(context.query())),
+        }))
+    }
+}
+
+/// The state and the keys on which one step works.
+struct BarrierContext<'a, 'b> {
+    barrier: Option<BarrierRecord>,
+    leases_key: String,
+    seat_key: String,
+    participant: &'a str,
+    target: &'a Target,
+    store: &'a mut Store<'b>,
+}
+
+impl BarrierContext<'_, '_> {
+    fn arrive(&mut self, parties: u64, lease: u64, acts: bool) -> ParticipantState {
+        if self.seat().is_some() {
+            return self.heartbeat(lease);
+        }
+        let mut barrier = match self.barrier.take() {
+            None => BarrierRecord::new(parties, self.store.now.server_time),
+            Some(barrier) if barrier.parties != parties => return ParticipantState::OtherParties(barrier.parties),
+            Some(barrier) => barrier,
+        };
+        self.break_if_expired(&mut barrier);
+        let state = if barrier.broken {
+            ParticipantState::Broken
+        } else if barrier.acting.as_ref().is_some_and(|acting| self.is_waiting(acting)) {
+            ParticipantState::Full {
+                time_left: self.time_left(),
+            }
+        } else {
+            self.take_seat(&mut barrier, lease, acts)
+        };
+        self.write(&barrier, lease);
+        state
+    }
+
+    fn take_seat(&mut self, barrier: &mut BarrierRecord, lease: u64, acts: bool) -> ParticipantState {
+        let (round, index) = (barrier.round, self.waiting());
+        let (seat, stored) = (BarrierSeat { round, index }, format!("{round} {index}"));
+        self.store.put_text(&self.seat_key, &stored, lease + IDEMPOTENCY_TTL);
+        let is_last = index + 1 >= barrier.parties;
+        if is_last && !acts {
+            self.start_next_round(barrier);
+            return ParticipantState::Opened(seat);
+        }
+        let before = self.time_left();
+        self.extend_lease(lease);
+        if self.time_left() < before {
+            // This lease expires first, so the other participants must poll sooner than they planned.
+            self.store.publish(&self.target.channel, 0);
+        }
+        if !is_last {
+            return self.waiting_state(seat);
+        }
+        barrier.acting = Some(self.participant.to_owned());
+        ParticipantState::Acting(seat)
+    }
+
+    fn heartbeat(&mut self, lease: u64) -> ParticipantState {
+        let (mut barrier, seat) = match self.running_round() {
+            Ok(live) => live,
+            Err(ended) => return ended,
+        };
+        self.extend_lease(lease);
+        self.store.extend(&self.seat_key, lease + IDEMPOTENCY_TTL);
+        self.write(&barrier, lease);
+        if barrier.acting.take().is_some_and(|acting| acting == self.participant) {
+            return ParticipantState::Acting(seat);
+        }
+        self.waiting_state(seat)
+    }
+
+    fn open(&mut self) -> ParticipantState {
+        let (mut barrier, seat) = match self.running_round() {
+            Ok(live) => live,
+            Err(ended) => return ended,
+        };
+        if barrier.acting.as_deref() != Some(self.participant) {
+            return self.waiting_state(seat);
+        }
+        self.start_next_round(&mut barrier);
+        self.write(&barrier, 0);
+        ParticipantState::Opened(seat)
+    }
+
+    fn leave(&mut self) -> ParticipantState {
+        let Some(seat) = self.seat() else {
+            self.store.put_text(&self.seat_key, REVOKED_SEAT, IDEMPOTENCY_TTL);
+            return ParticipantState::Left;
+        };
+        let Some(mut barrier) = self.barrier.take() else {
+            return ParticipantState::Broken;
+        };
+        if let Some(ended) = barrier.end_of(seat) {
+            return ended;
+        }
+        self.break_round(&mut barrier);
+        self.write(&barrier, 0);
+        ParticipantState::Left
+    }
+
+    fn reset(&mut self, parties: u64) -> Outcome {
+        let mut barrier = match self.barrier.take() {
+            None => BarrierRecord::new(parties, self.store.now.server_time),
+            Some(mut barrier) => {
+                if !barrier.broken && self.waiting() > 0 {
+                    barrier.record_broken();
+                }
+                self.start_next_round(&mut barrier);
+                barrier
+            }
+        };
+        barrier.parties = parties;
+        self.write(&barrier, 0);
+        Outcome::Number(1)
+    }
+
+    fn query(&mut self) -> BarrierState {
+        let Some(barrier) = self.barrier.take() else {
+            return BarrierState::default();
+        };
+        let broken = barrier.broken || self.time_left() == Some(0);
+        BarrierState::new(barrier.parties, if broken { 0 } else { self.waiting() }, broken)
+    }
+
+    /// The participant's seat, if it has arrived.
+    fn seat(&mut self) -> Option<BarrierSeat> {
+        let (round, index) = self.store.text(&self.seat_key)?.split_once(' ')?;
+        Some(BarrierSeat {
+            round: round.parse().ok()?,
+            index: index.parse().ok()?,
+        })
+    }
+
+    /// The barrier and the seat while the participant's round is running, or else how that round ended.
+    fn running_round(&mut self) -> Result<(BarrierRecord, BarrierSeat), ParticipantState> {
+        let seat = self.seat().ok_or(ParticipantState::Broken)?;
+        let mut barrier = self.barrier.take().ok_or(ParticipantState::Broken)?;
+        if let Some(ended) = barrier.end_of(seat) {
+            return Err(ended);
+        }
+        if self.break_if_expired(&mut barrier) {
+            self.write(&barrier, 0);
+        }
+        if barrier.broken || !self.is_waiting(self.participant) {
+            return Err(ParticipantState::Broken);
+        }
+        Ok((barrier, seat))
+    }
+
+    /// Breaks the round if a participant's lease has expired. Returns whether it did.
+    fn break_if_expired(&mut self, barrier: &mut BarrierRecord) -> bool {
+        let expired = !barrier.broken && self.time_left() == Some(0);
+        if expired {
+            self.break_round(barrier);
+        }
+        expired
+    }
+
+    fn break_round(&mut self, barrier: &mut BarrierRecord) {
+        barrier.record_broken();
+        self.dismiss(barrier, true);
+    }
+
+    fn start_next_round(&mut self, barrier: &mut BarrierRecord) {
+        barrier.round = (barrier.round + 1).max(self.store.now.server_time);
+        self.dismiss(barrier, false);
+    }
+
+    /// Removes all participants from the round and wakes them.
+    fn dismiss(&mut self, barrier: &mut BarrierRecord, broken: bool) {
+        barrier.broken = broken;
+        barrier.acting = None;
+        self.store.remove(&self.leases_key);
+        self.store.publish(&self.target.channel, 0);
+    }
+
+    /// The number of participants in the current round.
+    fn waiting(&mut self) -> u64 {
+        let leases = self.store.scores(&self.leases_key);
+        leases.map_or(0, |leases| leases.len() as u64)
+    }
+
+    fn is_waiting(&mut self, participant: &str) -> bool {
+        let leases = self.store.scores(&self.leases_key);
+        leases.is_some_and(|leases| leases.contains_key(participant))
+    }
+
+    /// Extends the participant's lease to `lease` milliseconds. A longer one is kept.
+    fn extend_lease(&mut self, lease: u64) {
+        let (key, expiry) = (&self.leases_key, self.store.now.milliseconds() + signed(lease));
+        self.store.add_score(key, self.participant.to_owned(), expiry, i64::max);
+        self.store.extend(key, lease + BARRIER_IDLE_TTL);
+    }
+
+    fn waiting_state(&mut self, seat: BarrierSeat) -> ParticipantState {
+        ParticipantState::Waiting {
+            seat,
+            time_left: self.time_left(),
+        }
+    }
+
+    /// The time until the first lease expires; 0 if one has expired.
+    fn time_left(&mut self) -> Option<u64> {
+        let first = *self.store.scores(&self.leases_key)?.values().min()?;
+        Some(self.store.now.until(first))
+    }
+
+    fn write(&mut self, barrier: &BarrierRecord, lease: u64) {
+        self.store.update(self.target.key(), Value::Hash(barrier.fields()));
+        self.store.extend(self.target.key(), lease + BARRIER_IDLE_TTL);
+    }
+}

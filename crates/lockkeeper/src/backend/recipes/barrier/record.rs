@@ -1,0 +1,98 @@
+//! The hash of a barrier.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::{MAX_BROKEN_ROUNDS, MODE};
+use crate::backend::recipes::store::{Store, wrong_kind};
+use crate::engine::layout::NUMBER_LIMIT;
+use crate::engine::{BarrierSeat, ParticipantState, StepError, Target};
+
+#[derive(Default)]
+pub(crate) struct BarrierRecord {
+    pub(crate) parties: u64,
+    pub(crate) round: u64,
+    pub(crate) broken: bool,
+    /// The oldest round that is still on record.
+    pub(crate) since: u64,
+    pub(crate) broken_rounds: VecDeque<u64>,
+    /// The participant that arrived last, while its action runs.
+    pub(crate) acting: Option<String>,
+}
+
+/// Reads the barrier. Fails if a key holds another kind of object.
+pub(crate) fn read(store: &mut Store<'_>, target: &Target) -> Result<Option<BarrierRecord>, StepError> {
+    store.check_kind(&target.barrier_parties_key(), "zset")?;
+    store.check_kind(target.key(), &format!("hash {MODE}"))?;
+    let record = store.hash(target.key()).map(|fields| parse(fields));
+    record
+        .map(|record| record.ok_or_else(|| wrong_kind("hash")))
+        .transpose()
+}
+
+pub(crate) fn parse(fields: &BTreeMap<String, String>) -> Option<BarrierRecord> {
+    let number = |field: &str| fields.get(field)?.parse().ok().filter(|number| *number < NUMBER_LIMIT);
+    let rounds = fields.get("broken_rounds").map_or("", String::as_str);
+    Some(BarrierRecord {
+        parties: number("parties")?,
+        round: number("round")?,
+        since: number("since")?,
+        broken: fields.contains_key("broken"),
+        broken_rounds: rounds
+            .split_whitespace()
+            .map(|round| round.parse().ok())
+            .collect::<Option<_>>()?,
+        acting: fields.get("acting").cloned(),
+    })
+}
+
+impl BarrierRecord {
+    pub(crate) fn new(parties: u64, round: u64) -> Self {
+        Self {
+            parties,
+            round,
+            since: round,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn fields(&self) -> BTreeMap<String, String> {
+        let rounds: Vec<String> = self.broken_rounds.iter().map(u64::to_string).collect();
+        let mut fields = BTreeMap::from([
+            ("mode".to_owned(), MODE.to_owned()),
+            ("parties".to_owned(), self.parties.to_string()),
+            ("round".to_owned(), self.round.to_string()),
+            ("since".to_owned(), self.since.to_string()),
+            ("broken_rounds".to_owned(), rounds.join(" ")),
+        ]);
+        if self.broken {
+            fields.insert("broken".to_owned(), "1".to_owned());
+        }
+        if let Some(acting) = &self.acting {
+            fields.insert("acting".to_owned(), acting.clone());
+        }
+        fields
+    }
+
+    /// How the round of this seat ended; `None` if it is still running.
+    pub(crate) fn end_of(&self, seat: BarrierSeat) -> Option<ParticipantState> {
+        if seat.round == self.round {
+            return self.broken.then_some(ParticipantState::Broken);
+        }
+        let opened = (self.since..self.round).contains(&seat.round) && !self.broken_rounds.contains(&seat.round);
+        Some(if opened {
+            ParticipantState::Opened(seat)
+        } else {
+            ParticipantState::Broken
+        })
+    }
+
+    /// Records the current round as broken. If the list is full, all rounds up to its oldest are forgotten.
+    pub(crate) fn record_broken(&mut self) {
+        self.broken_rounds.push_back(self.round);
+        if self.broken_rounds.len() > MAX_BROKEN_ROUNDS
+            && let Some(oldest) = self.broken_rounds.pop_front()
+        {
+            self.since = oldest + 1;
+        }
+    }
+}

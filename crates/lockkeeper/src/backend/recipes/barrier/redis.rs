@@ -1,0 +1,110 @@
+//! The script calls of the barrier.
+
+use redis::Value;
+
+use super::{BARRIER_IDLE_TTL, BarrierSteps, MAX_BROKEN_ROUNDS, MODE, REVOKED_SEAT};
+use crate::backend::recipes::calls::{Calls, Window};
+use crate::backend::recipes::script::{LuaLibrary, Script, ScriptCall, library, scripts};
+use crate::engine::{
+    Action, BarrierAction, BarrierSeat, BarrierState, Operation, Outcome, ParticipantState, StepError,
+};
+
+// How a reply encodes each `ParticipantState`.
+const WAITING: u64 = 0;
+const ACTING: u64 = 1;
+const OPENED: u64 = 2;
+const BROKEN: u64 = 3;
+const LEFT: u64 = 4;
+const OTHER_PARTIES: u64 = 5;
+const FULL: u64 = 6;
+
+const BARRIER_LUA: LuaLibrary = library!(
+    "shared.lua",
+    MODE,
+    BARRIER_IDLE_TTL,
+    MAX_BROKEN_ROUNDS,
+    REVOKED_SEAT,
+    WAITING,
+    ACTING,
+    OPENED,
+    BROKEN,
+    LEFT,
+    OTHER_PARTIES,
+    FULL
+);
+
+scripts! { "barrier" with [BARRIER_LUA];
+    ARRIVE = "arrive";
+    HEARTBEAT = "heartbeat";
+    OPEN = "open";
+    LEAVE = "leave";
+    RESET = "reset";
+    QUERY = "query";
+}
+
+impl Calls for BarrierSteps {
+    fn scripts(&self) -> Vec<&'static Script> {
+        SCRIPTS.to_vec()
+    }
+
+    fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
+        let Action::Barrier(action) = step.action else {
+            return Err(StepError::not_offered(&step.target));
+        };
+        let (target, id) = (&*step.target, &step.idempotency_key);
+        let (participants, seat) = (target.barrier_parties_key(), target.result_key(id));
+        let keys = &[target.key(), &participants, &target.channel, &seat];
+        Ok(match action {
+            BarrierAction::Arrive { parties, lease, acts } => {
+                ARRIVE.call(keys, &[id, &lease, &window, &parties, &acts])
+            }
+            BarrierAction::Heartbeat { lease } => HEARTBEAT.call(keys, &[id, &lease, &window]),
+            BarrierAction::Open => OPEN.call(keys, &[id]),
+            BarrierAction::Leave => LEAVE.call(keys, &[]),
+            BarrierAction::Reset { parties } => RESET.call(keys, &[&window, &parties]),
+            BarrierAction::Query => QUERY.call(&keys[..2], &[]),
+        })
+    }
+
+    fn outcome(&self, action: Action, reply: &[Value]) -> Option<Outcome> {
+        let number = |value| redis::from_redis_value_ref(value).ok();
+        let numbers: Vec<u64> = reply.iter().map(number).collect::<Option<_>>()?;
+        Some(match (action, &*numbers) {
+            (Action::Barrier(BarrierAction::Reset { .. }), [1]) => Outcome::Number(1),
+            (Action::Barrier(BarrierAction::Query), &[parties, waiting, broken]) => {
+                Outcome::Barrier(BarrierState::new(parties, waiting, broken == 1))
+            }
+            (_, state) => Outcome::ParticipantState(match *state {
+                [WAITING, round, index, left] => ParticipantState::Waiting {
+                    seat: BarrierSeat { round, index },
+                    time_left: Some(left),
+                },
+                [ACTING, round, index] => ParticipantState::Acting(BarrierSeat { round, index }),
+                [OPENED, round, index] => ParticipantState::Opened(BarrierSeat { round, index }),
+                [BROKEN] => ParticipantState::Broken,
+                [LEFT] => ParticipantState::Left,
+                [OTHER_PARTIES, parties] => ParticipantState::OtherParties(parties),
+                [FULL, left] => ParticipantState::Full { time_left: Some(left) },
+                _ => return None,
+            }),
+        })
+    }
+
+    #[cfg(test)]
+    fn operations(&self) -> Vec<Action> {
+        let (parties, lease) = (2, 5_000);
+        let actions = [
+            BarrierAction::Query,
+            BarrierAction::Arrive {
+                parties,
+                lease,
+                acts: true,
+            },
+            BarrierAction::Heartbeat { lease },
+            BarrierAction::Open,
+            BarrierAction::Leave,
+            BarrierAction::Reset { parties },
+        ];
+        actions.map(Action::Barrier).to_vec()
+    }
+}

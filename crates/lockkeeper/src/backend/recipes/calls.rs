@@ -1,0 +1,123 @@
+//! The trait that maps an object's steps to script calls, and the calls that several objects share.
+
+use redis::{Cmd, Value};
+
+use crate::backend::recipes::script::{Script, ScriptArg, ScriptCall};
+use crate::backend::recipes::store::token::record_ttl;
+use crate::engine::{Acquire, Action, ObjectSpec, Operation, Outcome, Release, Renew, StepError, Target};
+
+/// Renews locks that are a hash with the owner id as a field.
+pub(crate) static RENEW: Script = Script::new("renew", &[], include_str!("renew.lua"));
+
+/// The time in which a request may take effect. It is sent as two arguments.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Window {
+    /// The server refuses the request after this time, in microseconds of server time.
+    pub(crate) use_by: u64,
+    /// The response limit in microseconds.
+    pub(crate) limit: u64,
+}
+
+impl ScriptArg for Window {
+    fn add_to(&self, command: &mut Cmd) {
+        command.arg(self.use_by).arg(self.limit);
+    }
+}
+
+/// One lock to renew: the target of an entry, or one of its members.
+#[derive(Clone, Copy)]
+pub(crate) struct RenewalPart<'a> {
+    /// The position of the entry in its step.
+    pub(crate) index: usize,
+    pub(crate) entry: &'a Renew,
+    pub(crate) target: &'a Target,
+}
+
+/// The script calls of one kind of object. Each step is one script; steps that the object lacks are refused.
+pub(crate) trait Calls: Sync {
+    /// All scripts that the object runs.
+    fn scripts(&self) -> Vec<&'static Script>;
+
+    fn acquire(&self, step: &Acquire, _: Window) -> Result<ScriptCall, StepError> {
+        Err(StepError::not_offered(&step.target))
+    }
+
+    /// The script that [`renew`](Self::renew) calls. Only holds with the same script share a batch.
+    fn renewal(&self, _: &ObjectSpec) -> &'static Script {
+        &RENEW
+    }
+
+    /// Renews a batch of holds with the same mode, lease and longest lease.
+    fn renew(&self, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
+        renew_locks_call(&RENEW, Some(batch[0].target.spec.mode), batch, window)
+    }
+
+    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
+        Err(StepError::not_offered(&step.target))
+    }
+
+    fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
+        Err(StepError::not_offered(target))
+    }
+
+    fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
+        Err(StepError::not_offered(&step.target))
+    }
+
+    /// One sample of each operation for the tests, ordered so that the later ones find state to work on.
+    #[cfg(test)]
+    fn operations(&self) -> Vec<Action> {
+        Vec::new()
+    }
+
+    /// Parses the reply to an operation, after its status and the server time.
+    fn outcome(&self, _: Action, reply: &[Value]) -> Option<Outcome> {
+        match reply {
+            [Value::Int(number)] => Some(Outcome::Number(*number)),
+            _ => None,
+        }
+    }
+}
+
+/// Calls a script that uses `grant` of `grant.lua`. Its own `keys` and `argument` follow the common ones.
+pub(super) fn grant_call(
+    script: &'static Script,
+    step: &Acquire,
+    window: Window,
+    keys: &[&str],
+    argument: &dyn ScriptArg,
+) -> ScriptCall {
+    let (target, ttl, block) = (&step.target, record_ttl(step.lease), step.block.max(1));
+    let common = [target.key(), &target.token_key, &target.peer_token_key];
+    script.call_joined(
+        &common,
+        keys,
+        &[&step.owner, &(step.ttl(), ttl, block), &window, argument],
+    )
+}
+
+/// Calls a script that uses `renewal.lua`. Its own `arguments` come between the common ones and the owner ids.
+pub(super) fn renewal_call(
+    script: &'static Script,
+    batch: &[RenewalPart<'_>],
+    window: Window,
+    keys: &[&str],
+    arguments: &dyn ScriptArg,
+) -> ScriptCall {
+    let Renew { lease, longest, .. } = *batch[0].entry;
+    let owners: Vec<_> = batch.iter().map(|part| part.entry.owner.as_str()).collect();
+    script.call(keys, &[&window, &lease, &longest.max(lease), arguments, &owners])
+}
+
+/// Renews locks and their token records. The parts whose record is refreshed must come first in the batch.
+pub(super) fn renew_locks_call(
+    script: &'static Script,
+    mode: Option<&str>,
+    batch: &[RenewalPart<'_>],
+    window: Window,
+) -> ScriptCall {
+    let mut keys: Vec<_> = batch.iter().map(|part| part.target.key()).collect();
+    let refreshed = batch.iter().filter(|part| part.entry.refresh_token);
+    keys.extend(refreshed.map(|part| &*part.target.token_key));
+    renewal_call(script, batch, window, &keys, &(record_ttl(batch[0].entry.lease), mode))
+}

@@ -1,0 +1,42 @@
+//! The embedded steps of the counting semaphore.
+//!
+//! Its permits have no owner. A grant is recorded only for as long as a duplicate of its request may arrive.
+
+use super::CountingSemaphoreSteps;
+use crate::backend::recipes::number::read_counter;
+use crate::backend::recipes::semaphore::{SemaphoreSteps, add};
+use crate::backend::recipes::steps::Steps;
+use crate::backend::recipes::store::Store;
+use crate::engine::{Acquire, Acquired, Busy, IDEMPOTENCY_TTL, Operation, Outcome, Release, Released, StepError};
+
+impl Steps for CountingSemaphoreSteps {
+    /// Acquires permits, all or none. A retry gets the same reply, and a revoked owner id gets nothing.
+    fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
+        let (target, key) = (&*step.target, step.target.result_key(&step.owner));
+        let busy = Acquired::Busy(Busy::until(None));
+        if let Some(granted) = store.number(&key) {
+            return Ok(if granted > 0 { Acquired::WITHOUT_TOKEN } else { busy });
+        }
+        let wanted = i64::from(step.permits);
+        if read_counter(store, target)?.unwrap_or(0) < wanted {
+            return Ok(busy);
+        }
+        add(store, target, -wanted);
+        store.put_text(&key, &wanted.to_string(), IDEMPOTENCY_TTL);
+        Ok(Acquired::WITHOUT_TOKEN)
+    }
+
+    /// Undoes a cancelled acquire, and revokes its owner id so that a late request gets nothing.
+    fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
+        let (target, key) = (&*step.target, step.target.result_key(&step.owner));
+        let exists = read_counter(store, target)?.is_some();
+        let granted = store.number(&key).filter(|granted| *granted != 0);
+        store.put_text(&key, "0", IDEMPOTENCY_TTL);
+        let receivers = granted.map(|granted| if exists { add(store, target, granted) } else { 0 });
+        Ok(Released::of(receivers))
+    }
+
+    fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
+        SemaphoreSteps.operate(store, step)
+    }
+}

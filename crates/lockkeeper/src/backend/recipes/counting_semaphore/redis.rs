@@ -1,0 +1,53 @@
+//! The script calls of the counting semaphore.
+
+use redis::Value;
+
+use super::CountingSemaphoreSteps;
+use crate::backend::recipes::calls::{Calls, Window};
+use crate::backend::recipes::number::{NUMBER_LUA, counter_call};
+use crate::backend::recipes::script::{Script, ScriptCall, scripts};
+use crate::backend::recipes::semaphore::{SEMAPHORE_LUA, SHARED_SCRIPTS, SemaphoreSteps};
+use crate::engine::{Acquire, Action, Operation, Outcome, Release, StepError};
+
+scripts! { "counting_semaphore" with [NUMBER_LUA, SEMAPHORE_LUA];
+    ACQUIRE = "acquire";
+    RELEASE = "release";
+}
+
+impl Calls for CountingSemaphoreSteps {
+    fn scripts(&self) -> Vec<&'static Script> {
+        [SCRIPTS, SHARED_SCRIPTS].concat()
+    }
+
+    fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
+        let keys = [&*step.target.result_key(&step.owner)];
+        Ok(counter_call(&ACQUIRE, &step.target, &keys, &[&step.permits, &window]))
+    }
+
+    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
+        let keys = [&*step.target.channel, &step.target.result_key(&step.owner)];
+        Ok(counter_call(&RELEASE, &step.target, &keys, &[]))
+    }
+
+    fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
+        SemaphoreSteps.operate(step, window)
+    }
+
+    fn outcome(&self, action: Action, reply: &[Value]) -> Option<Outcome> {
+        SemaphoreSteps.outcome(action, reply)
+    }
+
+    #[cfg(test)]
+    fn operations(&self) -> Vec<Action> {
+        vec![
+            Action::TrySetPermits { permits: 3, life: None },
+            Action::CountPermits,
+            Action::AddPermits {
+                permits: 1,
+                if_there: true,
+            },
+            Action::DrainPermits,
+            Action::RemovePermits,
+        ]
+    }
+}

@@ -1,0 +1,50 @@
+//! The embedded steps of the election. The start and the end of each term are published, but an expiry is not.
+
+use super::{ElectionSteps, MODE, TERM, TERM_ENDED, TERM_STARTED};
+use crate::backend::recipes::mutex::{self, HeldBy, held_by};
+use crate::backend::recipes::steps::Steps;
+use crate::backend::recipes::store::{Store, Value, token};
+use crate::engine::{Acquire, Acquired, Busy, Release, Released, Renew, Renewed, StepError, Target};
+
+impl Steps for ElectionSteps {
+    /// Starts a term, or returns the time left of the current one. A retry by the leader gets the same reply.
+    fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
+        let (target, owner) = (&*step.target, step.owner.as_str());
+        let leader = held_by(store, target, owner)?;
+        if leader == HeldBy::Other {
+            return Ok(Acquired::Busy(Busy::until(store.ttl(target.key()))));
+        }
+        let granted = token::grant(store, step, leader == HeldBy::Caller)?;
+        if let (HeldBy::Nobody, Acquired::Granted { first_token, .. }) = (leader, &granted) {
+            let candidate = step.candidate.as_deref().unwrap_or_default();
+            let fields = [("mode", MODE), (TERM, &first_token.to_string()), (owner, candidate)];
+            store.update(target.key(), Value::hash(&fields));
+            store.publish(&target.channel, TERM_STARTED);
+        }
+        store.extend(target.key(), step.lease);
+        Ok(granted)
+    }
+
+    fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
+        mutex::renew(store, &step.target, step)
+    }
+
+    fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
+        let leads = held_by(store, &step.target, step.owner.as_str())? == HeldBy::Caller;
+        Ok(Released::of(leads.then(|| end_term(store, &step.target))))
+    }
+
+    fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
+        let has_leader = held_by(store, target, "")? != HeldBy::Nobody;
+        if has_leader {
+            end_term(store, target);
+        }
+        Ok(has_leader)
+    }
+}
+
+/// Ends the term, and returns the number of subscribers that were notified.
+fn end_term(store: &mut Store<'_>, target: &Target) -> u64 {
+    store.remove(target.key());
+    store.publish(&target.channel, TERM_ENDED)
+}

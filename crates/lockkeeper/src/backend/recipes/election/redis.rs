@@ -1,0 +1,31 @@
+//! The script calls of the election.
+
+use super::{ElectionSteps, MODE, TERM, TERM_ENDED, TERM_STARTED};
+use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
+use crate::backend::recipes::script::{Script, ScriptCall, library, scripts};
+use crate::engine::{Acquire, Release, StepError, Target};
+
+scripts! { "election" with [library!("shared.lua", MODE, TERM, TERM_ENDED, TERM_STARTED)];
+    ACQUIRE = "acquire";
+    RELEASE = "release";
+    FORCE_RELEASE = "force_release";
+}
+
+impl Calls for ElectionSteps {
+    fn scripts(&self) -> Vec<&'static Script> {
+        [SCRIPTS, &[&RENEW]].concat()
+    }
+
+    fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
+        let candidate = step.candidate.as_deref().unwrap_or_default();
+        Ok(grant_call(&ACQUIRE, step, window, &[&step.target.channel], &candidate))
+    }
+
+    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
+        Ok(RELEASE.call(&[step.target.key(), &step.target.channel], &[&step.owner]))
+    }
+
+    fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
+        Ok(FORCE_RELEASE.call(&[target.key(), &target.channel], &[]))
+    }
+}

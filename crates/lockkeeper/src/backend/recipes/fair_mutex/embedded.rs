@@ -1,0 +1,118 @@
+//! The embedded steps of the fair mutex.
+
+use super::FairMutexSteps;
+use super::queue::{FAIR_POLL_INTERVAL, FairQueue, WOKEN_TTL, handoff_ttl, process_of};
+use crate::backend::recipes::mutex::{self, HeldBy, MutexSteps};
+use crate::backend::recipes::steps::Steps;
+use crate::backend::recipes::store::{Store, token};
+use crate::base::owner::Owner;
+use crate::engine::{Acquire, Acquired, Busy, Message, Release, Released, Renew, Renewed, StepError, Target};
+
+impl Steps for FairMutexSteps {
+    /// Grants the mutex to the head of the queue, or enqueues the caller. A caller that does not wait neither enqueues
+    /// nor overtakes.
+    fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
+        let (target, owner) = (&*step.target, step.owner.as_str());
+        let grace = step.waiting.map(|waiting| span(Some(waiting.grace)).max(1));
+        let mut busy = Busy::until(None);
+        busy.retry_after = grace.and(Some(FAIR_POLL_INTERVAL));
+        let mut queue = FairQueue::new(store, target);
+        // A waiter that was removed must clear its wake-up record, or it would be removed again and again.
+        let is_arrival = step.waiting.is_some_and(|waiting| waiting.waited < FAIR_POLL_INTERVAL);
+        if let Some(grace) = grace.filter(|_| is_arrival && queue.can_append(owner)) {
+            queue.append(owner, grace, 0);
+            return Ok(Acquired::Busy(busy));
+        }
+        let holder = mutex::held_by(queue.store, target, owner)?;
+        busy.time_left = match holder {
+            HeldBy::Caller => return MutexSteps.acquire(store, step),
+            HeldBy::Nobody => Some(0),
+            HeldBy::Other => mutex::busy(queue.store, target)?.time_left,
+        };
+        queue.check_kinds()?;
+        if queue.len() > 0 {
+            queue.record_reply(owner);
+        }
+        let other_head = queue.prune().filter(|head| head != owner);
+        if holder == HeldBy::Nobody && other_head.is_none() {
+            let granted = MutexSteps.acquire(queue.store, step)?;
+            queue.remove(owner);
+            queue.extend_front(0);
+            return Ok(granted);
+        }
+        let left = span(busy.time_left);
+        if let Some(grace) = grace {
+            queue.enqueue(owner, grace, left);
+        }
+        if grace.is_some() || queue.has_new_head {
+            queue.extend_front(0);
+        }
+        if let Some((grace, head)) = grace.zip(other_head) {
+            if holder == HeldBy::Nobody {
+                busy.time_left = queue.hurry(&head, grace);
+            } else if process_of(owner).is_some() && process_of(&head) == process_of(owner) {
+                // The caller polls for its whole process, and may not know which of those waiters is first.
+                queue.extend(&head, left + grace);
+            }
+        }
+        Ok(Acquired::Busy(busy))
+    }
+
+    fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
+        mutex::renew(store, &step.target, step)
+    }
+
+    /// Releases this owner's hold, or removes it from the queue. The head is handed the lock, or woken if it is free.
+    fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
+        let (target, owner) = (&*step.target, step.owner.as_str());
+        let mut queue = FairQueue::new(store, target);
+        queue.record_reply(owner);
+        let was_held = mutex::end_hold(queue.store, target, &step.owner)?;
+        if !was_held {
+            queue.check_kinds()?;
+            queue.remove(owner);
+        } else if hand_off(&mut queue, owner).is_some() {
+            return Ok(Released::Freed { receivers: 0 });
+        }
+        if queue.check_kinds().is_ok() && queue.prune().is_some() {
+            queue.extend_front(0);
+        }
+        let signals = was_held || store.get(target.key()).is_none();
+        let receivers = signals.then(|| mutex::signal(store, target, Message::Number(0)));
+        Ok(Released::of(receivers.filter(|_| was_held)))
+    }
+
+    fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
+        MutexSteps.force_release(store, target)
+    }
+}
+
+/// Grants the lock that `owner` has released to the head. Returns `None` if the head must acquire it by itself.
+fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
+    let (target, head) = (queue.target, queue.at(0)?);
+    let (ttl, woken) = (handoff_ttl(&head)?, queue.woken_key(&head)?);
+    let (store, channel) = (&mut *queue.store, target.waiter_channel(&head));
+    // Waiters of other mutexes need a free lock. The lock still exists only if another client added a field.
+    let obstacles = [target.key(), &target.peer_token_key, &target.queue_key, &woken];
+    if obstacles.iter().any(|key| store.get(key).is_some())
+        || store.subscribers(&target.channel) > 0
+        || store.subscribers(&channel) == 0
+    {
+        return None;
+    }
+    let block = token::next_block(store, target, 1).ok()?;
+    if process_of(&head) != process_of(owner) {
+        store.put_text(&woken, "", WOKEN_TTL);
+    }
+    queue.timeout(&head)?;
+    queue.remove(&head);
+    let message = mutex::grant_remotely(queue.store, target, &Owner::from_text(&head), ttl, block);
+    queue.store.publish(&channel, Message::Handoff(message));
+    queue.extend_front(span(Some(ttl)));
+    Some(())
+}
+
+/// Converts milliseconds for the queue's arithmetic. A lock without expiry counts as 0.
+fn span(milliseconds: Option<u64>) -> i64 {
+    i64::try_from(milliseconds.unwrap_or(0)).unwrap_or(i64::MAX / 4)
+}

@@ -1,0 +1,48 @@
+//! Redisson's count-down latch: a counter that exists only while it is positive.
+//!
+//! Our *end record* beside it says how and when the latch last ended, for a waiter that missed the message.
+
+mod embedded;
+mod redis;
+
+use crate::backend::recipes::script::{LuaLibrary, library};
+use crate::base::kind::ObjectKind;
+use crate::engine::ObjectSpec;
+
+pub(crate) static LATCH: ObjectSpec = ObjectSpec {
+    not_on_quorum: Some(
+        "a node that was unreachable would keep an old count, so majorities could disagree; use one server",
+    ),
+    // Redisson adds braces even if the name has some.
+    ..ObjectSpec::new(ObjectKind::Latch, |name| {
+        format!("redisson_countdownlatch__channel__{{{}}}", name.as_str())
+    })
+};
+
+/// Replaces the count in the reply to a waiter: the latch was opened.
+pub(crate) const LATCH_OPENED: i64 = 0;
+
+/// The latch was removed.
+pub(crate) const LATCH_REMOVED: i64 = -1;
+
+/// The latch is gone, but not by one of our steps.
+pub(crate) const LATCH_GONE: i64 = -2;
+
+/// TTL of the end record in milliseconds. It is longer than the time between two polls of a waiter.
+const LATCH_END_TTL: u64 = 10 * 60 * 1000;
+
+/// Redisson's waiters trust this message, so only the step that reaches zero may publish it.
+const OPEN_MESSAGE: i64 = 0;
+const CLOSED_MESSAGE: i64 = 1;
+
+const LATCH_LUA: LuaLibrary = library!(
+    "shared.lua",
+    LATCH_OPENED,
+    LATCH_REMOVED,
+    LATCH_GONE,
+    LATCH_END_TTL,
+    OPEN_MESSAGE,
+    CLOSED_MESSAGE
+);
+
+pub(super) struct LatchSteps;

@@ -1,0 +1,59 @@
+//! The script calls of the latch.
+
+use redis::Value;
+
+use super::{LATCH_LUA, LatchSteps};
+use crate::backend::recipes::calls::{Calls, Window};
+use crate::backend::recipes::number::{NUMBER_LUA, counter_call};
+use crate::backend::recipes::script::{Script, ScriptCall, scripts};
+use crate::engine::{Action, Operation, Outcome, StepError};
+
+scripts! { "latch" with [NUMBER_LUA, LATCH_LUA];
+    SET_COUNT = "set_count";
+    COUNT_DOWN = "count_down";
+    REMOVE = "remove";
+    COUNT = "count";
+    AWAIT = "await";
+}
+
+impl Calls for LatchSteps {
+    fn scripts(&self) -> Vec<&'static Script> {
+        SCRIPTS.to_vec()
+    }
+
+    fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
+        let (target, channel) = (&*step.target, &step.target.channel);
+        let (result, end) = (&target.result_key(&step.idempotency_key), &target.latch_record_key());
+        Ok(match step.action {
+            Action::SetCount(count) => counter_call(&SET_COUNT, target, &[channel, result], &[&window, &count]),
+            Action::CountDown => counter_call(&COUNT_DOWN, target, &[channel, result, end], &[&window]),
+            Action::RemoveLatch => counter_call(&REMOVE, target, &[channel, result, end], &[&window]),
+            Action::Count => counter_call(&COUNT, target, &[], &[]),
+            Action::AwaitLatch { since } => counter_call(&AWAIT, target, &[end], &[&since]),
+            _ => return Err(StepError::not_offered(target)),
+        })
+    }
+
+    fn outcome(&self, _: Action, reply: &[Value]) -> Option<Outcome> {
+        match reply {
+            [Value::Int(number)] => Some(Outcome::Number(*number)),
+            [Value::Int(count), Value::Int(left)] => Some(Outcome::Latch {
+                count: *count,
+                time_left: u64::try_from(*left).ok(),
+                version: None,
+            }),
+            _ => None,
+        }
+    }
+
+    #[cfg(test)]
+    fn operations(&self) -> Vec<Action> {
+        vec![
+            Action::SetCount(3),
+            Action::Count,
+            Action::AwaitLatch { since: 1 },
+            Action::CountDown,
+            Action::RemoveLatch,
+        ]
+    }
+}

@@ -1,0 +1,40 @@
+//! The script calls of the multi mutex. One call covers all names; a cluster sends one per slot.
+
+use super::MultiMutexSteps;
+use crate::backend::recipes::calls::{Calls, RENEW, Window};
+use crate::backend::recipes::mutex::MUTEX_LUA;
+use crate::backend::recipes::script::{Script, ScriptCall, scripts};
+use crate::backend::recipes::store::token::record_ttl;
+use crate::engine::{Acquire, Release, StepError, Target};
+
+scripts! { "multi_mutex" with [MUTEX_LUA];
+    ACQUIRE = "acquire";
+    RELEASE = "release";
+}
+
+impl Calls for MultiMutexSteps {
+    fn scripts(&self) -> Vec<&'static Script> {
+        [SCRIPTS, &[&RENEW]].concat()
+    }
+
+    fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
+        let members = &step.target.members;
+        let fair_queues: Vec<_> = members.iter().map(Target::fair_queue_key).collect();
+        let mut keys: Vec<_> = members.iter().map(Target::key).collect();
+        keys.extend(members.iter().map(|member| &*member.token_key));
+        keys.extend(members.iter().map(|member| &*member.peer_token_key));
+        keys.extend(members.iter().map(|member| &*member.channel));
+        keys.extend(fair_queues.iter().map(String::as_str));
+        keys.extend(members.iter().map(|member| &*member.yield_key));
+        Ok(ACQUIRE.call(&keys, &[&step.owner, &step.lease, &record_ttl(step.lease), &window]))
+    }
+
+    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
+        let members = &step.target.members;
+        let fair_queues: Vec<_> = members.iter().map(Target::fair_queue_key).collect();
+        let mut keys: Vec<_> = members.iter().map(Target::key).collect();
+        keys.extend(members.iter().map(|member| &*member.channel));
+        keys.extend(fair_queues.iter().map(String::as_str));
+        Ok(RELEASE.call(&keys, &[&step.owner]))
+    }
+}

@@ -1,0 +1,121 @@
+//! Reads and writes the hold of a mutex, in both layouts.
+
+use crate::backend::recipes::number;
+use crate::backend::recipes::store::{Store, Value, wrong_kind};
+use crate::base::owner::Owner;
+use crate::engine::{
+    Busy, Cooldown, Layout, Message, Release, Released, StepError, Target, cooldown_marker, is_data, is_number,
+};
+
+/// How many fair waiters a release tries to wake before it gives up.
+pub(super) const MAX_FAIR_WAKE_UPS: usize = 64;
+
+/// The holder of a lock, as one owner sees it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HeldBy {
+    Nobody,
+    Caller,
+    Other,
+}
+
+/// Reads the holder. Fails if the key is not a lock of the target's layout and mode.
+pub(crate) fn held_by(store: &mut Store<'_>, target: &Target, owner: &str) -> Result<HeldBy, StepError> {
+    let mode = Some(target.spec.mode).filter(|mode| !mode.is_empty());
+    let is_caller = match (store.get(target.key()).map(|entry| &entry.value), target.spec.layout) {
+        (None, _) => return Ok(HeldBy::Nobody),
+        (Some(Value::Hash(fields)), Layout::Redisson) if fields.get("mode").map(String::as_str) == mode => {
+            fields.contains_key(owner)
+        }
+        (Some(Value::Text(text)), Layout::Plain) => text == owner,
+        (Some(other), _) => return Err(wrong_kind(&other.kind())),
+    };
+    Ok(if is_caller { HeldBy::Caller } else { HeldBy::Other })
+}
+
+/// The refusal for a mutex that another owner holds.
+///
+/// Fails if the key is application data or a counter, which must be neither waited for nor released by force.
+pub(crate) fn busy(store: &mut Store<'_>, target: &Target) -> Result<Busy, StepError> {
+    let left = store.ttl(target.key());
+    let other = match store.get(target.key()).map(|entry| &entry.value) {
+        Some(Value::Hash(fields)) if left.is_none() && is_data(fields.values().map(String::as_str)) => {
+            Some("hash".to_owned())
+        }
+        Some(Value::Text(text)) if is_number(text) => number::kind_on_record(store, target),
+        _ => None,
+    };
+    other.map_or(Ok(Busy::until(left)), |kind| Err(wrong_kind(&kind)))
+}
+
+/// Writes a new hold, or extends the existing one. The caller has checked that no other owner holds the mutex.
+pub(crate) fn write_hold(store: &mut Store<'_>, target: &Target, owner: &Owner, lease: u64) {
+    if store.get(target.key()).is_some() {
+        return store.extend(target.key(), lease);
+    }
+    let value = match target.spec.layout {
+        Layout::Redisson => Value::hash(&[(owner.as_str(), "1")]),
+        Layout::Plain => Value::Text(owner.as_str().to_owned()),
+    };
+    store.put(target.key(), value, Some(lease));
+}
+
+/// Ends this owner's hold, and returns whether it had one. A hash stays if another client added a field.
+pub(crate) fn end_hold(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<bool, StepError> {
+    let is_holder = held_by(store, target, owner.as_str())? == HeldBy::Caller;
+    if is_holder && !store.remove_field(target.key(), owner.as_str()) {
+        store.remove(target.key());
+    }
+    Ok(is_holder)
+}
+
+/// Releases this owner's hold and wakes the waiters, ignoring the queue.
+pub(crate) fn release_without_handoff(
+    store: &mut Store<'_>,
+    target: &Target,
+    owner: &Owner,
+) -> Result<Released, StepError> {
+    let was_held = end_hold(store, target, owner)?;
+    Ok(Released::of(
+        was_held.then(|| signal(store, target, Message::Number(0))),
+    ))
+}
+
+/// Replaces the owner id by a marker that expires with the cooldown, or releases the lock if that has expired.
+///
+/// A retry finds the marker and changes nothing. Waiters know the TTL, so the end of a cooldown needs no message.
+pub(super) fn start_cooldown(store: &mut Store<'_>, step: &Release, cooldown: Cooldown) -> Result<Released, StepError> {
+    let (target, owner, marker) = (&*step.target, &step.owner, cooldown_marker(&step.owner));
+    if held_by(store, target, owner.as_str())? == HeldBy::Caller {
+        let left = cooldown.until.saturating_sub(store.now.server_time / 1_000);
+        let left = left.min(cooldown.longest);
+        if left == 0 {
+            return release_without_handoff(store, target, owner);
+        }
+        if let Some(fields) = store.hash(target.key()) {
+            fields.remove(owner.as_str());
+            fields.insert(marker, "1".to_owned());
+            store.clamp_ttl(target.key(), left, left);
+        } else {
+            store.put_text(target.key(), &marker, left);
+        }
+    } else if held_by(store, target, &marker)? != HeldBy::Caller {
+        return Ok(Released::NotThere);
+    }
+    let time_left = store.ttl(target.key());
+    Ok(Released::Cooldown { time_left })
+}
+
+/// Announces a free lock on its channel and to the first subscribed fair waiter. Returns the number of receivers.
+pub(crate) fn signal(store: &mut Store<'_>, target: &Target, message: Message) -> u64 {
+    let receivers = store.publish(&target.channel, message);
+    if target.spec.layout == Layout::Plain {
+        return receivers;
+    }
+    let waiters = store.list(&target.fair_queue_key()).into_iter().flatten();
+    let channels: Vec<_> = waiters
+        .take(MAX_FAIR_WAKE_UPS)
+        .map(|waiter| target.waiter_channel(waiter))
+        .collect();
+    let mut woken = channels.iter().map(|channel| store.publish(channel, 0));
+    receivers + woken.find(|woken| *woken > 0).unwrap_or(0)
+}

@@ -1,0 +1,94 @@
+//! The script calls of the mutex in Redisson's layout.
+
+use super::MutexSteps;
+use super::hand_off::{HANDOFF_LUA, MUTEX_LUA, YIELD_RATIO};
+use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
+use crate::backend::recipes::script::{Script, ScriptCall, library, scripts};
+use crate::backend::recipes::store::token::record_ttl;
+use crate::engine::{Acquire, Action, Cooldown, Operation, Release, StepError, Target, cooldown_marker};
+
+scripts! { "mutex" with [MUTEX_LUA, library!("layout.lua", YIELD_RATIO), HANDOFF_LUA];
+    ACQUIRE = "acquire";
+    WAIT = "wait";
+    RELEASE = "release";
+    ACQUIRE_BATCH = "acquire_batch";
+    RELEASE_BATCH = "release_batch";
+    COOLDOWN = "cooldown";
+    FORCE_RELEASE = "force_release";
+    RAISE_TOKEN = "raise_token";
+    CHECK_WAITERS = "check_waiters";
+}
+
+impl Calls for MutexSteps {
+    fn scripts(&self) -> Vec<&'static Script> {
+        [SCRIPTS, &[&RENEW]].concat()
+    }
+
+    fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
+        let (queue_key, yield_key) = (&step.target.queue_key, &step.target.yield_key);
+        Ok(match step.queue_entry() {
+            Some(entry) => grant_call(&WAIT, step, window, &[queue_key, yield_key], &entry.entry(&step.owner)),
+            None => grant_call(
+                &ACQUIRE,
+                step,
+                window,
+                &[yield_key],
+                &(!step.queues_later()).then_some(0),
+            ),
+        })
+    }
+
+    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
+        let (target, fair_queue) = (&*step.target, step.target.fair_queue_key());
+        if let Some(cooldown) = step.cooldown {
+            let keys = [target.key(), &target.channel, &fair_queue];
+            return Ok(cooldown_call(&COOLDOWN, &keys, step, cooldown));
+        }
+        let keys = [
+            target.key(),
+            &target.channel,
+            &target.queue_key,
+            &target.token_key,
+            &target.peer_token_key,
+            &target.yield_key,
+            &fair_queue,
+        ];
+        let entry = step.queue_entry.map(|entry| entry.entry(&step.owner));
+        let entry = entry.or(step.needs_time.then(String::new));
+        Ok(RELEASE.call(&keys, &[&step.owner, &entry]))
+    }
+
+    fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
+        Ok(FORCE_RELEASE.call(&[target.key(), &target.channel, &target.fair_queue_key()], &[]))
+    }
+
+    fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
+        if step.action == Action::CheckWaiters {
+            let (target, fair_queue) = (&*step.target, step.target.fair_queue_key());
+            let keys = [
+                target.key(),
+                &target.channel,
+                &target.queue_key,
+                &target.yield_key,
+                &fair_queue,
+            ];
+            return Ok(CHECK_WAITERS.call(&keys, &[&step.idempotency_key]));
+        }
+        let Action::RaiseToken { floor, lease } = step.action else {
+            return Err(StepError::not_offered(&step.target));
+        };
+        let keys = [&*step.target.token_key, &step.target.peer_token_key];
+        Ok(RAISE_TOKEN.call(&keys, &[&floor, &record_ttl(lease)]))
+    }
+
+    #[cfg(test)]
+    fn operations(&self) -> Vec<Action> {
+        vec![Action::RaiseToken { floor: 7, lease: 5_000 }, Action::CheckWaiters]
+    }
+}
+
+/// Calls the cooldown script of either layout.
+pub(crate) fn cooldown_call(script: &'static Script, keys: &[&str], step: &Release, cooldown: Cooldown) -> ScriptCall {
+    let marker = cooldown_marker(&step.owner);
+    script.call(keys, &[&step.owner, &marker, &cooldown.until, &cooldown.longest])
+}

@@ -1,0 +1,59 @@
+//! Tells the counters of the two semaphores and of the latch apart.
+//!
+//! All three are a plain number under the name. Leased permits beside it identify a semaphore. Otherwise our *kind
+//! record* says which object created it. A counter that Redisson created has no record, and all three accept it.
+
+use crate::backend::recipes::script::{LuaLibrary, Script, ScriptArg, ScriptCall, library};
+use crate::backend::recipes::store::{Store, wrong_kind};
+use crate::engine::layout::{MAX_KIND_LEN, is_name, parse_counter};
+use crate::engine::{OwnerIds, StepError, Target};
+
+/// TTL of the kind record in milliseconds, from the last time the counter was set, added to or counted down.
+const KIND_RECORD_TTL: u64 = 24 * 60 * 60 * 1000;
+
+pub(super) const NUMBER_LUA: LuaLibrary = library!("number.lua", KIND_RECORD_TTL, MAX_KIND_LEN);
+
+/// Calls a script whose own `keys` follow the counter, the leased permits and the kind record.
+pub(super) fn counter_call(
+    script: &'static Script,
+    target: &Target,
+    keys: &[&str],
+    arguments: &[&dyn ScriptArg],
+) -> ScriptCall {
+    let common = [target.key(), &target.permits_key(), &target.kind_record_key()];
+    script.call_joined(&common, keys, arguments)
+}
+
+/// Returns the counter, or `None` if there is none. Fails if the keys hold another kind of object.
+pub(super) fn read_counter(store: &mut Store<'_>, target: &Target) -> Result<Option<i64>, StepError> {
+    let exists = store.check_kind(target.key(), "string")?;
+    let has_permits = store.check_kind(&target.permits_key(), "zset")?;
+    let other = kind_on_record(store, target).filter(|known| known != target.spec.kind.name());
+    if has_permits && target.spec.owner_ids != OwnerIds::Permits {
+        return Err(wrong_kind(other.as_deref().unwrap_or("permits")));
+    }
+    if let Some(other) = other.filter(|_| exists && !has_permits) {
+        return Err(wrong_kind(&other));
+    }
+    let parse = |text: &mut String| parse_counter(text).ok_or_else(|| wrong_kind("string"));
+    store.text(target.key()).map(parse).transpose()
+}
+
+/// The kind of object in the kind record, if the record exists.
+pub(crate) fn kind_on_record(store: &mut Store<'_>, target: &Target) -> Option<String> {
+    let name = store.text(&target.kind_record_key())?;
+    is_name(name).then(|| name.clone())
+}
+
+/// Writes the kind record. It expires no later than the counter.
+pub(super) fn record_kind(store: &mut Store<'_>, target: &Target) {
+    let ttl = store.ttl(target.key()).unwrap_or(u64::MAX).min(KIND_RECORD_TTL);
+    store.put_text(&target.kind_record_key(), target.spec.kind.name(), ttl);
+}
+
+/// Renews the kind record if it exists.
+pub(super) fn refresh_kind(store: &mut Store<'_>, target: &Target) {
+    if kind_on_record(store, target).is_some() {
+        record_kind(store, target);
+    }
+}

@@ -1,0 +1,224 @@
+//! The embedded steps of the read-write lock.
+
+use super::fairness::{self, PRIORITY_EXTRA_TTL, READER_PRIORITY_AFTER, WRITER_POLL_INTERVAL};
+use super::hash::{RwLockHash, read_lock};
+use super::{READER, RwLockSteps, WAKE_ALL, WAKE_ONE, WRITER};
+use crate::backend::recipes::mutex::{self, HeldBy};
+use crate::backend::recipes::steps::Steps;
+use crate::backend::recipes::store::{Store, Value, token};
+use crate::base::owner::Owner;
+use crate::engine::{Acquire, Acquired, Busy, Cause, Release, Released, Renew, Renewed, StepError, Target};
+
+impl Steps for RwLockSteps {
+    fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
+        let lock = read_lock(store, &step.target)?;
+        let lock = lock.as_ref();
+        match (step.target.spec == &READER, &step.from) {
+            (true, None) => Ok(read(store, step, lock)),
+            (true, Some(from)) => downgrade(store, step, from, lock.ok_or_else(not_held)?),
+            // A retry by the writer gets the same tokens.
+            (false, _) if lock.is_some_and(|lock| lock.writes && lock.holds(&step.owner)) => {
+                token::grant(store, step, true).inspect(|_| store.extend(step.target.key(), step.lease))
+            }
+            (false, None) => write(store, step, lock),
+            (false, Some(from)) => upgrade(store, step, from, lock.ok_or_else(not_held)?),
+        }
+    }
+
+    /// A reader renews only its own key, and extends the hash to match.
+    fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
+        let target = &*step.target;
+        if target.spec == &WRITER {
+            return mutex::renew(store, target, step);
+        }
+        if mutex::held_by(store, target, step.owner.as_str()) == Ok(HeldBy::Caller)
+            && let Some(ttl) = store.clamp_ttl(&target.hold_key(&step.owner), step.lease, step.longest)
+        {
+            store.extend(target.key(), ttl);
+            return Renewed::Held;
+        }
+        Renewed::Gone
+    }
+
+    fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
+        if step.target.spec == &READER {
+            release_read(store, &step.target, &step.owner)
+        } else {
+            release_write(store, &step.target, &step.owner)
+        }
+    }
+
+    /// A lock in the other mode is not changed.
+    fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
+        let writes = target.spec == &WRITER;
+        let held = read_lock(store, target)?.is_some_and(|lock| lock.writes == writes);
+        if held {
+            store.remove(target.key());
+            store.publish(&target.channel, if writes { WAKE_ALL } else { WAKE_ONE });
+        }
+        Ok(held)
+    }
+}
+
+/// Acquires a read hold. A retry gets the same reply and never shortens the lease.
+fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acquired {
+    let target = &*step.target;
+    let waited = step.waiting.map(|waiting| waiting.waited);
+    let has_priority = waited.is_some_and(|waited| waited > READER_PRIORITY_AFTER);
+    if let Some(lock) = lock.filter(|lock| lock.writes) {
+        if has_priority && store.has_timed_turns {
+            let ttl = lock.time_left.unwrap_or(0) + PRIORITY_EXTRA_TTL;
+            set_flag(store, &target.readers_key(), ttl);
+        }
+        return Acquired::Busy(Busy::until(lock.time_left));
+    }
+    let ignores_intents = lock.is_some_and(|lock| lock.holds(&step.owner))
+        || has_priority && (lock.is_none() || store.ttl(&target.readers_key()).is_some());
+    if !ignores_intents && let Some(intent) = fairness::intent_left(store, target) {
+        let mut busy = Busy::until(lock.map_or(Some(intent), |lock| lock.time_left));
+        busy.retry_after = waited.map(|waited| match lock {
+            Some(_) => intent + 1,
+            None => (intent + 1).min((READER_PRIORITY_AFTER + 1).saturating_sub(waited)),
+        });
+        return Acquired::Busy(busy);
+    }
+    if let Some(fields) = store.hash(target.key()) {
+        fields.entry(step.owner.as_str().to_owned()).or_insert("1".to_owned());
+    } else {
+        store.update(target.key(), new_hash(step));
+    }
+    store.extend(target.key(), step.lease);
+    set_flag(store, &target.hold_key(&step.owner), step.lease);
+    fairness::limit_priority(store, target);
+    Acquired::WITHOUT_TOKEN
+}
+
+/// Sets a key whose value does not matter, unless it already has a longer TTL.
+fn set_flag(store: &mut Store<'_>, key: &str, ttl: u64) {
+    if store.ttl(key).is_none_or(|left| left < ttl) {
+        store.put_text(key, "1", ttl);
+    }
+}
+
+/// A hash in which the caller is the only holder.
+fn new_hash(step: &Acquire) -> Value {
+    Value::hash(&[("mode", step.target.spec.mode), (step.owner.as_str(), "1")])
+}
+
+/// Acquires the write hold, which also drops the fields of expired readers. A writer that will wait records an intent.
+fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Result<Acquired, StepError> {
+    let target = &*step.target;
+    let busy_for = if let Some(lock) = lock.filter(|lock| lock.writes) {
+        Some(lock.time_left)
+    } else {
+        let priority = fairness::limit_priority(store, target);
+        let read = lock.filter(|lock| lock.longest_read_ttl(store, target, None) != Some(0));
+        read.map(|lock| lock.time_left).or(priority.map(Some))
+    };
+    if let Some(mut busy) = busy_for.map(Busy::until) {
+        if step.waiting.is_some() {
+            fairness::record_intent(store, target, &step.owner);
+            busy.retry_after = Some(WRITER_POLL_INTERVAL);
+        }
+        return Ok(Acquired::Busy(busy));
+    }
+    let granted = token::grant(store, step, false)?;
+    store.put(target.key(), new_hash(step), Some(step.lease));
+    store.remove_score(&target.writers_key(), step.owner.as_str());
+    Ok(granted)
+}
+
+/// Turns the read hold `from` into the write hold, if there is no other reader.
+fn upgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHash) -> Result<Acquired, StepError> {
+    let target = &*step.target;
+    let key = target.hold_key(from);
+    if lock.writes || !lock.holds(from) || store.ttl(&key).is_none() {
+        return Err(not_held());
+    }
+    if lock.longest_read_ttl(store, target, Some(from)) != Some(0) {
+        return Ok(Acquired::Busy(Busy::until(lock.time_left)));
+    }
+    let granted = token::grant(store, step, false)?;
+    store.put(target.key(), new_hash(step), Some(step.lease));
+    store.remove(&key);
+    Ok(granted)
+}
+
+/// Turns the write hold `from` into a read hold, and wakes all waiters. A longer TTL of the write hold is kept.
+fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHash) -> Result<Acquired, StepError> {
+    let target = &*step.target;
+    let key = target.hold_key(&step.owner);
+    if lock.writes && lock.holds(from) {
+        store.remove_field(target.key(), from.as_str());
+        set_field(store, target, "mode", READER.mode);
+        set_field(store, target, step.owner.as_str(), "1");
+        store.put_text(&key, "1", lock.time_left.unwrap_or(0).max(step.lease));
+        fairness::limit_priority(store, target);
+        store.publish(&target.channel, WAKE_ALL);
+    } else if !lock.writes && lock.holds(&step.owner) && store.ttl(&key).is_some() {
+        store.extend(&key, step.lease);
+    } else {
+        return Err(not_held());
+    }
+    store.extend(target.key(), step.lease);
+    Ok(Acquired::WITHOUT_TOKEN)
+}
+
+fn set_field(store: &mut Store<'_>, target: &Target, field: &str, value: &str) {
+    if let Some(fields) = store.hash(target.key()) {
+        fields.insert(field.to_owned(), value.to_owned());
+    }
+}
+
+fn not_held() -> StepError {
+    StepError::none(Cause::NotHeld)
+}
+
+/// Releases a read hold. The hash then expires with the longest remaining hold, or is deleted if all have expired.
+fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<Released, StepError> {
+    let Some(mut lock) = read_lock(store, target)?.filter(|lock| lock.holds(owner)) else {
+        return Ok(Released::NotThere);
+    };
+    let key = target.hold_key(owner);
+    let was_held = store.ttl(&key).is_some();
+    store.remove(&key);
+    lock.holders.remove(owner.as_str());
+    store.remove_field(target.key(), owner.as_str());
+    let mut receivers = 0;
+    if !lock.writes || lock.holders.is_empty() {
+        let longest = lock.longest_read_ttl(store, target, None);
+        expire_with(store, target, longest);
+        if longest == Some(0) {
+            receivers = store.publish(&target.channel, WAKE_ONE);
+        }
+    }
+    Ok(Released::of(was_held.then_some(receivers)))
+}
+
+/// Releases the write hold or withdraws a write intent, and wakes the waiters that can proceed.
+fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<Released, StepError> {
+    let written = read_lock(store, target)?.filter(|lock| lock.writes);
+    let had_intent = store.remove_score(&target.writers_key(), owner.as_str()).is_some();
+    let Some(lock) = written.as_ref().filter(|lock| lock.holds(owner)) else {
+        if had_intent && written.is_none() && fairness::intent_left(store, target).is_none() {
+            store.publish(&target.channel, WAKE_ALL);
+        }
+        return Ok(Released::NotThere);
+    };
+    // Only a Redisson writer can have read holds as well. They keep the hash alive, in read mode.
+    let longest = lock.longest_read_ttl(store, target, Some(owner));
+    expire_with(store, target, longest);
+    store.remove_field(target.key(), owner.as_str());
+    set_field(store, target, "mode", READER.mode);
+    let receivers = store.publish(&target.channel, WAKE_ALL);
+    Ok(Released::Freed { receivers })
+}
+
+/// Sets the TTL of the hash to that of the longest read hold, if it is known.
+fn expire_with(store: &mut Store<'_>, target: &Target, longest: Option<u64>) {
+    match longest {
+        Some(0) => store.remove(target.key()),
+        Some(ttl) => _ = store.clamp_ttl(target.key(), ttl, ttl),
+        None => {}
+    }
+}

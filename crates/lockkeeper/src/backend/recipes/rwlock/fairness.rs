@@ -1,0 +1,79 @@
+//! Keeps readers and writers from starving each other, with two keys beside Redisson's.
+//!
+//! Redisson admits a reader whenever no writer holds the lock, so a stream of readers can block writers forever. Our
+//! callers take turns:
+//!
+//! - A waiting writer records a *write intent*, which blocks our new readers. The intent of a silent writer expires
+//!   after two seconds.
+//! - A reader that has waited for more than a second ignores intents once the lock is free. If a writer was faster,
+//!   the reader sets the *reader priority*. After that writer's release, the other writers hold back for one short
+//!   turn, and all readers that have waited long enter together.
+//!
+//! So a writer waits for the current readers and at most one more group of them. A reader waits for the current
+//! holders and at most two more writers. Redisson's callers ignore both keys. All times are milliseconds.
+
+use super::hash::MAX_READ_HOLDS;
+use super::{WAKE_ALL, WAKE_ONE};
+use crate::backend::recipes::script::{LuaLibrary, library};
+use crate::backend::recipes::store::{Store, Value, signed};
+use crate::base::owner::Owner;
+use crate::engine::{QueuedWaiter, Target};
+
+const WRITE_INTENT_TTL: u64 = 2_000;
+
+/// How often a waiting writer retries, which renews its intent.
+pub(super) const WRITER_POLL_INTERVAL: u64 = 1_000;
+
+/// A reader that has waited longer than this has priority.
+pub(super) const READER_PRIORITY_AFTER: u64 = 1_000;
+
+/// How long writers hold back for readers with priority.
+const READER_TURN: u64 = 50;
+
+/// How long the reader priority outlives the current writer's lease.
+pub(super) const PRIORITY_EXTRA_TTL: u64 = 1_000;
+
+pub(crate) const RWLOCK_LUA: LuaLibrary = library!(
+    "shared.lua",
+    MAX_READ_HOLDS,
+    WAKE_ALL,
+    WAKE_ONE,
+    WRITE_INTENT_TTL,
+    WRITER_POLL_INTERVAL,
+    READER_PRIORITY_AFTER,
+    READER_TURN,
+    PRIORITY_EXTRA_TTL
+);
+
+/// The waiting writers, in the order in which their intents expire.
+pub(crate) fn waiting_writers(store: &mut Store<'_>, target: &Target) -> Vec<QueuedWaiter> {
+    let now = store.now;
+    let mut intents = store.sorted(&target.writers_key());
+    intents.retain(|(expiry, _)| *expiry > now.milliseconds());
+    let waiter = |(expiry, owner): (i64, &String)| QueuedWaiter::new(owner.clone(), Some(now.until(expiry)));
+    intents.into_iter().map(waiter).collect()
+}
+
+/// The time until the last write intent expires, if there is one.
+pub(super) fn intent_left(store: &mut Store<'_>, target: &Target) -> Option<u64> {
+    let last = *store.scores(&target.writers_key())?.values().max()?;
+    Some(store.now.until(last)).filter(|left| *left > 0)
+}
+
+/// Records or renews a write intent. A key of another type is left alone.
+pub(super) fn record_intent(store: &mut Store<'_>, target: &Target, owner: &Owner) {
+    let (key, now) = (target.writers_key(), store.now.milliseconds());
+    if store.check_kind(&key, "zset").is_ok() {
+        let mut intents = store.scores(&key).cloned().unwrap_or_default();
+        intents.retain(|_, expiry| *expiry > now);
+        intents.insert(owner.as_str().to_owned(), now + signed(WRITE_INTENT_TTL));
+        store.put(&key, Value::Scores(intents), Some(WRITE_INTENT_TTL));
+    }
+}
+
+/// Limits the reader priority to one turn, since no writer holds the lock. Returns its TTL, if it is set.
+pub(super) fn limit_priority(store: &mut Store<'_>, target: &Target) -> Option<u64> {
+    let key = target.readers_key();
+    store.ttl(&key)?;
+    store.clamp_ttl(&key, 0, READER_TURN)
+}

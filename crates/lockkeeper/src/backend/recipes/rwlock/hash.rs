@@ -1,0 +1,93 @@
+//! Reads a read-write lock in Redisson's layout: a hash of the mode and the holders, and one key per read hold.
+//!
+//! Each read hold expires with its own key. The hash expires with the longest of them.
+
+use std::collections::{BTreeMap, HashMap};
+
+use crate::backend::recipes::store::{Store, Value, wrong_kind};
+use crate::base::owner::Owner;
+use crate::engine::layout::is_digits;
+use crate::engine::{StepError, Target};
+
+/// How many read holds one step examines. Each is a key, and a hash may count any number of them.
+pub(super) const MAX_READ_HOLDS: u64 = 1_000;
+
+/// A snapshot of a held lock.
+pub(super) struct RwLockHash {
+    pub(super) writes: bool,
+    /// Each holder's hold count.
+    pub(super) holders: BTreeMap<String, u64>,
+    pub(super) time_left: Option<u64>,
+}
+
+impl RwLockHash {
+    pub(crate) fn holds(&self, owner: &Owner) -> bool {
+        self.holders.contains_key(owner.as_str())
+    }
+
+    /// The longest TTL of the read holds of other owners, or 0 if all have expired.
+    ///
+    /// Returns `None` if there are too many holds to examine. They then count as live until the hash expires.
+    pub(super) fn longest_read_ttl(
+        &self,
+        store: &mut Store<'_>,
+        target: &Target,
+        except: Option<&Owner>,
+    ) -> Option<u64> {
+        let except = except.map(Owner::as_str);
+        let others = self.holders.iter().filter(|(owner, _)| Some(owner.as_str()) != except);
+        if self.holders.len() as u64 > MAX_READ_HOLDS || are_too_many(others.clone().map(|(_, holds)| *holds)) {
+            return None;
+        }
+        let ttls = others.map(|(owner, holds)| reader_ttl(store, target, owner, *holds));
+        Some(ttls.max().unwrap_or(0))
+    }
+}
+
+fn are_too_many(holds: impl Iterator<Item = u64>) -> bool {
+    holds.fold(0, u64::saturating_add) > MAX_READ_HOLDS
+}
+
+/// The longest TTL of one owner's read holds, or 0 if all have expired.
+fn reader_ttl(store: &mut Store<'_>, target: &Target, owner: &str, holds: u64) -> u64 {
+    let base = target.hold_key_prefix();
+    let keys = (1..=holds).map(|number| format!("{base}{owner}:rwlock_timeout:{number}"));
+    keys.filter_map(|key| store.ttl(&key)).max().unwrap_or(0)
+}
+
+/// Each holder's longest read hold, for an inspection. Empty if there are too many holds to examine.
+pub(crate) fn read_hold_ttls(store: &mut Store<'_>, target: &Target) -> HashMap<String, Option<u64>> {
+    let mut ttls = HashMap::new();
+    if let Ok(Some(lock)) = read_lock(store, target)
+        && !are_too_many(lock.holders.values().copied())
+    {
+        for (owner, holds) in &lock.holders {
+            ttls.insert(owner.clone(), Some(reader_ttl(store, target, owner, *holds)));
+        }
+    }
+    ttls
+}
+
+/// Returns `None` if the lock is free. Fails if the key is not a read-write lock.
+pub(super) fn read_lock(store: &mut Store<'_>, target: &Target) -> Result<Option<RwLockHash>, StepError> {
+    let fields = match store.get(target.key()).map(|entry| &entry.value) {
+        None => return Ok(None),
+        Some(Value::Hash(fields)) => fields,
+        Some(other) => return Err(wrong_kind(&other.kind())),
+    };
+    let writes = match fields.get("mode").map(String::as_str) {
+        Some("write") => true,
+        Some("read") => false,
+        _ => return Err(wrong_kind("hash")),
+    };
+    let mut holders = BTreeMap::new();
+    for (owner, holds) in fields.iter().filter(|(owner, _)| *owner != "mode") {
+        let holds = is_digits(holds).then(|| holds.parse().unwrap_or(u64::MAX));
+        holders.insert(owner.clone(), holds.unwrap_or(0));
+    }
+    Ok(Some(RwLockHash {
+        writes,
+        holders,
+        time_left: store.ttl(target.key()),
+    }))
+}

@@ -1,0 +1,78 @@
+//! The script calls of the read-write lock.
+
+use super::{READER, RWLOCK_LUA, RwLockSteps, WAKE_ALL, WAKE_ONE, WRITER};
+use crate::backend::recipes::calls::{Calls, RENEW, RenewalPart, Window, grant_call, renew_locks_call, renewal_call};
+use crate::backend::recipes::script::{Script, ScriptCall, scripts};
+use crate::backend::recipes::store::signed;
+use crate::engine::{Acquire, ObjectSpec, Release, StepError, Target};
+
+scripts! { "rwlock" with [RWLOCK_LUA];
+    ACQUIRE_READ = "acquire_read";
+    ACQUIRE_WRITE = "acquire_write";
+    UPGRADE = "upgrade";
+    DOWNGRADE = "downgrade";
+    RENEW_READ = "renew_read";
+    RELEASE_READ = "release_read";
+    RELEASE_WRITE = "release_write";
+    FORCE_RELEASE = "force_release";
+}
+
+impl Calls for RwLockSteps {
+    fn scripts(&self) -> Vec<&'static Script> {
+        [SCRIPTS, &[&RENEW]].concat()
+    }
+
+    fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
+        let (target, owner) = (&*step.target, &step.owner);
+        let (intents, priority) = (target.writers_key(), target.readers_key());
+        Ok(match (target.spec == &READER, &step.from) {
+            (true, None) => {
+                let keys = [target.key(), &target.hold_key(owner), &intents, &priority];
+                let waited = step.waiting.map_or(-1, |waiting| signed(waiting.waited));
+                ACQUIRE_READ.call(&keys, &[owner, &step.lease, &waited, &window])
+            }
+            (true, Some(from)) => {
+                let keys = [target.key(), &target.hold_key(owner), &target.channel, &priority];
+                DOWNGRADE.call(&keys, &[owner, &step.lease, from, &window])
+            }
+            (false, None) => {
+                let keys = [&*target.hold_key_prefix(), &intents, &priority];
+                grant_call(&ACQUIRE_WRITE, step, window, &keys, &step.waiting.is_some())
+            }
+            (false, Some(from)) => {
+                let keys = [&*target.hold_key_prefix(), &target.hold_key(from)];
+                grant_call(&UPGRADE, step, window, &keys, from)
+            }
+        })
+    }
+
+    fn renewal(&self, spec: &ObjectSpec) -> &'static Script {
+        if spec == &READER { &RENEW_READ } else { &RENEW }
+    }
+
+    fn renew(&self, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
+        if batch[0].target.spec != &READER {
+            return renew_locks_call(&RENEW, Some(WRITER.mode), batch, window);
+        }
+        let hold_key = |part: &RenewalPart<'_>| part.target.hold_key(&part.entry.owner);
+        let holds: Vec<_> = batch.iter().map(hold_key).collect();
+        let mut keys: Vec<_> = batch.iter().map(|part| part.target.key()).collect();
+        keys.extend(holds.iter().map(String::as_str));
+        renewal_call(&RENEW_READ, batch, window, &keys, &None::<&str>)
+    }
+
+    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
+        let (target, owner) = (&*step.target, &step.owner);
+        let (key, prefix, channel) = (target.key(), target.hold_key_prefix(), &target.channel);
+        Ok(if target.spec == &READER {
+            RELEASE_READ.call(&[key, &target.hold_key(owner), &prefix, channel], &[owner])
+        } else {
+            RELEASE_WRITE.call(&[key, &prefix, channel, &target.writers_key()], &[owner])
+        })
+    }
+
+    fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
+        let message = if target.spec == &READER { WAKE_ONE } else { WAKE_ALL };
+        Ok(FORCE_RELEASE.call(&[target.key(), &target.channel], &[&target.spec.mode, &message]))
+    }
+}

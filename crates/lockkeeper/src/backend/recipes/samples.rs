@@ -1,0 +1,154 @@
+//! Sample steps of each object, for tests that cover all objects.
+
+use std::sync::Arc;
+
+use redis::{Arg, Cmd};
+
+use super::{MULTI_MUTEX, SEMAPHORE};
+use crate::backend::recipes::calls::{RenewalPart, Window};
+use crate::backend::recipes::calls_of;
+use crate::backend::recipes::script::Script;
+use crate::base::kind::ObjectKind;
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+use crate::engine::{
+    Acquire, Cooldown, ForceRelease, InFlightRequests, Inspect, ObjectSpec, Operation, Release, Renew, Step, Target,
+    Waiting,
+};
+
+const LEASE: u64 = 5_000;
+
+pub(crate) const WINDOW: Window = Window {
+    use_by: 1_700_000_000_000_000,
+    limit: 2_000_000,
+};
+
+/// The target with this name. A multi mutex gets it as its only member.
+pub(crate) fn target(spec: &'static ObjectSpec, name: Name) -> Arc<Target> {
+    Arc::new(match spec {
+        spec if spec == &MULTI_MUTEX => Target::of_members(spec, name.clone(), vec![name]),
+        spec => Target::new(spec, name),
+    })
+}
+
+/// An owner id in the object's format.
+pub(crate) fn owner(spec: &ObjectSpec) -> Owner {
+    Owner::from_text(match spec {
+        spec if spec == &SEMAPHORE => "61616161616161616161616161616161",
+        _ => "asker:1",
+    })
+}
+
+/// One sample of each step, ordered so that the later ones find state to work on.
+pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
+    let calls = calls_of(target.spec);
+    let asking = Acquire::new(target, owner, LEASE);
+    let mut steps = vec![Step::Inspect(Inspect(target.name.clone()))];
+    if calls.acquire(&asking, WINDOW).is_ok() {
+        let waiting = |waited| Waiting {
+            waited,
+            grace: 2_000,
+            pause: 0,
+        };
+        steps.extend([None, Some(0), Some(LEASE)].map(|waited| {
+            Step::Acquire(Acquire {
+                waiting: waited.map(waiting),
+                total_permits: waited.and(Some(3)),
+                ..asking.clone()
+            })
+        }));
+        if target.spec.kind.has_holders() {
+            steps.push(Step::Renew(vec![Renew {
+                target: Arc::clone(target),
+                owner: owner.clone(),
+                lease: LEASE,
+                longest: LEASE,
+                refresh_token: false,
+                requests: Arc::new(InFlightRequests::new()),
+            }]));
+        }
+        if target.spec.kind == ObjectKind::RwLock {
+            let other = Owner::from_text("asker:2");
+            for (owner, from) in [(owner, &other), (&other, owner)] {
+                steps.push(Step::Acquire(Acquire {
+                    from: Some(from.clone()),
+                    ..Acquire::new(target, owner, LEASE)
+                }));
+            }
+        }
+        if target.spec.kind == ObjectKind::JobLock {
+            steps.push(Step::Release(Release {
+                cooldown: Some(Cooldown { until: 1, longest: 1 }),
+                ..Release::new(target, owner)
+            }));
+        }
+        steps.push(Step::Release(Release::new(target, owner)));
+        if Release::new(target, owner).skips_queue() {
+            steps.push(Step::Release(Release {
+                is_contended: true,
+                ..Release::new(target, owner)
+            }));
+        }
+    }
+    let mut changes = 0;
+    for action in calls.operations() {
+        // Each change needs a new idempotency key, or it would count as a retry.
+        let idempotency_key = match changes {
+            0 => owner.clone(),
+            _ if action.is_change() => Owner::from_text(&format!("{}:{changes}", owner.as_str())),
+            _ => owner.clone(),
+        };
+        changes += u32::from(action.is_change());
+        steps.push(Step::Operate(Operation::new(target, action, &idempotency_key)));
+    }
+    if calls.force_release(target).is_ok() {
+        steps.push(Step::ForceRelease(ForceRelease(Arc::clone(target))));
+    }
+    steps
+}
+
+/// The script call of a step; `None` for an inspection, which belongs to no object.
+pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
+    let call = match step {
+        Step::Acquire(step) => calls_of(step.target.spec).acquire(step, WINDOW),
+        Step::Release(step) => calls_of(step.target.spec).release(step),
+        Step::ForceRelease(ForceRelease(target)) => calls_of(target.spec).force_release(target),
+        Step::Operate(step) => calls_of(step.target.spec).operate(step, WINDOW),
+        Step::Renew(entries) => {
+            let entry = &entries[0];
+            let part = |target| RenewalPart {
+                index: 0,
+                entry,
+                target,
+            };
+            let parts: Vec<_> = entry.target.parts().iter().map(part).collect();
+            let calls = calls_of(entry.target.spec);
+            Ok(calls.renew(&parts, WINDOW))
+        }
+        Step::Inspect(_) => return None,
+    };
+    Some(call.expect("a sample is offered"))
+}
+
+/// All keys that the scripts of an object are sent.
+pub(crate) fn keys(target: &Arc<Target>) -> Vec<String> {
+    let steps = steps(target, &owner(target.spec));
+    let keys = steps
+        .iter()
+        .filter_map(call_of)
+        .flat_map(|(_, command)| keys_of(&command));
+    keys.collect()
+}
+
+/// The keys in a call of a script.
+pub(crate) fn keys_of(command: &Cmd) -> Vec<String> {
+    let words: Vec<String> = command
+        .args_iter()
+        .map(|word| match word {
+            Arg::Simple(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+            _ => panic!("a word of another kind"),
+        })
+        .collect();
+    let count: usize = words[2].parse().unwrap();
+    words[3..3 + count].to_vec()
+}

@@ -1,0 +1,215 @@
+//! Assembles the Lua scripts, and builds the `EVALSHA` commands that call them.
+//!
+//! A script is one file with a header and a body. It may use the functions of the Lua files in this folder and of the
+//! libraries that its object names. `${NAME}` stands for the Rust constant of that name, which both engines share.
+//!
+//! A script that builds key names starts with `--!df flags=allow-undeclared-keys`. Dragonfly requires that line, and
+//! for Redis it is a comment.
+//!
+//! Lua files are split into paragraphs at empty lines, so a function must not contain one. In a library, a paragraph
+//! defines one `local` and may use only those above it.
+
+use std::fmt::Display;
+use std::sync::OnceLock;
+
+use redis::{Arg, Cmd, ToRedisArgs};
+
+use crate::base::owner::Owner;
+use crate::engine::layout::{IDEMPOTENCY_TTL, MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
+
+/// Lua functions that several scripts share, and the constants that they and those scripts use.
+pub(crate) struct LuaLibrary {
+    pub(crate) source: &'static str,
+    pub(crate) constants: &'static [(&'static str, &'static (dyn Display + Sync))],
+}
+
+/// Makes a [`LuaLibrary`] from a file and a list of constants.
+macro_rules! library {
+    ($file:literal $(, $constant:ident)*) => {
+        $crate::backend::recipes::script::LuaLibrary {
+            source: include_str!($file),
+            constants: &[$((concat!("${", stringify!($constant), "}"), &$constant)),*],
+        }
+    };
+}
+
+/// Declares the scripts of one folder with the libraries that they use, and `SCRIPTS`, the list of them.
+macro_rules! scripts {
+    ($folder:literal with $libraries:expr; $($script:ident = $file:literal;)+) => {
+        $(pub(crate) static $script: Script =
+            Script::new(concat!($folder, "/", $file), &$libraries, include_str!(concat!($file, ".lua")));)+
+        static SCRIPTS: &[&Script] = &[$(&$script),+];
+    };
+}
+pub(crate) use {library, scripts};
+
+/// The libraries that every script may use.
+const COMMON: &[LuaLibrary] = &[
+    library!("basics.lua", IDEMPOTENCY_TTL, MAX_MODE_LEN, NUMBER_LIMIT),
+    library!("grant.lua", TOKENS_EXHAUSTED),
+    library!("renewal.lua"),
+    library!("batch.lua"),
+];
+
+/// A script, and the command that runs it.
+pub(crate) type ScriptCall = (&'static Script, Cmd);
+
+/// A value that adds zero or more arguments to a script call.
+pub(crate) trait ScriptArg {
+    fn add_to(&self, command: &mut Cmd);
+}
+
+impl<T: ToRedisArgs> ScriptArg for T {
+    fn add_to(&self, command: &mut Cmd) {
+        self.write_redis_args(command);
+    }
+}
+
+impl ScriptArg for Owner {
+    fn add_to(&self, command: &mut Cmd) {
+        command.arg(self.as_str());
+    }
+}
+
+/// A Lua script. It is assembled and hashed on first use.
+pub(crate) struct Script {
+    name: &'static str,
+    libraries: &'static [LuaLibrary],
+    file: &'static str,
+    /// Source and hash, for ordinary and for sharded pub/sub.
+    variants: [OnceLock<(String, String)>; 2],
+}
+
+impl Script {
+    pub(crate) const fn new(name: &'static str, libraries: &'static [LuaLibrary], file: &'static str) -> Self {
+        Self {
+            name,
+            libraries,
+            file,
+            variants: [OnceLock::new(), OnceLock::new()],
+        }
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Returns the source and its hash. The `sharded` variant uses sharded pub/sub.
+    pub(crate) fn variant(&self, sharded: bool) -> (&str, &str) {
+        let (source, hash) = self.variants[usize::from(sharded)].get_or_init(|| {
+            let mut source = self.assemble();
+            if sharded {
+                source = source
+                    .replace("'PUBLISH'", "'SPUBLISH'")
+                    .replace("'NUMSUB'", "'SHARDNUMSUB'");
+            }
+            let hash = redis::Script::new(&source).get_hash().to_owned();
+            (source, hash)
+        });
+        (source, hash)
+    }
+
+    /// Inserts each library definition before the first paragraph that uses it, and fills in the constants.
+    ///
+    /// The server creates a closure for each function on every call. So unused functions are left out, and a script
+    /// that returns early pays neither for the later ones nor for reading the time.
+    fn assemble(&self) -> String {
+        let header = self
+            .file
+            .split_inclusive('\n')
+            .take_while(|line| line.starts_with("--"));
+        let (header, body) = self.file.split_at(header.map(str::len).sum());
+        let mut paragraphs: Vec<&str> = body.split("\n\n").collect();
+        let libraries = || COMMON.iter().chain(self.libraries).rev();
+        for definition in libraries().flat_map(|library| library.source.trim_end().rsplit("\n\n")) {
+            if let Some(name) = defined_name(definition)
+                && let Some(first) = paragraphs.iter().position(|paragraph| uses(paragraph, name))
+            {
+                paragraphs.insert(first, definition);
+            }
+        }
+        let mut source = [header, &paragraphs.join("\n\n")].concat();
+        for (placeholder, value) in libraries().flat_map(|library| library.constants) {
+            source = source.replace(placeholder, &value.to_string());
+        }
+        source
+    }
+
+    /// The commands that the script runs, spelled as in an ACL rule.
+    #[cfg(test)]
+    pub(crate) fn commands(&self) -> Vec<&'static str> {
+        let calls = self.variant(false).0.split("call('").skip(1);
+        let command = |call: &str| {
+            let mut words = call.split('\'');
+            let command = words.next().unwrap_or_default().to_lowercase();
+            let command = match &*command {
+                "pubsub" => format!("{command}|{}", words.nth(1).unwrap_or_default().to_lowercase()),
+                _ => command,
+            };
+            &*command.leak()
+        };
+        calls.map(command).collect()
+    }
+
+    /// Builds the `EVALSHA` command.
+    pub(crate) fn call(&'static self, keys: &[&str], arguments: &[&dyn ScriptArg]) -> ScriptCall {
+        self.call_joined(keys, &[], arguments)
+    }
+
+    /// Like [`call`](Self::call), with the keys in two parts, so that the caller need not allocate.
+    pub(crate) fn call_joined(&'static self, keys: &[&str], more: &[&str], arguments: &[&dyn ScriptArg]) -> ScriptCall {
+        let count = keys.len() + more.len();
+        let key_bytes: usize = keys.iter().chain(more).map(|key| key.len()).sum();
+        // Enough for an acquire or a release. A batch grows the buffers.
+        let mut command = Cmd::with_capacity(count + 10, key_bytes + 288);
+        command.arg("EVALSHA").arg(self.variant(false).1).arg(count);
+        command.arg(keys).arg(more);
+        for argument in arguments {
+            argument.add_to(&mut command);
+        }
+        (self, command)
+    }
+
+    /// Turns a call into an `EVAL` that carries the source.
+    pub(crate) fn whole_call(&self, call: &Cmd, sharded: bool) -> Cmd {
+        with_script(call, "EVAL", self.variant(sharded).0)
+    }
+
+    /// Turns a call into one of the sharded variant.
+    pub(crate) fn sharded_call(&self, call: &Cmd) -> Cmd {
+        with_script(call, "EVALSHA", self.variant(true).1)
+    }
+
+    pub(crate) fn load_command(&self, sharded: bool) -> Cmd {
+        redis::cmd("SCRIPT").arg("LOAD").arg(self.variant(sharded).0).take()
+    }
+}
+
+/// How code refers to the `local` that a paragraph defines: `name(` for a function, `name` for a value.
+fn defined_name(paragraph: &str) -> Option<&str> {
+    let definition = paragraph.lines().find_map(|line| line.strip_prefix("local "))?;
+    match definition.strip_prefix("function ") {
+        Some(function) => function.split_inclusive('(').next(),
+        None => definition.split(' ').next(),
+    }
+}
+
+/// Whether a paragraph has a word that starts with `name`, outside its comment lines.
+fn uses(paragraph: &str, name: &str) -> bool {
+    paragraph.match_indices(name).any(|(at, _)| {
+        let before = paragraph[..at].rsplit('\n').next().unwrap_or_default();
+        !before.trim_start().starts_with("--") && !before.ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+    })
+}
+
+/// Copies a call, with another command name and another hash or source.
+fn with_script(call: &Cmd, name: &str, script: &str) -> Cmd {
+    let mut command = redis::cmd(name);
+    command.arg(script);
+    for argument in call.args_iter().skip(2) {
+        if let Arg::Simple(bytes) = argument {
+            command.arg(bytes);
+        }
+    }
+    command
+}

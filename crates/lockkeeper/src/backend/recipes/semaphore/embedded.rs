@@ -1,0 +1,83 @@
+//! The embedded steps of the semaphore with leased permits. A permit is available again when its lease expires.
+//!
+//! The owner id of a hold is its permit ids, concatenated. Redis stores them as bytes, this engine as hex digits.
+
+use super::SemaphoreSteps;
+use super::permits::{add, declare, leased, operate, reclaim, remove_expired};
+use crate::backend::recipes::number::read_counter;
+use crate::backend::recipes::steps::Steps;
+use crate::backend::recipes::store::{Store, Value, signed};
+use crate::engine::{Acquire, Acquired, Busy, NEVER, Operation, Outcome, Release, Released, Renew, Renewed, StepError};
+
+impl Steps for SemaphoreSteps {
+    /// Acquires one permit per id, all or none. A retry gets the same reply and never shortens the lease.
+    fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
+        let (target, key, now) = (&*step.target, step.target.permits_key(), store.now.milliseconds());
+        let is_raised = match step.total_permits {
+            Some(total) => declare(store, target, total)?,
+            None => false,
+        };
+        let Some(available) = reclaim(store, target)? else {
+            return Ok(Acquired::Busy(Busy::until(None)));
+        };
+        let held = leased(store, target);
+        let missing = signed(step.owner.permits().filter(|id| !held.contains_key(*id)).count());
+        if missing > 0 && available < missing {
+            let next = held.into_values().filter(|at| *at > now && *at < NEVER).min();
+            return Ok(Acquired::Busy(Busy::until(next.map(|at| store.now.until(at)))));
+        }
+        add(store, target, -missing);
+        for id in step.owner.permits() {
+            store.add_score(&key, id.to_owned(), now.saturating_add_unsigned(step.lease), i64::max);
+        }
+        // Both keys expire together.
+        let expiry = store.get(target.key()).and_then(|entry| entry.expiry);
+        if let Some(entry) = store.get(&key) {
+            entry.expiry = expiry;
+        }
+        // Only after a grant: refused waiters that declare different totals would wake each other forever.
+        if is_raised && available > missing {
+            store.publish(&target.channel, available - missing);
+        }
+        Ok(Acquired::WITHOUT_TOKEN)
+    }
+
+    /// Renews the permits if all are still held. It never acquires an expired permit again.
+    fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
+        let now = store.now.milliseconds();
+        let earliest = now.saturating_add_unsigned(step.lease);
+        let latest = now.saturating_add_unsigned(step.longest.max(step.lease));
+        let mut held = leased(store, &step.target);
+        for id in step.owner.permits() {
+            match held.get_mut(id) {
+                Some(expiry) if *expiry > now => *expiry = (*expiry).clamp(earliest, latest),
+                _ => return Renewed::Gone,
+            }
+        }
+        store.update(&step.target.permits_key(), Value::Scores(held));
+        Renewed::Held
+    }
+
+    /// Releases the permits. An expired one becomes available too, but the hold is then reported as lost.
+    fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
+        let (target, key) = (&*step.target, step.target.permits_key());
+        let available = read_counter(store, target)?;
+        let (mut all_held, mut removed) = (true, 0);
+        for id in step.owner.permits() {
+            let expiry = store.remove_score(&key, id);
+            removed += i64::from(expiry.is_some());
+            all_held &= expiry.is_some_and(|expiry| expiry > store.now.milliseconds());
+        }
+        if removed == 0 {
+            return Ok(Released::NotThere);
+        }
+        removed += remove_expired(store, target);
+        // The permits of a removed semaphore are gone with it.
+        let receivers = available.map(|_| add(store, target, removed));
+        Ok(Released::of(receivers.filter(|_| all_held)))
+    }
+
+    fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
+        operate(store, step)
+    }
+}

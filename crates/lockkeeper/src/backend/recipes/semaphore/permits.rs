@@ -1,0 +1,127 @@
+//! The counter of available permits, and the operations on it that both semaphores share.
+//!
+//! A step that makes permits available publishes the new count. It never publishes a number below one, because
+//! Redisson's listener fails on those.
+
+use std::collections::BTreeMap;
+
+use crate::backend::recipes::number::{read_counter, record_kind, refresh_kind};
+use crate::backend::recipes::store::{Now, Store, Value, signed};
+use crate::engine::layout::NUMBER_LIMIT;
+use crate::engine::{Action, Cause, Operation, Outcome, StepError, Target};
+use crate::error::Refusal;
+
+pub(crate) const OUT_OF_RANGE: &str = "the number of permits must stay between -2^53 and 2^53";
+
+/// A copy of the leased permits: each id with its expiry.
+pub(super) fn leased(store: &mut Store<'_>, target: &Target) -> BTreeMap<String, i64> {
+    store.scores(&target.permits_key()).cloned().unwrap_or_default()
+}
+
+pub(crate) fn has_expired(expiry: i64, now: Now) -> bool {
+    (0..=now.milliseconds()).contains(&expiry)
+}
+
+/// Adds to the counter, which keeps its expiry, and publishes a count that has risen.
+///
+/// Returns the number of receivers.
+pub(crate) fn add(store: &mut Store<'_>, target: &Target, permits: i64) -> u64 {
+    // Not `read_counter`: permits that were just reclaimed may have taken the count beyond its limit.
+    let sum = store.text(target.key()).and_then(|text| text.parse().ok()).unwrap_or(0) + permits;
+    store.update(target.key(), Value::Text(sum.to_string()));
+    if permits > 0 && sum > 0 {
+        store.publish(&target.channel, sum)
+    } else {
+        0
+    }
+}
+
+/// Removes the ids of expired permits, and returns their number.
+pub(super) fn remove_expired(store: &mut Store<'_>, target: &Target) -> i64 {
+    let mut ids = leased(store, target);
+    let before = ids.len();
+    ids.retain(|_, expiry| !has_expired(*expiry, store.now));
+    let expired = before - ids.len();
+    store.update(&target.permits_key(), Value::Scores(ids));
+    signed(expired)
+}
+
+/// Makes expired permits available again. Returns the new count, or `None` if the semaphore does not exist.
+pub(super) fn reclaim(store: &mut Store<'_>, target: &Target) -> Result<Option<i64>, StepError> {
+    Ok(read_counter(store, target)?.map(|available| {
+        let expired = remove_expired(store, target);
+        add(store, target, expired);
+        available + expired
+    }))
+}
+
+/// The number of leased permits, including the expired ones that are not yet reclaimed.
+fn count_leased(store: &mut Store<'_>, target: &Target) -> i64 {
+    signed(leased(store, target).values().filter(|expiry| **expiry >= 0).count())
+}
+
+/// Sets the total without publishing it. Returns whether the semaphore was created or has grown.
+pub(super) fn declare(store: &mut Store<'_>, target: &Target, total: u32) -> Result<bool, StepError> {
+    let before = read_counter(store, target)?;
+    let available = i64::from(total) - count_leased(store, target);
+    store.update(target.key(), Value::Text(available.to_string()));
+    record_kind(store, target);
+    Ok(before.is_none_or(|before| available > before))
+}
+
+pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
+    let target = &*step.target;
+    if step.action == Action::CountPermits {
+        return count(store, target);
+    }
+    let available = reclaim(store, target)?;
+    let more = match step.action {
+        Action::TrySetPermits { permits, life } if available.is_none() => {
+            store.put(target.key(), Value::Text("0".to_owned()), life);
+            signed(permits)
+        }
+        Action::TrySetPermits { .. } => {
+            // Clients call this when they start, which keeps the kind record alive.
+            refresh_kind(store, target);
+            return Ok(Outcome::Number(0));
+        }
+        Action::SetPermits(total) => {
+            signed(total) - available.map_or(0, |available| available + count_leased(store, target))
+        }
+        Action::AddPermits { permits, if_there } if available.is_some() || !if_there => {
+            if (available.unwrap_or(0) + permits).unsigned_abs() >= NUMBER_LIMIT {
+                return Err(StepError::none(Cause::Refused(Refusal::Other, OUT_OF_RANGE.to_owned())));
+            }
+            permits
+        }
+        Action::DrainPermits => {
+            let taken = available.unwrap_or(0).max(0);
+            if taken > 0 {
+                add(store, target, -taken);
+                refresh_kind(store, target);
+            }
+            return Ok(Outcome::Number(taken));
+        }
+        Action::RemovePermits => {
+            store.remove(target.key());
+            store.remove(&target.permits_key());
+            store.remove(&target.kind_record_key());
+            return Ok(Outcome::Number(available.is_some().into()));
+        }
+        _ => return Ok(Outcome::Number(0)),
+    };
+    add(store, target, more);
+    record_kind(store, target);
+    Ok(Outcome::Number(1))
+}
+
+/// Counts the available and the held permits. Expired permits count as available.
+fn count(store: &mut Store<'_>, target: &Target) -> Result<Outcome, StepError> {
+    let available = read_counter(store, target)?;
+    let ids = available.map(|_| leased(store, target)).unwrap_or_default();
+    let expired = ids.values().filter(|expiry| has_expired(**expiry, store.now)).count();
+    Ok(Outcome::Permits {
+        available: available.unwrap_or(0) + signed(expired),
+        acquired: signed(ids.len() - expired),
+    })
+}

@@ -1,0 +1,90 @@
+//! The script calls of the semaphore with leased permits. The counting semaphore shares its operations.
+
+use redis::Value;
+
+use super::SemaphoreSteps;
+use super::permits::OUT_OF_RANGE;
+use crate::backend::recipes::calls::{Calls, RenewalPart, Window, renewal_call};
+use crate::backend::recipes::number::{NUMBER_LUA, counter_call};
+use crate::backend::recipes::script::{LuaLibrary, Script, ScriptArg, ScriptCall, library, scripts};
+use crate::engine::{Acquire, Action, NEVER, ObjectSpec, Operation, Outcome, Release, StepError};
+
+pub(crate) const SEMAPHORE_LUA: LuaLibrary = library!("shared.lua", NEVER, OUT_OF_RANGE);
+
+scripts! { "semaphore" with [NUMBER_LUA, SEMAPHORE_LUA];
+    ACQUIRE = "acquire";
+    RENEW = "renew";
+    RELEASE = "release";
+    SET = "set";
+    TRY_SET = "try_set";
+    ADD = "add";
+    DRAIN = "drain";
+    REMOVE = "remove";
+    COUNT = "count";
+}
+
+/// The scripts that both semaphores run.
+pub(crate) static SHARED_SCRIPTS: &[&Script] = &[&TRY_SET, &ADD, &DRAIN, &REMOVE, &COUNT];
+
+impl Calls for SemaphoreSteps {
+    fn scripts(&self) -> Vec<&'static Script> {
+        SCRIPTS.to_vec()
+    }
+
+    fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
+        let total = step.total_permits.map_or(-1, i64::from);
+        let arguments: &[&dyn ScriptArg] = &[&step.owner, &step.lease, &window, &total];
+        Ok(counter_call(&ACQUIRE, &step.target, &[&step.target.channel], arguments))
+    }
+
+    fn renewal(&self, _: &ObjectSpec) -> &'static Script {
+        &RENEW
+    }
+
+    fn renew(&self, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
+        let keys: Vec<_> = batch.iter().map(|part| part.target.permits_key()).collect();
+        let keys: Vec<_> = keys.iter().map(String::as_str).collect();
+        renewal_call(&RENEW, batch, window, &keys, &None::<&str>)
+    }
+
+    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
+        let target = &*step.target;
+        Ok(counter_call(&RELEASE, target, &[&target.channel], &[&step.owner]))
+    }
+
+    fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
+        let (target, kind) = (&*step.target, step.target.spec.kind.name());
+        let change = |script, arguments: &dyn ScriptArg| {
+            let keys = [&*target.channel, &target.result_key(&step.idempotency_key)];
+            counter_call(script, target, &keys, &[&window, &kind, arguments])
+        };
+        Ok(match step.action {
+            Action::TrySetPermits { permits, life: None } => change(&TRY_SET, &(permits, "")),
+            Action::TrySetPermits { permits, life } => change(&TRY_SET, &(permits, life)),
+            Action::SetPermits(permits) => change(&SET, &permits),
+            Action::AddPermits { permits, if_there } => change(&ADD, &(permits, if_there)),
+            Action::DrainPermits => change(&DRAIN, &None::<&str>),
+            Action::RemovePermits => change(&REMOVE, &None::<&str>),
+            Action::CountPermits => counter_call(&COUNT, target, &[], &[&kind]),
+            _ => return Err(StepError::not_offered(target)),
+        })
+    }
+
+    fn outcome(&self, _: Action, reply: &[Value]) -> Option<Outcome> {
+        match *reply {
+            [Value::Int(number)] => Some(Outcome::Number(number)),
+            [Value::Int(available), Value::Int(acquired)] => Some(Outcome::Permits { available, acquired }),
+            _ => None,
+        }
+    }
+
+    #[cfg(test)]
+    fn operations(&self) -> Vec<Action> {
+        vec![
+            Action::SetPermits(3),
+            Action::CountPermits,
+            Action::DrainPermits,
+            Action::RemovePermits,
+        ]
+    }
+}

@@ -1,0 +1,144 @@
+//! The slot map of a cluster, and the redirects that correct it.
+
+use redis::Value;
+
+use crate::backend::redis::RedisConfig;
+use crate::backend::redis::reply::{number, text};
+use crate::backend::redis::slot::SLOTS;
+use crate::engine::{Cause, StepError};
+
+/// Host and port of a node.
+pub(super) type NodeAddress = (String, u16);
+
+/// First slot, last slot and their master.
+type SlotRange = (u16, u16, NodeAddress);
+
+/// The slot ranges as one node reported them, in ascending order.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct SlotMap(Vec<SlotRange>);
+
+impl SlotMap {
+    /// Parses the reply of the node `source` to `CLUSTER SLOTS`.
+    pub(super) fn parse(reply: &Value, source: &RedisConfig) -> Result<Self, StepError> {
+        let parse = |ranges: &[Value]| ranges.iter().map(|range| parse_range(range, source)).collect();
+        let invalid = || StepError::none(Cause::Unreachable("unexpected reply to CLUSTER SLOTS".to_owned()));
+        let mut ranges: Vec<_> = reply.as_sequence().and_then(parse).ok_or_else(invalid)?;
+        ranges.sort_unstable();
+        Ok(Self(ranges))
+    }
+
+    /// The index of the range that contains a slot.
+    fn range_of(&self, slot: u16) -> Option<usize> {
+        let index = self.0.partition_point(|(first, ..)| *first <= slot).checked_sub(1)?;
+        (slot <= self.0[index].1).then_some(index)
+    }
+
+    pub(super) fn master_of(&self, slot: u16) -> Option<&NodeAddress> {
+        Some(&self.0[self.range_of(slot)?].2)
+    }
+
+    /// The masters, sorted and without duplicates.
+    pub(super) fn masters(&self) -> Vec<NodeAddress> {
+        let mut masters: Vec<_> = self.0.iter().map(|(.., master)| master.clone()).collect();
+        masters.sort_unstable();
+        masters.dedup();
+        masters
+    }
+
+    pub(super) fn unassigned_slots(&self) -> usize {
+        let assigned = self.0.iter().map(|(first, last, _)| usize::from(last - first) + 1);
+        usize::from(SLOTS).saturating_sub(assigned.sum())
+    }
+
+    /// Assigns one slot to another master, splitting its range.
+    pub(super) fn move_slot(&mut self, slot: u16, to: NodeAddress) {
+        if let Some(index) = self.range_of(slot) {
+            let (first, last, master) = self.0.remove(index);
+            self.0.extend((first < slot).then(|| (first, slot - 1, master.clone())));
+            self.0.extend((slot < last).then(|| (slot + 1, last, master)));
+        }
+        self.0.push((slot, slot, to));
+        self.0.sort_unstable();
+    }
+}
+
+fn parse_range(range: &Value, source: &RedisConfig) -> Option<SlotRange> {
+    let [first, last, master] = range.as_sequence()?.first_chunk()?;
+    let [host, port] = master.as_sequence()?.first_chunk()?;
+    let as_u16 = |value| u16::try_from(number(value)?).ok();
+    let host = text(host).filter(|host| !matches!(*host, "" | "?"));
+    let address = (host.unwrap_or(host_of(source)).to_owned(), as_u16(port)?);
+    Some((as_u16(first)?, as_u16(last)?, address))
+}
+
+/// The host of a node. It replaces unknown hosts in that node's replies.
+pub(super) fn host_of(node: &RedisConfig) -> &str {
+    node.host_and_port().map_or("", |(host, _)| host)
+}
+
+/// A node's instruction to send a request to another node.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Redirect {
+    /// The slot has a new master.
+    Moved { slot: u16, to: NodeAddress },
+    /// The slot is migrating, and only this request is redirected.
+    Ask(NodeAddress),
+}
+
+impl Redirect {
+    /// Parses an error such as `MOVED 3999 127.0.0.1:6381`. An empty host means `source_host`.
+    pub(super) fn parse(error: &str, source_host: &str) -> Option<Self> {
+        let mut words = error.split(' ');
+        let kind = words.next()?;
+        let slot = words.next()?.parse().ok()?;
+        let (host, port) = words.next()?.rsplit_once(':')?;
+        let host = if host.is_empty() { source_host } else { host };
+        let to = (host.to_owned(), port.parse().ok()?);
+        match kind {
+            "MOVED" => Some(Self::Moved { slot, to }),
+            "ASK" => Some(Self::Ask(to)),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(port: u16) -> NodeAddress {
+        ("h".to_owned(), port)
+    }
+
+    #[test]
+    fn a_slot_that_moved_is_taken_out_of_its_range() {
+        let mut map = SlotMap(vec![(0, 99, at(1)), (100, 199, at(2))]);
+        map.move_slot(50, at(2));
+        map.move_slot(100, at(1));
+        let master = |slot| map.master_of(slot).unwrap().1;
+        assert_eq!([0, 49, 50, 51, 99, 100, 101, 199].map(master), [1, 1, 2, 1, 1, 1, 2, 2]);
+        assert_eq!(map.master_of(200), None);
+        assert_eq!(map.masters(), [at(1), at(2)]);
+        assert_eq!(map.unassigned_slots(), 16_384 - 200);
+    }
+
+    #[test]
+    fn redirects_are_parsed() {
+        assert_eq!(
+            Redirect::parse("MOVED 3999 h:6381", "source"),
+            Some(Redirect::Moved {
+                slot: 3999,
+                to: at(6381)
+            })
+        );
+        assert_eq!(
+            Redirect::parse("ASK 3999 h:6381", "source"),
+            Some(Redirect::Ask(at(6381)))
+        );
+        assert!(matches!(
+            Redirect::parse("MOVED 3999 :6381", "source"),
+            Some(Redirect::Moved { to, .. }) if to.0 == "source"
+        ));
+        assert_eq!(Redirect::parse("CROSSSLOT Keys in request", "source"), None);
+    }
+}

@@ -1,0 +1,187 @@
+//! The cluster engine: each name lives on the master that owns its slot.
+//!
+//! [`map`] assigns slots to masters, and [`shards`] keeps a Redis engine for each master. [`signals`] subscribes on the
+//! master of a channel's slot. [`splitting`] handles steps whose names are in different slots. A step follows a
+//! bounded number of redirects within its time limit.
+
+mod map;
+mod shards;
+mod signals;
+mod survey;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use self::shards::{MAP_TIMEOUT, Shards};
+pub(super) use self::survey::ClusterSurvey;
+use super::listing::master_replaced;
+use super::process::record_key;
+use super::slot::{SLOTS, slot_of, slot_of_step, slot_of_target};
+use super::{RedisConfig, connecting_error, splitting};
+use crate::base::clock::Clock;
+use crate::base::task;
+use crate::engine::{
+    Answer, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalTable, Step,
+    StepError, StepFuture, Subscription, Target, Topic,
+};
+use crate::error::{Error, Refusal, UrlError};
+
+/// How many redirects one step follows.
+const MAX_REDIRECTS: u32 = 8;
+
+/// Keeps the state on a cluster.
+pub(crate) struct ClusterEngine {
+    shards: Arc<Shards>,
+    signals: Arc<SignalTable>,
+}
+
+impl ClusterEngine {
+    /// Creates an engine that reads the slot map from the `seeds` on first use.
+    pub(crate) fn new(seeds: &[RedisConfig], clock: &Arc<dyn Clock>, keeper: &Handle) -> Result<Arc<Self>, Error> {
+        let shards = Shards::new(seeds, clock, keeper)?;
+        let signals = signals::start(&shards);
+        Ok(Arc::new(Self { shards, signals }))
+    }
+
+    /// Runs [`Shards::discover`] for a caller that may be outside any tokio runtime.
+    async fn discover(&self, limit: Duration) -> Result<(), StepError> {
+        let shards = Arc::clone(&self.shards);
+        let work = async move { shards.discover(Instant::now() + limit).await };
+        task::request_on(&self.shards.keeper, work).await
+    }
+}
+
+/// Performs a step on the master of its slot, following redirects.
+async fn in_slot(shards: Arc<Shards>, slot: u16, lane: Lane, step: Step, limit: Duration) -> Result<Answer, StepError> {
+    let until = Instant::now() + limit;
+    let mut engine = shards.master_of(slot, until).await?;
+    for _ in 0..MAX_REDIRECTS {
+        let limit = until.saturating_duration_since(Instant::now());
+        let result = engine.perform(lane, step.clone(), limit).await;
+        let error = result.as_ref().map_or_else(Some, renewal_error);
+        match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
+            Some(redirected) => engine = redirected?,
+            None => return result,
+        }
+    }
+    Err(not_ready(format!("gave up after {MAX_REDIRECTS} cluster redirects")))
+}
+
+/// An error among the entries of a renewal, preferably a redirect. The entries share a slot, so it applies to all.
+fn renewal_error(answer: &Answer) -> Option<&StepError> {
+    let Reply::Renewed(results) = &answer.reply else {
+        return None;
+    };
+    let errors = results.iter().filter_map(|result| result.as_ref().err());
+    errors.max_by_key(|error| matches!(error.cause, Cause::Refused(Refusal::Slot, _)))
+}
+
+fn not_ready(detail: String) -> StepError {
+    StepError::none(Cause::Refused(Refusal::NotReady, detail))
+}
+
+fn no_seeds() -> Error {
+    UrlError::Unreadable("a cluster needs at least one host".to_owned()).into()
+}
+
+/// A record lives on the master of its own slot. A process may be connected to any master.
+async fn processes(shards: Arc<Shards>, request: ProcessRequest, limit: Duration) -> Result<ProcessList, StepError> {
+    let (shards, until) = (&*shards, Instant::now() + limit);
+    let left = || until.saturating_duration_since(Instant::now());
+    let id = match request {
+        ProcessRequest::Record(_) => shards.template.process,
+        ProcessRequest::Read(id) => id,
+        ProcessRequest::ListConnected => {
+            shards.discover(until).await?;
+            let list = |address| async move { shards.master_at(address).ok()?.processes(request, left()).await.ok() };
+            let lists = join_all(shards.masters().into_iter().map(list)).await;
+            return Ok(ProcessList::merged(lists));
+        }
+    };
+    let engine = shards.master_of(slot_of(&record_key(id)), until).await?;
+    let result = engine.processes(request, left()).await;
+    let error = result.as_ref().err();
+    match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
+        Some(redirected) => redirected?.processes(request, left()).await,
+        None => result,
+    }
+}
+
+impl Engine for ClusterEngine {
+    fn clock(&self) -> &Arc<dyn Clock> {
+        &self.shards.clock
+    }
+
+    fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
+        let limit = (self.shards.template.connect_limit + MAP_TIMEOUT) * 2;
+        Box::pin(async move { self.discover(limit).await.map_err(connecting_error) })
+    }
+
+    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
+        let Some(slot) = slot_of_step(&step) else {
+            return splitting::perform(self, lane, step, limit);
+        };
+        Box::pin(async move {
+            let work = in_slot(Arc::clone(&self.shards), slot, lane, step, limit);
+            if Handle::try_current().is_ok() {
+                return work.await;
+            }
+            // The caller is outside any tokio runtime, so the keeper's runtime does the work.
+            task::request_on(&self.shards.keeper, work).await
+        })
+    }
+
+    /// Scans the masters in turn.
+    fn list<'a>(&'a self, mut cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
+        Box::pin(async move {
+            if cursor.masters.is_empty() {
+                self.discover(limit).await?;
+            }
+            let masters = self.shards.masters();
+            if cursor.masters.is_empty() {
+                cursor.masters.clone_from(&masters);
+            }
+            let engine = match cursor.masters.get(cursor.server) {
+                Some(address) if masters.contains(address) => self.shards.master_at(address.clone())?,
+                Some(_) => return Err(master_replaced()),
+                None => return Err(not_ready("no master of the cluster is known".to_owned())),
+            };
+            let servers = cursor.masters.len();
+            let (keys, next) = engine.list(cursor.clone(), pattern, limit).await?;
+            Ok((keys, next.or_else(|| cursor.next_server(servers))))
+        })
+    }
+
+    fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
+        task::request_on(&self.shards.keeper, processes(Arc::clone(&self.shards), request, limit))
+    }
+
+    fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
+        self.signals.subscribe(&target.channel_of(topic))
+    }
+
+    /// One batch per slot, since a script cannot span slots anyway. Multi-slot holds get separate batches, so that a
+    /// single-slot hold never waits for another shard.
+    fn renewal_group(&self, target: &Target) -> u16 {
+        slot_of_target(target).unwrap_or_else(|| SLOTS + slot_of(target.name_of(0).as_str()))
+    }
+
+    fn hands_off(&self) -> bool {
+        self.shards.template.hands_off()
+    }
+
+    fn round_trips(&self) -> u64 {
+        self.shards.round_trips()
+    }
+}
+
+impl fmt::Debug for ClusterEngine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterEngine").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,288 @@
+//! The masters of a cluster: one engine for each, and an up-to-date slot map.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, select_ok};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use redis::cmd;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::map::{NodeAddress, Redirect, SlotMap, host_of};
+use super::{no_seeds, not_ready};
+use crate::backend::redis::{RedisConfig, RedisEngine};
+use crate::base::clock::Clock;
+use crate::base::task;
+use crate::engine::{Cause, Engine, StepError};
+use crate::error::{Error, Refusal};
+
+/// The shortest pause between two refreshes of the slot map, however many requests fail.
+const MIN_REFRESH_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long the slot map is polled after a failure, since a failover takes time.
+const MAP_POLL_DURATION: Duration = Duration::from_secs(10);
+
+/// The pause between two of these polls.
+const MAP_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often the idle refresh task checks whether the engine was dropped.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long one node may take to return the slot map.
+pub(super) const MAP_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct Shards {
+    /// The configuration of every node, apart from its address.
+    pub(super) template: RedisConfig,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) keeper: Handle,
+    seeds: Vec<NodeAddress>,
+    /// Whether the cluster has sharded pub/sub. It is set before the first slot map.
+    is_sharded: OnceLock<bool>,
+    table: RwLock<RoutingTable>,
+    /// Counts the changes of the slot map.
+    generation: watch::Sender<u64>,
+    /// Notified when the slot map may be out of date.
+    refresh_wanted: Notify,
+}
+
+/// How a request reaches its slot.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum SlotRoute {
+    Master(NodeAddress),
+    /// The slot is migrating to this node, so each request is preceded by `ASKING`.
+    Importing(NodeAddress),
+}
+
+#[derive(Default)]
+struct RoutingTable {
+    map: SlotMap,
+    /// The engines that read the first slot map. Empty once there is one.
+    seed_engines: Vec<Arc<RedisEngine>>,
+    engines: HashMap<SlotRoute, Arc<RedisEngine>>,
+    /// The round trips of engines that have been removed.
+    past_round_trips: u64,
+}
+
+impl Shards {
+    /// Starts without a slot map. The settings of the first seed apply to all masters.
+    pub(super) fn new(seeds: &[RedisConfig], clock: &Arc<dyn Clock>, keeper: &Handle) -> Result<Arc<Self>, Error> {
+        let mut template = seeds.first().ok_or_else(no_seeds)?.clone();
+        template.of_cluster = true;
+        let engine = |seed: &RedisConfig| RedisEngine::new(seed.clone(), Arc::clone(clock), keeper.clone());
+        let table = RoutingTable {
+            seed_engines: seeds.iter().map(engine).collect::<Result<_, _>>()?,
+            ..RoutingTable::default()
+        };
+        let seeds = seeds.iter().filter_map(RedisConfig::host_and_port);
+        let shards = Arc::new(Self {
+            template,
+            clock: Arc::clone(clock),
+            keeper: keeper.clone(),
+            seeds: seeds.map(|(host, port)| (host.to_owned(), port)).collect(),
+            is_sharded: OnceLock::new(),
+            table: RwLock::new(table),
+            generation: watch::Sender::new(0),
+            refresh_wanted: Notify::new(),
+        });
+        task::spawn(keeper, refresh_on_demand(Arc::downgrade(&shards)));
+        Ok(shards)
+    }
+
+    /// Reads the first slot map, unless there is one. Queries all seeds concurrently, and one reply is enough.
+    pub(super) fn discover(&self, until: Instant) -> BoxFuture<'_, Result<(), StepError>> {
+        Box::pin(async move {
+            let seeds = self.read().seed_engines.clone();
+            let mut replies: FuturesUnordered<_> = seeds.iter().map(|seed| query_seed(seed, until)).collect();
+            let mut errors = Vec::new();
+            while let Some(reply) = replies.next().await {
+                match reply {
+                    Ok((map, is_sharded)) => {
+                        self.is_sharded.get_or_init(|| is_sharded);
+                        self.install(map);
+                        return Ok(());
+                    }
+                    // The caller's own step has not been sent.
+                    Err(error) => errors.push(StepError::none(error.cause)),
+                }
+            }
+            // A refusal, such as that of a wrong password, explains more than a seed that is down.
+            errors
+                .into_iter()
+                .min_by_key(StepError::is_unanswered)
+                .map_or(Ok(()), Err)
+        })
+    }
+
+    pub(super) fn round_trips(&self) -> u64 {
+        let table = self.read();
+        table.past_round_trips + table.engines.values().map(|engine| engine.round_trips()).sum::<u64>()
+    }
+
+    /// Subscribes to changes of the slot map.
+    pub(super) fn changes(&self) -> watch::Receiver<u64> {
+        self.generation.subscribe()
+    }
+
+    /// The engine of a slot's master. If the slot has none, refreshes the map and waits for one.
+    pub(super) async fn master_of(&self, slot: u16, until: Instant) -> Result<Arc<RedisEngine>, StepError> {
+        let mut changes = self.changes();
+        loop {
+            if let Some(engine) = self.known_master(slot) {
+                return engine;
+            }
+            if self.read().seed_engines.is_empty() {
+                self.refresh_wanted.notify_one();
+            } else {
+                self.discover(until).await?;
+            }
+            if timeout_at(until, changes.changed()).await.is_err() {
+                return Err(not_ready(format!("no master is known for slot {slot}")));
+            }
+        }
+    }
+
+    /// The engine of a slot's master in the current map.
+    pub(super) fn known_master(&self, slot: u16) -> Option<Result<Arc<RedisEngine>, StepError>> {
+        let address = self.read().map.master_of(slot)?.clone();
+        Some(self.master_at(address))
+    }
+
+    pub(super) fn masters(&self) -> Vec<NodeAddress> {
+        self.read().map.masters()
+    }
+
+    pub(super) fn master_at(&self, address: NodeAddress) -> Result<Arc<RedisEngine>, StepError> {
+        self.engine(SlotRoute::Master(address))
+    }
+
+    /// The engine of a route, created on first use.
+    fn engine(&self, route: SlotRoute) -> Result<Arc<RedisEngine>, StepError> {
+        if let Some(engine) = self.read().engines.get(&route) {
+            return Ok(Arc::clone(engine));
+        }
+        let mut table = self.write();
+        if let Some(engine) = table.engines.get(&route) {
+            return Ok(Arc::clone(engine));
+        }
+        let engine = self.new_engine(&route)?;
+        if matches!(route, SlotRoute::Master(_)) {
+            // Starts connecting in the background, so that the first renewal and release need not wait for it.
+            drop(engine.reach());
+        }
+        table.engines.insert(route, Arc::clone(&engine));
+        Ok(engine)
+    }
+
+    fn new_engine(&self, route: &SlotRoute) -> Result<Arc<RedisEngine>, StepError> {
+        let (SlotRoute::Master((host, port)) | SlotRoute::Importing((host, port))) = route;
+        let mut config = self.template.at(host, *port);
+        config.sharded = self.is_sharded.get() == Some(&true);
+        config.asking = matches!(route, SlotRoute::Importing(_));
+        RedisEngine::new(config, Arc::clone(&self.clock), self.keeper.clone())
+            .map_err(|error| StepError::none(Cause::Unreachable(error.to_string())))
+    }
+
+    /// The engine to which a `MOVED` or `ASK` error redirects. Errors that suggest a stale map trigger a refresh.
+    pub(super) fn redirect(&self, from: &RedisEngine, cause: &Cause) -> Option<Result<Arc<RedisEngine>, StepError>> {
+        match cause {
+            Cause::Refused(Refusal::Slot, detail) => match Redirect::parse(detail, host_of(&from.server.config))? {
+                Redirect::Moved { slot, to } => {
+                    self.write().map.move_slot(slot, to.clone());
+                    self.generation.send_modify(|generation| *generation += 1);
+                    self.refresh_wanted.notify_one();
+                    Some(self.master_at(to))
+                }
+                Redirect::Ask(to) => Some(self.engine(SlotRoute::Importing(to))),
+            },
+            // A replica may have replaced this node.
+            Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Refused(Refusal::ReadOnly | Refusal::NotReady, _) => {
+                self.refresh_wanted.notify_one();
+                None
+            }
+            _ => None,
+        }
+    }
+
+    /// Installs a slot map, and keeps only the engines of its masters.
+    fn install(&self, map: SlotMap) {
+        let routes: Vec<_> = map.masters().into_iter().map(SlotRoute::Master).collect();
+        let mut table = self.write();
+        let removed: Vec<_> = table.engines.extract_if(|route, _| !routes.contains(route)).collect();
+        table.past_round_trips += removed.iter().map(|(_, engine)| engine.round_trips()).sum::<u64>();
+        table.map = map;
+        let seed_engines = std::mem::take(&mut table.seed_engines);
+        drop(table);
+        // Dropping an engine may wake other tasks, so it happens outside the lock.
+        drop((removed, seed_engines));
+        self.generation.send_modify(|generation| *generation += 1);
+    }
+
+    /// Queries all masters and seeds concurrently, and installs the first valid slot map.
+    async fn refresh(&self) {
+        let mut addresses = self.masters();
+        addresses.extend_from_slice(&self.seeds);
+        addresses.sort_unstable();
+        addresses.dedup();
+        let mut queries = Vec::new();
+        for route in addresses.into_iter().map(SlotRoute::Master) {
+            let known = self.read().engines.get(&route).cloned();
+            // A node without an engine gets a temporary one.
+            let engine = known.map_or_else(|| self.new_engine(&route), Ok);
+            queries.push(async move { read_map(&*engine?, Instant::now() + MAP_TIMEOUT).await }.boxed());
+        }
+        if !queries.is_empty()
+            && let Ok((map, _)) = select_ok(queries).await
+        {
+            let has_changed = self.read().map != map;
+            if has_changed {
+                self.install(map);
+            }
+        }
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, RoutingTable> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, RoutingTable> {
+        self.table.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn read_map(engine: &RedisEngine, until: Instant) -> Result<SlotMap, StepError> {
+    let reply = engine.ask(cmd("CLUSTER").arg("SLOTS"), until).await?;
+    SlotMap::parse(&reply, &engine.server.config)
+}
+
+/// Returns the slot map, and whether the seed has sharded pub/sub.
+async fn query_seed(seed: &RedisEngine, until: Instant) -> Result<(SlotMap, bool), StepError> {
+    let map = read_map(seed, until).await?;
+    // A server with sharded pub/sub accepts this command without channels.
+    match seed.ask(cmd("PUBSUB").arg("SHARDNUMSUB"), until).await {
+        Err(error) if error.is_transient() => Err(error),
+        reply => Ok((map, reply.is_ok())),
+    }
+}
+
+/// Refreshes the slot map when it may be out of date, and polls it for a while afterwards.
+async fn refresh_on_demand(shards: Weak<Shards>) {
+    let mut poll_until = Instant::now();
+    while let Some(shards) = shards.upgrade() {
+        let wanted = shards.refresh_wanted.notified();
+        if Instant::now() < poll_until {
+            let _ = timeout(MAP_POLL_INTERVAL, wanted).await;
+        } else if timeout(IDLE_CHECK_INTERVAL, wanted).await.is_ok() {
+            poll_until = Instant::now() + MAP_POLL_DURATION;
+        } else {
+            continue;
+        }
+        shards.refresh().await;
+        drop(shards);
+        sleep(MIN_REFRESH_PAUSE).await;
+    }
+}

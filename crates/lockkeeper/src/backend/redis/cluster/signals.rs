@@ -1,0 +1,59 @@
+//! Subscribes to each channel on the master of its slot, and follows the slot when it moves.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::time::timeout;
+
+use super::shards::Shards;
+use crate::backend::redis::relay::relayed_signals;
+use crate::backend::redis::slot::slot_of;
+use crate::engine::{Channel, SignalTable};
+
+/// How often a slot without a usable master is checked, unless the slot map changes first.
+const NO_MASTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) fn start(shards: &Arc<Shards>) -> Arc<SignalTable> {
+    let weak = Arc::downgrade(shards);
+    relayed_signals(&shards.keeper, move |channel| relay(weak.clone(), channel).boxed())
+}
+
+/// Relays the signals of the slot's current master to `channel`.
+async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
+    let slot = slot_of(channel.name());
+    let current_master = || shards.upgrade()?.known_master(slot)?.ok();
+    while let Some(mut map_changes) = shards.upgrade().map(|shards| shards.changes()) {
+        let Some(master) = current_master() else {
+            let _ = timeout(NO_MASTER_RETRY_INTERVAL, map_changes.changed()).await;
+            continue;
+        };
+        let subscription = master.listen(channel.name());
+        let source = subscription.channel();
+        let (mut seen, mut messages_seen, mut zeros_seen) = (source.count(), source.messages(), source.zeros());
+        loop {
+            channel.set_live(source.is_live());
+            let has_moved = tokio::select! {
+                () = source.changed(seen) => false,
+                _ = map_changes.changed() => current_master().is_none_or(|current| !Arc::ptr_eq(&current, &master)),
+            };
+            if has_moved {
+                break;
+            }
+            seen = source.count();
+            // Of several messages that arrived together, waiters need only the last one and whether any was 0.
+            let (zeros, messages, last) = (source.zeros(), source.messages(), source.last_message());
+            if zeros != zeros_seen {
+                channel.message(Some(0));
+            }
+            if messages != messages_seen && last != Some(0) {
+                channel.message(last);
+            }
+            while let Some(message) = source.next_handoff() {
+                channel.hand_off(message);
+            }
+            (messages_seen, zeros_seen) = (messages, zeros);
+        }
+        channel.set_live(false);
+    }
+}

@@ -1,0 +1,207 @@
+//! Opens a connection, checks the server's version and role, and reads its clock.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use redis::{PushInfo, PushKind, Value};
+use tokio::time::{Instant, timeout};
+
+use super::sharding::ShardingProof;
+use super::{Batcher, CompareAndDelete, Connection, MASTER_CHANGED, Quarantine, ReplyFuture, Server, ServerOffset};
+use crate::backend::redis::RedisConfig;
+use crate::backend::redis::endpoint::{Endpoint, PushHandler, connect};
+use crate::backend::redis::naming::connection_name;
+use crate::backend::redis::refusal::{not_connected, plain_text_port, server_refused};
+use crate::backend::redis::reply::{is_master, text, time_reply};
+use crate::engine::{Cause, StepError, no_reply};
+use crate::error::Refusal;
+
+static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+
+impl Connection {
+    /// Gets the credentials and connects, each within the connect limit. The current runtime will drive the connection.
+    pub(crate) fn open(server: &Arc<Server>) -> ReplyFuture<'_, Self> {
+        Self::open_with_pushes(server, Box::new(drop))
+    }
+
+    /// Like [`open`](Self::open), with a handler for push messages.
+    pub(crate) fn open_with_pushes(server: &Arc<Server>, on_push: PushHandler) -> ReplyFuture<'_, Self> {
+        let limit = server.config.connect_limit;
+        let opening = move |config: RedisConfig| async move {
+            let endpoint = server.endpoint().await?;
+            let mut connection = tokio::select! {
+                biased;
+                () = endpoint.retired() => Err(StepError::not_sent(MASTER_CHANGED)),
+                error = plain_text_port(&endpoint.config, limit / 2) => Err(error),
+                result = Self::handshake(server, &config, &endpoint, on_push) => result,
+            }?;
+            if let Some(longest) = server.config.quarantine {
+                connection.quarantine = Some(Quarantine::join(&connection, longest).await?);
+            }
+            Ok(connection)
+        };
+        let timed_out = move |_| StepError::not_sent(no_reply("connection", limit));
+        Box::pin(async move {
+            let config = server.config.with_current_credentials().await?;
+            timeout(limit, opening(config)).await.map_err(timed_out)?
+        })
+    }
+
+    /// `config` is the server's configuration with the credentials for this connection.
+    async fn handshake(
+        server: &Arc<Server>,
+        config: &RedisConfig,
+        endpoint: &Arc<Endpoint>,
+        on_push: PushHandler,
+    ) -> Result<Self, StepError> {
+        let closed = Arc::new(AtomicBool::new(false));
+        let closing = SetOnDrop(Arc::clone(&closed));
+        let on_push = move |push: PushInfo| {
+            if push.kind == PushKind::Disconnection {
+                closing.0.store(true, Ordering::Release);
+            }
+            on_push(push);
+        };
+        let mut driver = connect(&endpoint.config.with_login_of(config), config, Box::new(on_push)).await?;
+
+        let mut commands = redis::pipe();
+        commands.cmd("HELLO").arg(3);
+        commands.cmd("CLIENT").arg("SETNAME").arg(connection_name(config));
+        commands.cmd("TIME");
+        if config.has_sentinels() {
+            commands.cmd("ROLE");
+        }
+        server.count_request();
+        let sent = server.now();
+        let replies = driver.send_packed_commands(&commands, 0, commands.len()).await;
+        let received = server.now();
+        let replies = replies.map_err(|error| not_connected(config, &error))?;
+        let server_time = check_replies(server, &replies).map_err(StepError::none)?;
+        server.note_reply();
+        // A request that follows a redirect to a migrating slot is rare, and always runs a script.
+        let program = field(&replies[0], "server")
+            .zip(version_of(&replies[0]))
+            .filter(|_| !config.asking);
+        let connection = Self {
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            server: Arc::clone(server),
+            endpoint: Arc::clone(endpoint),
+            offset: ServerOffset::new(server_time, sent, received),
+            quarantine: None,
+            is_named: !matches!(replies[1], Value::ServerError(_)),
+            compare_and_delete: program.and_then(|(name, version)| CompareAndDelete::of(name, version)),
+            batcher: Batcher::new(),
+            sharding: ShardingProof::default(),
+            driver,
+            closed,
+            replies: AtomicU64::new(0),
+        };
+        if config.learns_uptime() {
+            match connection.server_info().await {
+                Err(error) if !error.is_final() => return Err(error),
+                // An error reply is stored too. It leaves the connection usable.
+                info => server.uptime.learn(&info, server.now()),
+            }
+        }
+        Ok(connection)
+    }
+
+    pub(super) async fn server_info(&self) -> Result<Value, StepError> {
+        let until = Instant::now() + self.server.config.connect_limit;
+        self.request(redis::cmd("INFO").arg("server"), until).await
+    }
+}
+
+/// Sets a flag when the driver's task ends, whether the connection broke or the runtime shut down.
+struct SetOnDrop(Arc<AtomicBool>);
+
+impl Drop for SetOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Release);
+    }
+}
+
+/// Checks the replies to the handshake, and returns the server's time in microseconds.
+fn check_replies(server: &Server, replies: &[Value]) -> Result<u64, Cause> {
+    let malformed = || Cause::Unreachable("unexpected reply to the handshake".to_owned());
+    let [hello, _name, time, role @ ..] = replies else {
+        return Err(malformed());
+    };
+    if field(hello, "mode") == Some("sentinel") {
+        let message = "this is a sentinel, not a data server; use redis+sentinel://host,host,host/master-name";
+        return Err(Cause::Refused(Refusal::Other, message.to_owned()));
+    }
+    for reply in [hello, time].into_iter().chain(role) {
+        if let Value::ServerError(error) = reply {
+            return Err(server_refused(&server.config, error).cause);
+        }
+    }
+    check_version(hello).map_err(|message| Cause::Refused(Refusal::TooOld, message))?;
+    // During a failover the sentinels may report a server that is not yet, or no longer, a master.
+    if !role.iter().all(is_master) {
+        let message = "the server that the sentinels report is not a master";
+        return Err(Cause::Refused(Refusal::ReadOnly, message.to_owned()));
+    }
+    time_reply(time).ok_or_else(malformed)
+}
+
+/// Rejects a server whose reply to `HELLO` shows an old or unknown version.
+fn check_version(hello: &Value) -> Result<(), String> {
+    let server = field(hello, "server").unwrap_or("a server of an unknown kind");
+    let version = field(hello, "version").unwrap_or("unknown");
+    // Valkey's first version is 7.2, so one comparison covers both servers.
+    if version_of(hello) >= Some((6, 2)) {
+        return Ok(());
+    }
+    Err(format!(
+        "{server} {version} is too old: Redis 6.2 or Valkey 7.2 is needed"
+    ))
+}
+
+/// The major and minor version in the reply to `HELLO`.
+fn version_of(hello: &Value) -> Option<(u32, u32)> {
+    let mut numbers = field(hello, "version")?.split('.').map_while(|part| part.parse().ok());
+    numbers.next().zip(numbers.next())
+}
+
+fn field<'a>(hello: &'a Value, name: &str) -> Option<&'a str> {
+    let (_, value) = hello.as_map_iter()?.find(|(key, _)| text(key) == Some(name))?;
+    text(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hello(server: &str, version: &str) -> Value {
+        let bulk = |text: &str| Value::BulkString(text.as_bytes().to_vec());
+        Value::Map(vec![
+            (bulk("server"), bulk(server)),
+            (bulk("version"), bulk(version)),
+            (bulk("proto"), Value::Int(3)),
+        ])
+    }
+
+    #[test]
+    fn old_servers_are_rejected() {
+        for (server, version, enough) in [
+            ("redis", "6.2.0", true),
+            ("redis", "7.0.15", true),
+            ("redis", "10.1.2", true),
+            ("valkey", "7.2.5", true),
+            ("valkey", "8.1.0-rc1", true),
+            ("redis", "6.0.16", false),
+            ("redis", "5.0.7", false),
+            ("redis", "what", false),
+        ] {
+            assert_eq!(
+                check_version(&hello(server, version)).is_ok(),
+                enough,
+                "{server} {version}"
+            );
+        }
+        let message = check_version(&hello("redis", "6.0.16")).unwrap_err();
+        assert_eq!(message, "redis 6.0.16 is too old: Redis 6.2 or Valkey 7.2 is needed");
+        assert!(check_version(&Value::Nil).is_err());
+    }
+}

@@ -1,0 +1,238 @@
+//! One open connection: sends commands and runs scripts.
+//!
+//! [`handshake`] opens it, [`offset`] estimates the server's clock, [`sharding`] finds out which names may share a
+//! script, and [`quarantine`] detects data loss. A script call is the hot path. The other futures are boxed, so that
+//! they are compiled once and do not enlarge their callers.
+
+pub(super) mod batching;
+mod handshake;
+mod native;
+mod offset;
+pub(super) mod quarantine;
+pub(super) mod sharding;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use futures_util::future::BoxFuture;
+use redis::{Cmd, Pipeline, RedisResult, Value};
+use tokio::time::{Instant, timeout_at};
+
+use self::batching::Batcher;
+use self::native::CompareAndDelete;
+use self::offset::ServerOffset;
+use self::quarantine::Quarantine;
+use self::sharding::{ShardingProof, is_cross_slot};
+use super::endpoint::{DriverConnection, Endpoint};
+use super::refusal::{broken, is_replica, server_refused};
+use super::reply::not_understood;
+use super::server::Server;
+use crate::backend::recipes::script::Script;
+use crate::engine::{Cause, StepError};
+use crate::error::Refusal;
+
+/// How often one call loads a missing script before it falls back to `EVAL`.
+const MAX_SCRIPT_LOADS: u32 = 3;
+
+const MASTER_CHANGED: &str = "the master has changed";
+
+/// Builds the commands that are pipelined after a script. It is called for each try, as they may contain a timeout.
+pub(super) type FollowUps<'a> = dyn Fn() -> Vec<Cmd> + Send + Sync + 'a;
+
+/// The reply to a command, and the replies to its follow-ups. The latter may be error values.
+type RepliesResult = Result<(Value, Vec<Value>), StepError>;
+
+type ReplyFuture<'a, T> = BoxFuture<'a, Result<T, StepError>>;
+
+/// An open connection to a server. It does not reconnect.
+pub(super) struct Connection {
+    /// Unique within this process.
+    pub(super) id: u64,
+    pub(super) server: Arc<Server>,
+    pub(super) endpoint: Arc<Endpoint>,
+    pub(super) offset: ServerOffset,
+    pub(super) quarantine: Option<Quarantine>,
+    pub(super) compare_and_delete: Option<CompareAndDelete>,
+    /// Whether the server accepted the connection's name.
+    pub(super) is_named: bool,
+    batcher: Batcher,
+    sharding: ShardingProof,
+    driver: DriverConnection,
+    closed: Arc<AtomicBool>,
+    replies: AtomicU64,
+}
+
+impl Connection {
+    /// Counts replies. An unchanged count means that the connection was silent.
+    pub(super) fn replies(&self) -> u64 {
+        self.replies.load(Ordering::Relaxed)
+    }
+
+    /// Whether the connection broke, lost its runtime, or leads to a former master.
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire) || self.endpoint.is_retired()
+    }
+
+    /// Marks the connection as closed, so that its owner replaces it.
+    fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+    }
+
+    /// Runs a script with `EVALSHA`, and sends its source if it is missing. The caller enforces the time limit.
+    pub(super) async fn evaluate(&self, script: &Script, command: &Cmd, follow_ups: &FollowUps<'_>) -> RepliesResult {
+        if let Some(log) = &self.server.config.trial {
+            log.note_keys(&self.server.config, command);
+        }
+        let sharded = self.server.config.sharded.then(|| script.sharded_call(command));
+        let command = sharded.as_ref().unwrap_or(command);
+        match self.send(command, follow_ups()).await {
+            Err(error) if is_script_missing(&error) => self.evaluate_missing(script, command, follow_ups).await,
+            result => result,
+        }
+    }
+
+    /// Loads a missing script and runs it, or else runs it with `EVAL`.
+    fn evaluate_missing<'a>(
+        &'a self,
+        script: &'a Script,
+        command: &'a Cmd,
+        follow_ups: &'a FollowUps<'_>,
+    ) -> BoxFuture<'a, RepliesResult> {
+        Box::pin(async move {
+            let config = &self.server.config;
+            if config.preloaded_scripts {
+                return Err(not_loaded(script, "this client is set to scripts=preloaded"));
+            }
+            tracing::debug!(script = script.name(), "loading a script");
+            for _ in 0..MAX_SCRIPT_LOADS {
+                match self.send(&script.load_command(config.sharded), Vec::new()).await {
+                    // The script has not run, so the error has no effect.
+                    Err(error) if error.is_transient() => return Err(StepError::none(error.cause)),
+                    Err(_) => break,
+                    Ok(_) => {}
+                }
+                match self.send(command, follow_ups()).await {
+                    Err(error) if is_script_missing(&error) => {}
+                    result => return result,
+                }
+            }
+            // `SCRIPT` is withheld, a proxy sends it to another server, or the cache is flushed again and again.
+            let result = self
+                .send(&script.whole_call(command, config.sharded), follow_ups())
+                .await;
+            result.map_err(|error| match &error.cause {
+                Cause::Refused(Refusal::Permission | Refusal::Unsupported, detail)
+                    if detail.to_lowercase().contains("'eval'") =>
+                {
+                    not_loaded(script, "neither SCRIPT LOAD nor EVAL could send it")
+                }
+                _ => error,
+            })
+        })
+    }
+
+    /// Sends one command and waits for its reply until `until`. Dropping the future is safe for the connection.
+    pub(super) fn request<'a>(&'a self, command: &'a Cmd, until: Instant) -> ReplyFuture<'a, Value> {
+        Box::pin(async move { Ok(within(until, self.send(command, Vec::new())).await?.0) })
+    }
+
+    /// Sends a pipeline and waits for all replies until `until`. Error replies are returned as values.
+    pub(super) fn request_all<'a>(&'a self, commands: &'a Pipeline, until: Instant) -> ReplyFuture<'a, Vec<Value>> {
+        Box::pin(within(until, self.send_all(commands)))
+    }
+
+    /// Returns once the server replies to a ping, even with an error. Never returns if the connection is broken.
+    pub(super) async fn ping(&self) {
+        let mut driver = self.driver.clone();
+        let reply = driver.send_packed_command(&redis::cmd("PING")).await;
+        if self.note_reply(reply).is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Sends a command and its follow-ups with no other command in between.
+    async fn send(&self, command: &Cmd, follow_ups: Vec<Cmd>) -> RepliesResult {
+        let asking = self.server.config.asking;
+        let (reply, rest) = if follow_ups.is_empty() && !asking {
+            let mut driver = self.driver.clone();
+            let reply = pin!(driver.send_packed_command(command));
+            (self.round_trip(reply).await?, Vec::new())
+        } else {
+            let mut pipeline = redis::pipe();
+            if asking {
+                pipeline.cmd("ASKING");
+            }
+            for next in std::iter::once(command.clone()).chain(follow_ups) {
+                pipeline.add_command(next);
+            }
+            let mut replies = self.send_all(&pipeline).await?.into_iter().skip(usize::from(asking));
+            (replies.next().ok_or_else(not_understood)?, replies.collect())
+        };
+        let Value::ServerError(error) = &reply else {
+            return Ok((reply, rest));
+        };
+        let error = server_refused(&self.server.config, error);
+        if is_replica(&error.cause) {
+            // The server was demoted. A new connection may reach the new master.
+            self.server.note_demotion();
+            self.close();
+        } else if is_cross_slot(&error) {
+            self.sharding.forget();
+        }
+        Err(error)
+    }
+
+    fn send_all<'a>(&'a self, commands: &'a Pipeline) -> ReplyFuture<'a, Vec<Value>> {
+        let (mut driver, count) = (self.driver.clone(), commands.len());
+        Box::pin(async move { self.round_trip(driver.send_packed_commands(commands, 0, count)).await })
+    }
+
+    /// Waits for the driver's reply, unless a failover happens first.
+    ///
+    /// This future stores `reply` twice, so the hot path passes a reference.
+    async fn round_trip<T>(&self, reply: impl Future<Output = RedisResult<T>>) -> Result<T, StepError> {
+        self.server.count_request();
+        if !self.server.config.has_sentinels() {
+            return self.note_reply(reply.await);
+        }
+        tokio::select! {
+            biased;
+            () = self.endpoint.retired() => Err(StepError::possible(Cause::Unreachable(MASTER_CHANGED.to_owned()))),
+            reply = reply => self.note_reply(reply),
+        }
+    }
+
+    /// Counts a reply, or closes the connection after an error of the driver.
+    fn note_reply<T>(&self, reply: RedisResult<T>) -> Result<T, StepError> {
+        if reply.is_ok() {
+            // Two concurrent replies may count as one. Only a change of the count matters.
+            self.replies.store(self.replies() + 1, Ordering::Relaxed);
+            self.server.note_reply();
+        } else {
+            self.close();
+        }
+        reply.map_err(|error| broken(&self.server.config, &error))
+    }
+}
+
+/// Stops waiting for a reply at `until`.
+async fn within<T>(until: Instant, reply: impl Future<Output = Result<T, StepError>>) -> Result<T, StepError> {
+    let began = Instant::now();
+    let timed_out = |_| StepError::possible(Cause::NoReply("answer", began.elapsed()));
+    timeout_at(until, reply).await.map_err(timed_out)?
+}
+
+fn is_script_missing(error: &StepError) -> bool {
+    matches!(error.cause, Cause::Refused(Refusal::ScriptMissing, _))
+}
+
+/// The error for a missing script that this client is not allowed to load.
+fn not_loaded(script: &Script, why: &str) -> StepError {
+    let message = format!(
+        "the script {} is not on the server, and {why}; an administrator must run \"lockkeeper scripts load\" after \
+         each restart and failover",
+        script.name()
+    );
+    StepError::none(Cause::Refused(Refusal::ScriptMissing, message))
+}

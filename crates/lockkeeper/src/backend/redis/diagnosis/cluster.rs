@@ -1,0 +1,67 @@
+//! Checks of a cluster as a whole.
+
+use super::facts::ServerFacts;
+use super::{Diagnosis, diagnose_masters, guarantee};
+use crate::backend::redis::cluster::ClusterSurvey;
+use crate::backend::redis::config::RedisConfig;
+use crate::engine::diagnosis::Severity::{Serious, Warning};
+use crate::engine::diagnosis::{Findings, counted};
+use crate::error::Error;
+
+/// Returns the diagnosis of the whole cluster, followed by those of its masters. One reachable seed is enough.
+pub(super) async fn diagnose(seeds: &[RedisConfig]) -> Result<Vec<Diagnosis>, Error> {
+    let survey = ClusterSurvey::of(seeds).await?;
+    let (mut diagnoses, reached) = diagnose_masters(&survey.masters, report_unreachable).await;
+    let servers: Vec<_> = survey.masters.iter().map(RedisConfig::server).collect();
+    let whole = Diagnosis {
+        server: format!("cluster of {}", servers.join(", ")),
+        version: counted(servers.len() as u64, "master"),
+        guarantee: Some(guarantee::of_cluster(&reached, servers.len())),
+        findings: check_cluster(&survey, &reached).0,
+        trials: Vec::new(),
+    };
+    diagnoses.insert(0, whole);
+    Ok(diagnoses)
+}
+
+fn report_unreachable(error: &str, out: &mut Findings) {
+    out.add(Serious, "master-unreachable", error)
+        .why("The locks of this shard are unavailable until the master returns or a replica is promoted.")
+        .remedy("Start the master if it is down, or else check the cause above. Give each master a replica.");
+}
+
+fn check_cluster(survey: &ClusterSurvey, reached: &[ServerFacts]) -> Findings {
+    let mut out = Findings::default();
+    let count = |applies: fn(&&ServerFacts) -> bool| reached.iter().filter(applies).count() as u64;
+    if survey.unassigned_slots > 0 {
+        let found = format!("{} of 16384 slots have no master", survey.unassigned_slots);
+        out.add(Serious, "slots-without-master", &found)
+            .why("Locks whose names hash to these slots are unavailable.")
+            .remedy("Assign the slots to masters (redis-cli --cluster fix).");
+    }
+    if let down @ 1.. = count(|facts| !matches!(facts.cluster_info.text("cluster_state"), None | Some("ok"))) {
+        let found = format!("{} reported the cluster as down", counted(down, "master"));
+        out.add(Serious, "cluster-down", &found)
+            .why("A master in this state refuses every lock.")
+            .remedy("Check the network between the nodes, and check for slots without a master.");
+    }
+    if reached.len() > 1 && count(|facts| facts.settings.is("cluster-require-full-coverage", "yes")) > 0 {
+        let found = "all masters stop when one shard is down (cluster-require-full-coverage yes)";
+        out.add(Warning, "all-or-none", found)
+            .why("Locks on the healthy shards can then be neither acquired nor renewed.")
+            .remedy("Set cluster-require-full-coverage no on every node.");
+    }
+    if let masters @ 1.. = count(|facts| facts.connected_replicas() == Some(0)) {
+        let found = format!("the cluster has {} without a replica", counted(masters, "master"));
+        out.add(Warning, "masters-without-replica", &found)
+            .why("If such a master fails, the locks of its shard are unavailable until it returns.")
+            .remedy("Give each master a replica.");
+    }
+    if !survey.silent.is_empty() {
+        let found = format!("these nodes in the URL do not reply: {}", survey.silent.join(", "));
+        out.add(Warning, "nodes-silent", &found)
+            .why("If the other listed nodes fail too, a new client cannot find the cluster.")
+            .remedy("List reachable nodes in the URL.");
+    }
+    out
+}

@@ -1,0 +1,245 @@
+//! Collects what a server reports about itself, and what the client can measure.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use redis::{Cmd, cmd};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::backend::redis::admin;
+use crate::backend::redis::config::RedisConfig;
+use crate::backend::redis::connection::Connection;
+use crate::backend::redis::connection::quarantine::Quarantine;
+use crate::backend::redis::connection::sharding::Sharding;
+use crate::backend::redis::replicas::replicas;
+use crate::backend::redis::reply::{any_text, time_reply};
+use crate::backend::redis::sentinel::SentinelSurvey;
+use crate::error::Error;
+
+/// How many further connections are opened to detect a load balancer.
+const EXTRA_CONNECTIONS: usize = 3;
+const CLOCK_SAMPLES: usize = 10;
+const CLOCK_SAMPLE_INTERVAL: Duration = Duration::from_millis(80);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The settings that the checks need.
+const SETTINGS: [&str; 7] = [
+    "maxmemory-policy",
+    "appendfsync",
+    "no-appendfsync-on-rewrite",
+    "cluster-require-full-coverage",
+    "save",
+    "min-replicas-to-write",
+    "min-replicas-max-lag",
+];
+
+/// The named values of one reply. It is empty if the command was refused.
+#[derive(Default)]
+pub(super) struct ReplyFields(pub(super) BTreeMap<String, String>);
+
+impl ReplyFields {
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    pub(super) fn number(&self, name: &str) -> Option<u64> {
+        self.text(name)?.parse().ok()
+    }
+
+    pub(super) fn is(&self, name: &str, value: &str) -> bool {
+        self.text(name) == Some(value)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Runs a command that replies with a map, or with `name:value` lines as `INFO` does.
+    async fn query(connection: &Connection, command: &Cmd) -> Result<Self, Error> {
+        let reply = admin::request(connection, command, REPLY_TIMEOUT).await?;
+        let mut fields = BTreeMap::new();
+        for (name, value) in reply.as_map_iter().into_iter().flatten() {
+            fields.insert(any_text(name), any_text(value));
+        }
+        let lines: String = redis::from_redis_value(reply).unwrap_or_default();
+        for (name, value) in lines.lines().filter_map(|line| line.split_once(':')) {
+            fields.insert(name.to_owned(), value.to_owned());
+        }
+        Ok(Self(fields))
+    }
+}
+
+/// One reading of the server's clock, between two readings of the local clock. All times are in microseconds.
+#[derive(Clone, Copy)]
+pub(super) struct ClockSample {
+    pub(super) sent: i64,
+    pub(super) received: i64,
+    pub(super) server: i64,
+    /// The local wall clock, halfway between `sent` and `received`.
+    pub(super) wall: i64,
+}
+
+/// The input of all checks of one server.
+pub(super) struct ServerFacts {
+    pub(super) config: RedisConfig,
+    pub(super) hello: ReplyFields,
+    pub(super) info: ReplyFields,
+    /// The replies to `CONFIG GET`.
+    pub(super) settings: ReplyFields,
+    pub(super) is_cluster: bool,
+    pub(super) cluster_info: ReplyFields,
+    /// The number of enabled users, if all of them may publish on every channel.
+    pub(super) unrestricted_publishers: Option<usize>,
+    /// The distinct run ids that connections to this address reported.
+    pub(super) run_ids: Vec<String>,
+    pub(super) sharding: Sharding,
+    pub(super) clock_samples: Vec<ClockSample>,
+    /// Each reachable replica, and how many microseconds its clock is ahead of this server's.
+    pub(super) replica_clocks: Vec<(String, i64)>,
+    /// The remaining time of the quarantine, or `None` if its record cannot be read.
+    pub(super) quarantine_left: Option<Duration>,
+    /// The replies of the sentinels, if the server was found through them.
+    pub(super) sentinels: Option<SentinelSurvey>,
+}
+
+impl ServerFacts {
+    pub(super) async fn gather(config: &RedisConfig) -> Result<Self, Error> {
+        let connection = &admin::connect(config.clone()).await?;
+        let hello = ReplyFields::query(connection, &cmd("HELLO")).await?;
+        let info = ReplyFields::query(connection, &cmd("INFO")).await.unwrap_or_default();
+        let is_cluster = hello.is("mode", "cluster") || info.is("cluster_enabled", "1");
+        let (mut cluster_info, mut quarantine_left, mut sentinels) = (None, None, None);
+        if is_cluster {
+            cluster_info = ReplyFields::query(connection, cmd("CLUSTER").arg("INFO")).await.ok();
+        }
+        if let (Some(quarantine), Some(run_id)) = (config.quarantine, info.text("run_id")) {
+            quarantine_left = Quarantine::left(connection, run_id, quarantine, Instant::now() + REPLY_TIMEOUT).await;
+        }
+        if let Some(configured) = config.sentinels() {
+            sentinels = SentinelSurvey::of(config, configured).await.ok();
+        }
+        let run_ids = distinct_run_ids(connection, &info).await;
+        Ok(Self {
+            settings: read_settings(connection).await.unwrap_or_default(),
+            unrestricted_publishers: unrestricted_publishers(connection).await,
+            sharding: timeout(REPLY_TIMEOUT, connection.sharding())
+                .await
+                .unwrap_or(Sharding::Unknown),
+            clock_samples: sample_clock(connection).await?,
+            replica_clocks: replica_clocks(connection).await,
+            config: config.clone(),
+            cluster_info: cluster_info.unwrap_or_default(),
+            hello,
+            info,
+            is_cluster,
+            run_ids,
+            quarantine_left,
+            sentinels,
+        })
+    }
+
+    pub(super) fn program_and_version(&self) -> (&str, &str) {
+        let hello = |name| self.hello.text(name).unwrap_or_default();
+        // Valkey may present itself as the Redis version with which it is compatible.
+        let valkey = self.info.text("valkey_version");
+        valkey.map_or((hello("server"), hello("version")), |version| ("valkey", version))
+    }
+
+    pub(super) fn is_replica(&self) -> bool {
+        matches!(self.hello.text("role"), Some("replica" | "slave"))
+    }
+
+    pub(super) fn uptime_secs(&self) -> Option<u64> {
+        self.info.number("uptime_in_seconds")
+    }
+
+    pub(super) fn is_append_only(&self) -> Option<bool> {
+        Some(self.info.number("aof_enabled")? == 1)
+    }
+
+    /// Whether every write is synced to disk, even while the append-only file is rewritten. `None` if unknown.
+    pub(super) fn syncs_every_write(&self) -> Option<bool> {
+        let persistence = (self.is_append_only()?, self.settings.text("appendfsync")?);
+        Some(persistence == (true, "always") && !self.settings.is("no-appendfsync-on-rewrite", "yes"))
+    }
+
+    pub(super) fn connected_replicas(&self) -> Option<u64> {
+        self.info.number("connected_slaves")
+    }
+
+    /// The replicas that are connected or known to a sentinel. A disconnected one may return and be promoted.
+    pub(super) fn known_replicas(&self) -> u64 {
+        let views = self.sentinels.iter().flat_map(|survey| &survey.views);
+        let known = views.map(|view| view.replicas).max();
+        known.max(self.connected_replicas()).unwrap_or(0)
+    }
+}
+
+/// The run ids that several connections report. They differ behind a load balancer.
+async fn distinct_run_ids(first: &Connection, info: &ReplyFields) -> Vec<String> {
+    let mut run_ids = Vec::from_iter(info.text("run_id").map(str::to_owned));
+    for _ in 0..EXTRA_CONNECTIONS {
+        if let Ok(connection) = Connection::open(&first.server).await {
+            let info = ReplyFields::query(&connection, &cmd("INFO")).await.unwrap_or_default();
+            let run_id = info.text("run_id").map(str::to_owned);
+            run_ids.extend(run_id.filter(|run_id| !run_ids.contains(run_id)));
+        }
+    }
+    run_ids
+}
+
+async fn read_settings(connection: &Connection) -> Result<ReplyFields, Error> {
+    let mut settings = ReplyFields::default();
+    for name in SETTINGS {
+        let setting = ReplyFields::query(connection, cmd("CONFIG").arg("GET").arg(name)).await?;
+        settings.0.extend(setting.0);
+    }
+    Ok(settings)
+}
+
+/// The number of enabled users. `None` if one of them has restricted channels, or if `ACL LIST` is refused.
+async fn unrestricted_publishers(connection: &Connection) -> Option<usize> {
+    let reply = admin::request(connection, cmd("ACL").arg("LIST"), REPLY_TIMEOUT).await;
+    let mut users: Vec<_> = reply.ok()?.as_sequence()?.iter().map(any_text).collect();
+    let has_rule = |user: &str, wanted: &str| user.split(' ').any(|rule| rule == wanted);
+    users.retain(|user| has_rule(user, "on"));
+    users.iter().all(|user| has_rule(user, "&*")).then_some(users.len())
+}
+
+/// The server's time in microseconds, or `None` for an invalid reply.
+async fn server_time(connection: &Connection) -> Result<Option<i64>, Error> {
+    let reply = admin::request(connection, &cmd("TIME"), REPLY_TIMEOUT).await?;
+    Ok(time_reply(&reply).and_then(|micros| micros.try_into().ok()))
+}
+
+/// How many microseconds each reachable replica's clock is ahead, beyond what network latency can explain.
+async fn replica_clocks(master: &Connection) -> Vec<(String, i64)> {
+    let mut offsets = Vec::new();
+    for config in replicas(master).await {
+        if let Ok(replica) = admin::connect(config.clone()).await
+            && let Ok(Some(before)) = server_time(master).await
+            && let Ok(Some(time)) = server_time(&replica).await
+            && let Ok(Some(after)) = server_time(master).await
+        {
+            offsets.push((config.server(), (time - after).max(0) + (time - before).min(0)));
+        }
+    }
+    offsets
+}
+
+async fn sample_clock(connection: &Connection) -> Result<Vec<ClockSample>, Error> {
+    let micros = |span: Duration| i64::try_from(span.as_micros()).unwrap_or(i64::MAX);
+    let now = || micros(Duration::from_nanos(connection.server.now().as_nanos()));
+    let mut samples = Vec::new();
+    for _ in 0..CLOCK_SAMPLES {
+        let (sent, server, received) = (now(), server_time(connection).await?, now());
+        samples.extend(server.map(|server| ClockSample {
+            sent,
+            received,
+            server,
+            wall: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, micros) - (received - sent) / 2,
+        }));
+        sleep(CLOCK_SAMPLE_INTERVAL).await;
+    }
+    Ok(samples)
+}

@@ -1,0 +1,88 @@
+//! Checks of a quorum as a whole, and of each of its nodes.
+
+use super::facts::ServerFacts;
+use super::{Diagnosis, diagnose_masters, guarantee};
+use crate::backend::redis::config::RedisConfig;
+use crate::engine::diagnosis::Severity::{Serious, Warning};
+use crate::engine::diagnosis::{Findings, counted};
+
+/// Returns the diagnosis of the whole quorum, followed by those of its nodes.
+pub(super) async fn diagnose(nodes: &[RedisConfig]) -> Vec<Diagnosis> {
+    let (mut diagnoses, reached) = diagnose_masters(nodes, report_unreachable).await;
+    let servers: Vec<_> = nodes.iter().map(RedisConfig::server).collect();
+    let majority = nodes.len() / 2 + 1;
+    let whole = Diagnosis {
+        server: format!("quorum of {}", servers.join(", ")),
+        version: format!("{} nodes, majority of {majority}", nodes.len()),
+        guarantee: Some(guarantee::of_quorum(nodes.len())),
+        findings: check_quorum(nodes.len(), majority, &reached).0,
+        trials: Vec::new(),
+    };
+    diagnoses.insert(0, whole);
+    diagnoses
+}
+
+fn report_unreachable(error: &str, out: &mut Findings) {
+    out.add(Warning, "node-unreachable", error)
+        .why("The other nodes must form a majority without this one.")
+        .remedy("Start the node if it is down. If it runs, check the cause above: a restart suspends its votes.");
+}
+
+fn check_quorum(nodes: usize, majority: usize, reached: &[ServerFacts]) -> Findings {
+    let mut out = Findings::default();
+    let counting = reached.iter().filter(|facts| counts(facts)).count();
+    let found = format!("{counting} of {nodes} nodes count now, and a majority needs {majority}");
+    if counting < majority {
+        out.add(Serious, "no-quorum", &found)
+            .why("No lock can be acquired.")
+            .remedy("See the findings for each node below.");
+    } else if counting == majority && counting < nodes {
+        out.add(Warning, "no-node-to-spare", &found)
+            .why("If one more node fails, no lock can be acquired or renewed.")
+            .remedy("See the findings for each node below.");
+    }
+    let run_ids: Vec<_> = reached.iter().flat_map(|facts| &facts.run_ids).collect();
+    if (1..run_ids.len()).any(|index| run_ids[..index].contains(&run_ids[index])) {
+        out.add(Serious, "same-server", "two of the nodes are the same server")
+            .why("That server would count twice, and could form a majority alone.")
+            .remedy("Use independent servers, on separate machines.");
+    }
+    out
+}
+
+/// Whether the node's grants currently count towards a majority.
+fn counts(facts: &ServerFacts) -> bool {
+    let quarantine_secs = facts.config.quorum_quarantine.unwrap_or_default().as_secs();
+    !facts.is_replica() && (facts.config.durable || facts.uptime_secs() >= Some(quarantine_secs))
+}
+
+/// Checks that a quorum node counts, and that it cannot lose locks unnoticed.
+pub(super) fn check_node(facts: &ServerFacts, out: &mut Findings) {
+    let Some(quarantine) = facts.config.quorum_quarantine else {
+        return;
+    };
+    let quarantine_secs = quarantine.as_secs();
+    if facts.config.durable {
+        if facts.syncs_every_write() == Some(false) {
+            let found = "the node is declared durable, but does not sync every write to disk";
+            out.add(Serious, "not-durable", found)
+                .why("After a crash the node counts at once although it may have lost locks, which allows two holders.")
+                .remedy("Set appendonly yes, appendfsync always and no-appendfsync-on-rewrite no, or remove durable.");
+        }
+    } else if facts.info.is_empty() {
+        out.add(Serious, "uptime-hidden", "restarts cannot be detected without INFO")
+            .why("The node never counts towards a majority.")
+            .remedy("Grant +info to this user, or set durable=true if the node syncs every write.");
+    } else if let Some(uptime) = facts.uptime_secs().filter(|uptime| *uptime < quarantine_secs) {
+        let found = format!("the node started {uptime} s ago, and counts only after {quarantine_secs} s");
+        out.add(Warning, "does-not-count", &found)
+            .why("The node may have lost locks, so until then the other nodes must form a majority without it.")
+            .remedy("Wait, and find out why the node restarted.");
+    }
+    if facts.known_replicas() > 0 {
+        let found = format!("the node has {}", counted(facts.known_replicas(), "replica"));
+        out.add(Warning, "member-with-replicas", &found)
+            .why("A promoted replica may lack recent locks, but counts towards a majority anyway.")
+            .remedy("Remove the replicas, or wait for one lease before you promote one.");
+    }
+}

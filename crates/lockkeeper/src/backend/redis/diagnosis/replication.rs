@@ -1,0 +1,111 @@
+//! Checks of a master's replicas, and of what a failover would do.
+
+use std::collections::BTreeMap;
+
+use super::facts::ServerFacts;
+use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
+use crate::engine::diagnosis::{Findings, counted};
+
+/// The highest `min-replicas-max-lag` with which an isolated master stops soon enough.
+const MAX_SAFE_LAG_SECS: u64 = 2;
+
+/// Checks whether missing replicas or a quarantine prevent grants.
+pub(super) fn check_availability(facts: &ServerFacts, out: &mut Findings) {
+    let connected = facts.connected_replicas().unwrap_or(0);
+    let replicas = counted(connected, "connected replica");
+    let required = facts.settings.number("min-replicas-to-write").unwrap_or(0);
+    if connected < required {
+        let found = format!("the master has {replicas}, but a write needs {required} (min-replicas-to-write)");
+        out.add(Serious, "too-few-replicas", &found)
+            .why("No lock can be acquired, renewed or released until enough replicas are connected.")
+            .remedy("Restart or reconnect the replicas.");
+    }
+    let confirming = u64::from(facts.config.replicas);
+    if !facts.info.is_empty() && connected < confirming {
+        let found = format!("the master has {replicas}, but each grant waits for {confirming} (replicas={confirming})");
+        out.add(Serious, "too-few-to-confirm", &found)
+            .why("No lock can be acquired, and held locks expire because they cannot be renewed.")
+            .remedy("Reconnect the replicas, or set replicas= in the URL to the number that the deployment has.");
+    }
+    if let Some(quarantine) = facts.config.quarantine {
+        let found = format!("after data loss or a failover, no lock is granted for {quarantine:?} (quarantine)");
+        out.add(Note, "quarantine", &found)
+            .why("This prevents a second holder of a lost lock, but only if all clients use the quarantine.")
+            .remedy("Set the same quarantine in all clients, and use no lease that exceeds it.");
+    }
+    if facts.config.quarantine.is_some() && facts.quarantine_left.is_none() {
+        out.add(
+            Serious,
+            "quarantine-hidden",
+            "this user cannot read the record of the quarantine",
+        )
+        .why("No lock can be acquired, because a data loss could not be detected.")
+        .remedy("Grant +info +getex ~lockkeeper_quarantine to this user.");
+    }
+    if let Some(left) = facts.quarantine_left.filter(|left| !left.is_zero()) {
+        let found = format!("the server is quarantined for another {} s", left.as_secs_f64().ceil());
+        out.add(Serious, "held-off", &found)
+            .why("The server is new, lost its data or was promoted. It grants no lock until earlier leases expire.")
+            .remedy("Wait, and find out why the server was replaced or restarted.");
+    }
+}
+
+/// Checks whether a failover can lead to two holders.
+pub(super) fn check_failover(facts: &ServerFacts, out: &mut Findings) {
+    let (known, confirming) = (facts.known_replicas(), u64::from(facts.config.replicas));
+    if known == 0 || facts.config.quorum_quarantine.is_some() {
+        return;
+    }
+    let replicas = counted(known, "replica");
+    // With a quarantine, an unreplicated lock expires before the new master grants anything.
+    let is_unprotected = facts.config.quarantine.is_none();
+    if is_unprotected && confirming == 0 {
+        let found = format!("a grant does not wait for the master's {replicas}");
+        out.add(Warning, "unconfirmed-replicas", &found)
+            .why("A promoted replica that missed a grant can grant the lock again while its holder is still working.")
+            .remedy("Check fencing tokens where you write, keep leases short, or wait for all replicas (replicas=N).");
+    } else if is_unprotected && confirming < known {
+        let found = format!("a grant waits for only {confirming} of the master's {replicas}");
+        out.add(Warning, "not-all-confirm", &found)
+            .why("If another replica is promoted, it can grant the lock again while its holder is still working.")
+            .remedy("Set replicas= in the URL to the number of replicas that can be promoted.");
+    }
+    // With confirmation, the grants of an isolated master fail anyway.
+    let settings = &facts.settings;
+    if confirming == 0 && !stops_when_isolated(&settings.0) {
+        // Even if the settings are hidden, INFO shows whether there is a limit. Only its length is unknown then.
+        let may_stop = facts.info.is_empty() || facts.info.text("min_slaves_good_slaves").is_some();
+        let is_unknown = may_stop && settings.text("min-replicas-max-lag").is_none();
+        let (severity, accepts) = if is_unknown {
+            (Note, "may accept")
+        } else {
+            (Warning, "accepts")
+        };
+        let found = format!(
+            "the master {accepts} writes without its replicas{} (min-replicas-to-write {}, min-replicas-max-lag {})",
+            isolated_write_secs(&settings.0).map_or_else(String::new, |lag| format!(" for {lag} s")),
+            settings.text("min-replicas-to-write").unwrap_or("unknown"),
+            settings.text("min-replicas-max-lag").unwrap_or("unknown"),
+        );
+        let why = if facts.is_cluster {
+            "After a failover, an isolated old master grants locks alongside the new one until its node timeout."
+        } else {
+            "After a failover, an old master that returns grants locks alongside the new one for about ten seconds."
+        };
+        out.add(severity, "old-master-goes-on", &found)
+            .why(why)
+            .remedy("Set min-replicas-to-write 1 and min-replicas-max-lag 1.");
+    }
+}
+
+/// How long a master accepts writes after it loses its replicas, or `None` if it never stops.
+fn isolated_write_secs(settings: &BTreeMap<String, String>) -> Option<u64> {
+    // A zero in either setting disables the limit.
+    let enabled = |name| settings.get(name)?.parse::<u64>().ok().filter(|value| *value > 0);
+    enabled("min-replicas-to-write").and(enabled("min-replicas-max-lag"))
+}
+
+/// Whether a master with these settings refuses writes soon after it loses its replicas.
+pub(in crate::backend::redis) fn stops_when_isolated(settings: &BTreeMap<String, String>) -> bool {
+    isolated_write_secs(settings).is_some_and(|lag| lag <= MAX_SAFE_LAG_SECS)
+}

@@ -1,0 +1,153 @@
+//! Checks of a single server: its address, persistence, memory and security.
+
+use super::facts::ServerFacts;
+use crate::backend::redis::connection::sharding::Sharding;
+use crate::engine::diagnosis::Findings;
+use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
+
+const DEFAULT_LEASE_SECS: u64 = 30;
+
+/// Checks that the address leads directly to one master.
+pub(super) fn check_address(facts: &ServerFacts, out: &mut Findings) {
+    if let servers @ 2.. = facts.run_ids.len()
+        && facts.sharding != Sharding::ByProxy
+    {
+        let found = format!("connections to this address reach {servers} different servers");
+        out.add(Serious, "several-servers", &found)
+            .why("A lock that is held on one server is free on the others.")
+            .remedy("Use the address of a single server, or redis+cluster:// if the servers form a cluster.");
+    }
+    let spread = match facts.sharding {
+        Sharding::BySlot if !facts.config.of_cluster => Some("this address checks slots"),
+        Sharding::ByProxy => Some("a proxy spreads the keys over several servers"),
+        _ => None,
+    };
+    if let Some(found) = spread {
+        out.add(Note, "sharded", found)
+            .why("Names cannot share a request, so many locks at once are slower. They are as safe.")
+            .remedy("Nothing needs to change. The other findings may describe only one of the servers.");
+    }
+    if facts.is_replica() {
+        out.add(Serious, "replica", "this server is a replica")
+            .why("A replica grants no locks, and its data may be stale.")
+            .remedy("Use the address of the master.");
+    }
+}
+
+/// Checks that locks survive a restart.
+pub(super) fn check_persistence(facts: &ServerFacts, out: &mut Findings) {
+    if facts.info.is("rdb_last_bgsave_status", "err") || facts.info.is("aof_last_write_status", "err") {
+        out.add(Serious, "cannot-write", "the server's last write to disk failed")
+            .why("The server may refuse all writes, and a restart restores stale data.")
+            .remedy("Check the server's log and its disk.");
+    }
+    // A quorum node needs no persistence, because it is quarantined after a restart.
+    if facts.config.quorum_quarantine.is_some() {
+        return;
+    }
+    let is_append_only = facts.is_append_only();
+    if let Some(uptime @ ..DEFAULT_LEASE_SECS) = facts.uptime_secs() {
+        let severity = if is_append_only == Some(false) { Warning } else { Note };
+        let found = format!("the server started {uptime} s ago");
+        out.add(severity, "restarted-lately", &found)
+            .why("If it lost its data, locks that are still in use can be granted again until one lease has passed.")
+            .remedy("Find out why the server restarted, and wait for one lease before you rely on its locks.");
+    }
+    let setting = |name| facts.settings.text(name);
+    match (is_append_only, setting("save"), setting("appendfsync")) {
+        (Some(false), Some(""), _) => out
+            .add(Warning, "no-persistence", "nothing is written to disk")
+            .why("A restart frees every lock while its holder is still working.")
+            .remedy("Set appendonly yes."),
+        (Some(false), None, _) => out
+            .add(Warning, "no-append-only-file", "the append-only file is disabled")
+            .why("A restart loses locks while their holders are still working.")
+            .remedy("Set appendonly yes."),
+        (Some(false), ..) => out
+            .add(Warning, "snapshots-only", "only snapshots are written to disk")
+            .why("A restart loses the locks acquired since the last snapshot, and restores those released since.")
+            .remedy("Set appendonly yes."),
+        (Some(true), _, Some("always")) if facts.syncs_every_write() == Some(false) => {
+            let found = "the append-only file is not synced during a rewrite (no-appendfsync-on-rewrite yes)";
+            out.add(Warning, "unsynced-while-rewriting", found)
+                .why("A power cut during a rewrite loses up to 30 seconds of locks.")
+                .remedy("Set no-appendfsync-on-rewrite no.");
+        }
+        (Some(true), _, Some("no")) => {
+            let found = "the operating system decides when to sync the append-only file (appendfsync no)";
+            out.add(Warning, "rarely-synced", found)
+                .why("A power cut loses up to 30 seconds of locks.")
+                .remedy("Set appendfsync everysec or appendfsync always.");
+        }
+        (Some(true), _, Some("everysec")) => out
+            .add(Note, "synced-each-second", "the append-only file is synced each second")
+            .why("Locks survive a crash of the server process. A power cut loses those of the last one or two seconds.")
+            .remedy("If locks must survive a power cut, set appendfsync always. Writes become slower."),
+        _ => {}
+    }
+}
+
+/// Checks that the server neither evicts locks nor runs out of memory.
+pub(super) fn check_memory(facts: &ServerFacts, out: &mut Findings) {
+    let ServerFacts { settings, info, .. } = facts;
+    let policy = settings.text("maxmemory-policy").or(info.text("maxmemory_policy"));
+    let limit = info.number("maxmemory").filter(|limit| *limit > 0);
+    if let Some(policy) = policy.filter(|policy| *policy != "noeviction") {
+        let found = format!("the server evicts keys (maxmemory-policy {policy})");
+        let finding = if limit.is_some() {
+            out.add(Serious, "eviction", &found)
+                .why("When memory runs short, held locks are evicted. They have a TTL, so every policy affects them.")
+        } else {
+            out.add(Note, "eviction-without-limit", &found)
+                .why("This is harmless while maxmemory is not set. With a limit, held locks could be evicted.")
+        };
+        finding.remedy("Set maxmemory-policy noeviction, or use a dedicated server for locks.");
+    }
+    if let (Some(limit), Some(used)) = (limit, info.number("used_memory"))
+        && used > limit / 10 * 9
+    {
+        let found = format!("the server uses {used} of {limit} bytes of memory");
+        out.add(if used >= limit { Serious } else { Warning }, "memory", &found)
+            .why("A full server grants no new locks. Renewal and release still work.")
+            .remedy("Raise maxmemory, or find out what uses the memory.");
+    }
+}
+
+/// Checks that third parties can neither read nor forge messages.
+pub(super) fn check_security(facts: &ServerFacts, out: &mut Findings) {
+    if facts.config.is_remote_and_anonymous() {
+        out.add(Warning, "no-password", "the server accepts clients without a password")
+            .why("Any client that reaches the server can acquire and release every lock.")
+            .remedy("Set requirepass or create ACL users, and add require-auth=yes to the URL.");
+    }
+    if !facts.config.is_encrypted() && !facts.config.is_local() {
+        out.add(Warning, "plain-text", "the connection is not encrypted")
+            .why("An eavesdropper can read passwords and owner ids, and use them to release locks.")
+            .remedy("Use rediss://.");
+    }
+    // With a single user there is nothing to isolate.
+    if let Some(users @ 2..) = facts.unrestricted_publishers {
+        let found = format!("all {users} users of this server may publish on every channel");
+        out.add(Warning, "open-channels", &found)
+            .why("A forged hand-off message makes a waiter act as the holder for some milliseconds.")
+            .remedy("Limit each user to the channels of its own names (resetchannels); see the security guide.");
+    }
+}
+
+/// Reports the checks that the user's permissions prevented.
+pub(super) fn check_visibility(facts: &ServerFacts, out: &mut Findings) {
+    if facts.settings.is_empty() {
+        out.add(
+            Note,
+            "settings-hidden",
+            "this user may not run CONFIG GET, or it returned no settings",
+        )
+        .why("The fsync policy, snapshots and min-replicas settings could not be checked.")
+        .remedy("Run the diagnosis as a user with +config|get, or ask the server's administrator.");
+    }
+    if facts.info.is_empty() {
+        out.add(Note, "state-hidden", "this user may not run INFO")
+            .why("Persistence, memory, replicas, uptime and the server's identity could not be checked.")
+            .remedy("Run the diagnosis as a user with +info, or ask the server's administrator.");
+    }
+}

@@ -1,0 +1,170 @@
+//! One host and port of a server, and the driver's connection to it.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, Client, ConnectionAddr, PushInfo, RedisResult, cmd};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+use tokio::time::timeout;
+
+use super::config::RedisConfig;
+use super::refusal::{is_dropped, not_connected, without_resp3};
+use crate::connect::{HostAddress, HostSearch};
+use crate::engine::StepError;
+use crate::error::UrlError;
+
+/// The address of a server. A failover retires the endpoint of the old master.
+pub(super) struct Endpoint {
+    pub(super) config: RedisConfig,
+    is_retired: AtomicBool,
+    retirement: Notify,
+}
+
+impl Endpoint {
+    /// Validates credentials and TLS files, so that a bad configuration fails before the first connection.
+    pub(super) fn new(config: RedisConfig) -> Result<Arc<Self>, UrlError> {
+        config.check_credentials()?;
+        config.check_tls()?;
+        Ok(Arc::new(Self {
+            config,
+            is_retired: AtomicBool::new(false),
+            retirement: Notify::new(),
+        }))
+    }
+
+    /// Whether another server has become the master. The client then ignores replies from this one.
+    pub(super) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Acquire)
+    }
+
+    /// Retires the endpoint, which fails all requests that wait for a reply from it.
+    pub(super) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Release);
+        self.retirement.notify_waiters();
+    }
+
+    /// Waits until the endpoint is retired.
+    pub(super) async fn retired(&self) {
+        // The future receives `notify_waiters` from its creation on, even before it is polled.
+        let retirement = self.retirement.notified();
+        if !self.is_retired() {
+            retirement.await;
+        }
+    }
+}
+
+/// Receives RESP3 push messages. It runs in the driver's task, must not block, and is dropped with that task.
+pub(super) type PushHandler = Box<dyn Fn(PushInfo) + Send + Sync>;
+
+/// A connection of the driver. Dropping it closes the socket, even if requests are unanswered or unsent.
+pub(super) struct DriverConnection {
+    connection: MultiplexedConnection,
+    /// `None` if the driver has opened the stream, and ends its task by itself.
+    task: Option<AbortHandle>,
+}
+
+impl Deref for DriverConnection {
+    type Target = MultiplexedConnection;
+
+    fn deref(&self) -> &MultiplexedConnection {
+        &self.connection
+    }
+}
+
+impl DerefMut for DriverConnection {
+    fn deref_mut(&mut self) -> &mut MultiplexedConnection {
+        &mut self.connection
+    }
+}
+
+impl Drop for DriverConnection {
+    fn drop(&mut self) {
+        self.task.iter().for_each(AbortHandle::abort);
+    }
+}
+
+/// Opens a connection of the driver on the current runtime, without a time limit.
+///
+/// Error messages name `deployment` and omit its credentials. The future is boxed so that it is compiled only once.
+pub(super) fn connect<'a>(
+    target: &'a RedisConfig,
+    deployment: &'a RedisConfig,
+    on_push: PushHandler,
+) -> BoxFuture<'a, Result<DriverConnection, StepError>> {
+    let settings = AsyncConnectionConfig::new()
+        .set_connection_timeout(None)
+        .set_response_timeout(None)
+        // The requests of many tasks share one write. The defaults, 50 requests and 8 KiB, would split it.
+        .set_pipeline_buffer_size(1_024)
+        .set_write_backpressure_boundary(64 * 1_024)
+        .set_push_sender(move |push: PushInfo| {
+            on_push(push);
+            Ok::<(), ()>(())
+        });
+    let failed = move |error| not_connected(deployment, &error);
+    Box::pin(async move {
+        let hosts = match target.info.addr() {
+            ConnectionAddr::Tcp(host, port)
+            | ConnectionAddr::TcpTls {
+                host,
+                port,
+                tls_params: None,
+                ..
+            } => [(host.clone(), *port)],
+            _ => return open_by_driver(target, &settings).await.map_err(failed),
+        };
+        let settings = &settings;
+        let attempt = |address: HostAddress| {
+            async move {
+                match open(target, &address, settings.clone()).await {
+                    Err(error) if is_dropped(&error) && closes_at_hello(target, &address).await => {
+                        Err(StepError::none(without_resp3(deployment)))
+                    }
+                    result => result.map_err(failed),
+                }
+            }
+            .boxed()
+        };
+        HostSearch::of(&hosts).run(attempt).await
+    })
+}
+
+/// Opens a stream, on which the driver logs in and waits for the server's reply.
+async fn open(
+    target: &RedisConfig,
+    address: &HostAddress,
+    settings: AsyncConnectionConfig,
+) -> RedisResult<DriverConnection> {
+    let stream = address.open(target.tls.as_ref()).await?;
+    let (connection, task) =
+        MultiplexedConnection::new_with_config(target.info.redis_settings(), stream, settings).await?;
+    let task = Some(tokio::spawn(task.boxed()).abort_handle());
+    Ok(DriverConnection { connection, task })
+}
+
+/// Whether the server replies to `PING`, but closes the same connection at `HELLO`, as twemproxy does.
+async fn closes_at_hello(target: &RedisConfig, address: &HostAddress) -> bool {
+    let probe = async {
+        let mut stream = BufReader::new(address.open(target.tls.as_ref()).await.ok()?);
+        let mut reply = String::new();
+        stream.write_all(&cmd("PING").get_packed_command()).await.ok()?;
+        (&mut stream).take(1_024).read_line(&mut reply).await.ok()?;
+        (reply.starts_with("+PONG") || reply.starts_with("-NOAUTH")).then_some(())?;
+        stream.write_all(&cmd("HELLO").arg(3).get_packed_command()).await.ok()?;
+        stream.read_u8().await.err()
+    };
+    matches!(timeout(target.connect_limit / 2, probe).await, Ok(Some(_)))
+}
+
+/// Connects to a Unix socket, or with the certificates in a user's `redis::Client`, which only the driver can read.
+async fn open_by_driver(target: &RedisConfig, settings: &AsyncConnectionConfig) -> RedisResult<DriverConnection> {
+    let client = Client::open(target.info.clone())?;
+    let connection = client.get_multiplexed_async_connection_with_config(settings).await?;
+    Ok(DriverConnection { connection, task: None })
+}

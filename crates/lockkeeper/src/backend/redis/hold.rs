@@ -1,0 +1,174 @@
+//! Runs the script of an acquire, a release or an operation, and parses its reply. The object builds the call.
+
+use redis::Value;
+use tokio::time::Instant;
+
+use super::confirming::{check_confirmed, wait_command};
+use super::connection::quarantine::Quarantine;
+use super::connection::{Connection, FollowUps};
+use super::reply::{ScriptReply, Status, not_understood, number, place, time_left};
+use crate::backend::recipes::calls::Window;
+use crate::backend::recipes::calls_of;
+use crate::backend::recipes::script::ScriptCall;
+use crate::base::clock::Moment;
+use crate::engine::{Acquire, Acquired, Answer, Busy, Cause, Operation, Release, Released, Reply, StepError, Target};
+
+impl Window {
+    /// The window of a request whose caller stops waiting at `until`.
+    pub(super) fn of(connection: &Connection, sent: Moment, until: Instant) -> Self {
+        let left = until.saturating_duration_since(Instant::now());
+        let limit = u64::try_from(left.min(connection.server.config.response_limit).as_micros()).unwrap_or(0);
+        Self {
+            use_by: connection.offset.server_time(sent).saturating_add(limit),
+            limit,
+        }
+    }
+}
+
+pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
+    if step.requests.is_retired() {
+        return Err(StepError::none(Cause::Late));
+    }
+    connection.check_one_server(&step.target).await?;
+    let sent = connection.server.now();
+    let quarantine = connection.quarantine.as_ref();
+    if let Some(quarantine) = quarantine {
+        quarantine.check_acquire(step.lease, connection.offset.server_time(sent))?;
+    }
+    let window = Window::of(connection, sent, until);
+    let call = calls_of(step.target.spec).acquire(step, window)?;
+    let request = step.requests.sending(sent, window.use_by);
+    // `WAIT` comes last, because it blocks the commands behind it.
+    let follow_ups = || {
+        let record = quarantine.map(|_| Quarantine::read()).into_iter();
+        record.chain(wait_command(&connection.server.config, until)).collect()
+    };
+    let parse = |reply: &ScriptReply<'_>| parse_acquired(&step.target, reply).map(Reply::Acquired);
+    let result = run_with(connection, &call, &follow_ups, sent, &parse).await;
+    match &result {
+        Ok(_) => request.answered(),
+        Err(error) if error.is_final() => request.refused(error.effect),
+        Err(_) => {}
+    }
+    let (answer, after) = result?;
+    // A refusal needs no confirmation.
+    if !matches!(answer.reply, Reply::Acquired(Acquired::Busy(_)))
+        && let Err(cause) = check_grant(connection, &after, answer.server_time)
+    {
+        step.requests.undo();
+        return Err(StepError::possible(cause));
+    }
+    Ok(answer)
+}
+
+fn parse_acquired(target: &Target, reply: &ScriptReply<'_>) -> Option<Acquired> {
+    Some(match (reply.status, reply.rest) {
+        (Status::Done, tokens) if target.spec.member.is_some() => {
+            let tokens: Box<[u64]> = tokens.iter().map(number).collect::<Option<_>>()?;
+            (tokens.len() == target.members.len()).then_some(Acquired::GrantedAll { tokens })?
+        }
+        (Status::Done, [Value::BulkString(_)]) => Acquired::granted(reply.server_time, 1),
+        (Status::Done, [first, size]) => Acquired::granted(number(first)?, number(size)?.try_into().ok()?),
+        (Status::Done, []) => Acquired::WITHOUT_TOKEN,
+        (Status::Not, [left, optional @ ..]) if optional.len() <= 2 => Acquired::Busy(Busy {
+            time_left: time_left(left),
+            retry_after: optional.first().and_then(time_left),
+            member: optional.get(1).map_or(Some(0), place)?,
+        }),
+        _ => return None,
+    })
+}
+
+/// Checks a grant against the replies to its follow-ups: the quarantine record and `WAIT`.
+fn check_grant(connection: &Connection, after: &[Value], server_time: u64) -> Result<(), Cause> {
+    let mut after = after.iter();
+    if let Some(quarantine) = &connection.quarantine {
+        quarantine.check_grant(connection, after.next().unwrap_or(&Value::Nil), server_time)?;
+    }
+    check_confirmed(&connection.server.config, after.next())
+}
+
+pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
+    connection.check_one_server(&step.target).await?;
+    let script = || release_by_script(connection, step);
+    match &connection.compare_and_delete {
+        Some(command) if command.suits(step) => command.release(connection, step, script).await,
+        _ => script().await,
+    }
+}
+
+async fn release_by_script(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
+    let call = calls_of(step.target.spec).release(step)?;
+    let parse = |reply: &ScriptReply<'_>| {
+        Some(Reply::Released(match (reply.status, reply.rest) {
+            (Status::Done, [receivers]) => Released::Freed {
+                receivers: number(receivers)?,
+            },
+            (Status::Done, [_, left]) => Released::Cooldown {
+                time_left: time_left(left),
+            },
+            (Status::Not, []) => Released::NotThere,
+            _ => return None,
+        }))
+    };
+    run(connection, &call, connection.server.now(), &parse).await
+}
+
+pub(super) async fn force_release(connection: &Connection, target: &Target) -> Result<Answer, StepError> {
+    let call = calls_of(target.spec).force_release(target)?;
+    let parse = |reply: &ScriptReply<'_>| Some(Reply::ForceReleased(reply.status == Status::Done));
+    run(connection, &call, connection.server.now(), &parse).await
+}
+
+pub(super) async fn operate(connection: &Connection, step: &Operation, until: Instant) -> Result<Answer, StepError> {
+    let sent = connection.server.now();
+    let window = Window::of(connection, sent, until);
+    let calls = calls_of(step.target.spec);
+    let call = calls.operate(step, window)?;
+    let request = step.requests.sending(sent, window.use_by);
+    let parse = |reply: &ScriptReply<'_>| {
+        let outcome = calls.outcome(step.action, reply.rest)?;
+        (reply.status == Status::Done).then_some(Reply::Operated(outcome))
+    };
+    let result = run(connection, &call, sent, &parse).await;
+    if result.as_ref().err().is_none_or(StepError::is_final) {
+        request.answered();
+    }
+    result
+}
+
+/// Parses a script's reply whose status is not an error. Returns `None` if it is malformed.
+type ReplyParser<'a> = dyn Fn(&ScriptReply<'_>) -> Option<Reply> + Sync + 'a;
+
+/// Runs one script and parses its reply.
+pub(super) async fn run(
+    connection: &Connection,
+    call: &ScriptCall,
+    sent: Moment,
+    parse: &ReplyParser<'_>,
+) -> Result<Answer, StepError> {
+    Ok(run_with(connection, call, &Vec::new, sent, parse).await?.0)
+}
+
+/// Like [`run`], with commands pipelined behind the script. Their replies are returned unparsed.
+pub(super) async fn run_with(
+    connection: &Connection,
+    (script, command): &ScriptCall,
+    follow_ups: &FollowUps<'_>,
+    sent: Moment,
+    parse: &ReplyParser<'_>,
+) -> Result<(Answer, Vec<Value>), StepError> {
+    let (value, after) = connection.evaluate(script, command, follow_ups).await?;
+    let reply = ScriptReply::parse(&value)?;
+    let server_time = reply.server_time;
+    if server_time > 0 {
+        connection.offset.learn(server_time, sent, connection.server.now());
+    }
+    reply.check()?;
+    let answer = Answer {
+        reply: parse(&reply).ok_or_else(not_understood)?,
+        sent,
+        server_time,
+    };
+    Ok((answer, after))
+}

@@ -1,0 +1,175 @@
+//! Runs `inspect.lua` and parses its reply.
+
+use std::collections::HashMap;
+
+use redis::Value;
+
+use super::connection::Connection;
+use super::hold::run;
+use super::reply::{Status, any_text, text, time_left};
+use crate::backend::recipes::script::{Script, ScriptCall};
+use crate::backend::recipes::{self, MUTEX, PLAIN_MUTEX};
+use crate::base::name::Name;
+use crate::engine::inspection::{KeyContent, LeasedPermits, StoredKeys};
+use crate::engine::layout::NUMBER_LIMIT;
+use crate::engine::{Answer, Holder, NEVER, QueueEntry, QueuedWaiter, Reply, StepError, Target};
+
+pub(super) static INSPECT: Script = Script::new("inspect", &[recipes::RWLOCK_LUA], include_str!("inspect.lua"));
+
+/// The most hash fields, waiters and permits to list. A large foreign key must not block the server.
+const MAX_LISTED: u32 = 10_000;
+
+pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answer, StepError> {
+    let call = inspect_call(name.clone());
+    let sent = connection.server.now();
+    run(connection, &call, sent, &|reply| {
+        (reply.status == Status::Done).then_some(())?;
+        let stored = read(reply.rest, reply.server_time)?;
+        Some(Reply::Inspected(Box::new(recipes::inspect(name, stored))))
+    })
+    .await
+}
+
+pub(super) fn inspect_call(name: Name) -> ScriptCall {
+    let plain = Target::new(&PLAIN_MUTEX, name.clone());
+    let target = Target::new(&MUTEX, name);
+    let keys = [
+        target.key(),
+        &target.token_key,
+        &target.peer_token_key,
+        &target.fair_queue_key(),
+        &target.timeout_key(),
+        &target.writers_key(),
+        &target.hold_key_prefix(),
+        &target.permits_key(),
+        &target.kind_record_key(),
+        &target.barrier_parties_key(),
+        &target.queue_key,
+        &plain.queue_key,
+    ];
+    INSPECT.call(&keys, &[&MAX_LISTED])
+}
+
+/// Parses the script's reply. `server_time` is in microseconds.
+fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
+    let now = server_time / 1000;
+    let [
+        kind,
+        left,
+        record,
+        peer,
+        content,
+        fair_queue,
+        writers,
+        read_holds,
+        number_kind,
+        Value::Int(held),
+        Value::Int(ended),
+        permits,
+        parties,
+        queue,
+    ] = rest
+    else {
+        return None;
+    };
+    let mut holders = timed(permits, now, hex)?;
+    holders.sort_unstable();
+    let permits = LeasedPermits {
+        held: *held,
+        ended: *ended,
+        holders: holders.into_iter().map(|(id, left)| Holder::new(id, left)).collect(),
+    };
+    let mut parties = timed(parties, now, any_text)?;
+    parties.sort_unstable();
+    Some(StoredKeys {
+        time_left: time_left(left),
+        token: last_token(record).max(last_token(peer)),
+        server_time,
+        number_kind: Some(any_text(number_kind)).filter(|kind| !kind.is_empty()),
+        permits: (*held >= 0).then_some(permits),
+        read_holds: read_holds_of(content, read_holds)?,
+        queue: queued(queue)?,
+        fair_queue: waiting(timed(fair_queue, now, any_text)?),
+        writers: waiting(timed(writers, now, any_text)?),
+        parties: waiting(parties),
+        content: content_of(text(kind)?, content),
+    })
+}
+
+fn content_of(kind: &str, content: &Value) -> KeyContent {
+    match (kind, content.as_map_iter()) {
+        ("none", _) => KeyContent::Nothing,
+        ("string", _) => KeyContent::Text(any_text(content)),
+        ("hash", Some(fields)) => KeyContent::Fields(
+            fields
+                .map(|(field, value)| (any_text(field), any_text(value)))
+                .collect(),
+        ),
+        // A hash that is too large for a lock comes without its fields.
+        ("hash", None) => KeyContent::Other("hash"),
+        (kind, _) => {
+            let known = ["list", "set", "zset", "stream"]
+                .into_iter()
+                .find(|known| *known == kind);
+            KeyContent::Other(known.unwrap_or("value of a module"))
+        }
+    }
+}
+
+/// How long the longest read hold of each holder has left. There is a number for each field of the hash.
+fn read_holds_of(fields: &Value, left: &Value) -> Option<HashMap<String, Option<u64>>> {
+    let left = left.as_sequence()?.iter().map(time_left);
+    let owners = fields
+        .as_map_iter()
+        .into_iter()
+        .flatten()
+        .map(|(owner, _)| any_text(owner));
+    Some(owners.zip(left).collect())
+}
+
+/// Parses pairs of a member and its expiry, which may have an exponent, into the milliseconds left.
+///
+/// The time is `None` if the member never expires or has no score.
+fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<(String, Option<u64>)>> {
+    let pairs = pairs.as_sequence()?.chunks(2);
+    pairs
+        .map(|pair| {
+            let [name, moment] = pair else { return None };
+            let moment = text(moment).and_then(|moment| moment.parse::<f64>().ok());
+            let moment = moment.and_then(|moment| format!("{:.0}", moment.max(0.0)).parse::<u64>().ok());
+            let left = moment.filter(|moment| *moment < NEVER.unsigned_abs());
+            Some((member(name), left.map(|moment| moment.saturating_sub(now))))
+        })
+        .collect()
+}
+
+fn waiting(members: Vec<(String, Option<u64>)>) -> Vec<QueuedWaiter> {
+    let waiter = |(owner, time_left)| QueuedWaiter::new(owner, time_left);
+    members.into_iter().map(waiter).collect()
+}
+
+/// The processes in the queue of a mutex.
+fn queued(entries: &Value) -> Option<Vec<QueuedWaiter>> {
+    let entries = entries.as_sequence()?.iter().map(any_text);
+    let waiters = entries.filter_map(|entry| QueueEntry::read(&entry).map(|(owner, _)| QueuedWaiter::of(&owner)));
+    Some(waiters.collect())
+}
+
+/// The id of a permit, which Java keeps as bytes.
+fn hex(id: &Value) -> String {
+    match id {
+        Value::BulkString(id) => id.iter().map(|byte| format!("{byte:02x}")).collect(),
+        other => any_text(other),
+    }
+}
+
+/// Parses the last token of our record or of Redisson's key; `None` if it is missing or invalid.
+fn last_token(value: &Value) -> Option<u64> {
+    let number = text(value)?.split(' ').next()?;
+    let is_plain = number.bytes().all(|byte| byte.is_ascii_digit());
+    is_plain
+        .then_some(number)?
+        .parse()
+        .ok()
+        .filter(|token| *token < NUMBER_LIMIT)
+}

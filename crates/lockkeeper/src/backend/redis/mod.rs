@@ -1,0 +1,324 @@
+//! The Redis engine: keeps the state on one server, or on the master of a Sentinel deployment.
+//!
+//! A step travels through these modules:
+//!
+//! 1. [`RedisEngine`] chooses the [`reconnecting`] connection for the caller's runtime.
+//! 2. [`hedging`] enforces the time limit, and repeats the step on another connection if the first stays silent.
+//! 3. [`hold`] and its siblings turn the step into a call of an [object's](crate::backend::recipes) script.
+//! 4. [`connection`] sends the call, and [`reply`] parses the result.
+//!
+//! [`server`] holds what all connections share. Its [`endpoint`] is a fixed address or comes from [`sentinel`].
+//! [`splitting`] takes over if the names of a step cannot share a script.
+//! [`confirming`] has the connections that wait for replicas, and [`signals`] has the pub/sub connection.
+
+mod admin;
+pub(crate) mod cluster;
+mod config;
+mod confirming;
+mod connection;
+mod diagnosis;
+mod endpoint;
+mod hedging;
+mod hold;
+mod inspect;
+mod listing;
+mod loading;
+mod naming;
+pub(crate) mod optimistic;
+#[cfg(test)]
+mod permissions;
+mod pool;
+mod process;
+mod reconnecting;
+mod refusal;
+pub(crate) mod relay;
+mod renewal;
+mod replicas;
+pub(crate) mod reply;
+mod sentinel;
+mod server;
+mod signals;
+mod slot;
+mod splitting;
+mod uptime;
+
+#[cfg(test)]
+mod script_tests;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+pub(crate) use self::admin::delete_keys;
+pub use self::config::RedisConfig;
+pub(crate) use self::config::{Deployment, QuorumConfig, TrialLog};
+use self::confirming::ConfirmingPool;
+use self::connection::sharding::{Sharding, is_cross_slot};
+pub use self::diagnosis::{diagnose, diagnose_all};
+use self::hedging::perform;
+pub use self::loading::{Loaded, LuaScript, load_scripts, load_scripts_everywhere, scripts};
+use self::reconnecting::ReconnectingConnection;
+use self::server::Server;
+use self::uptime::ServerRun;
+use crate::base::clock::Clock;
+use crate::base::task::{request_on, spawn};
+use crate::engine::{
+    Acquire, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessRequest, Release, SignalTable, Step,
+    StepError, StepFuture, Subscription, Target, Topic,
+};
+use crate::error::{Error, Refusal};
+
+/// Keeps the state on one Redis or Valkey server.
+///
+/// A connection is driven by the runtime that opened it, and stalls or closes with that runtime. So each runtime that
+/// calls the keeper gets a foreground connection, which needs no thread switch. Work that must continue regardless uses
+/// the background connection, on the keeper's own runtime.
+pub(crate) struct RedisEngine {
+    server: Arc<Server>,
+    background: Arc<ReconnectingConnection>,
+    foreground: RwLock<Vec<Arc<ReconnectingConnection>>>,
+    confirming: Option<Arc<ConfirmingPool>>,
+    signals: Arc<SignalTable>,
+    updates: optimistic::Updates,
+}
+
+impl RedisEngine {
+    /// Creates an engine that connects on first use. Its background work runs on `keeper`.
+    pub(crate) fn new(config: RedisConfig, clock: Arc<dyn Clock>, keeper: Handle) -> Result<Arc<Self>, Error> {
+        let server = Arc::new(Server::new(config, clock)?);
+        let engine = Arc::new(Self {
+            background: ReconnectingConnection::new(&server, keeper.clone()),
+            foreground: RwLock::default(),
+            confirming: ConfirmingPool::new(&server, &keeper).map(Arc::new),
+            signals: signals::start(&server, &keeper),
+            updates: optimistic::Updates::new(&server, &keeper),
+            server,
+        });
+        if let Some(failovers) = engine.server.failovers() {
+            engine.server.watch(&keeper);
+            spawn(&keeper, reset_after_failovers(failovers, Arc::downgrade(&engine)));
+        }
+        Ok(engine)
+    }
+
+    /// Creates an engine and connects.
+    #[cfg(test)]
+    pub(crate) async fn connect(
+        config: RedisConfig,
+        clock: Arc<dyn Clock>,
+        keeper: Handle,
+    ) -> Result<Arc<Self>, Error> {
+        let engine = Self::new(config, clock, keeper)?;
+        engine.ready().await?;
+        Ok(engine)
+    }
+
+    /// Starts opening the background connection, if there is none. The caller needs no tokio runtime.
+    pub(crate) fn reach(&self) -> BoxFuture<'static, Result<(), StepError>> {
+        let (background, limit) = (Arc::clone(&self.background), self.server.config.connect_limit);
+        self.on_keeper(async move { background.connection(Instant::now() + limit * 2).await.map(drop) })
+    }
+
+    /// Runs `work` on the keeper's runtime, which always has timers and I/O.
+    fn on_keeper<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, StepError>> + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, StepError>> {
+        request_on(&self.background.runtime, work)
+    }
+
+    /// Chooses the connection for a call. Returns `None` if the caller is not on a tokio runtime.
+    fn choose(&self, lane: Lane) -> Option<Arc<ReconnectingConnection>> {
+        let runtime = Handle::try_current().ok()?;
+        let id = runtime.id();
+        if lane == Lane::Background || id == self.background.runtime.id() {
+            return Some(Arc::clone(&self.background));
+        }
+        let find = |all: &[Arc<ReconnectingConnection>]| all.iter().find(|one| one.runtime.id() == id).cloned();
+        if let Some(found) = find(&self.foreground.read().unwrap_or_else(PoisonError::into_inner)) {
+            return Some(found);
+        }
+        let mut all = self.foreground.write().unwrap_or_else(PoisonError::into_inner);
+        if find(&all).is_none() {
+            // This removes the entries of runtimes that have shut down, whose connections closed with them.
+            all.retain(|connection| !connection.is_down());
+            all.push(ReconnectingConnection::new(&self.server, runtime));
+        }
+        find(&all)
+    }
+
+    /// Connects if necessary and returns the server's current run, or `None` if restarts are not tracked.
+    pub(crate) async fn run(&self, lane: Lane, until: Instant) -> Result<Option<ServerRun>, StepError> {
+        let chosen = self.choose(lane);
+        chosen.as_ref().unwrap_or(&self.background).connection(until).await?;
+        self.known_run().transpose()
+    }
+
+    /// Returns the server's run as of the latest connection.
+    pub(crate) fn known_run(&self) -> Option<Result<ServerRun, StepError>> {
+        self.server.uptime.run()
+    }
+
+    /// Refuses settings that ask one server for a promise about all keys, if the address stands for several.
+    async fn check_not_sharded(&self) -> Result<(), StepError> {
+        let config = &self.server.config;
+        if config.has_sentinels() || config.replicas == 0 && config.quarantine.is_none() {
+            return Ok(());
+        }
+        let (background, limit) = (Arc::clone(&self.background), config.response_limit);
+        let sharding = self.on_keeper(async move {
+            let until = Instant::now() + limit;
+            Ok(timeout_at(until, background.connection(until).await?.sharding()).await)
+        });
+        let setting = match sharding.await? {
+            Ok(Sharding::ByProxy | Sharding::BySlot) if config.quarantine.is_some() => "a quarantine",
+            Ok(Sharding::ByProxy) => "confirmation by replicas",
+            Ok(_) => return Ok(()),
+            Err(_) => return Err(StepError::none(Cause::NoReply("answer", limit))),
+        };
+        let detail = format!(
+            "{setting} needs a single server, but {} spreads its keys over several servers or slots; connect without it",
+            config.server()
+        );
+        Err(StepError::none(Cause::Refused(Refusal::Unsupported, detail)))
+    }
+
+    /// Logs a warning if a partitioned master would keep granting locks after a failover.
+    fn warn_of_split_brain(&self) {
+        let (server, background) = (Arc::clone(&self.server), Arc::clone(&self.background));
+        spawn(&self.background.runtime, async move {
+            let mut command = ::redis::cmd("CONFIG");
+            command.arg("GET").arg("min-replicas-*");
+            let until = Instant::now() + server.config.response_limit;
+            // A user without permission for `CONFIG GET` gets no warning.
+            if let Ok(connection) = background.connection(until).await
+                && let Ok(reply) = connection.request(&command, until).await
+                && !diagnosis::stops_when_isolated(&::redis::from_redis_value(reply).unwrap_or_default())
+            {
+                tracing::warn!(
+                    server = %server.config.server(),
+                    "a partitioned master would keep granting locks after a failover: set min-replicas-to-write 1 and min-replicas-max-lag 1"
+                );
+            }
+        });
+    }
+
+    /// Sends an administrative command on the background connection.
+    async fn ask(&self, command: &::redis::Cmd, until: Instant) -> Result<::redis::Value, StepError> {
+        self.background.connection(until).await?.request(command, until).await
+    }
+
+    /// Subscribes to a channel by its name.
+    pub(crate) fn listen(&self, channel: &Arc<str>) -> Subscription {
+        self.signals.subscribe(channel)
+    }
+
+    /// Optimistic updates on this server.
+    pub(crate) fn updates(&self) -> &optimistic::Updates {
+        &self.updates
+    }
+}
+
+/// Resets all connections after each failover, so that they reach the new master without a backoff.
+async fn reset_after_failovers(mut failovers: watch::Receiver<u64>, engine: Weak<RedisEngine>) {
+    while failovers.changed().await.is_ok() {
+        let Some(engine) = engine.upgrade() else { return };
+        engine.background.reset();
+        let foreground = engine.foreground.read().unwrap_or_else(PoisonError::into_inner);
+        foreground.iter().for_each(|connection| connection.reset());
+    }
+}
+
+fn has_several_names(step: &Step) -> bool {
+    matches!(step, Step::Acquire(Acquire { target, .. }) | Step::Release(Release { target, .. }) if target.members.len() > 1)
+}
+
+fn connecting_error(error: StepError) -> Error {
+    error.into_nameless_error("connecting")
+}
+
+impl Engine for RedisEngine {
+    fn clock(&self) -> &Arc<dyn Clock> {
+        &self.server.clock
+    }
+
+    fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.reach().await.map_err(connecting_error)?;
+            self.check_not_sharded().await.map_err(connecting_error)?;
+            if self.confirming.is_none() && self.server.config.has_sentinels() {
+                self.warn_of_split_brain();
+            }
+            Ok(())
+        })
+    }
+
+    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
+        Box::pin(async move {
+            let began = has_several_names(&step).then(Instant::now);
+            let result = if let Some(connection) = self.choose(lane) {
+                perform(&connection, self.confirming.as_deref(), &step, limit).await
+            } else {
+                let (background, confirming, step) =
+                    (Arc::clone(&self.background), self.confirming.clone(), step.clone());
+                self.on_keeper(async move { perform(&background, confirming.as_deref(), &step, limit).await })
+                    .await
+            };
+            match (result, began) {
+                (Err(error), Some(began)) if is_cross_slot(&error) => {
+                    splitting::perform(self, lane, step, limit.saturating_sub(began.elapsed())).await
+                }
+                (result, _) => result,
+            }
+        })
+    }
+
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
+        Box::pin(async move {
+            if let Some(connection) = self.choose(Lane::Foreground) {
+                return listing::list(&connection, cursor, pattern, Instant::now() + limit).await;
+            }
+            let (background, pattern) = (Arc::clone(&self.background), pattern.to_owned());
+            self.on_keeper(async move { listing::list(&background, cursor, &pattern, Instant::now() + limit).await })
+                .await
+        })
+    }
+
+    fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
+        // An inspection has just proven this connection alive, and a long client list here delays no renewal.
+        if let Some(connection) = self.choose(Lane::Foreground) {
+            return Box::pin(async move { process::perform(&connection, request, Instant::now() + limit).await });
+        }
+        let background = Arc::clone(&self.background);
+        self.on_keeper(async move { process::perform(&background, request, Instant::now() + limit).await })
+    }
+
+    fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
+        self.listen(&target.channel_of(topic))
+    }
+
+    fn hands_off(&self) -> bool {
+        self.server.config.hands_off()
+    }
+
+    fn failovers(&self) -> Option<watch::Receiver<u64>> {
+        self.server.failovers()
+    }
+
+    fn round_trips(&self) -> u64 {
+        self.server.round_trips()
+    }
+}
+
+impl fmt::Debug for RedisEngine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("RedisEngine").field(&self.server.config).finish()
+    }
+}

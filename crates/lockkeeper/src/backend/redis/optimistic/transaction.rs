@@ -1,0 +1,160 @@
+//! One attempt of an optimistic update: `WATCH`, `GET`, `MULTI`, `EXEC`.
+//!
+//! The futures are boxed because their caller is generic, and would compile them again in the user's crate.
+
+use futures_util::future::BoxFuture;
+use redis::{Pipeline, ServerError, Value};
+use tokio::time::Instant;
+
+use super::Change;
+use crate::backend::redis::connection::Connection;
+use crate::backend::redis::pool::Pool;
+use crate::backend::redis::refusal::server_refused;
+use crate::base::kind::ObjectKind;
+use crate::base::lease::whole_milliseconds;
+use crate::engine::{Cause, StepError, kind_of_found};
+use crate::error::{Effect, Error};
+
+/// A connection that watches keys, and the values that it read.
+///
+/// Only [`commit`](Self::commit) returns the connection to the pool. A drop closes it, which ends the `WATCH`.
+pub(super) struct Transaction {
+    connection: Connection,
+    pub(super) values: Vec<Option<Vec<u8>>>,
+}
+
+impl Transaction {
+    /// Watches and reads the keys. If a pooled connection turns out to be broken, retries once on a new one.
+    pub(super) fn begin<'a>(pool: &'a Pool, keys: &'a [&[u8]]) -> BoxFuture<'a, Result<Self, Error>> {
+        Box::pin(async move {
+            if let Some(connection) = pool.take() {
+                match Self::read(connection, keys).await {
+                    Err(Error::Unreachable { .. }) => {}
+                    result => return result,
+                }
+            }
+            let connection = pool.open().await.map_err(|error| failed(error.cause, error.effect))?;
+            Self::read(connection, keys).await
+        })
+    }
+
+    async fn read(connection: Connection, keys: &[&[u8]]) -> Result<Self, Error> {
+        let values = Vec::with_capacity(keys.len());
+        let mut this = Self { connection, values };
+        if keys.is_empty() {
+            return Ok(this);
+        }
+        let mut commands = redis::pipe();
+        commands.cmd("WATCH").arg(keys);
+        for key in keys {
+            commands.cmd("GET").arg(*key);
+        }
+        for (index, reply) in this.send(&commands, Effect::None).await?.into_iter().enumerate() {
+            match reply {
+                Value::ServerError(error) if error.code() == "WRONGTYPE" && index > 0 => {
+                    return Err(this.wrong_kind(keys[index - 1]).await);
+                }
+                Value::ServerError(error) => return Err(this.refused(&error, Effect::None)),
+                _ if index == 0 => {}
+                Value::BulkString(value) => this.values.push(Some(value)),
+                Value::Nil => this.values.push(None),
+                _ => return Err(not_understood(Effect::None)),
+            }
+        }
+        Ok(this)
+    }
+
+    /// Writes the changes, if any. Returns `false` without writing if a watched key has changed.
+    pub(super) fn commit(self, pool: &Pool, changes: Vec<Change>) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            if changes.is_empty() {
+                // The values were current when they were read. The reply only decides whether the connection is reused.
+                if self.send(redis::pipe().cmd("UNWATCH"), Effect::None).await.is_ok() {
+                    pool.put_back(self.connection);
+                }
+                return Ok(true);
+            }
+            let replies = self.send(&multi_exec(&changes), Effect::Possible).await?;
+            let is_written = match replies.last() {
+                Some(Value::Nil) => false,
+                Some(Value::Array(results)) => match first_error(results) {
+                    // One command failed, but the others ran.
+                    Some(error) => return Err(self.refused(error, Effect::Possible)),
+                    None => true,
+                },
+                // The server rejected a command and ran none. That command's error says more than `EXECABORT`.
+                Some(Value::ServerError(aborted)) => {
+                    return Err(self.refused(first_error(&replies).unwrap_or(aborted), Effect::None));
+                }
+                _ => return Err(not_understood(Effect::Possible)),
+            };
+            pool.put_back(self.connection);
+            Ok(is_written)
+        })
+    }
+
+    /// Sends a pipeline. `effect` is what the error reports if no reply arrives.
+    async fn send(&self, commands: &Pipeline, effect: Effect) -> Result<Vec<Value>, Error> {
+        let until = Instant::now() + self.connection.server.config.response_limit;
+        let replies = self.connection.request_all(commands, until).await;
+        replies.map_err(|error| failed(error.cause, effect))
+    }
+
+    fn refused(&self, error: &ServerError, effect: Effect) -> Error {
+        failed(server_refused(&self.connection.server.config, error).cause, effect)
+    }
+
+    /// Looks up the type of a key that is not a string, for the error message.
+    async fn wrong_kind(&self, key: &[u8]) -> Error {
+        let replies = self.send(redis::pipe().cmd("TYPE").arg(key), Effect::None).await;
+        Error::WrongKind {
+            name: String::from_utf8_lossy(key).chars().map(printable).collect(),
+            wanted: ObjectKind::Other("string"),
+            found: kind_of_found(match replies.as_deref() {
+                Ok([Value::SimpleString(kind)]) => kind,
+                _ => "key of another kind",
+            }),
+        }
+    }
+}
+
+/// Escapes control characters, so that a key cannot forge a log line.
+fn printable(character: char) -> String {
+    if character.is_control() {
+        character.escape_default().collect()
+    } else {
+        character.into()
+    }
+}
+
+fn multi_exec(changes: &[Change]) -> Pipeline {
+    let mut commands = redis::pipe();
+    commands.cmd("MULTI");
+    for Change { key, value, life } in changes {
+        match (value, life.map(whole_milliseconds)) {
+            (Some(value), None) => commands.cmd("SET").arg(key).arg(value).arg("KEEPTTL"),
+            (Some(value), Some(ttl_ms)) => commands.cmd("SET").arg(key).arg(value).arg("PX").arg(ttl_ms.max(1)),
+            (None, _) => commands.cmd("DEL").arg(key),
+        };
+    }
+    commands.cmd("EXEC");
+    commands
+}
+
+fn first_error(replies: &[Value]) -> Option<&ServerError> {
+    replies.iter().find_map(|reply| match reply {
+        Value::ServerError(error) => Some(error),
+        _ => None,
+    })
+}
+
+fn failed(cause: Cause, effect: Effect) -> Error {
+    StepError { cause, effect }.into_nameless_error("updating")
+}
+
+fn not_understood(effect: Effect) -> Error {
+    failed(
+        Cause::Unreachable("the server's reply was not understood".to_owned()),
+        effect,
+    )
+}

@@ -1,0 +1,64 @@
+//! A pool of connections for commands that cannot share one, such as `WAIT` and `WATCH`.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::runtime::Handle;
+
+use super::connection::Connection;
+use super::server::Server;
+use crate::base::task::{keeper_ended, run_on};
+use crate::engine::StepError;
+
+/// Connections that are used by one caller at a time.
+pub(super) struct Pool {
+    server: Arc<Server>,
+    keeper: Handle,
+    idle: Mutex<Vec<Connection>>,
+    /// The maximum number of idle connections to keep.
+    max_idle: usize,
+}
+
+impl Pool {
+    pub(super) fn new(server: &Arc<Server>, keeper: &Handle, max_idle: usize) -> Self {
+        Self {
+            server: Arc::clone(server),
+            keeper: keeper.clone(),
+            idle: Mutex::default(),
+            max_idle,
+        }
+    }
+
+    /// Takes an idle connection. It may have broken without the client noticing.
+    pub(super) fn take(&self) -> Option<Connection> {
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        idle.retain(|connection| !connection.is_closed());
+        idle.pop()
+    }
+
+    /// Closes the idle connections.
+    pub(super) fn clear(&self) {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    /// Returns a connection to the pool. It must have no request in flight.
+    pub(super) fn put_back(&self, connection: Connection) {
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        if idle.len() < self.max_idle && !connection.is_closed() {
+            idle.push(connection);
+        }
+    }
+
+    pub(super) async fn open(&self) -> Result<Connection, StepError> {
+        let server = Arc::clone(&self.server);
+        // The connection may serve callers on any runtime, so its driver must outlive their runtimes.
+        let opening = run_on(&self.keeper, async move { Connection::open(&server).await });
+        opening.await.map_err(|_| StepError::none(keeper_ended().cause))?
+    }
+}
+
+impl fmt::Debug for Pool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Pool").field(&self.server.config).finish()
+    }
+}

@@ -1,0 +1,263 @@
+//! Checks each script's header against its code and against the calls that the engine sends.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{Arg, Cmd};
+
+use crate::backend::recipes::batch::BatchKind;
+use crate::backend::recipes::script::Script;
+use crate::backend::recipes::{all_specs, calls_of, samples};
+use crate::backend::redis::connection::quarantine::quarantine_call;
+use crate::backend::redis::connection::sharding::{PROBE, Sharding, probe_call};
+use crate::backend::redis::inspect::{INSPECT, inspect_call};
+use crate::backend::redis::loading::all;
+use crate::backend::redis::renewal::batches;
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+use crate::engine::{InFlightRequests, MULTI_MUTEX, ObjectSpec, READER, Renew, SEMAPHORE, Step, Target};
+
+/// What the header of a script declares for `KEYS` or `ARGV`: numbers, and where a range begins.
+#[derive(Debug, Default, PartialEq)]
+struct Declared {
+    numbers: BTreeSet<usize>,
+    ranges: bool,
+}
+
+fn declared(script: &Script, table: &str) -> Declared {
+    let mut declared = Declared::default();
+    for line in script
+        .variant(false)
+        .0
+        .lines()
+        .take_while(|line| line.starts_with("--"))
+    {
+        let text = line.trim_start_matches("--").trim_start();
+        let Some(inside) = text.strip_prefix(table).and_then(|rest| rest.strip_prefix('[')) else {
+            continue;
+        };
+        let (inside, _) = inside.split_once(']').unwrap();
+        match inside.parse() {
+            Ok(number) => drop(declared.numbers.insert(number)),
+            Err(_) => declared.ranges = true,
+        }
+    }
+    declared
+}
+
+fn code(script: &Script) -> impl Iterator<Item = &str> {
+    script
+        .variant(false)
+        .0
+        .lines()
+        .map(|line| line.split("--").next().unwrap_or_default())
+}
+
+/// The fixed numbers with which the code reads `KEYS` or `ARGV`.
+fn used(script: &Script, table: &str) -> BTreeSet<usize> {
+    let opening = format!("{table}[");
+    code(script)
+        .flat_map(|line| line.split(&opening).skip(1).collect::<Vec<_>>())
+        .filter_map(|rest| rest.split_once(']')?.0.parse().ok())
+        .collect()
+}
+
+fn holds(entries: usize, kind: &'static ObjectSpec, refresh: usize) -> Vec<Renew> {
+    (0..entries)
+        .map(|number| Renew {
+            target: target(kind),
+            owner: Owner::from_text("uuid:1"),
+            lease: 1000,
+            longest: 1000,
+            refresh_token: number < refresh,
+            requests: Arc::new(InFlightRequests::new()),
+        })
+        .collect()
+}
+
+fn target(kind: &'static ObjectSpec) -> Arc<Target> {
+    Arc::new(Target::new(kind, Name::new("a").unwrap()))
+}
+
+/// A script call, with the numbers of keys and arguments beyond the individually numbered ones.
+type SampleCall = (&'static Script, Cmd, Option<(usize, usize)>);
+
+fn calls() -> Vec<SampleCall> {
+    let (script, command) = quarantine_call("run", Duration::from_secs(30));
+    let mut calls = vec![
+        (&INSPECT, inspect_call(Name::new("a").unwrap()).1, None),
+        (script, command, None),
+        (&PROBE, probe_call("route", "key", "find").1, None),
+    ];
+    for spec in all_specs() {
+        let several = spec == &MULTI_MUTEX;
+        let target = if several {
+            let names = ["a", "b", "c"].map(|name| Name::new(name).unwrap());
+            Arc::new(Target::of_members(&MULTI_MUTEX, Name::joined(&names), names.to_vec()))
+        } else {
+            target(spec)
+        };
+        for step in samples::steps(&target, &samples::owner(spec)) {
+            if let Some(kind) = BatchKind::of(&step) {
+                let (script, command) = kind.call(&[&step; 3], samples::WINDOW);
+                let keys = if script.name() == "plain_mutex/release_batch" {
+                    6
+                } else {
+                    12
+                };
+                calls.push((script, command, Some((keys, 3))));
+            }
+            // The multi mutex sends six or three keys for each of the three names.
+            let beyond = match &step {
+                Step::Acquire(_) if several => Some((18, 0)),
+                Step::Release(_) if several => Some((9, 0)),
+                Step::Renew(_) => continue,
+                _ => None,
+            };
+            let Some((script, command)) = samples::call_of(&step) else {
+                continue;
+            };
+            calls.push((script, command, beyond));
+        }
+        if spec.kind.has_holders() && !several {
+            let (script, command) =
+                calls_of(spec).renew(&batches(&holds(3, spec, 2), Sharding::None)[0], samples::WINDOW);
+            let beside = match spec {
+                // Each read hold has a key of its own, and none has a token.
+                spec if spec == &READER => 3,
+                spec if spec == &SEMAPHORE => 0,
+                _ => 2,
+            };
+            calls.push((script, command, Some((3 + beside, 3))));
+        }
+    }
+    calls
+}
+
+fn words(command: &Cmd) -> Vec<String> {
+    command
+        .args_iter()
+        .map(|argument| match argument {
+            Arg::Simple(bytes) => String::from_utf8(bytes.to_vec()).unwrap(),
+            _ => panic!("an argument of another kind"),
+        })
+        .collect()
+}
+
+#[test]
+fn every_header_has_name_reply_and_cost() {
+    for script in all() {
+        let header: Vec<_> = script
+            .variant(false)
+            .0
+            .lines()
+            .skip_while(|line| line.starts_with("--!"))
+            .take_while(|line| line.starts_with("--"))
+            .collect();
+        assert!(
+            header[0].starts_with(&format!("-- {}: ", script.name())),
+            "{}",
+            script.name()
+        );
+        for part in ["-- KEYS[1", "-- Reply ", "-- Cost "] {
+            assert!(
+                header.iter().any(|line| line.starts_with(part)),
+                "{}: {part}",
+                script.name()
+            );
+        }
+    }
+}
+
+#[test]
+fn what_is_used_is_declared_and_what_is_declared_is_used() {
+    for script in all() {
+        for table in ["KEYS", "ARGV"] {
+            let (declared, used) = (declared(script, table), used(script, table));
+            assert_eq!(declared.numbers, used, "{} {table}", script.name());
+            assert_eq!(
+                declared.numbers,
+                (1..=declared.numbers.len()).collect(),
+                "{} {table}",
+                script.name()
+            );
+        }
+    }
+}
+
+#[test]
+fn what_is_sent_is_what_is_declared() {
+    let mut called = BTreeSet::new();
+    for (script, command, batch) in calls() {
+        called.insert(script.name());
+        let words = words(&command);
+        assert_eq!((&*words[0], &*words[1]), ("EVALSHA", script.variant(false).1));
+        let keys: usize = words[2].parse().unwrap();
+        let arguments = words.len() - 3 - keys;
+        let (declared_keys, declared_arguments) = (declared(script, "KEYS"), declared(script, "ARGV"));
+        let (more_keys, more_arguments) = batch.unwrap_or_default();
+        assert_eq!(declared_keys.ranges, batch.is_some(), "{}", script.name());
+        // A caller that waits outside the queue omits the yield record.
+        let keys = keys + usize::from(script.name() == "plain_mutex/acquire");
+        assert_eq!(keys, declared_keys.numbers.len() + more_keys, "{}", script.name());
+        assert_eq!(
+            arguments,
+            declared_arguments.numbers.len() + more_arguments,
+            "{}",
+            script.name()
+        );
+    }
+    let all: BTreeSet<_> = all().iter().map(|script| script.name()).collect();
+    assert_eq!(called, all, "every script is called by something");
+}
+
+#[test]
+fn no_key_is_built_inside_a_script() {
+    for script in all() {
+        for line in code(script) {
+            assert!(
+                !line.contains(":{") && !line.contains("'redisson") && !line.contains("'lockkeeper"),
+                "{line}"
+            );
+            // The second argument of each call is a key or a channel: from KEYS, or a local that is one.
+            for call in ["call('", "pcall('"] {
+                for rest in line.split(call).skip(1) {
+                    let Some((command, arguments)) = rest.split_once("',") else {
+                        continue;
+                    };
+                    // This command has a subcommand before the key.
+                    let arguments = match command {
+                        "PUBSUB" => arguments.strip_prefix(" 'NUMSUB',"),
+                        _ => None,
+                    }
+                    .unwrap_or(arguments);
+                    let first = arguments.trim_start();
+                    let is_key = ["KEYS[", "key", "unpack(KEYS", "unpack(key"]
+                        .iter()
+                        .any(|key| first.starts_with(key));
+                    assert!(is_key, "{}: {line}", script.name());
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn hashes_are_those_of_the_text() {
+    let hashes: BTreeSet<_> = all().iter().map(|script| script.variant(false).1.to_owned()).collect();
+    assert_eq!(hashes.len(), all().len());
+    // The hash that every server computes for this script.
+    assert_eq!(
+        redis::Script::new("return 1").get_hash(),
+        "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"
+    );
+}
+
+/// A quoted placeholder is valid Lua, so the script would fail only when it runs, perhaps after a write.
+#[test]
+fn every_constant_is_filled_in() {
+    for script in all() {
+        assert!(!script.variant(false).0.contains("${"), "{}", script.name());
+    }
+}

@@ -1,0 +1,129 @@
+//! Subscribes to the failover announcements of all sentinels, and verifies them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{PushInfo, PushKind, Value, cmd};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::{HostAndPort, RedisConfig, Sentinels, connect};
+use crate::backend::redis::reply::text;
+use crate::base::backoff::Backoff;
+use crate::base::task::spawn;
+
+/// The channel on which a sentinel announces a failover.
+const FAILOVER_CHANNEL: &str = "+switch-master";
+
+/// The maximum number of master lookups to verify one announcement.
+const MAX_LOOKUPS: u32 = 30;
+
+impl Sentinels {
+    /// Starts one subscriber for each sentinel, and one task that verifies their announcements.
+    pub(crate) fn watch(self: &Arc<Self>, keeper: &Handle) {
+        for sentinel in &self.members {
+            spawn(keeper, Arc::clone(self).stay_subscribed(sentinel.clone()));
+        }
+        spawn(keeper, Arc::clone(self).verify_announcements());
+    }
+
+    /// Checks announcements against the majority, because a minority may be partitioned from the rest and wrong.
+    async fn verify_announcements(self: Arc<Self>) {
+        loop {
+            self.recheck.notified().await;
+            let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
+            for _ in 0..MAX_LOOKUPS {
+                if let Err(error) = self.endpoint().await {
+                    tracing::debug!(?error, "no majority of the sentinels");
+                }
+                if !self.has_unverified_announcement() {
+                    break;
+                }
+                sleep(backoff.next()).await;
+            }
+        }
+    }
+
+    fn has_unverified_announcement(&self) -> bool {
+        let state = &mut *self.state();
+        if let Some((current, _)) = &state.master {
+            state.announced.take_if(|announced| announced == current);
+        }
+        state.announced.is_some()
+    }
+
+    async fn stay_subscribed(self: Arc<Self>, sentinel: RedisConfig) {
+        let mut backoff = Backoff::reconnecting();
+        loop {
+            match self.subscribe(&sentinel).await {
+                Some(()) => backoff.reset(),
+                None => tracing::debug!(sentinel = %sentinel.server(), "cannot subscribe to a sentinel"),
+            }
+            sleep(backoff.next()).await;
+        }
+    }
+
+    /// Subscribes, and returns when the connection is lost. Returns `None` if subscribing failed.
+    async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> Option<()> {
+        let disconnected = Arc::new(Notify::new());
+        let (sentinels, on_disconnect) = (Arc::downgrade(self), Arc::clone(&disconnected));
+        let on_push = move |push: PushInfo| match (push.kind, sentinels.upgrade()) {
+            (PushKind::Message, Some(sentinels)) => {
+                if let Some(address) = switched_to(&push.data, &sentinels.group.master) {
+                    sentinels.state().announced = Some(address);
+                    sentinels.recheck.notify_one();
+                }
+            }
+            (PushKind::Disconnection, _) => on_disconnect.notify_one(),
+            _ => {}
+        };
+        let subscribing = async {
+            let mut driver = connect(sentinel, &self.config, Box::new(on_push)).await.ok()?;
+            let reply = driver
+                .send_packed_command(cmd("SUBSCRIBE").arg(FAILOVER_CHANNEL))
+                .await
+                .ok()?;
+            (!matches!(reply, Value::ServerError(_))).then_some(driver)
+        };
+        let mut driver = timeout(self.query_limit(), subscribing).await.ok()??;
+        // The client missed any announcement that was published before it subscribed.
+        self.recheck.notify_one();
+        while timeout(self.config.heartbeat, disconnected.notified()).await.is_err() {
+            let reply = timeout(self.query_limit(), driver.send_packed_command(&cmd("PING"))).await;
+            if !matches!(reply, Ok(Ok(_))) {
+                break;
+            }
+        }
+        Some(())
+    }
+}
+
+/// Parses `<name> <old host> <old port> <new host> <new port>`. Returns the new address if the name is `master`.
+fn switched_to(data: &[Value], master: &str) -> Option<HostAndPort> {
+    let words: Vec<&str> = text(data.get(1)?)?.split(' ').collect();
+    match words.as_slice() {
+        [name, _, _, host, port] if *name == master => Some(((*host).to_owned(), port.parse().ok()?)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_failovers_of_this_master_count() {
+        let parse = |message: &str| {
+            let bulk = |text: &str| Value::BulkString(text.as_bytes().to_vec());
+            switched_to(&[bulk(FAILOVER_CHANNEL), bulk(message)], "mine")
+        };
+        assert_eq!(
+            parse("mine 10.0.0.1 6379 10.0.0.2 6380"),
+            Some(("10.0.0.2".to_owned(), 6380))
+        );
+        assert_eq!(parse("other 10.0.0.1 6379 10.0.0.2 6380"), None);
+        assert_eq!(parse("mine 10.0.0.1 6379 10.0.0.2"), None);
+        assert_eq!(parse("mine 10.0.0.1 6379 10.0.0.2 port"), None);
+    }
+}

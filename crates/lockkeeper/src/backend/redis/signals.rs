@@ -1,0 +1,259 @@
+//! The signal connection: keeps the server's subscriptions equal to the channels in use.
+//!
+//! A task on the keeper's runtime compares the channels in use with the confirmed subscriptions, and sends the
+//! differences in one pipeline. Only this task marks a channel as live. The driver's task delivers messages directly
+//! to their channel. The connection carries nothing but subscriptions and pings.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use redis::{PushInfo, PushKind, Value};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::sync::mpsc::{self, UnboundedReceiver};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::connection::Connection;
+use super::reply::text;
+use super::server::Server;
+use crate::base::backoff::Backoff;
+use crate::base::task::spawn;
+use crate::engine::{Channel, Message, SignalChange, SignalTable};
+
+/// The maximum number of subscription changes in one pipeline.
+const MAX_BATCH: usize = 500;
+
+/// Starts the subscriber task. It connects when the first channel is used, and ends when the table is dropped.
+pub(super) fn start(server: &Arc<Server>, keeper: &Handle) -> Arc<SignalTable> {
+    let (sender, changes) = mpsc::unbounded_channel();
+    // Sending fails only after the keeper's runtime has shut down. The channel then never becomes live.
+    let table = Arc::new(SignalTable::new(move |change| drop(sender.send(change))));
+    let subscriber = Subscriber {
+        server: Arc::clone(server),
+        changes,
+        backoff: Backoff::reconnecting(),
+        wanted: HashMap::new(),
+        dirty: HashSet::new(),
+        subscribed: HashSet::new(),
+        refused: HashMap::new(),
+        has_warned: false,
+    };
+    spawn(keeper, subscriber.run(Arc::downgrade(&table)));
+    table
+}
+
+/// The state of the subscriber task.
+struct Subscriber {
+    server: Arc<Server>,
+    changes: UnboundedReceiver<SignalChange>,
+    backoff: Backoff,
+    /// The channels in use.
+    wanted: HashMap<Arc<str>, Arc<Channel>>,
+    /// The channels for which `wanted` and `subscribed` may differ.
+    dirty: HashSet<Arc<str>>,
+    /// The subscriptions that the server confirmed on the current connection.
+    subscribed: HashSet<Arc<str>>,
+    /// The subscriptions that the server refused on the current connection, with the time of the next try.
+    refused: HashMap<Arc<str>, (Instant, Backoff)>,
+    /// Whether a refusal was logged. Only the first one is.
+    has_warned: bool,
+}
+
+impl Subscriber {
+    async fn run(mut self, table: Weak<SignalTable>) {
+        loop {
+            self.apply_pending_changes();
+            // Each subscription keeps the table alive, so no channel is wanted once the table is dropped.
+            while self.wanted.is_empty() {
+                let Some(change) = self.changes.recv().await else {
+                    return;
+                };
+                self.apply(change);
+            }
+            let pushes = Arc::new(PushState::default());
+            let (handler, table) = (Arc::clone(&pushes), table.clone());
+            let on_push = Box::new(move |push| handler.handle(&push, &table));
+            let demotions = self.server.demotions();
+            if let Ok(connection) = Connection::open_with_pushes(&self.server, on_push).await {
+                tokio::select! {
+                    _ = self.serve(&connection, &pushes, demotions) => {}
+                    () = pushes.broken.notified() => {}
+                    () = connection.endpoint.retired() => {}
+                }
+                if self.changes.is_closed() {
+                    return;
+                }
+                self.wanted.values().for_each(|channel| channel.set_live(false));
+                tracing::debug!(server = %self.server.config.server(), "the signal connection was lost");
+            } else {
+                tracing::debug!(server = %self.server.config.server(), "no signal connection");
+            }
+            sleep(self.backoff.next()).await;
+        }
+    }
+
+    fn apply_pending_changes(&mut self) {
+        while let Ok(change) = self.changes.try_recv() {
+            self.apply(change);
+        }
+    }
+
+    fn apply(&mut self, change: SignalChange) {
+        let (SignalChange::First(channel) | SignalChange::Last(channel)) = &change;
+        self.dirty.insert(Arc::clone(channel.name()));
+        match change {
+            SignalChange::First(channel) => self.wanted.insert(Arc::clone(channel.name()), channel),
+            SignalChange::Last(channel) => self.wanted.remove(channel.name()),
+        };
+    }
+
+    /// Maintains the subscriptions of one connection. Returns `None` when it fails or the table is dropped.
+    ///
+    /// `demotions` is the server's count of demotions from before the connection was opened.
+    async fn serve(&mut self, connection: &Connection, pushes: &PushState, demotions: u64) -> Option<()> {
+        let period = self.server.config.heartbeat;
+        let mut next_heartbeat = Instant::now() + period;
+        self.subscribed.clear();
+        self.refused.clear();
+        self.dirty = self.wanted.keys().cloned().collect();
+        loop {
+            self.apply_pending_changes();
+            let batch = self.next_batch();
+            if !batch.is_empty() {
+                self.send_batch(connection, pushes, batch).await?;
+                self.backoff.reset();
+                continue;
+            }
+            let retry = self.refused.values().map(|(retry, _)| *retry).min();
+            tokio::select! {
+                change = self.changes.recv() => self.apply(change?),
+                () = sleep_until(next_heartbeat), if !self.wanted.is_empty() => {
+                    next_heartbeat = Instant::now() + period;
+                    // A demoted server still replies and relays most messages, but the new master does not count its
+                    // subscribers.
+                    if demotions != self.server.demotions() {
+                        return None;
+                    }
+                    if !pushes.had_traffic.swap(false, Ordering::AcqRel) {
+                        let reply = connection.request(&redis::cmd("PING"), next_heartbeat).await.map(drop);
+                        if let Some(log) = &self.server.config.trial {
+                            let reply = reply.clone().map_err(|error| error.into_nameless_error("sending PING"));
+                            let _ = log.heartbeat.set(reply);
+                        }
+                        reply.ok()?;
+                    }
+                }
+                () = sleep_until(retry.unwrap_or(next_heartbeat)), if retry.is_some() => {
+                    self.dirty.extend(self.refused.keys().cloned());
+                }
+            }
+        }
+    }
+
+    /// Takes the dirty channels that need a `SUBSCRIBE` or an `UNSUBSCRIBE`.
+    fn next_batch(&mut self) -> Vec<Arc<str>> {
+        let now = Instant::now();
+        let mut batch = Vec::new();
+        self.dirty.retain(|name| {
+            if batch.len() == MAX_BATCH {
+                return true;
+            }
+            match (self.wanted.get(name), self.subscribed.contains(name)) {
+                // The channel is in use again before the client unsubscribed.
+                (Some(channel), true) => channel.set_live(true),
+                (Some(_), false) if self.refused.get(name).is_some_and(|(retry, _)| *retry > now) => {}
+                (Some(_), false) | (None, true) => batch.push(Arc::clone(name)),
+                (None, false) => drop(self.refused.remove(name)),
+            }
+            false
+        });
+        batch
+    }
+
+    /// Sends one command for each channel and records the replies. Returns `None` if the connection is unusable.
+    async fn send_batch(&mut self, connection: &Connection, pushes: &PushState, batch: Vec<Arc<str>>) -> Option<()> {
+        let config = &self.server.config;
+        let command_for = |name: &str| match (self.wanted.contains_key(name), config.sharded) {
+            (true, false) => ("SUBSCRIBE", PushKind::Subscribe),
+            (true, true) => ("SSUBSCRIBE", PushKind::SSubscribe),
+            (false, false) => ("UNSUBSCRIBE", PushKind::Unsubscribe),
+            (false, true) => ("SUNSUBSCRIBE", PushKind::SUnsubscribe),
+        };
+        let mut commands = redis::pipe();
+        for name in &batch {
+            commands.cmd(command_for(name).0).arg(&**name);
+            if !self.wanted.contains_key(name) {
+                pushes.expected_unsubscribes.fetch_add(1, Ordering::AcqRel);
+            }
+        }
+        let until = Instant::now() + config.heartbeat;
+        let replies = connection.request_all(&commands, until).await.ok()?;
+        pushes.had_traffic.store(true, Ordering::Release);
+
+        for (name, reply) in batch.into_iter().zip(&replies) {
+            let is_confirmed = matches!(reply, Value::Push { kind, data }
+                if *kind == command_for(&name).1 && data.first().and_then(text) == Some(&name));
+            match (self.wanted.get(&name), reply) {
+                (Some(channel), _) if is_confirmed => {
+                    self.refused.remove(&name);
+                    self.subscribed.insert(name);
+                    channel.set_live(true);
+                }
+                (None, _) if is_confirmed => drop(self.subscribed.remove(&name)),
+                (Some(_), Value::ServerError(error)) => {
+                    let backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+                    let (retry, backoff) = self.refused.entry(name).or_insert((until, backoff));
+                    *retry = Instant::now() + backoff.next();
+                    if !std::mem::replace(&mut self.has_warned, true) {
+                        let error = format!("{} {}", error.code(), error.details().unwrap_or_default());
+                        if let Some(log) = &config.trial {
+                            let _ = log.subscription_error.set(error.clone());
+                        }
+                        tracing::warn!(
+                            server = %config.server(), %error,
+                            "the server refused a subscription; waiters poll instead"
+                        );
+                    }
+                }
+                _ => return None,
+            }
+        }
+        Some(())
+    }
+}
+
+/// The state of one connection that its push handler shares with the subscriber task.
+#[derive(Default)]
+struct PushState {
+    /// Whether the server sent anything since the last heartbeat.
+    had_traffic: AtomicBool,
+    /// How many confirmations of `UNSUBSCRIBE` are outstanding.
+    expected_unsubscribes: AtomicI64,
+    /// Notified when the connection must be replaced.
+    broken: Notify,
+}
+
+impl PushState {
+    /// Handles a push message. This runs in the driver's task and must not block.
+    fn handle(&self, push: &PushInfo, table: &Weak<SignalTable>) {
+        self.had_traffic.store(true, Ordering::Release);
+        match push.kind {
+            PushKind::Message | PushKind::SMessage => {
+                let part = |index| push.data.get(index).and_then(text);
+                if let (Some(table), Some(name)) = (table.upgrade(), part(0)) {
+                    table.publish(name, &Message::parse(part(1).unwrap_or_default()));
+                }
+            }
+            // After an unsolicited unsubscription the driver matches all later replies to the wrong requests.
+            PushKind::Unsubscribe | PushKind::SUnsubscribe | PushKind::PUnsubscribe
+                if self.expected_unsubscribes.fetch_sub(1, Ordering::AcqRel) <= 0 =>
+            {
+                self.broken.notify_one();
+            }
+            PushKind::Disconnection => self.broken.notify_one(),
+            _ => {}
+        }
+    }
+}

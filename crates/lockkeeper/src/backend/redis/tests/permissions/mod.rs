@@ -1,0 +1,197 @@
+//! Checks on a real server that the guide's permissions are sufficient, and that each is necessary.
+
+mod patterns;
+mod trial;
+
+use self::patterns::{channels, keys, specs};
+use self::trial::{PREFIX, Trial, rules_without};
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::backend::recipes::samples;
+use crate::backend::redis::permissions::{BASE, CLUSTER, CONFIRMING, OBJECT_NEEDS, QUARANTINE};
+use crate::engine::MUTEX;
+
+#[tokio::test]
+async fn each_object_works_with_these_commands_and_with_none_less() {
+    let mut idle = Vec::new();
+    for needs in &*OBJECT_NEEDS {
+        let trial = Trial::of(needs).await;
+        let refused = trial.everything().await;
+        assert!(refused.is_empty(), "{}: {refused:?}", needs.object);
+        for command in &needs.commands {
+            trial.set_user(&[&format!("-{command}")]).await;
+            let refused = trial.everything().await;
+            if !refused.contains(&("command".to_owned(), (*command).to_owned())) {
+                idle.push((&*needs.object, *command));
+            }
+            trial.set_user(&[&format!("+{command}")]).await;
+        }
+        let refused = trial.everything().await;
+        assert!(refused.is_empty(), "{}: {refused:?}", needs.object);
+    }
+    // The two semaphores share a step that checks for expired permits, which only one of them has.
+    assert_eq!(
+        idle,
+        [("counting semaphore", "zremrangebyscore")],
+        "nothing was refused without these"
+    );
+}
+
+#[tokio::test]
+async fn each_object_works_with_these_patterns_and_with_none_less() {
+    for needs in &*OBJECT_NEEDS {
+        let trial = Trial::of(needs).await;
+        let without = async |key: Option<&str>, channel: Option<&str>| {
+            let rules = rules_without(needs, key, channel);
+            trial.set_user(&rules.split(' ').collect::<Vec<_>>()).await;
+            trial.everything().await
+        };
+        for start in keys(&needs.object) {
+            let refused = without(Some(&start), None).await;
+            let object = format!("{start}{PREFIX}");
+            assert!(
+                refused
+                    .iter()
+                    .any(|(reason, key)| reason == "key" && key.starts_with(&object)),
+                "{} {start:?}: {refused:?}",
+                needs.object
+            );
+        }
+        for channel in channels(&needs.object) {
+            let refused = without(None, Some(&channel)).await;
+            assert!(
+                refused
+                    .iter()
+                    .any(|(reason, object)| reason == "channel" && object.starts_with(&channel)),
+                "{} {channel}: {refused:?}",
+                needs.object
+            );
+        }
+        assert!(without(None, None).await.is_empty());
+    }
+}
+
+#[test]
+fn the_guide_has_the_same_tables() {
+    // Markdown needs a `|` inside a table cell escaped.
+    let guide = include_str!("../../../../guide/security.md").replace("\\|", "|");
+    let commands = |commands: &[&str]| format!("`+{}`", commands.join(" +"));
+    for command in CLUSTER
+        .iter()
+        .chain([&CONFIRMING, &QUARANTINE])
+        .flat_map(|base| base.commands)
+    {
+        assert!(guide.contains(&format!("+{command}")), "{command}");
+    }
+    let patterns = |sign: char, starts: BTreeSet<String>| {
+        let patterns: Vec<_> = starts.iter().map(|start| format!("{sign}{start}{PREFIX}*")).collect();
+        match patterns.as_slice() {
+            [] => "none".to_owned(),
+            patterns => format!("`{}`", patterns.join(" ")),
+        }
+    };
+    let of_base = BASE
+        .iter()
+        .map(|base| format!("| {} | {} |\n", base.purpose, commands(base.commands)));
+    let of_objects = OBJECT_NEEDS.iter().map(|needs| {
+        let (keys, channels) = (keys(&needs.object), channels(&needs.object));
+        let (keys, channels) = (patterns('~', keys), patterns('&', channels));
+        format!(
+            "| {} | {} | {keys} | {channels} |\n",
+            needs.object,
+            commands(&needs.commands)
+        )
+    });
+    let missing: Vec<_> = of_base.chain(of_objects).filter(|row| !guide.contains(row)).collect();
+    assert!(
+        missing.is_empty(),
+        "the guide's chapter on security lacks these rows:\n{}",
+        missing.concat()
+    );
+}
+
+/// The guide's complete example user can use a mutex.
+#[tokio::test]
+async fn the_guides_whole_user_works() {
+    let guide = include_str!("../../../../guide/security.md");
+    let rules = guide
+        .split("ACL SETUSER shop on >PASSWORD ")
+        .nth(1)
+        .unwrap()
+        .split("```")
+        .next()
+        .unwrap();
+    let rules: Vec<_> = rules.split_whitespace().collect();
+    let trial = Trial::of(&OBJECT_NEEDS[0]).await;
+    trial.set_user(&[&["reset", "on", ">hunter2"], &*rules].concat()).await;
+    assert!(trial.everything().await.is_empty());
+}
+
+#[tokio::test]
+async fn a_user_limited_to_one_prefix_reaches_no_other() {
+    for needs in OBJECT_NEEDS.iter().filter(|needs| !specs(&needs.object).is_empty()) {
+        let trial = Trial::of(needs).await;
+        for name in ["store:x", "shop", "x{shop:}", "SHOP:x"] {
+            let spec = specs(&needs.object)[0];
+            let target = samples::target(spec, Name::new(name).unwrap());
+            for step in samples::steps(&target, &samples::owner(spec)) {
+                // A renewal reports its refusal entry by entry.
+                if !matches!(step, Step::Renew(_)) {
+                    assert!(trial.step(step.clone()).await, "{} {name}: {step:?}", needs.object);
+                }
+            }
+        }
+        assert!(trial.stage.server.keys().await.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn each_base_permission_is_needed() {
+    let needs = &OBJECT_NEEDS[0];
+    let trial = Trial::of(needs).await;
+    let url = format!("redis://u:hunter2@{}", trial.stage.server.address());
+    for command in BASE.iter().flat_map(|base| base.commands) {
+        trial.set_user(&[&format!("-{command}")]).await;
+        trial.admin(&["SCRIPT", "FLUSH"]).await;
+        trial.admin(&["ACL", "LOG", "RESET"]).await;
+        let keeper = Keeper::start();
+        let config = RedisConfig::from_url(&url)
+            .unwrap()
+            .heartbeat(Duration::from_millis(10))
+            .unwrap();
+        let connected = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone()).await;
+        if let Ok(engine) = &connected {
+            let target = trial.target(&MUTEX, "base");
+            let step = asking(&target, &owner());
+            drop(engine.perform(Lane::Foreground, step.into(), LIMIT).await);
+            let subscription = engine.listen(&target.channel);
+            if !["subscribe", "evalsha", "script|load"].contains(command) {
+                tokio::time::timeout(PATIENCE, subscription.channel().becomes_live())
+                    .await
+                    .unwrap();
+            }
+            if *command == "unsubscribe" {
+                drop(subscription);
+            } else {
+                until_refused(&trial, command).await;
+            }
+        }
+        until_refused(&trial, command).await;
+        assert_eq!(connected.is_err(), *command == "time", "{command}");
+        trial.set_user(&[&format!("+{command}")]).await;
+    }
+}
+
+async fn until_refused(trial: &Trial, command: &str) {
+    let wanted = ("command".to_owned(), command.to_owned());
+    lockkeeper_testkit::wait_until("a refusal", PATIENCE, async || {
+        let refused = trial.refused().await;
+        if refused.contains(&wanted) {
+            Ok(())
+        } else {
+            Err(refused)
+        }
+    })
+    .await;
+}

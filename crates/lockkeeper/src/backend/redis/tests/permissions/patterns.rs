@@ -1,0 +1,47 @@
+//! The key and channel prefixes that each object's scripts receive.
+
+use std::collections::BTreeSet;
+
+use crate::backend::recipes::{all_specs, samples};
+use crate::backend::redis::inspect::inspect_call;
+use crate::base::name::Name;
+use crate::engine::ObjectSpec;
+
+const NAME: &str = "NAME";
+
+fn starts(keys: impl IntoIterator<Item = String>) -> BTreeSet<String> {
+    let start = |key: String| key.split(NAME).next().map(str::to_owned);
+    keys.into_iter().filter_map(start).collect()
+}
+
+/// The prefixes of an object's keys. Channels are passed as keys too.
+pub(super) fn keys(object: &str) -> BTreeSet<String> {
+    let name = Name::new(NAME).unwrap();
+    let specs = specs(object);
+    if specs.is_empty() {
+        return starts(samples::keys_of(&inspect_call(name).1));
+    }
+    let keys = |spec| samples::keys(&samples::target(spec, name.clone()));
+    starts(specs.into_iter().flat_map(keys))
+}
+
+/// The prefixes of an object's channels, including the process channels of a mutex's queue.
+pub(super) fn channels(object: &str) -> BTreeSet<String> {
+    let channels = specs(object).into_iter().flat_map(|spec| {
+        let target = samples::target(spec, Name::new(NAME).unwrap());
+        let keys = samples::keys(&target);
+        let part = &target.parts()[0];
+        let channels = [part.channel.to_string(), part.queue_key.clone()];
+        // The fair mutex reads that queue, but has a channel for each waiter instead.
+        let is_used = |channel: &String| *channel != part.queue_key || !part.wakes_each_waiter();
+        channels.map(|channel| keys.contains(&channel).then_some(channel).filter(is_used))
+    });
+    starts(channels.flatten())
+}
+
+/// The specs for one row of the permissions table.
+pub(super) fn specs(object: &str) -> Vec<&'static ObjectSpec> {
+    let specs = all_specs();
+    let row = |spec: &ObjectSpec| spec.to_string().replace("job lock", "mutex");
+    specs.filter(|spec| row(spec) == object).collect()
+}

@@ -1,0 +1,457 @@
+//! Runs every step of an object as a user with limited permissions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use redis::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::super::*;
+use super::patterns::{channels, keys, specs};
+use crate::backend::recipes::samples;
+use crate::backend::redis::permissions::{BASE, LISTING, ObjectCommands};
+use crate::base::owner::OwnerSource;
+use crate::engine::{
+    Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cooldown, Cursor, FAIR_MUTEX, ForceRelease, Inspect,
+    JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX, ObjectSpec, Operation, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, Release,
+    SEMAPHORE, WRITER, Waiting,
+};
+use crate::error::Refusal;
+
+/// The prefix of the names that the user may access.
+pub(super) const PREFIX: &str = "shop:";
+
+/// ACL denials: the reason, and the command, key or channel.
+pub(super) type Refused = BTreeSet<(String, String)>;
+
+pub(super) struct Trial {
+    pub(super) stage: Stage,
+    needs: &'static ObjectCommands,
+}
+
+impl Trial {
+    /// Starts a server whose user has exactly the object's permissions.
+    pub(super) async fn of(needs: &'static ObjectCommands) -> Self {
+        let server = RedisServer::builder().user("u", &rules(needs)).start();
+        let url = format!("redis://u:hunter2@{}", server.address());
+        Self {
+            stage: Stage::through(server, &url, |config| config).await,
+            needs,
+        }
+    }
+
+    pub(super) async fn admin(&self, words: &[&str]) -> Value {
+        self.stage.ask(words).await
+    }
+
+    /// Changes the user's ACL rules.
+    pub(super) async fn set_user(&self, rules: &[&str]) {
+        let rules = rules.iter().filter(|rule| !rule.is_empty());
+        let words: Vec<_> = ["ACL", "SETUSER", "u"].iter().chain(rules).copied().collect();
+        let _: () = self.stage.ask(&words).await;
+    }
+
+    pub(super) fn target(&self, kind: &'static ObjectSpec, name: &str) -> Arc<Target> {
+        samples::target(kind, Name::new(&format!("{PREFIX}{name}")).unwrap())
+    }
+
+    /// Performs a step and tolerates its failure.
+    pub(super) async fn step(&self, step: Step) -> bool {
+        match self.stage.perform(step).await {
+            Err(StepError {
+                cause: Cause::Refused(refusal, text),
+                ..
+            }) => {
+                assert!(!text.contains("hunter2"), "{text}");
+                matches!(refusal, Refusal::Permission | Refusal::ScriptMissing)
+            }
+            _ => false,
+        }
+    }
+
+    /// Runs the object's steps through every branch that uses another command. Returns the denials.
+    pub(super) async fn everything(&self) -> Refused {
+        self.admin(&["FLUSHALL"]).await;
+        self.admin(&["ACL", "LOG", "RESET"]).await;
+        for kind in specs(&self.needs.object) {
+            match kind {
+                spec if spec == &LATCH => self.latch().await,
+                spec if [&SEMAPHORE, &COUNTING_SEMAPHORE].contains(&spec) => self.semaphore(kind).await,
+                spec if spec == &BARRIER => self.barrier().await,
+                kind if !kind.kind.has_holders() => {
+                    let target = self.target(kind, "sample");
+                    for _ in 0..2 {
+                        // Skip the inspection, which needs more permissions.
+                        for step in samples::steps(&target, &owner()).split_off(1) {
+                            self.step(step).await;
+                        }
+                    }
+                }
+                kind => {
+                    self.held(kind, "shared").await;
+                    // A name with a hash tag of its own has other helper keys.
+                    self.special(kind).await;
+                }
+            }
+        }
+        if specs(&self.needs.object).is_empty() {
+            if self.needs.object == LISTING {
+                let listing = self.stage.engine.list(Cursor::default(), "*", LIMIT);
+                drop(listing.await);
+            }
+            self.checks().await;
+        }
+        self.refused().await
+    }
+
+    pub(super) async fn refused(&self) -> Refused {
+        let log: Vec<BTreeMap<String, Value>> = self.stage.ask(&["ACL", "LOG", "128"]).await;
+        let field = |entry: &BTreeMap<String, Value>, name: &str| {
+            redis::from_redis_value_ref::<String>(&entry[name])
+                .unwrap()
+                .to_lowercase()
+        };
+        log.iter()
+            .filter(|entry| field(entry, "username") == "u")
+            .map(|entry| (field(entry, "reason"), field(entry, "object")))
+            // This command exists since 7.2, and cannot be allowed on older servers.
+            .filter(|(_, object)| object != "client|setinfo")
+            .collect()
+    }
+
+    /// Subscribes to `channel`, because scripts skip some messages that have no subscriber.
+    async fn listener(&self, channel: &str) -> TcpStream {
+        let mut listener = TcpStream::connect(self.stage.server.address()).await.unwrap();
+        let subscribe = format!("SUBSCRIBE {channel}\r\n");
+        listener.write_all(subscribe.as_bytes()).await.unwrap();
+        // Wait for the first byte of the confirmation.
+        listener.read_u8().await.unwrap();
+        listener
+    }
+
+    async fn acquire(&self, target: &Arc<Target>, owner: &Owner, lease: u64, waited: Option<u64>) {
+        let acquire = Acquire {
+            lease,
+            waiting: waited.map(|waited| Waiting {
+                waited,
+                grace: 2000,
+                pause: 0,
+            }),
+            ..asking(target, owner)
+        };
+        self.step(Step::Acquire(acquire)).await;
+    }
+
+    async fn renew(&self, target: &Arc<Target>, owner: &Owner, lease: u64, longest: u64) {
+        let entry = Renew {
+            lease,
+            longest,
+            refresh_token: (target.spec != &READER),
+            ..renewing(target, owner)
+        };
+        self.step(Step::Renew(vec![entry])).await;
+    }
+
+    async fn release(&self, target: &Arc<Target>, owner: &Owner) {
+        self.step(Step::Release(Release::new(target, owner))).await;
+    }
+
+    async fn convert(&self, target: &Arc<Target>, owner: &Owner, from: &Owner) {
+        self.step(Step::Acquire(Acquire {
+            from: Some(from.clone()),
+            ..asking(target, owner)
+        }))
+        .await;
+    }
+
+    async fn force(&self, target: &Arc<Target>) {
+        if target.spec == &MULTI_MUTEX {
+            // A multi mutex is force-released name by name, as single mutexes.
+            return;
+        }
+        let target = Arc::clone(target);
+        self.step(Step::ForceRelease(ForceRelease(target))).await;
+    }
+
+    /// Acquires, retries, waits, renews and releases, also with other clients' keys present.
+    async fn held(&self, kind: &'static ObjectSpec, name: &str) {
+        let target = self.target(kind, name);
+        let (first, second, third) = (owner(), owner(), owner());
+        self.admin(&["SET", &target.peer_token_key, "7"]).await;
+        self.acquire(&target, &first, 5_000, Some(0)).await;
+        self.acquire(&target, &first, 60_000, Some(0)).await;
+        for waited in [Some(0), Some(5_000), None] {
+            self.acquire(&target, &second, 5_000, waited).await;
+            self.acquire(&target, &third, 5_000, waited).await;
+        }
+        // Cover extending the TTL, capping it at the longest lease, and extending with another longest lease.
+        self.renew(&target, &first, 30_000, 30_000).await;
+        self.renew(&target, &first, 1_000, 2_000).await;
+        self.renew(&target, &first, 30_000, 60_000).await;
+        self.renew(&target, &second, 30_000, 30_000).await;
+        self.release(&target, &owner()).await;
+        self.release(&target, &third).await;
+        // A fenced mutex hands off to waiters of an ordinary mutex.
+        let next = owner();
+        let queue_entry = format!("1000 1 0 {}", next.as_str());
+        self.admin(&["ZADD", &target.queue_key, "1", &queue_entry]).await;
+        let listener = self.listener(&target.process_channel(next.process())).await;
+        self.step(Step::Release(Release {
+            is_contended: true,
+            ..Release::new(&target, &first)
+        }))
+        .await;
+        drop(listener);
+        self.acquire(&target, &third, 5_000, Some(0)).await;
+        self.acquire(&target, &second, 5_000, Some(0)).await;
+        self.release(&target, &second).await;
+        self.force(&target).await;
+        self.force(&target).await;
+        self.admin(&["DEL", target.name.as_str()]).await;
+
+        // Keys of other kinds.
+        for words in [
+            ["RPUSH", "x"].as_slice(),
+            &["HSET", "mode", "other"],
+            &["HSET", "stock", "none"],
+            &["SET", "x"],
+        ] {
+            let mut stray = vec![words[0], target.name.as_str()];
+            stray.extend(&words[1..]);
+            self.admin(&["DEL", target.name.as_str()]).await;
+            self.admin(&stray).await;
+            self.acquire(&target, &first, 5_000, None).await;
+            self.renew(&target, &first, 5_000, 5_000).await;
+            self.release(&target, &first).await;
+            self.force(&target).await;
+        }
+        self.admin(&["DEL", target.name.as_str()]).await;
+    }
+
+    /// Runs the steps that are specific to one kind.
+    async fn special(&self, kind: &'static ObjectSpec) {
+        let target = self.target(kind, "special");
+        let (first, second) = (owner(), owner());
+        match kind {
+            spec if [&MUTEX, &PLAIN_MUTEX].contains(&spec) => {
+                // A new connection, because a refusal pauses batching.
+                let url = format!("redis://u:hunter2@{}", self.stage.server.address());
+                let config = RedisConfig::from_url(&url).unwrap().batching_eagerly();
+                let keeper = self.stage.keeper.handle().clone();
+                if let Ok(engine) = RedisEngine::connect(config, Arc::new(SystemClock), keeper).await {
+                    drop(
+                        engine
+                            .perform(Lane::Background, asking(&target, &first).into(), LIMIT)
+                            .await,
+                    );
+                }
+                self.admin(&["DEL", target.key()]).await;
+            }
+            spec if [&JOB_LOCK, &PLAIN_JOB_LOCK].contains(&spec) => {
+                for until in [u64::MAX >> 12, 1] {
+                    self.acquire(&target, &first, 5_000, None).await;
+                    let cooldown = Cooldown { until, longest: 60_000 };
+                    for _ in 0..2 {
+                        self.step(Step::Release(Release {
+                            cooldown: Some(cooldown),
+                            ..Release::new(&target, &first)
+                        }))
+                        .await;
+                    }
+                    self.admin(&["DEL", target.name.as_str()]).await;
+                }
+            }
+            spec if spec == &FAIR_MUTEX => {
+                // A waiter that accepts a hand-off, and whose timeout was evicted.
+                let waiter = OwnerSource::new().next().accepting_handoff(1_000);
+                self.acquire(&target, &second, 60_000, None).await;
+                self.admin(&["RPUSH", &target.fair_queue_key(), waiter.as_str()]).await;
+                self.acquire(&target, &waiter, 5_000, Some(0)).await;
+                self.release(&target, &second).await;
+                self.release(&target, &waiter).await;
+                // A dead waiter ahead, and one that is not the head while the lock is free.
+                self.admin(&["RPUSH", &target.fair_queue_key(), "dead:1", "alive:2"])
+                    .await;
+                self.admin(&["ZADD", &target.timeout_key(), "1", "dead:1"]).await;
+                self.admin(&["ZADD", &target.timeout_key(), "9000000000000", "alive:2"])
+                    .await;
+                self.acquire(&target, &first, 5_000, Some(0)).await;
+                self.acquire(&target, &first, 5_000, Some(0)).await;
+            }
+            spec if spec == &MULTI_MUTEX => {
+                // An acquire that is refused while the owner holds some of the names.
+                let other = self.target(kind, "other");
+                let both = Arc::new(Target::of_members(
+                    &MULTI_MUTEX,
+                    target.name.clone(),
+                    vec![target.name.clone(), other.name.clone()],
+                ));
+                self.acquire(&both, &first, 5_000, None).await;
+                self.release(&other, &first).await;
+                self.acquire(&other, &second, 5_000, None).await;
+                self.acquire(&both, &first, 5_000, None).await;
+            }
+            spec if spec == &READER => {
+                let writing = self.target(&WRITER, "special");
+                self.acquire(&target, &first, 5_000, Some(0)).await;
+                self.acquire(&target, &second, 9_000, Some(0)).await;
+                self.acquire(&writing, &owner(), 5_000, Some(5_000)).await;
+                self.acquire(&target, &owner(), 5_000, Some(5_000)).await;
+                self.release(&target, &second).await;
+                self.convert(&writing, &second, &first).await;
+                self.acquire(&target, &owner(), 5_000, Some(5_000)).await;
+                self.convert(&target, &first, &second).await;
+                self.release(&target, &first).await;
+            }
+            _ => {}
+        }
+    }
+
+    async fn latch(&self) {
+        let target = self.target(&LATCH, "latch");
+        let act = async |action| {
+            let operation = Operation::new(&target, action, &owner());
+            self.step(Step::Operate(operation)).await
+        };
+        for last in [Action::CountDown, Action::RemoveLatch] {
+            for action in [
+                Action::SetCount(2),
+                Action::CountDown,
+                Action::Count,
+                Action::AwaitLatch { since: 0 },
+                last,
+                Action::AwaitLatch { since: 5 },
+            ] {
+                act(action).await;
+            }
+        }
+        self.admin(&["DEL", target.name.as_str()]).await;
+        self.admin(&["HSET", target.name.as_str(), "mode", "read"]).await;
+        act(Action::SetCount(2)).await;
+        self.admin(&["DEL", target.name.as_str()]).await;
+    }
+
+    async fn barrier(&self) {
+        let target = self.target(&BARRIER, "barrier");
+        let act = async |action, idempotency_key: &Owner| {
+            let operation = Operation::new(&target, Action::Barrier(action), idempotency_key);
+            self.step(Step::Operate(operation)).await
+        };
+        let parties = 2;
+        for last in [BarrierAction::Open, BarrierAction::Leave] {
+            let (first, second) = (owner(), owner());
+            for (lease, acts, party) in [(5_000, false, &first), (9_000, true, &second)] {
+                act(BarrierAction::Arrive { parties, lease, acts }, party).await;
+                act(BarrierAction::Heartbeat { lease: 60_000 }, party).await;
+            }
+            act(BarrierAction::Query, &owner()).await;
+            act(last, &second).await;
+            act(BarrierAction::Heartbeat { lease: 60_000 }, &first).await;
+        }
+        act(BarrierAction::Leave, &owner()).await;
+        act(BarrierAction::Reset { parties }, &owner()).await;
+        self.admin(&["DEL", target.name.as_str()]).await;
+        self.admin(&["HSET", target.name.as_str(), "mode", "read"]).await;
+        act(BarrierAction::Query, &owner()).await;
+        self.admin(&["DEL", target.name.as_str()]).await;
+    }
+
+    async fn semaphore(&self, kind: &'static ObjectSpec) {
+        let target = self.target(kind, "semaphore");
+        let act = async |action| {
+            let operation = Operation::new(&target, action, &owner());
+            self.step(Step::Operate(operation)).await
+        };
+        let ids = || match kind {
+            spec if spec == &SEMAPHORE => OwnerSource::new().next_permits(1),
+            _ => owner(),
+        };
+        let (first, second) = (ids(), ids());
+        for life in [None, Some(60_000)] {
+            act(Action::TrySetPermits { permits: 2, life }).await;
+            act(Action::SetPermits(3)).await;
+            act(Action::CountPermits).await;
+            for owner in [&first, &second, &first] {
+                self.acquire(&target, owner, 50_000, Some(0)).await;
+            }
+            if kind == &SEMAPHORE {
+                self.renew(&target, &first, 60_000, 60_000).await;
+                self.renew(&target, &first, 1_000, 2_000).await;
+            }
+            act(Action::SetPermits(1)).await;
+            self.release(&target, &first).await;
+            self.release(&target, &first).await;
+            for permits in [5, -1] {
+                act(Action::AddPermits {
+                    permits,
+                    if_there: false,
+                })
+                .await;
+            }
+            // One expired permit, and one without an expiry.
+            let ends = target.permits_key();
+            self.admin(&["ZADD", &ends, "1", "dead", "922337203685477", "java"])
+                .await;
+            act(Action::CountPermits).await;
+            self.acquire(&target, &ids(), 50_000, Some(0)).await;
+            self.admin(&["ZADD", &ends, "1", "dead"]).await;
+            self.release(&target, &second).await;
+            act(Action::DrainPermits).await;
+            self.acquire(&target, &ids(), 50_000, Some(0)).await;
+            act(Action::RemovePermits).await;
+            act(Action::RemovePermits).await;
+            self.admin(&["DEL", target.name.as_str(), &ends]).await;
+        }
+        self.admin(&["HSET", target.name.as_str(), "mode", "read"]).await;
+        act(Action::CountPermits).await;
+        act(Action::TrySetPermits { permits: 2, life: None }).await;
+        self.admin(&["DEL", target.name.as_str()]).await;
+    }
+
+    async fn checks(&self) {
+        let name = Name::new(&format!("{PREFIX}seen")).unwrap();
+        let target = self.target(&FAIR_MUTEX, "seen");
+        for words in [
+            ["HSET", "u:1", "1"].as_slice(),
+            &["HSET", "mode", "read", "u:1", "1"],
+            &["SET", "u:1"],
+            &["SET", "3"],
+        ] {
+            let mut command = vec![words[0], name.as_str()];
+            command.extend(&words[1..]);
+            self.admin(&["DEL", name.as_str()]).await;
+            self.admin(&command).await;
+            self.admin(&["ZADD", &target.permits_key(), "1", "id"]).await;
+            self.admin(&["ZADD", &target.queue_key, "1", "1000 1 0 u:3"]).await;
+            self.step(Step::Inspect(Inspect(name.clone()))).await;
+            self.admin(&["RPUSH", &target.fair_queue_key(), "u:2"]).await;
+            self.step(Step::Inspect(Inspect(name.clone()))).await;
+            self.admin(&["DEL", &target.fair_queue_key()]).await;
+        }
+    }
+}
+
+/// The guide's ACL rules, optionally without one key pattern or channel pattern.
+pub(super) fn rules_without(needs: &ObjectCommands, key: Option<&str>, channel: Option<&str>) -> String {
+    let base = BASE.iter().flat_map(|base| base.commands);
+    let commands: Vec<_> = base
+        .chain(&needs.commands)
+        .map(|command| format!("+{command}"))
+        .collect();
+    let patterns = |sign: char, starts: BTreeSet<String>, without: Option<&str>| {
+        let kept = starts.iter().filter(|start| Some(&***start) != without);
+        kept.map(|start| format!("{sign}{start}{PREFIX}*"))
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    format!(
+        "on >hunter2 resetkeys ~lockkeeper_probe:* {} resetchannels {} -@all {}",
+        patterns('~', keys(&needs.object), key),
+        patterns('&', channels(&needs.object), channel),
+        commands.join(" ")
+    )
+}
+
+pub(super) fn rules(needs: &ObjectCommands) -> String {
+    rules_without(needs, None, None)
+}

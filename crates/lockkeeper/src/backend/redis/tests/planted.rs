@@ -1,0 +1,279 @@
+//! No script runs long, even on a key that an attacker planted to keep the server busy.
+
+use redis::Value;
+use redis::aio::MultiplexedConnection;
+
+use super::*;
+use crate::backend::embedded::EmbeddedEngine;
+use crate::backend::embedded::tests::Foreign;
+use crate::backend::recipes::{all_specs, samples};
+use crate::backend::redis::loading::all;
+use crate::engine::{Busy, FAIR_MUTEX, ObjectSpec, SEMAPHORE, Waiting};
+
+/// The server CPU time allowed per script. Unlike elapsed time, it does not depend on the machine's load.
+///
+/// Reading one of the values below in full takes more than twice as long.
+const MOST_WORK: Duration = Duration::from_millis(250);
+
+/// The prelude of the scripts below, which builds a large value unless it exists.
+const MAKING: &str = "
+local key, asker = KEYS[1], ARGV[1]
+local function is_smaller(size, command, ...)
+  local known = redis.pcall(command, key, ...)
+  if type(known) == 'number' and known >= size then return false end
+  redis.call('DEL', key)
+  return true
+end
+local function huge(text)
+  while #text < 2^27 do text = text .. text end
+  return text
+end
+local function fill(count, command, member)
+  for first = 1, count, 1000 do
+    local members = {}
+    for i = first, math.min(first + 999, count) do
+      for _, word in ipairs({member(i)}) do members[#members + 1] = word end
+    end
+    redis.call(command, key, unpack(members))
+  end
+end
+";
+
+/// A value far larger than any that the library writes.
+struct Planted {
+    what: &'static str,
+    /// A script that writes the value. Collections include the requesting owner.
+    make: &'static str,
+    /// The keys of an object at which a script might read the value.
+    under: fn(&Target) -> Vec<String>,
+}
+
+const PLANTED: [Planted; 10] = [
+    Planted {
+        what: "a text of 128 MB",
+        make: "if is_smaller(2^27, 'STRLEN') then redis.call('SETRANGE', key, 2^27, '1') end",
+        under: texts,
+    },
+    Planted {
+        what: "a text of 128 MB that ends",
+        make: "if is_smaller(2^27, 'STRLEN') then redis.call('SETRANGE', key, 2^27, '1') end
+            redis.call('PEXPIRE', key, 3600000)",
+        under: name,
+    },
+    Planted {
+        what: "a thousand readers with a thousand holds each",
+        make: "if is_smaller(1000, 'HLEN') then fill(1000, 'HSET', function(i) return 'reader:' .. i, '1000' end) end
+            redis.call('HSET', key, 'mode', 'read', asker, '1')",
+        under: name,
+    },
+    Planted {
+        what: "a writer beside readers with a thousand holds each",
+        make: "if is_smaller(1000, 'HLEN') then fill(1000, 'HSET', function(i) return 'reader:' .. i, '1000' end) end
+            redis.call('HSET', key, 'mode', 'write', asker, '1')",
+        under: name,
+    },
+    Planted {
+        what: "many readers",
+        make: "if is_smaller(300000, 'HLEN') then fill(300000, 'HSET', function(i) return 'reader:' .. i, '1' end) end
+            redis.call('HSET', key, 'mode', 'read', asker, '1')",
+        under: name,
+    },
+    Planted {
+        what: "a mode of 128 MB",
+        make: "if is_smaller(2^27, 'HSTRLEN', 'mode') then redis.call('HSET', key, 'mode', huge('x')) end
+            redis.call('HSET', key, asker, '1')",
+        under: name,
+    },
+    Planted {
+        what: "a page of 128 MB",
+        make: "if is_smaller(2^27, 'HSTRLEN', 'page') then redis.call('HSET', key, 'page', huge('x')) end",
+        under: name,
+    },
+    Planted {
+        what: "a barrier with a long memory",
+        make: "if is_smaller(2^27, 'HSTRLEN', 'broken_rounds') then
+              redis.call('HSET', key, 'broken_rounds', huge('1 '))
+            end
+            redis.call('HSET', key, 'mode', 'barrier', 'parties', '2', 'round', '9', 'since', '1')
+            redis.call('HDEL', key, 'broken')",
+        under: name,
+    },
+    Planted {
+        what: "a long queue",
+        make: "if is_smaller(300000, 'LLEN') then fill(300000, 'RPUSH', function(i) return 'waiter:' .. i end) end
+            if redis.call('LINDEX', key, 0) ~= asker then redis.call('LPUSH', key, asker) end",
+        under: |target| vec![target.fair_queue_key()],
+    },
+    Planted {
+        what: "many members",
+        make: "if is_smaller(300000, 'ZCARD') then
+              fill(300000, 'ZADD', function(i) return '9000000000000', '1000 1 0 waiter:' .. i end)
+            end
+            redis.call('ZADD', key, '9000000000000', asker)",
+        under: |target| {
+            vec![
+                target.queue_key.clone(),
+                target.timeout_key(),
+                target.writers_key(),
+                target.permits_key(),
+                target.barrier_parties_key(),
+            ]
+        },
+    },
+];
+
+fn name(target: &Target) -> Vec<String> {
+    vec![target.name.as_str().to_owned()]
+}
+
+fn texts(target: &Target) -> Vec<String> {
+    vec![
+        target.name.as_str().to_owned(),
+        target.token_key.clone(),
+        target.peer_token_key.clone(),
+        target.yield_key.clone(),
+        target.kind_record_key(),
+        target.latch_record_key(),
+        target.result_key(&samples::owner(target.spec)),
+    ]
+}
+
+/// Writes the planted value unless it exists.
+async fn plant(connection: &mut MultiplexedConnection, make: &str, key: &str, kind: &'static ObjectSpec) {
+    let owner = match kind {
+        spec if spec == &SEMAPHORE => "a".repeat(16),
+        kind => samples::owner(kind).as_str().to_owned(),
+    };
+    let () = redis::cmd("EVAL")
+        .arg(format!("{MAKING}{make}"))
+        .arg(1)
+        .arg(key)
+        .arg(owner)
+        .query_async(connection)
+        .await
+        .unwrap();
+}
+
+/// The CPU time that the server's main thread has used.
+async fn work(connection: &mut MultiplexedConnection) -> Duration {
+    let reported: String = redis::cmd("INFO").arg("cpu").query_async(connection).await.unwrap();
+    let of = |name: &str| -> Option<f64> { reported.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()) };
+    let of_thread = of("used_cpu_user_main_thread:").zip(of("used_cpu_sys_main_thread:"));
+    let (user, system) = of_thread
+        .or_else(|| of("used_cpu_user:").zip(of("used_cpu_sys:")))
+        .unwrap();
+    Duration::from_secs_f64(user + system)
+}
+
+/// The last script in the server's slow log.
+async fn slow_script(connection: &mut MultiplexedConnection) -> Option<&'static str> {
+    let mut log = redis::cmd("SLOWLOG");
+    let log: Vec<Vec<Value>> = log.arg("GET").arg(128).query_async(connection).await.unwrap();
+    let scripts = all();
+    log.iter().find_map(|entry| {
+        let words: Vec<String> = redis::from_redis_value_ref(&entry[3]).unwrap();
+        let script = scripts
+            .iter()
+            .find(|script| words.iter().any(|word| word == script.variant(false).1))?;
+        Some(script.name())
+    })
+}
+
+#[tokio::test]
+async fn no_planted_key_makes_a_script_run_long() {
+    let stage = Stage::new().await;
+    let mut connection = stage.server.connection().await;
+    let limit = MOST_WORK.as_micros().to_string();
+    // Identify a slow script through the slow log, instead of failing on BUSY replies.
+    for (setting, value) in [("slowlog-log-slower-than", &*limit), ("lua-time-limit", "0")] {
+        let () = stage.ask(&["CONFIG", "SET", setting, value]).await;
+    }
+    let mut found = Vec::new();
+    for planted in PLANTED {
+        let mut last: Option<String> = None;
+        for (number, kind) in all_specs().enumerate() {
+            let target = |place: usize| samples::target(kind, Name::new(&format!("{number}:{place}")).unwrap());
+            for place in 0..(planted.under)(&target(0)).len() {
+                let target = target(place);
+                let key = (planted.under)(&target).swap_remove(place);
+                if !samples::keys(&target).contains(&key) {
+                    continue;
+                }
+                if let Some(last) = &last {
+                    // Renaming is faster than rebuilding the value, if it still exists.
+                    let mut rename = redis::cmd("RENAME");
+                    let moved: redis::RedisResult<()> = rename.arg(last).arg(&key).query_async(&mut connection).await;
+                    drop(moved);
+                }
+                for step in samples::steps(&target, &samples::owner(kind)) {
+                    plant(&mut connection, planted.make, &key, kind).await;
+                    let before = work(&mut connection).await;
+                    drop(stage.perform(step).await);
+                    let taken = work(&mut connection).await.saturating_sub(before);
+                    if taken < MOST_WORK {
+                        continue;
+                    }
+                    let script = slow_script(&mut connection).await;
+                    found.push(format!(
+                        "{} under {key}, for {kind:?}: {taken:?} in {script:?}",
+                        planted.what
+                    ));
+                }
+                last = Some(key);
+            }
+        }
+        let () = stage.ask(&["FLUSHALL"]).await;
+    }
+    assert!(found.is_empty(), "{} runs:\n{}", found.len(), found.join("\n"));
+}
+
+/// In a queue stored in two keys, each request removes one batch of dead entries.
+#[tokio::test]
+async fn a_queue_of_dead_waiters_is_dropped_in_batches() {
+    let stage = Stage::new().await;
+    let mut connection = stage.server.connection().await;
+    let target = Arc::new(Target::new(&FAIR_MUTEX, Name::new("line").unwrap()));
+    let dead = "fill(2500, 'RPUSH', function(i) return 'dead:' .. i end)";
+    plant(&mut connection, dead, &target.fair_queue_key(), &FAIR_MUTEX).await;
+    let ends = "fill(2500, 'ZADD', function(i) return '1', 'dead:' .. i end)";
+    plant(&mut connection, ends, &target.timeout_key(), &FAIR_MUTEX).await;
+    for left in [1_500, 500] {
+        let tried = stage.acquire(&asking(&target, &owner())).await;
+        assert_eq!(tried, Ok(Acquired::Busy(Busy::until(Some(0)))));
+        assert_eq!(stage.ask::<u64>(&["LLEN", &target.fair_queue_key()]).await, left);
+    }
+    stage.granted(&asking(&target, &owner())).await;
+}
+
+/// When the queue is full, a new caller gets no entry and retries.
+#[tokio::test]
+async fn the_queue_length_is_limited() {
+    let stage = Stage::new().await;
+    let embedded = EmbeddedEngine::new();
+    let mut connection = stage.server.connection().await;
+    let target = Arc::new(Target::new(&FAIR_MUTEX, Name::new("line").unwrap()));
+    let first = asking(&target, &owner());
+    stage.granted(&first).await;
+    embedded.perform_now(first).unwrap();
+    let fill = "fill(10000, 'RPUSH', function(i) return 'waiter:' .. i end)";
+    plant(&mut connection, fill, &target.fair_queue_key(), &FAIR_MUTEX).await;
+    let waiters = (1..=10_000).map(|number| format!("waiter:{number}")).collect();
+    embedded.put_foreign(&target.fair_queue_key(), Foreign::Queue(waiters), None);
+    let late = Acquire {
+        waiting: Some(Waiting {
+            waited: 0,
+            grace: 2_000,
+            pause: 0,
+        }),
+        ..asking(&target, &owner())
+    };
+    let reported = stage.perform(late.clone()).await.unwrap();
+    let expected = embedded.perform_now(late).unwrap();
+    for answer in [reported, expected] {
+        let Acquired::Busy(busy) = answer.reply else {
+            panic!("{answer:?}");
+        };
+        assert_eq!(busy.retry_after, Some(1_000));
+    }
+    assert_eq!(stage.ask::<u64>(&["LLEN", &target.fair_queue_key()]).await, 10_000);
+}

@@ -1,0 +1,111 @@
+//! Script hashes, and servers that lack the scripts.
+
+use super::*;
+use crate::backend::recipes::calls::Window;
+use crate::backend::recipes::calls_of;
+use crate::backend::redis::loading::all;
+
+#[tokio::test]
+async fn the_server_gives_the_same_hashes() {
+    let stage = Stage::new().await;
+    for script in all() {
+        let hash: String = stage.ask(&["SCRIPT", "LOAD", script.variant(false).0]).await;
+        assert_eq!(hash, script.variant(false).1, "{}", script.name());
+    }
+}
+
+#[tokio::test]
+async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
+    let stage = Stage::new().await;
+    for layout in BOTH {
+        let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
+        let forget = || stage.ask::<()>(&["SCRIPT", "FLUSH"]);
+        forget().await;
+        let before = stage.engine.round_trips();
+        let acquire = asking(&target, &owner);
+        let first = stage.granted(&acquire).await;
+        assert_eq!(stage.engine.round_trips() - before, 3 + stage.connections_made(layout));
+        assert_eq!(acquire.requests.open_until(), 0);
+        forget().await;
+        assert_eq!(stage.granted(&asking(&target, &owner)).await, first);
+        forget().await;
+        let results = stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
+        assert_eq!(results, [Ok(Renewed::Held)]);
+        forget().await;
+        assert_eq!(stage.inspect(&target).await.holders.len(), 1);
+        forget().await;
+        assert_eq!(
+            stage.release(&target, &owner).await,
+            Ok(Released::Freed { receivers: 0 })
+        );
+        forget().await;
+        assert_eq!(stage.force_release(&target).await, Ok(false));
+    }
+}
+
+/// Most pairs are uncontended, so each further command slows down most users.
+#[tokio::test]
+async fn an_uncontended_pair_runs_few_commands() {
+    let stage = Stage::new().await;
+    // The first pair of a name has no token record to read.
+    for (layout, counts) in [(Layout::Redisson, [8, 9]), (Layout::Plain, [7, 8])] {
+        let target = target(layout, &format!("{layout:?}"));
+        for expected in counts {
+            let acquire = asking(&target, &owner());
+            let release = Release {
+                needs_time: false,
+                ..Release::new(&target, &acquire.owner)
+            };
+            let calls = calls_of(target.spec);
+            let (seconds, _): (u64, u64) = stage.ask(&["TIME"]).await;
+            let window = Window {
+                use_by: (seconds + 60) * 1_000_000,
+                limit: 60_000_000,
+            };
+            let mut pair = redis::pipe();
+            pair.atomic().cmd("CONFIG").arg("RESETSTAT").ignore();
+            for (script, call) in [
+                calls.acquire(&acquire, window).unwrap(),
+                calls.release(&release).unwrap(),
+            ] {
+                pair.add_command(script.whole_call(&call, false)).ignore();
+            }
+            let mut connection = stage.server.connection().await;
+            let (stats,): (String,) = pair
+                .cmd("INFO")
+                .arg("stats")
+                .query_async(&mut connection)
+                .await
+                .unwrap();
+            // The reset and the two scripts count too.
+            let total = format!("total_commands_processed:{}\r", expected + 3);
+            assert!(stats.contains(&total), "{layout:?}: {stats}");
+        }
+    }
+}
+
+/// A restart forgets the scripts, cuts the connections and loses the data, all at once.
+#[tokio::test]
+async fn a_restarted_server_is_used_again() {
+    let stage = Stage::new().await;
+    let (target, owner) = (target(Layout::Redisson, "a"), owner());
+    let (first, _) = stage.granted(&asking(&target, &owner)).await;
+    stage.server.restart_empty();
+    let again = lockkeeper_testkit::wait_until("a grant", PATIENCE, async || {
+        match stage.acquire(&asking(&target, &super::owner())).await {
+            Ok(Acquired::Granted { first_token, .. }) => Ok(first_token),
+            other => Err(other),
+        }
+    })
+    .await;
+    assert!(again > first);
+    let results = stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
+    assert_eq!(results, [Ok(Renewed::Gone)]);
+}
+
+impl Stage {
+    /// The first foreground call makes its connection, which is one request more.
+    fn connections_made(&self, layout: Layout) -> u64 {
+        u64::from(layout == BOTH[0])
+    }
+}

@@ -1,0 +1,131 @@
+//! Tracks a server's uptime, because a restarted server may have lost its locks.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use redis::Value;
+
+use super::reply::info_field;
+use crate::base::clock::Moment;
+use crate::engine::StepError;
+
+/// One run of a server process, from its start to its exit.
+#[derive(Clone)]
+pub(crate) struct ServerRun {
+    id: Arc<str>,
+    /// How many runs this client has seen, including this one.
+    number: u64,
+    /// A lower bound of the uptime at `first_seen`.
+    uptime: Duration,
+    first_seen: Moment,
+    last_seen: Moment,
+}
+
+impl ServerRun {
+    /// Returns a lower bound of the uptime.
+    pub(crate) fn up_for(&self, now: Moment) -> Duration {
+        self.uptime.saturating_add(now.since(self.first_seen))
+    }
+
+    pub(crate) fn id(&self) -> &Arc<str> {
+        &self.id
+    }
+
+    pub(crate) const fn number(&self) -> u64 {
+        self.number
+    }
+}
+
+/// The current run of one server.
+///
+/// Each new connection updates it. That is enough, because a restart closes all connections.
+#[derive(Default)]
+pub(super) struct Uptime(Mutex<Option<Result<ServerRun, StepError>>>);
+
+impl Uptime {
+    /// Returns the last known run, or `None` before the first connection.
+    pub(super) fn run(&self) -> Option<Result<ServerRun, StepError>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Records the reply to `INFO server`.
+    pub(super) fn learn(&self, info: &Result<Value, StepError>, now: Moment) {
+        let incomplete = || StepError::not_sent("INFO server has no run_id or no uptime_in_seconds");
+        let reported = info.as_ref().map_err(StepError::clone);
+        let reported = reported.and_then(|info| parse(info, now).ok_or_else(incomplete));
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *known = Some(reported.map(|new| match known.take() {
+            // The same process. Its new uptime is ignored, because its clock may have been changed.
+            Some(Ok(old)) if old.id == new.id => ServerRun { last_seen: now, ..old },
+            Some(Ok(old)) => ServerRun {
+                number: old.number + 1,
+                // The new process started after the old one was last seen.
+                uptime: new.uptime.min(now.since(old.last_seen)),
+                ..new
+            },
+            _ => new,
+        }));
+    }
+}
+
+fn parse(info: &Value, now: Moment) -> Option<ServerRun> {
+    let seconds: u64 = info_field(info, "uptime_in_seconds")?.parse().ok()?;
+    Some(ServerRun {
+        id: info_field(info, "run_id")?.into(),
+        number: 1,
+        // The server subtracts whole seconds, so it may report up to one second too much.
+        uptime: Duration::from_secs(seconds.saturating_sub(1)),
+        first_seen: now,
+        last_seen: now,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn info(id: &str, uptime: u64) -> Result<Value, StepError> {
+        let text = format!("# Server\r\nredis_version:7.0.15\r\nrun_id:{id}\r\nuptime_in_seconds:{uptime}\r\n");
+        Ok(Value::BulkString(text.into_bytes()))
+    }
+
+    fn at(seconds: u64) -> Moment {
+        Moment::from_nanos(seconds * 1_000_000_000)
+    }
+
+    fn up_for(uptime: &Uptime, now: u64) -> u64 {
+        uptime.run().unwrap().unwrap().up_for(at(now)).as_secs()
+    }
+
+    #[test]
+    fn uptime_advances_on_the_local_clock() {
+        let uptime = Uptime::default();
+        uptime.learn(&info("a", 100), at(5));
+        uptime.learn(&info("a", 4_000), at(10));
+        assert_eq!(up_for(&uptime, 20), 114);
+        assert_eq!(uptime.run().unwrap().unwrap().number(), 1);
+    }
+
+    #[test]
+    fn the_first_second_does_not_count() {
+        let uptime = Uptime::default();
+        uptime.learn(&info("a", 1), at(5));
+        assert_eq!(up_for(&uptime, 5), 0);
+    }
+
+    #[test]
+    fn a_new_run_started_after_the_previous_one_was_last_seen() {
+        let uptime = Uptime::default();
+        uptime.learn(&info("a", 100), at(5));
+        uptime.learn(&info("b", 9_999), at(8));
+        assert_eq!(up_for(&uptime, 8), 3);
+        assert_eq!(uptime.run().unwrap().unwrap().number(), 2);
+    }
+
+    #[test]
+    fn a_missing_uptime_is_an_error() {
+        let uptime = Uptime::default();
+        uptime.learn(&Ok(Value::BulkString(b"# Server\r\n".to_vec())), at(5));
+        assert!(uptime.run().unwrap().is_err());
+    }
+}

@@ -1,0 +1,238 @@
+//! The barrier: a record with the round and its number of arrivals, and one entry for each participant.
+//!
+//! The owner id of an entry ends with its round. A round with fewer entries than arrivals has lost a participant, and
+//! is broken. Each participant keeps its entry until it has read how its round ended. Rounds are numbered by the
+//! versions of the record, so they also rise after it was deleted.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::draft::{DraftOutcome, LocalSeat, RecordDraft};
+use super::record::{RecordFields, malformed};
+use super::session::MAX_ENTRIES_PER_COMMIT;
+use super::snapshot::{Entry, Role, Snapshot};
+use crate::backend::recipes::barrier::BARRIER_IDLE_TTL;
+use crate::backend::recipes::barrier::record::{BarrierRecord, parse};
+use crate::backend::recipes::store::signed;
+use crate::base::kind::ObjectKind;
+use crate::base::owner::Owner;
+use crate::engine::{
+    Action, BarrierAction, BarrierSeat, BarrierState, Inspection, Operation, Outcome, ParticipantState, QueuedWaiter,
+    StepError,
+};
+
+/// The TTL of an intact barrier without participants. It is short because ZooKeeper limits the nodes of a session.
+const VACANT_TTL: Duration = Duration::from_secs(60);
+
+/// The current round of a barrier.
+struct CurrentRound {
+    barrier: BarrierRecord,
+    arrived: u64,
+    /// Whether the entry of a participant is gone, which the record does not say yet.
+    has_lost_participant: bool,
+    /// Whether the draft has started this round. One write has only one number for a new round.
+    is_new: bool,
+}
+
+pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> Result<Vec<DraftOutcome>, StepError> {
+    let Some(mut record) = draft.record.take() else {
+        return Ok(operations.iter().map(|operation| create(draft, operation)).collect());
+    };
+    let mut round = CurrentRound::of(&record, draft.snapshot)?;
+    let before = (round.barrier.fields(), round.arrived);
+    let outcomes = operations.iter().map(|operation| round.apply(draft, operation));
+    let outcomes = outcomes.collect();
+
+    let is_vacant = round.arrived == 0 && !round.barrier.broken && !draft.has_participants();
+    let is_ageing = record.time_left() < Some(Duration::from_millis(BARRIER_IDLE_TTL / 2));
+    let has_changed = before != (round.barrier.fields(), round.arrived) || is_vacant != record.has("vacant");
+    if has_changed || (is_ageing && !is_vacant && !draft.waiters.seats.is_empty()) {
+        for field in ["broken", "acting", "vacant"] {
+            record.remove(field);
+        }
+        record.fields.extend(round.barrier.fields());
+        record.set("arrived", round.arrived);
+        record.expire_after(Duration::from_millis(BARRIER_IDLE_TTL));
+        if is_vacant {
+            vacate(draft, &mut record);
+        }
+    }
+    draft.record = Some(record);
+    Ok(outcomes)
+}
+
+/// Ties the record to this keeper's session, because no caller depends on it any more.
+fn vacate(draft: &mut RecordDraft<'_>, record: &mut RecordFields) {
+    record.set("vacant", 1);
+    record.expire_after(VACANT_TTL);
+    draft.is_ephemeral = true;
+}
+
+/// Applies an operation to a barrier that does not exist. A new record is stored first, to number its round.
+fn create(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
+    let had_seat = draft.waiters.seats.remove(&operation.idempotency_key).is_some();
+    Ok(Some(match action_of(operation)? {
+        BarrierAction::Arrive { parties, .. } | BarrierAction::Reset { parties } if !had_seat => {
+            let mut record = RecordFields::new(ObjectKind::Barrier);
+            record.set("parties", parties);
+            vacate(draft, &mut record);
+            draft.record.get_or_insert(record);
+            return Ok(None);
+        }
+        BarrierAction::Query => Outcome::Barrier(BarrierState::default()),
+        BarrierAction::Leave if !had_seat => Outcome::ParticipantState(ParticipantState::Left),
+        _ => Outcome::ParticipantState(ParticipantState::Broken),
+    }))
+}
+
+fn action_of(operation: &Operation) -> Result<BarrierAction, StepError> {
+    match operation.action {
+        Action::Barrier(action) => Ok(action),
+        _ => Err(StepError::not_offered(&operation.target)),
+    }
+}
+
+impl CurrentRound {
+    fn of(record: &RecordFields, snapshot: &Snapshot) -> Result<Self, StepError> {
+        let (barrier, arrived) = if record.has("round") {
+            let barrier = parse(&record.fields).ok_or_else(malformed)?;
+            (barrier, record.get("arrived")?)
+        } else {
+            (BarrierRecord::new(record.get("parties")?, record.get("created")?), 0)
+        };
+        Ok(Self {
+            has_lost_participant: (participants(snapshot, barrier.round).count() as u64) < arrived,
+            is_new: false,
+            barrier,
+            arrived,
+        })
+    }
+
+    fn state(&self) -> BarrierState {
+        let broken = self.barrier.broken || self.has_lost_participant;
+        BarrierState::new(self.barrier.parties, if broken { 0 } else { self.arrived }, broken)
+    }
+
+    fn apply(&mut self, draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
+        let (action, participant) = (action_of(operation)?, &operation.idempotency_key);
+        // The break must be stored before it is reported, because another client may be about to open the round.
+        if self.has_lost_participant && action != BarrierAction::Query {
+            self.break_round();
+        }
+        let is_draft_full = self.is_new || draft.joining.len() >= MAX_ENTRIES_PER_COMMIT;
+        let state = match (action, draft.waiters.seats.get(participant)) {
+            (BarrierAction::Query, _) => return Ok(Some(Outcome::Barrier(self.state()))),
+            (BarrierAction::Reset { .. } | BarrierAction::Arrive { .. }, None) if is_draft_full => return Ok(None),
+            (BarrierAction::Reset { parties }, _) => {
+                if self.arrived > 0 {
+                    self.break_round();
+                }
+                self.start_next_round(draft);
+                self.barrier.parties = parties;
+                return Ok(Some(Outcome::Number(1)));
+            }
+            (BarrierAction::Arrive { parties, acts, .. }, None) => self.arrive(draft, operation, parties, acts),
+            (BarrierAction::Leave, None) => ParticipantState::Left,
+            (_, None) => ParticipantState::Broken,
+            (_, Some(local)) => self.proceed(draft, action, participant, local.seat),
+        };
+        if has_ended(state) {
+            draft.waiters.seats.remove(participant);
+        }
+        Ok(Some(Outcome::ParticipantState(state)))
+    }
+
+    fn arrive(&mut self, draft: &mut RecordDraft<'_>, step: &Operation, parties: u64, acts: bool) -> ParticipantState {
+        if self.barrier.parties != parties {
+            return ParticipantState::OtherParties(self.barrier.parties);
+        } else if self.barrier.broken {
+            return ParticipantState::Broken;
+        } else if self.barrier.acting.is_some() {
+            return ParticipantState::Full { time_left: None };
+        }
+        let (participant, round, index) = (&step.idempotency_key, self.barrier.round, self.arrived);
+        let (seat, is_last) = (BarrierSeat { round, index }, index + 1 >= parties);
+        if is_last && !acts {
+            self.start_next_round(draft);
+            return ParticipantState::Opened(seat);
+        }
+        self.arrived += 1;
+        let entry = Owner::from_text(&format!("{}:{round}", participant.as_str()));
+        draft.joining.push(entry.clone());
+        let caller = Arc::downgrade(&step.requests);
+        let local = LocalSeat { seat, entry, caller };
+        draft.waiters.seats.insert(participant.clone(), local);
+        if !is_last {
+            return ParticipantState::Waiting { seat, time_left: None };
+        }
+        self.barrier.acting = Some(participant.as_str().to_owned());
+        ParticipantState::Acting(seat)
+    }
+
+    /// Applies the step of a participant that has arrived.
+    fn proceed(
+        &mut self,
+        draft: &RecordDraft<'_>,
+        action: BarrierAction,
+        participant: &Owner,
+        seat: BarrierSeat,
+    ) -> ParticipantState {
+        let is_acting = self.barrier.acting.as_deref() == Some(participant.as_str());
+        self.barrier.end_of(seat).unwrap_or_else(|| match action {
+            BarrierAction::Leave => {
+                self.break_round();
+                ParticipantState::Left
+            }
+            BarrierAction::Open if is_acting => {
+                self.start_next_round(draft);
+                ParticipantState::Opened(seat)
+            }
+            _ if is_acting => ParticipantState::Acting(seat),
+            _ => ParticipantState::Waiting { seat, time_left: None },
+        })
+    }
+
+    fn break_round(&mut self) {
+        self.barrier.record_broken();
+        self.dismiss(true);
+    }
+
+    fn start_next_round(&mut self, draft: &RecordDraft<'_>) {
+        self.barrier.round = self.barrier.round.max(draft.version()) + 1;
+        self.is_new = true;
+        self.dismiss(false);
+    }
+
+    fn dismiss(&mut self, broken: bool) {
+        (self.barrier.broken, self.barrier.acting) = (broken, None);
+        (self.arrived, self.has_lost_participant) = (0, false);
+    }
+}
+
+/// Whether the state is the last one that its participant gets.
+pub(super) const fn has_ended(state: ParticipantState) -> bool {
+    use ParticipantState::{Broken, Left, Opened};
+    matches!(state, Opened(_) | Broken | Left)
+}
+
+fn participants(snapshot: &Snapshot, round: u64) -> impl Iterator<Item = &Entry> {
+    let (entries, suffix) = (snapshot.with_role(Role::Participant), format!(":{round}"));
+    entries.filter(move |entry| entry.owner.as_str().ends_with(&suffix))
+}
+
+pub(super) fn inspect(record: &RecordFields, snapshot: &Snapshot, found: &mut Inspection) -> Result<(), StepError> {
+    let round = CurrentRound::of(record, snapshot)?;
+    let state = round.state();
+    let waiter = |entry: &Entry| QueuedWaiter {
+        time_left: entry.time_left,
+        ..QueuedWaiter::of(&entry.owner)
+    };
+    let waiting = participants(snapshot, round.barrier.round).take(state.waiting as usize);
+    found.waiting = waiting.map(waiter).collect();
+    found.counts.extend([
+        ("parties", signed(round.barrier.parties)),
+        ("waiting", state.waiting.into()),
+        ("broken", state.broken.into()),
+    ]);
+    Ok(())
+}

@@ -1,0 +1,82 @@
+//! Reading and removing, which need no lease. A full etcd grants none.
+
+use futures_util::FutureExt;
+use futures_util::future::try_join_all;
+
+use super::client::EtcdClient;
+use super::messages::{Compare, DeleteRequest, RequestOp, TxnRequest};
+use super::txn::MAX_OPERATIONS;
+use crate::backend::session::session::{NameAccess, SessionFuture};
+use crate::backend::session::snapshot::{Entry, Role, Snapshot};
+use crate::base::name::Name;
+use crate::engine::{Cause, Cursor, Page, StepError};
+use crate::error::Refusal;
+
+impl NameAccess for EtcdClient {
+    fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        self.read_name(name, false).boxed()
+    }
+
+    fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        self.read_name(name, true).boxed()
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
+        self.list_names(prefix, cursor).boxed()
+    }
+
+    fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
+        Box::pin(async move {
+            let mut removed = 0;
+            let alike = entries.chunk_by(|one, next| one.role != Role::Cooldown && next.role != Role::Cooldown);
+            let groups: Vec<_> = alike.flat_map(|alike| alike.chunks(MAX_OPERATIONS - 1)).collect();
+            for group in groups {
+                removed += match self.remove_group(group).await {
+                    Err(error) if removed > 0 => return Err(StepError::possible(error.cause)),
+                    result => usize::try_from(result?).unwrap_or(0),
+                };
+            }
+            Ok(removed)
+        })
+    }
+}
+
+impl EtcdClient {
+    /// Removes as many entries as fit into one transaction.
+    async fn remove_group(&self, entries: &[Entry]) -> Result<i64, StepError> {
+        if let [entry] = entries
+            && entry.role == Role::Cooldown
+        {
+            return self.remove_cooldown(entry).await.map(i64::from);
+        }
+        if entries.len() > 1 || entries.iter().any(|entry| entry.is_foreign) {
+            let removal = |entry| RequestOp::nested(vec![still_exists(entry)], vec![RequestOp::delete(&entry.key)]);
+            let request = TxnRequest::new(Vec::new(), entries.iter().map(removal).collect(), Vec::new());
+            match self.write(request).await {
+                Ok(response) => {
+                    return Ok(response
+                        .flatten()
+                        .into_iter()
+                        .filter_map(|one| Some(one.delete?.deleted))
+                        .sum());
+                }
+                // Older servers refuse all transactions when they are full, but no plain deletion. No client can
+                // create a key again then.
+                Err(error) if matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let delete = |entry: &Entry| self.write(DeleteRequest { key: entry.key.clone() });
+        let responses = try_join_all(entries.iter().map(delete)).await?;
+        Ok(responses.iter().map(|response| response.deleted).sum())
+    }
+}
+
+pub(super) fn still_exists(entry: &Entry) -> Compare {
+    if entry.is_foreign {
+        // Go's client uses the same key again for its next entry.
+        Compare::created_at(&entry.key, entry.position)
+    } else {
+        Compare::exists(&entry.key)
+    }
+}

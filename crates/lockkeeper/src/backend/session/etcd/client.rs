@@ -1,0 +1,199 @@
+//! Sends requests to one member, and moves to another if it fails.
+//!
+//! A slow reply may come from a busy cluster, or from a member that is frozen or cut off. So the client probes the
+//! member, and then tries new connections too. It moves only if one of those responds first.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
+
+use super::connection::{AuthToken, MemberConnection};
+use super::keys::KeyRoot;
+use super::messages::Rpc;
+use super::status::is_member_fault;
+use crate::backend::session::config::ConsensusConfig;
+use crate::backend::session::session::SessionFuture;
+use crate::connect::{HostAddress, HostSearch};
+use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
+use crate::error::Effect;
+
+/// Further requests wait in the client, so that a burst neither floods the member nor runs into the response limit.
+const MAX_IN_FLIGHT: usize = 64;
+
+#[derive(Debug)]
+pub(super) struct EtcdClient {
+    pub(super) config: Arc<ConsensusConfig>,
+    pub(super) root: KeyRoot,
+    pub(super) round_trips: AtomicU64,
+    /// How long the client waits for a reply before it also tries something else.
+    hedge_delay: Duration,
+    in_flight: Semaphore,
+    current: Mutex<Option<Arc<MemberConnection>>>,
+    /// The result of the last search for a member, and when it ended. Locked during a search.
+    last_search: tokio::sync::Mutex<Option<(MemberSearch, Instant)>>,
+}
+
+type MemberSearch = Result<Arc<MemberConnection>, StepError>;
+
+impl EtcdClient {
+    pub(super) fn new(config: &ConsensusConfig) -> Self {
+        let hedge_delay = (config.session_timeout / 16).min(config.response_limit / 4);
+        Self {
+            config: Arc::new(config.clone()),
+            root: KeyRoot::new(&config.root),
+            round_trips: AtomicU64::new(0),
+            hedge_delay: hedge_delay.clamp(NO_REPLY_AFTER / 5, NO_REPLY_AFTER),
+            in_flight: Semaphore::new(MAX_IN_FLIGHT),
+            current: Mutex::default(),
+            last_search: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Sends a request that changes no key.
+    pub(super) fn read<R: Rpc>(&self, request: R) -> SessionFuture<'_, R::Response> {
+        self.call(request, false).boxed()
+    }
+
+    /// Sends a request that must run at most once.
+    pub(super) fn write<R: Rpc>(&self, request: R) -> SessionFuture<'_, R::Response> {
+        self.call(request, true).boxed()
+    }
+
+    /// Sends a request. If the member fails early and the request had no effect, the next member gets it.
+    async fn call<R: Rpc>(&self, request: R, is_write: bool) -> Result<R::Response, StepError> {
+        let mut retry_until = Some(Instant::now() + self.config.response_limit);
+        loop {
+            let connection = self.connection().await?;
+            let _permit = self.in_flight.acquire().await;
+            self.round_trips.fetch_add(1, Ordering::Relaxed);
+            let error = match self.supervise(&connection, connection.call(&request).boxed()).await {
+                Ok(response) => return Ok(response),
+                Err(error) if is_write => error,
+                Err(error) => StepError::none(error.cause),
+            };
+            let may_retry = retry_until.take().is_some_and(|until| Instant::now() < until);
+            if !(may_retry && error.effect == Effect::None && is_member_fault(&error)) {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Runs requests on a connection within the response limit, and retires the connection if it fails.
+    pub(super) async fn supervise<T>(
+        &self,
+        connection: &MemberConnection,
+        requests: SessionFuture<'_, T>,
+    ) -> Result<T, StepError> {
+        if connection.is_retired() {
+            return Err(StepError::none(connection.retired().await));
+        }
+        let (limit, term) = (self.config.response_limit, connection.term());
+        // Requests that a member forwarded to a lost leader are never answered.
+        let leader_changed = async {
+            sleep(self.hedge_delay).await;
+            while connection.term() == term {
+                drop(self.search().await);
+                sleep(self.hedge_delay).await;
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            result = requests => result,
+            cause = connection.retired() => Err(StepError::possible(cause)),
+            () = leader_changed => return Err(StepError::possible(Cause::Unreachable("the leader changed".to_owned()))),
+            () = sleep(limit) => Err(StepError::possible(Cause::NoReply("answer", limit))),
+        };
+        if let Err(error) = &result
+            && is_member_fault(error)
+        {
+            connection.retire(error.cause.clone());
+        }
+        result
+    }
+
+    /// Returns the current connection, or opens one.
+    pub(super) async fn connection(&self) -> MemberSearch {
+        let current = self.current().clone();
+        match current {
+            Some(connection) if !connection.is_retired() => Ok(connection),
+            _ => self.search().await,
+        }
+    }
+
+    fn current(&self) -> MutexGuard<'_, Option<Arc<MemberConnection>>> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Finds a member that works, preferably the current one. Concurrent callers share one search.
+    pub(super) fn search(&self) -> SessionFuture<'_, Arc<MemberConnection>> {
+        Box::pin(async move {
+            let asked = Instant::now();
+            let mut last_search = self.last_search.lock().await;
+            if let Some((result, ended)) = &*last_search
+                && *ended > asked
+            {
+                return result.clone();
+            }
+            let current = self.current().clone();
+            // A rebuilt cluster may never respond to an old token, so a failed search discards it.
+            let token = last_search
+                .as_ref()
+                .and_then(|(result, _)| result.as_ref().ok()?.token());
+            let result = match current {
+                Some(old) if old.is_retired() => self.connect(Some(&old.address), token).await,
+                Some(old) => self.keep_or_replace(old, token).await,
+                None => self.connect(None, token).await,
+            };
+            if let Ok(connection) = &result {
+                *self.current() = Some(Arc::clone(connection));
+            }
+            *last_search = Some((result.clone(), Instant::now()));
+            result
+        })
+    }
+
+    async fn keep_or_replace(&self, old: Arc<MemberConnection>, token: AuthToken) -> MemberSearch {
+        let started = Instant::now();
+        let replacement = async {
+            sleep(self.hedge_delay).await;
+            let new = self.connect(Some(&old.address), token.clone()).await?;
+            // After a stall of the whole cluster, both connections respond at about the same time.
+            sleep(self.hedge_delay / 2).await;
+            old.retire(Cause::NoReply("answer", started.elapsed()));
+            Ok(new)
+        };
+        let probed = tokio::select! {
+            biased;
+            probed = old.probe() => probed,
+            new = replacement => return new,
+        };
+        if let Err(error) = probed
+            && is_member_fault(&error)
+        {
+            old.retire(error.cause);
+        }
+        if old.is_retired() {
+            self.connect(Some(&old.address), token).await
+        } else {
+            Ok(old)
+        }
+    }
+
+    /// Tries all addresses of all members, and `previous` last.
+    async fn connect(&self, previous: Option<&HostAddress>, token: AuthToken) -> MemberSearch {
+        let search = HostSearch {
+            hosts: &self.config.members,
+            previous,
+            stagger: self.hedge_delay.min(self.config.connect_limit / 4),
+            // A session that outlasts an outage must not end while the client waits for an attempt from that outage.
+            repeat_after: (self.config.session_timeout / 8).max(NO_REPLY_AFTER),
+            limit: self.config.connect_limit,
+        };
+        let open = |address| MemberConnection::open(Arc::clone(&self.config), address, token.clone()).boxed();
+        search.run(open).await.map(Arc::new)
+    }
+}

@@ -1,0 +1,232 @@
+//! One HTTP/2 connection to one member, and its login.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures_util::Stream;
+use futures_util::stream::poll_fn;
+use tokio::sync::{Mutex, mpsc, watch};
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::Channel;
+use tonic::{Request, Status, Streaming};
+use tonic_prost::ProstCodec;
+
+use super::keys::KeyRoot;
+use super::messages::{AuthenticateRequest, RangeRequest, Rpc, WatchCreateRequest, WatchRequest, WatchResponse};
+use super::{status, transport};
+use crate::backend::session::config::ConsensusConfig;
+use crate::connect::HostAddress;
+use crate::engine::{Cause, StepError};
+use crate::error::Refusal;
+
+/// The size limit of a response. It is enough for the entries of about 400,000 waiters.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+
+const TLS_PORT_ADVICE: &str = " (check that this is etcd's client port, and whether it requires tls-cert=FILE)";
+const PLAIN_PORT_ADVICE: &str = " (check that this is etcd's client port; if it expects TLS, use etcds://)";
+
+/// The result of a login, which is valid on all members. It is marked as sensitive, so `Debug` hides it.
+pub(super) type AuthToken = Option<AsciiMetadataValue>;
+
+#[derive(Debug)]
+pub(super) struct MemberConnection {
+    pub(super) address: HostAddress,
+    config: Arc<ConsensusConfig>,
+    grpc: Grpc<Channel>,
+    /// Locked during a login, which costs the server a password hash.
+    token: Mutex<AuthToken>,
+    /// The Raft term of the latest probe; 0 before the first.
+    term: AtomicU64,
+    /// Why the connection is no longer used.
+    retirement: watch::Sender<Option<Cause>>,
+}
+
+impl MemberConnection {
+    /// Connects, logs in unless `token` is valid, and checks that the member reaches a majority.
+    pub(super) async fn open(
+        config: Arc<ConsensusConfig>,
+        address: HostAddress,
+        token: AuthToken,
+    ) -> Result<Self, StepError> {
+        let channel = transport::open(&address, config.tls.as_ref()).await?;
+        let needs_login = token.is_none();
+        let connection = Self {
+            address,
+            config,
+            grpc: Grpc::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES),
+            token: Mutex::new(token),
+            term: AtomicU64::new(0),
+            retirement: watch::Sender::new(None),
+        };
+        let checked = async {
+            if needs_login {
+                connection.log_in(None).await?;
+            }
+            connection.probe().await?;
+            connection.refuse_proxy().await
+        };
+        let Err(error) = checked.await else {
+            return Ok(connection);
+        };
+        let Self { address, config, .. } = &connection;
+        if let Some(tls) = &config.tls
+            && matches!(&error.cause, Cause::Unreachable(detail) if detail.ends_with(TLS_PORT_ADVICE))
+            && let Some(cause) = transport::rejection(address, tls, config.connect_limit / 2).await
+        {
+            return Err(StepError::none(cause));
+        }
+        Err(error)
+    }
+
+    /// Makes a linearizable read, which needs a leader with a majority. Returns that leader's term, or a later one.
+    pub(super) async fn probe(&self) -> Result<u64, StepError> {
+        let read = RangeRequest::key(&KeyRoot::new(&self.config.root).fence(0));
+        let term = self.call(&read).await?.header.raft_term;
+        self.term.fetch_max(term, Ordering::Relaxed);
+        Ok(term)
+    }
+
+    /// Fails on etcd's gRPC proxy. Unlike a member, it ignores the id that a client gives to a watch.
+    ///
+    /// The proxy renews leases by itself, and may answer a keep-alive with the reply to an earlier one.
+    async fn refuse_proxy(&self) -> Result<(), StepError> {
+        let create = Some(WatchCreateRequest {
+            key: KeyRoot::new(&self.config.root).fence(0).into(),
+            watch_id: 1,
+            ..WatchCreateRequest::default()
+        });
+        // The proxy stops at the end of the requests, so that comes only when this function returns.
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        drop(sender.send(WatchRequest { create, cancel: None }));
+        let requests = poll_fn(move |context| requests.poll_recv(context));
+        let first = async { self.watch(requests).await?.message().await };
+        match first
+            .await
+            .map_err(|status| StepError::none(self.error(&status).cause))?
+        {
+            Some(response) if response.watch_id == 0 && !response.canceled => {
+                let why = "this is etcd's gRPC proxy, which merges keep-alives, so its replies cannot prove that a \
+                           lock is still held; name the members in the URL, or use a TCP proxy such as etcd gateway";
+                let detail = format!("{}: {why}", self.address);
+                Err(StepError::none(Cause::Refused(Refusal::Other, detail)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn term(&self) -> u64 {
+        self.term.load(Ordering::Relaxed)
+    }
+
+    /// The token for the next connection.
+    pub(super) fn token(&self) -> AuthToken {
+        self.token.try_lock().ok()?.clone()
+    }
+
+    /// Sends a request without a time limit. If the token has expired, it logs in and sends the request again.
+    pub(super) async fn call<R: Rpc>(&self, request: &R) -> Result<R::Response, StepError> {
+        let token = self.token.lock().await.clone();
+        let mut result = self.send(request.clone(), token.clone()).await;
+        if result.as_ref().is_err_and(status::needs_login) {
+            let token = Box::pin(self.log_in(token)).await?;
+            result = self.send(request.clone(), token).await;
+        }
+        result.map_err(|status| self.error(&status))
+    }
+
+    /// Opens a watch stream. The server responds only after the first request.
+    pub(super) async fn watch(
+        &self,
+        requests: impl Stream<Item = WatchRequest> + Send + 'static,
+    ) -> Result<Streaming<WatchResponse>, Status> {
+        let request = with_metadata(requests, self.token.lock().await.clone());
+        let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+        let mut grpc = self.ready().await?;
+        Ok(grpc.streaming(request, path, ProstCodec::default()).await?.into_inner())
+    }
+
+    async fn send<R: Rpc>(&self, request: R, token: AuthToken) -> Result<R::Response, Status> {
+        let (request, path) = (with_metadata(request, token), PathAndQuery::from_static(R::PATH));
+        let mut grpc = self.ready().await?;
+        Ok(grpc.unary(request, path, ProstCodec::default()).await?.into_inner())
+    }
+
+    async fn ready(&self) -> Result<Grpc<Channel>, Status> {
+        let mut grpc = self.grpc.clone();
+        grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        Ok(grpc)
+    }
+
+    /// Replaces the token `rejected`, unless another request has done so.
+    async fn log_in(&self, rejected: AuthToken) -> Result<AuthToken, StepError> {
+        let mut token = self.token.lock().await;
+        if *token != rejected {
+            return Ok(token.clone());
+        }
+        let login = match (&self.config.credentials, &self.config.login) {
+            (Some(source), _) => source.fetch(self.config.connect_limit).await?,
+            (None, Some(login)) => login.clone(),
+            (None, None) => return Ok(None),
+        };
+        let user = login.user.or_else(|| self.config.login.as_ref()?.user.clone());
+        let request = AuthenticateRequest {
+            name: user.unwrap_or_default(),
+            password: login.password,
+        };
+        *token = match self.send(request, None).await {
+            Ok(response) => response.token.parse().ok(),
+            // Clients get their passwords before an operator enables authentication.
+            Err(status) if status.message().ends_with("authentication is not enabled") => None,
+            Err(status) => return Err(StepError::none(self.error(&status).cause)),
+        };
+        token.iter_mut().for_each(|token| token.set_sensitive(true));
+        Ok(token.clone())
+    }
+
+    pub(super) fn error(&self, status: &Status) -> StepError {
+        let mut error = status::to_error(&self.address.to_string(), status);
+        // The port accepted the connection, but has never responded like etcd.
+        if let (Cause::Unreachable(detail), 0, Some(_)) = (&mut error.cause, self.term(), status.source()) {
+            detail.push_str(match self.config.tls {
+                Some(_) => TLS_PORT_ADVICE,
+                None => PLAIN_PORT_ADVICE,
+            });
+        }
+        error
+    }
+
+    /// Fails all requests and watches on this connection.
+    pub(super) fn retire(&self, cause: Cause) {
+        if !self.is_retired() {
+            tracing::debug!(member = %self.address, ?cause, "leaving a member");
+            self.retirement.send_replace(Some(cause));
+        }
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.retirement.borrow().is_some()
+    }
+
+    /// Waits until the connection is retired, and returns why.
+    pub(super) async fn retired(&self) -> Cause {
+        let mut retirement = self.retirement.subscribe();
+        let cause = retirement.wait_for(Option::is_some).await.ok();
+        cause
+            .and_then(|cause| cause.clone())
+            .expect("the connection owns the sender")
+    }
+}
+
+fn with_metadata<T>(message: T, token: AuthToken) -> Request<T> {
+    let mut request = Request::new(message);
+    let metadata = request.metadata_mut();
+    // A member without a leader then refuses the request, instead of keeping it waiting.
+    metadata.insert("hasleader", AsciiMetadataValue::from_static("true"));
+    if let Some(token) = token {
+        metadata.insert("token", token);
+    }
+    request
+}

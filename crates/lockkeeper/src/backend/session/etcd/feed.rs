@@ -1,0 +1,179 @@
+//! The watch stream of a session, which keeps one [mirror](super::mirror) current for each name that is watched.
+//!
+//! The server handles a watch that starts in the past only every 100 ms. So each watch starts at the present, and the
+//! keys are read after that.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::mem;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::stream::poll_fn;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::client::EtcdClient;
+use super::connection::MemberConnection;
+use super::messages::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use super::mirror::KeyMirror;
+use super::txn::end_of;
+use crate::base::task;
+use crate::engine::StepError;
+
+/// How often unused watches are cancelled, and a silent member is probed.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+struct Feed {
+    mirror: Arc<KeyMirror>,
+    /// Whether there was a new subscriber since the last upkeep. A busy name thus keeps its watch between two waits.
+    is_recent: bool,
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.mirror.end(StepError::not_sent("the watch stream ended"));
+    }
+}
+
+#[derive(Debug, Default)]
+struct FeedTable {
+    /// The requests of the stream, while one runs.
+    requests: Option<mpsc::UnboundedSender<WatchRequest>>,
+    ids: HashMap<String, i64>,
+    feeds: HashMap<i64, Feed>,
+    last_id: i64,
+    /// Whether a response has arrived since the last upkeep.
+    has_responded: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Feeds(Mutex<FeedTable>);
+
+impl Feeds {
+    /// Returns the mirror of a name's prefix. It ends if the stream breaks, or if the server cancels a watch.
+    pub(super) fn subscribe(self: &Arc<Self>, client: &Arc<EtcdClient>, prefix: &str) -> Arc<KeyMirror> {
+        let table = &mut *self.table();
+        if let Some(feed) = table.feed_of(prefix) {
+            feed.is_recent = true;
+            return Arc::clone(&feed.mirror);
+        }
+        let requests = table.requests.get_or_insert_with(|| {
+            let (sender, requests) = mpsc::unbounded_channel();
+            task::spawn(&Handle::current(), Arc::clone(self).run(Arc::clone(client), requests));
+            sender
+        });
+        table.last_id += 1;
+        let create = Some(WatchCreateRequest {
+            key: prefix.into(),
+            range_end: end_of(prefix),
+            watch_id: table.last_id,
+        });
+        drop(requests.send(WatchRequest { create, cancel: None }));
+        let mirror = Arc::new(KeyMirror::new(prefix));
+        let feed = Feed {
+            mirror: Arc::clone(&mirror),
+            is_recent: true,
+        };
+        table.ids.insert(prefix.to_owned(), table.last_id);
+        table.feeds.insert(table.last_id, feed);
+        mirror
+    }
+
+    /// Returns the mirror of a prefix if there is one already.
+    pub(super) fn existing(&self, prefix: &str) -> Option<Arc<KeyMirror>> {
+        self.table().feed_of(prefix).map(|feed| Arc::clone(&feed.mirror))
+    }
+
+    fn table(&self) -> MutexGuard<'_, FeedTable> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs one stream until it fails or has no watches left.
+    async fn run(self: Arc<Self>, client: Arc<EtcdClient>, requests: mpsc::UnboundedReceiver<WatchRequest>) {
+        if let Ok(connection) = client.connection().await {
+            tokio::select! {
+                Err(status) = self.receive(&client, &connection, requests) => tracing::debug!(%status, "the watch stream ended"),
+                _ = connection.retired() => {}
+                () = self.keep_up(&client) => {}
+            }
+        }
+        *self.table() = FeedTable::default();
+    }
+
+    async fn receive(
+        &self,
+        client: &Arc<EtcdClient>,
+        connection: &MemberConnection,
+        mut requests: mpsc::UnboundedReceiver<WatchRequest>,
+    ) -> Result<Infallible, Status> {
+        let mut responses = connection
+            .watch(poll_fn(move |context| requests.poll_recv(context)))
+            .await?;
+        while let Some(response) = responses.message().await? {
+            self.table().deliver(client, response)?;
+        }
+        Err(Status::unavailable("closed by the server"))
+    }
+
+    /// Returns when no watch is left, when the stream has stalled, or when no member responds.
+    async fn keep_up(&self, client: &EtcdClient) {
+        loop {
+            sleep(UPKEEP_INTERVAL).await;
+            let has_stalled = self.table().feeds.values().any(|feed| feed.mirror.has_ended());
+            if !self.table().cancel_unused() {
+                return;
+            }
+            let is_silent = !mem::take(&mut self.table().has_responded);
+            if is_silent && (has_stalled || client.search().await.is_err()) {
+                return;
+            }
+        }
+    }
+}
+
+impl FeedTable {
+    fn feed_of(&mut self, prefix: &str) -> Option<&mut Feed> {
+        let feed = self.feeds.get_mut(self.ids.get(prefix)?);
+        feed.filter(|feed| !feed.mirror.has_ended())
+    }
+
+    fn deliver(&mut self, client: &Arc<EtcdClient>, response: WatchResponse) -> Result<(), Status> {
+        self.has_responded = true;
+        let feed = self.feeds.get(&response.watch_id);
+        // The stream's token has expired, or a compaction has overtaken the watch. A new stream mends both.
+        if response.canceled && (response.created || feed.is_some()) {
+            return Err(Status::cancelled(response.cancel_reason));
+        }
+        let Some(feed) = feed else { return Ok(()) };
+        if response.created {
+            let (client, mirror) = (Arc::clone(client), Arc::clone(&feed.mirror));
+            mirror.begin_loading();
+            task::spawn(&Handle::current(), async move {
+                match client.read_keys(&mirror.prefix).await {
+                    Ok((revision, keys)) => mirror.load(revision, keys),
+                    Err(error) => mirror.end(error),
+                }
+            });
+        }
+        feed.mirror.apply(response.events);
+        Ok(())
+    }
+
+    /// Cancels the watches without subscribers. Returns whether any are left.
+    fn cancel_unused(&mut self) -> bool {
+        self.feeds.retain(|&watch_id, feed| {
+            let is_used = mem::take(&mut feed.is_recent) || Arc::strong_count(&feed.mirror) > 1;
+            if let (false, Some(requests)) = (is_used, &self.requests) {
+                let cancel = Some(WatchCancelRequest { watch_id });
+                drop(requests.send(WatchRequest { create: None, cancel }));
+            }
+            is_used
+        });
+        self.ids.retain(|_, id| self.feeds.contains_key(id));
+        !self.feeds.is_empty()
+    }
+}

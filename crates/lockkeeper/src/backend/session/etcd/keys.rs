@@ -1,0 +1,223 @@
+//! The keys on etcd. If the URL has a path, each of them starts with it and a slash.
+//!
+//! | key | value | lease |
+//! |---|---|---|
+//! | `NAME/LEASE-NUMBER-ROLE-OWNER` | empty, or the entry's text | the session |
+//! | `NAME/LEASE-0-cooldown@POSITION-OWNER` | `LENGTH END TERM` | its own, which is `LEASE` |
+//! | `NAME/lockkeeper_record` | the record's text | none, or the session for an unused barrier |
+//! | `lockkeeper_session:LEASE` | empty | the session |
+//!
+//! Otherwise `LEASE` is the session's first lease, which it replaces after an election.
+//!
+//! An entry's position is its create revision, as in Go's `concurrency` package. After an upgrade or downgrade it is
+//! part of the key instead, as `ROLE@POSITION`. Readers and writers are under `NAME/read/` and `NAME/write/`, like
+//! those of Go's experimental `RWMutex`.
+
+use std::time::Duration;
+
+use super::messages::KeyValue;
+use crate::backend::session::path::{escape, unescape};
+use crate::backend::session::session::NewEntry;
+use crate::backend::session::snapshot::{Entry, ObjectRecord, Role};
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+
+const RECORD: &str = "lockkeeper_record";
+const READERS: &str = "read/";
+const WRITERS: &str = "write/";
+
+/// The role of a semaphore's waiter, which the number of permits follows.
+const APPLICANT: &str = "applicant";
+
+const ROLES: [(Role, &str); 9] = [
+    (Role::Mutex, "mutex"),
+    (Role::Job, "job"),
+    (Role::Cooldown, "cooldown"),
+    (Role::Candidate, "candidate"),
+    (Role::Reader, "reader"),
+    (Role::Writer, "writer"),
+    (Role::Permit, "permit"),
+    (Role::Participant, "participant"),
+    (Role::Process, "process"),
+];
+
+/// The start of all keys.
+#[derive(Debug)]
+pub(super) struct KeyRoot(String);
+
+impl KeyRoot {
+    pub(super) fn new(path: &str) -> Self {
+        Self(if path.is_empty() {
+            String::new()
+        } else {
+            format!("{path}/")
+        })
+    }
+
+    /// The start of all keys of a name.
+    pub(super) fn prefix(&self, name: &Name) -> String {
+        [&self.0, &escape(name.as_str()), "/"].concat()
+    }
+
+    /// The start of the keys of all names that begin with `start`.
+    pub(super) fn prefix_of_names(&self, start: &str) -> String {
+        // Dots are escaped only if they are the whole name.
+        self.0.clone() + &escape(start.trim_end_matches('.'))
+    }
+
+    /// The key that a session writes to invalidate its unanswered transactions.
+    pub(super) fn fence(&self, lease: i64) -> String {
+        format!("{}lockkeeper_session:{lease:x}", self.0)
+    }
+
+    /// Splits a key into the prefix of a name and the rest.
+    pub(super) fn split<'a>(&self, key: &'a [u8]) -> Option<(&'a str, &'a str)> {
+        let key = str::from_utf8(key).ok()?;
+        Some(key.split_at(self.0.len() + key.strip_prefix(&self.0)?.find('/')? + 1))
+    }
+
+    /// The name that a key belongs to, if the key has the format of Lockkeeper or of Go's client.
+    pub(super) fn name_of(&self, key: &[u8]) -> Option<String> {
+        let (prefix, rest) = self.split(key)?;
+        let last = without_folder(rest);
+        let is_known = rest == RECORD || parse_own(last).is_some() || u64::from_str_radix(last, 16).is_ok();
+        unescape(&prefix[self.0.len()..prefix.len() - 1]).filter(|_| is_known)
+    }
+
+    /// The entry that a key of `lease` stands for, and its name. The entry has neither position nor text.
+    pub(super) fn entry_of(&self, key: &str, lease: i64) -> Option<(Name, Entry)> {
+        let (prefix, _) = self.split(key.as_bytes())?;
+        let stored = KeyValue {
+            key: key.into(),
+            lease,
+            ..KeyValue::default()
+        };
+        let ParsedKey::Entry(entry) = parse(prefix, stored) else {
+            return None;
+        };
+        Some((Name::new(&self.name_of(key.as_bytes())?).ok()?, entry))
+    }
+}
+
+pub(super) fn record_key(prefix: &str) -> String {
+    [prefix, RECORD].concat()
+}
+
+/// The key of a new entry. `number` must be unique in the session.
+pub(super) fn entry_key(prefix: &str, lease: i64, number: u64, entry: &NewEntry) -> String {
+    let known = ROLES.iter().find(|(role, _)| *role == entry.role);
+    let mut role = known.map_or(APPLICANT, |(_, word)| word).to_owned();
+    if let Role::Applicant(permits) = entry.role {
+        role = format!("{role}{permits}");
+    }
+    if let Some(position) = entry.position {
+        role = format!("{role}@{position}");
+    }
+    let folder = match entry.role {
+        Role::Reader => READERS,
+        Role::Writer => WRITERS,
+        _ => "",
+    };
+    format!("{prefix}{folder}{lease:x}-{number}-{role}-{}", entry.owner.as_str())
+}
+
+/// The lease that is part of an entry's key.
+pub(super) fn lease_of(entry_key: &str) -> Option<i64> {
+    let (lease, _) = entry_key.rsplit('/').next()?.split_once('-')?;
+    i64::from_str_radix(lease, 16).ok()
+}
+
+/// The value of a cooldown's key.
+pub(super) struct StoredCooldown {
+    pub(super) length: Duration,
+    /// A Unix time.
+    pub(super) end: Duration,
+    /// The term in which the lease was granted.
+    pub(super) term: u64,
+}
+
+impl StoredCooldown {
+    pub(super) fn parse(value: &str) -> Option<Self> {
+        let mut numbers = value.split(' ').map(|word| word.parse().ok());
+        Some(Self {
+            length: Duration::from_millis(numbers.next()??),
+            end: Duration::from_millis(numbers.next()??),
+            term: numbers.next()??,
+        })
+    }
+}
+
+/// What a key under the prefix of a name is.
+pub(super) enum ParsedKey {
+    /// The `time_left` of a cooldown is its whole length.
+    Entry(Entry),
+    Record(ObjectRecord),
+    /// Data of another application, or locks with a longer path. It must be neither waited for nor removed.
+    Unrelated,
+}
+
+pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
+    let key = String::from_utf8(stored.key).unwrap_or_default();
+    let text = String::from_utf8_lossy(&stored.value).into_owned();
+    let rest = match key.strip_prefix(prefix) {
+        Some(RECORD) => {
+            let version = stored.mod_revision.cast_unsigned();
+            return ParsedKey::Record(ObjectRecord { text, version });
+        }
+        Some(rest) if stored.lease != 0 && !is_nested(rest) => rest,
+        _ => return ParsedKey::Unrelated,
+    };
+    let own = parse_own(without_folder(rest));
+    let (role, position, owner) = own.unwrap_or_else(|| (foreign_role(rest, &text), None, without_folder(rest)));
+    let cooldown = (role == Role::Cooldown).then(|| StoredCooldown::parse(&text));
+    let time_left = cooldown.flatten().map(|cooldown| cooldown.length);
+    ParsedKey::Entry(Entry {
+        owner: Owner::from_text(owner),
+        is_foreign: own.is_none(),
+        role,
+        position: position.unwrap_or(stored.create_revision),
+        token: (role == Role::Candidate).then_some(stored.create_revision.cast_unsigned()),
+        text: Some(text).filter(|text| !text.is_empty()),
+        session: None,
+        time_left,
+        key,
+    })
+}
+
+/// Whether a key lies deeper below a name than its own entries do.
+fn is_nested(rest: &str) -> bool {
+    let last = without_folder(rest);
+    let has_no_folder = parse_own(last).is_some_and(|(role, ..)| !matches!(role, Role::Reader | Role::Writer));
+    last.contains('/') || (has_no_folder && last != rest)
+}
+
+fn without_folder(rest: &str) -> &str {
+    rest.strip_prefix(READERS)
+        .or_else(|| rest.strip_prefix(WRITERS))
+        .unwrap_or(rest)
+}
+
+/// The role, the position and the owner id in a key that Lockkeeper wrote.
+fn parse_own(last: &str) -> Option<(Role, Option<i64>, &str)> {
+    let mut fields = last.splitn(4, '-');
+    u64::from_str_radix(fields.next()?, 16).ok()?;
+    let (role, owner) = (fields.nth(1)?, fields.next()?);
+    let (role, position) = match role.split_once('@') {
+        Some((role, position)) => (role, Some(position.parse().ok()?)),
+        None => (role, None),
+    };
+    let role = match role.strip_prefix(APPLICANT) {
+        Some(permits) => Role::Applicant(permits.parse().ok()?),
+        None => ROLES.iter().find(|(_, word)| *word == role)?.0,
+    };
+    Some((role, position, owner))
+}
+
+fn foreign_role(rest: &str, text: &str) -> Role {
+    match text {
+        _ if rest.starts_with(READERS) => Role::Reader,
+        _ if rest.starts_with(WRITERS) => Role::Writer,
+        "" => Role::Mutex,
+        _ => Role::Candidate,
+    }
+}

@@ -1,0 +1,322 @@
+//! A copy of the keys of one name, which a watch keeps current.
+//!
+//! All waiters and holders of a keeper share it. It wakes only those whose entries have changed, and it stands in for
+//! reading a long queue.
+
+use std::collections::HashMap;
+use std::mem::take;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::select_all;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+use super::keys::{self, ParsedKey};
+use super::messages::{KeyEvent, KeyValue};
+use crate::backend::session::session::WatchEvent;
+use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, excerpt};
+use crate::base::owner::Owner;
+use crate::engine::{Cause, StepError};
+
+#[derive(Debug, Default)]
+pub(super) struct KeyMirror {
+    pub(super) prefix: String,
+    state: Mutex<MirroredKeys>,
+    progress: Notify,
+}
+
+#[derive(Debug, Default)]
+struct MirroredKeys {
+    phase: MirrorPhase,
+    /// The revision of `keys`, or 0 until they are loaded. Only a change of this name raises it.
+    revision: i64,
+    /// The revision of the session's last write under the name.
+    written: i64,
+    keys: HashMap<Vec<u8>, (KeyValue, Option<Entry>)>,
+    /// Each sender is dropped at the next change of its key.
+    wakers: HashMap<Vec<u8>, watch::Sender<()>>,
+}
+
+#[derive(Debug, Default)]
+enum MirrorPhase {
+    #[default]
+    Requested,
+    /// The watch runs, and has reported these events.
+    Loading(Vec<KeyEvent>),
+    Live,
+    Ended(StepError),
+}
+
+/// What a request has found out about a name, without reading all its keys.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyCensus {
+    pub(super) revision: i64,
+    pub(super) keys: i64,
+    /// A revision at which the name has changed. If no key was written later, the census identifies one state.
+    pub(super) changed: i64,
+}
+
+impl KeyMirror {
+    pub(super) fn new(prefix: &str) -> Self {
+        Self {
+            prefix: prefix.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, MirroredKeys> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn begin_loading(&self) {
+        let mut state = self.state();
+        if matches!(state.phase, MirrorPhase::Requested) {
+            state.phase = MirrorPhase::Loading(Vec::new());
+        }
+    }
+
+    /// Takes all keys at a revision after the start of the watch.
+    pub(super) fn load(&self, revision: i64, keys: Vec<KeyValue>) {
+        let early = {
+            let mut state = self.state();
+            let MirrorPhase::Loading(early) = &mut state.phase else {
+                return;
+            };
+            let early = take(early);
+            (state.phase, state.revision) = (MirrorPhase::Live, revision);
+            keys.into_iter().for_each(|stored| state.insert(&self.prefix, stored));
+            state.wakers.clear();
+            early
+        };
+        self.apply(early);
+    }
+
+    /// Applies the events of whole revisions.
+    pub(super) fn apply(&self, events: Vec<KeyEvent>) {
+        let state = &mut *self.state();
+        if let MirrorPhase::Loading(early) = &mut state.phase {
+            return early.extend(events);
+        }
+        let known = state.revision;
+        for KeyEvent { is_deletion, kv } in events.into_iter().filter(|event| event.kv.mod_revision > known) {
+            state.revision = kv.mod_revision;
+            state.wakers.remove(&kv.key);
+            if is_deletion {
+                state.keys.remove(&kv.key);
+            } else {
+                state.insert(&self.prefix, kv);
+            }
+        }
+        self.progress.notify_waiters();
+    }
+
+    /// Fails all current and later waits.
+    pub(super) fn end(&self, error: StepError) {
+        let mut state = self.state();
+        state.phase = MirrorPhase::Ended(error);
+        state.wakers.clear();
+        self.progress.notify_waiters();
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.state().check().is_err()
+    }
+
+    pub(super) fn is_long(&self) -> bool {
+        self.state().keys.len() > SHORT_QUEUE
+    }
+
+    pub(super) fn note_write(&self, revision: i64) {
+        let mut state = self.state();
+        state.written = state.written.max(revision);
+    }
+
+    /// Waits until the keys are loaded, and returns their revision.
+    pub(super) async fn revision(&self, limit: Duration) -> Result<i64, StepError> {
+        self.catch_up(limit, |state| Some(state.revision)).await
+    }
+
+    /// Returns the revision and the keys, once they agree with the census and include the session's own writes.
+    pub(super) async fn read(
+        &self,
+        census: KeyCensus,
+        excerpt_for: Option<&Owner>,
+        limit: Duration,
+    ) -> Result<(i64, Vec<KeyValue>), StepError> {
+        let changed = census.changed.max(self.state().written);
+        let read = |state: &MirroredKeys| {
+            let agrees = state.revision >= census.revision || usize::try_from(census.keys) == Ok(state.keys.len());
+            (state.revision >= changed && agrees).then(|| (state.revision, state.copy(excerpt_for)))
+        };
+        self.catch_up(limit, read).await
+    }
+
+    /// Waits for events that are known to be on their way. The mirror ends if none arrives within `limit`.
+    async fn catch_up<T>(&self, limit: Duration, read: impl Fn(&MirroredKeys) -> Option<T>) -> Result<T, StepError> {
+        loop {
+            let progress = self.progress.notified();
+            {
+                let state = self.state();
+                state.check()?;
+                if let Some(found) = (state.revision > 0).then(|| read(&state)).flatten() {
+                    return Ok(found);
+                }
+            }
+            // The requests that load the keys have limits of their own.
+            if timeout(limit, progress).await.is_err() && !matches!(self.state().phase, MirrorPhase::Loading(_)) {
+                self.end(StepError::none(Cause::NoReply("watch event", limit)));
+            }
+        }
+    }
+
+    /// Waits until one of the entries, which existed at the revision `seen`, is gone. Without any, waits for a change.
+    pub(super) async fn watch(&self, seen: i64, watched: &[Entry]) -> Result<WatchEvent, StepError> {
+        loop {
+            let progress = self.progress.notified();
+            let mut wakers = Vec::new();
+            {
+                let mut state = self.state();
+                state.check()?;
+                if let Some(event) = state.event_after(seen, watched) {
+                    return Ok(event);
+                }
+                for entry in watched {
+                    wakers.push(state.wakers.entry(entry.key.clone().into()).or_default().subscribe());
+                }
+            }
+            if wakers.is_empty() {
+                progress.await;
+            } else {
+                drop(select_all(wakers.iter_mut().map(|waker| waker.changed().boxed())).await);
+            }
+        }
+    }
+}
+
+impl MirroredKeys {
+    fn check(&self) -> Result<(), StepError> {
+        match &self.phase {
+            MirrorPhase::Ended(error) => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    fn insert(&mut self, prefix: &str, stored: KeyValue) {
+        let entry = match keys::parse(prefix, stored.clone()) {
+            ParsedKey::Entry(entry) => Some(entry),
+            _ => None,
+        };
+        self.keys.insert(stored.key.clone(), (stored, entry));
+    }
+
+    fn entries(&self) -> impl Iterator<Item = &Entry> + Clone {
+        self.keys.values().filter_map(|(_, entry)| entry.as_ref())
+    }
+
+    fn copy(&self, excerpt_for: Option<&Owner>) -> Vec<KeyValue> {
+        match excerpt_for.filter(|_| self.entries().count() == self.keys.len()) {
+            Some(owner) => {
+                let stored = |entry: &Entry| self.keys[entry.key.as_bytes()].0.clone();
+                excerpt(&self.entries(), owner).into_iter().map(stored).collect()
+            }
+            None => self.keys.values().map(|(stored, _)| stored.clone()).collect(),
+        }
+    }
+
+    fn event_after(&self, seen: i64, watched: &[Entry]) -> Option<WatchEvent> {
+        if self.revision <= seen {
+            return None;
+        }
+        let Some(own) = watched.last() else {
+            return Some(WatchEvent::Changed);
+        };
+        // Go's client uses the same key again for its next entry.
+        let is_gone = |entry: &Entry| {
+            let now = self.keys.get(entry.key.as_bytes()).and_then(|(_, now)| now.as_ref());
+            now.is_none_or(|now| now.position != entry.position)
+        };
+        let is_first = || {
+            let is_exclusive = watched.len() == 2 && matches!(own.role, Role::Mutex | Role::Candidate);
+            is_exclusive && self.entries().all(|other| other.position >= own.position)
+        };
+        let revision = self.revision.cast_unsigned();
+        Some(match watched.iter().rposition(is_gone)? {
+            0 if is_first() => WatchEvent::AllAheadRemoved { revision },
+            0 => WatchEvent::FirstRemoved { revision },
+            _ => WatchEvent::Changed,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stored(key: &str, revision: i64) -> KeyValue {
+        KeyValue {
+            key: key.into(),
+            create_revision: revision,
+            mod_revision: revision,
+            value: Vec::new(),
+            lease: 1,
+        }
+    }
+
+    /// A mirror of three entries, and then of the events. A negative revision stands for a deletion.
+    fn mirror_after(events: &[(&str, i64)]) -> (KeyMirror, Vec<Entry>) {
+        let mirror = KeyMirror::new("");
+        mirror.begin_loading();
+        mirror.load(4, vec![stored("a", 2), stored("b", 3), stored("own", 4)]);
+        let watched = ["b", "own"].map(|key| mirror.state().keys[key.as_bytes()].1.clone().unwrap());
+        let event = |&(key, revision): &(&str, i64)| KeyEvent {
+            is_deletion: revision < 0,
+            kv: stored(key, revision.abs()),
+        };
+        mirror.apply(events.iter().map(event).collect());
+        (mirror, watched.into())
+    }
+
+    fn event_after(events: &[(&str, i64)]) -> Option<WatchEvent> {
+        let (mirror, watched) = mirror_after(events);
+        mirror.state().event_after(4, &watched)
+    }
+
+    #[test]
+    fn only_later_deletions_of_all_entries_ahead_grant() {
+        assert!(event_after(&[("b", -1), ("a", -5)]).is_none());
+        let event = event_after(&[("a", -1), ("b", -5)]);
+        assert!(matches!(event, Some(WatchEvent::FirstRemoved { revision: 5 })));
+        let event = event_after(&[("a", -5), ("b", -6)]);
+        assert!(matches!(event, Some(WatchEvent::AllAheadRemoved { revision: 6 })));
+        let event = event_after(&[("a", -5), ("b", -6), ("own", -6)]);
+        assert!(matches!(event, Some(WatchEvent::Changed)));
+    }
+
+    #[test]
+    fn a_reused_key_is_another_entry() {
+        let event = event_after(&[("a", -5), ("b", -6), ("b", 8)]);
+        assert!(matches!(event, Some(WatchEvent::AllAheadRemoved { revision: 8 })));
+    }
+
+    #[tokio::test]
+    async fn a_read_waits_for_the_census_and_for_the_sessions_own_write() {
+        for (keys, changed, written, is_ready) in
+            [(3, 0, 4, true), (2, 0, 4, false), (3, 5, 4, false), (3, 0, 5, false)]
+        {
+            let (mirror, revision) = (mirror_after(&[]).0, 9);
+            mirror.note_write(written);
+            let read = mirror.read(
+                KeyCensus {
+                    revision,
+                    keys,
+                    changed,
+                },
+                None,
+                Duration::from_secs(1),
+            );
+            assert_eq!(read.now_or_never().is_some(), is_ready, "{keys} {changed} {written}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Sessions, entries and watches on etcd 3.4 and later, for the [consensus engine](crate::backend::session).
+
+mod access;
+mod client;
+mod connection;
+mod cooldown;
+mod feed;
+mod fence;
+mod keys;
+mod lease;
+mod messages;
+mod mirror;
+mod queue;
+mod read;
+mod session;
+mod status;
+mod survey;
+mod transport;
+mod txn;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use self::client::EtcdClient;
+use self::session::EtcdSession;
+use crate::backend::session::config::ConsensusConfig;
+use crate::backend::session::session::{Ensemble, MemberFacts, NameAccess, Session, SessionFuture};
+use crate::base::clock::Clock;
+use crate::error::Error;
+
+/// The members of an etcd cluster. All sessions share one connection, and one more for their heartbeats.
+#[derive(Debug)]
+pub(crate) struct EtcdCluster {
+    client: Arc<EtcdClient>,
+    heartbeat_client: Arc<EtcdClient>,
+    clock: Arc<dyn Clock>,
+}
+
+impl EtcdCluster {
+    /// Checks the addresses, without connecting.
+    pub(crate) fn new(config: &ConsensusConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
+        for authority in config.addresses() {
+            transport::endpoint(&authority, config.tls.as_ref())?;
+        }
+        Ok(Self {
+            client: Arc::new(EtcdClient::new(config)),
+            heartbeat_client: Arc::new(EtcdClient::new(config)),
+            clock,
+        })
+    }
+}
+
+impl Ensemble for EtcdCluster {
+    fn open(&self) -> SessionFuture<'_, Arc<dyn Session>> {
+        let (client, heartbeat_client) = (Arc::clone(&self.client), Arc::clone(&self.heartbeat_client));
+        let opening = EtcdSession::open(client, heartbeat_client, Arc::clone(&self.clock));
+        Box::pin(async move { Ok(Arc::new(opening.await?) as _) })
+    }
+
+    fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
+        Box::pin(async {
+            self.client.connection().await?;
+            Ok(Some(Arc::clone(&self.client) as _))
+        })
+    }
+
+    fn survey(&self, member: usize) -> SessionFuture<'_, MemberFacts> {
+        Box::pin(survey::survey(Arc::clone(&self.client.config), member))
+    }
+
+    fn round_trips(&self) -> u64 {
+        self.client.round_trips.load(Ordering::Relaxed)
+    }
+}

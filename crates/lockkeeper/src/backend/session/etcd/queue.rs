@@ -1,0 +1,120 @@
+//! Reads names with requests whose size does not depend on the length of their queues.
+//!
+//! A transaction reads only the first few keys of each name. If there are more, the name's
+//! [mirror](super::mirror) supplies them.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+
+use super::client::EtcdClient;
+use super::feed::Feeds;
+use super::messages::{KeyValue, RangeRequest, RangeResponse};
+use super::mirror::{KeyCensus, KeyMirror};
+use crate::backend::recipes::store::signed;
+use crate::backend::session::session::{Committed, NameChange};
+use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
+use crate::base::kind::ObjectKind;
+use crate::base::name::Name;
+use crate::engine::{Cause, StepError};
+
+#[derive(Debug)]
+pub(super) struct QueueReader {
+    client: Arc<EtcdClient>,
+    feeds: Arc<Feeds>,
+}
+
+impl QueueReader {
+    pub(super) fn new(client: &Arc<EtcdClient>) -> Self {
+        Self {
+            client: Arc::clone(client),
+            feeds: Arc::default(),
+        }
+    }
+
+    pub(super) fn mirror(&self, name: &Name) -> Arc<KeyMirror> {
+        self.feeds.subscribe(&self.client, &self.client.root.prefix(name))
+    }
+
+    /// The read of a name within a transaction.
+    pub(super) fn first_keys(&self, prefix: &str) -> RangeRequest {
+        let is_long = self.feeds.existing(prefix).is_some_and(|mirror| mirror.is_long());
+        RangeRequest {
+            limit: if is_long { 1 } else { signed(SHORT_QUEUE) },
+            ..RangeRequest::prefix(prefix)
+        }
+    }
+
+    /// Completes the reply to a transaction, which has `found` the first keys of each name.
+    pub(super) async fn committed(
+        &self,
+        changes: &[NameChange],
+        is_applied: bool,
+        revision: i64,
+        found: Vec<RangeResponse>,
+    ) -> Result<Committed, StepError> {
+        if found.len() < changes.len() {
+            let cause = Cause::Unreachable("the reply is incomplete".to_owned());
+            return Err(StepError::possible(cause));
+        }
+        let has_changed = |change: &NameChange| {
+            is_applied
+                && !(change.add.is_empty() && change.remove.is_empty() && !matches!(change.record, Some(Some(_))))
+        };
+        for change in changes.iter().filter(|change| has_changed(change)) {
+            let mirror = self.feeds.existing(&self.client.root.prefix(&change.name));
+            mirror.inspect(|mirror| mirror.note_write(revision));
+        }
+        let mut snapshots = Vec::new();
+        for (change, found) in changes.iter().zip(found) {
+            let mut snapshot = self.client.snapshot(&change.name, revision, found.kvs, false).await;
+            if found.more && !(change.if_empty && !is_applied && has_only_locks(&snapshot)) {
+                let census = KeyCensus {
+                    revision,
+                    keys: found.count,
+                    changed: if has_changed(change) { revision } else { 0 },
+                };
+                let mut read = self.read_mirror(change, census).boxed().await;
+                if read.as_ref().is_err_and(StepError::is_transient) {
+                    // A new stream may use another member, or a new login.
+                    read = self.read_mirror(change, census).boxed().await;
+                }
+                let writes = |change: &NameChange| has_changed(change) || change.record.is_some();
+                let (revision, keys) = read.map_err(|error| {
+                    if changes.iter().any(writes) {
+                        StepError::possible(error.cause)
+                    } else {
+                        error
+                    }
+                })?;
+                snapshot = self.client.snapshot(&change.name, revision, keys, false).await;
+            }
+            snapshots.push(snapshot);
+        }
+        Ok(Committed { is_applied, snapshots })
+    }
+
+    async fn read_mirror(&self, change: &NameChange, mut census: KeyCensus) -> Result<(i64, Vec<KeyValue>), StepError> {
+        let (mirror, limit) = (self.mirror(&change.name), self.client.config.response_limit);
+        let mirrored = mirror.revision(limit).await?;
+        // The number of keys alone would miss that one was added and another removed.
+        if !change.may_lag && census.changed == 0 && mirrored < census.revision {
+            let found = self
+                .client
+                .read(RangeRequest::newest_after(&mirror.prefix, mirrored))
+                .await?;
+            census = KeyCensus {
+                revision: found.header.revision,
+                keys: found.count,
+                changed: found.kvs.first().map_or(0, |newest| newest.mod_revision),
+            };
+        }
+        mirror.read(census, change.excerpt_for.as_ref(), limit).await
+    }
+}
+
+/// Whether some keys of a name are enough to report it as busy. The record of any other object may have expired.
+fn has_only_locks(some: &Snapshot) -> bool {
+    let is_lock = |entry: &Entry| !matches!(entry.role.kind(), ObjectKind::Semaphore | ObjectKind::Barrier);
+    some.record.is_none() && some.entries.iter().all(is_lock)
+}

@@ -1,0 +1,206 @@
+//! A session, and the changes that a keeper makes in it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::{FutureExt, TryFutureExt};
+use tokio::runtime::Handle;
+
+use super::access::still_exists;
+use super::client::EtcdClient;
+use super::lease::SessionLease;
+use super::messages::{Compare, RangeRequest, RequestOp, TimeToLiveRequest, TxnRequest};
+use super::queue::QueueReader;
+use super::{keys, status};
+use crate::backend::recipes::store::signed;
+use crate::backend::session::session::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
+use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
+use crate::base::clock::Clock;
+use crate::base::name::Name;
+use crate::base::task;
+use crate::engine::{Cursor, Page, SessionProof, StepError};
+
+#[derive(Debug)]
+pub(super) struct EtcdSession {
+    client: Arc<EtcdClient>,
+    /// Has its own connection, so that no other request can delay a heartbeat or make it fail.
+    heartbeat_client: Arc<EtcdClient>,
+    /// The first lease, which is part of each key.
+    id: i64,
+    lease: SessionLease,
+    queues: QueueReader,
+    /// The number in the key of the next entry.
+    next_number: AtomicU64,
+}
+
+impl EtcdSession {
+    pub(super) async fn open(
+        client: Arc<EtcdClient>,
+        heartbeat_client: Arc<EtcdClient>,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Self, StepError> {
+        let lease = SessionLease::open(&client, clock).await?;
+        Ok(Self {
+            id: lease.fence.lease(),
+            lease,
+            queues: QueueReader::new(&client),
+            next_number: AtomicU64::new(1),
+            client,
+            heartbeat_client,
+        })
+    }
+
+    fn note_failure(&self, error: &StepError) {
+        if status::is_lease_gone(error) {
+            self.lease.proof.mark_gone();
+        }
+    }
+
+    async fn transact(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
+        let (mut conditions, mut writes, mut reads) = (Vec::new(), Vec::new(), Vec::new());
+        for change in changes {
+            let prefix = self.client.root.prefix(&change.name);
+            add_conditions(&mut conditions, &prefix, change);
+            self.add_writes(&mut writes, &prefix, change);
+            reads.push(RequestOp::read(self.queues.first_keys(&prefix)));
+        }
+        let response = match changes {
+            _ if !writes.is_empty() => {
+                self.lease
+                    .fence
+                    .transact(&self.client, &conditions, &writes, &reads)
+                    .await?
+            }
+            [change] if conditions.is_empty() => {
+                let first_keys = self.queues.first_keys(&self.client.root.prefix(&change.name));
+                let found = self.client.read(first_keys).await?;
+                return self
+                    .queues
+                    .committed(changes, true, found.header.revision, vec![found])
+                    .await;
+            }
+            _ => {
+                self.client
+                    .read(TxnRequest::new(conditions, reads.clone(), reads))
+                    .await?
+            }
+        };
+        let (is_applied, revision) = (response.succeeded, response.header.revision);
+        let found = response.flatten().into_iter().filter_map(|response| response.range);
+        self.queues
+            .committed(changes, is_applied, revision, found.collect())
+            .await
+    }
+
+    fn add_writes(&self, writes: &mut Vec<RequestOp>, prefix: &str, change: &NameChange) {
+        writes.extend(change.remove.iter().map(|entry| RequestOp::delete(&entry.key)));
+        for entry in &change.add {
+            let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+            let key = keys::entry_key(prefix, self.id, number, entry);
+            writes.push(RequestOp::put(key, entry.text.as_deref().unwrap_or_default(), self.id));
+        }
+        writes.extend(change.record.as_ref().map(|record| match record {
+            Some(text) if change.is_record_ephemeral => RequestOp::put(keys::record_key(prefix), text, self.id),
+            Some(text) => RequestOp::put(keys::record_key(prefix), text, 0),
+            None => RequestOp::delete(&keys::record_key(prefix)),
+        }));
+    }
+}
+
+fn add_conditions(conditions: &mut Vec<Compare>, prefix: &str, change: &NameChange) {
+    if change.if_empty {
+        conditions.push(Compare::nothing_under(prefix));
+    }
+    if let Some(version) = change.if_record {
+        conditions.push(Compare::written_at(
+            &keys::record_key(prefix),
+            version.unwrap_or(0).cast_signed(),
+        ));
+    }
+    conditions.extend(change.remove.iter().map(still_exists));
+}
+
+impl NameAccess for EtcdSession {
+    fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        Box::pin(async move { Ok(self.commit(&[NameChange::of(name)]).await?.snapshots.remove(0)) })
+    }
+
+    fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        self.client.inspect(name)
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
+        self.client.list(prefix, cursor)
+    }
+
+    fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
+        self.client.remove(entries)
+    }
+}
+
+impl Session for EtcdSession {
+    fn proof(&self) -> &Arc<SessionProof> {
+        &self.lease.proof
+    }
+
+    fn has_added(&self, entry: &Entry) -> bool {
+        keys::lease_of(&entry.key) == Some(self.id)
+    }
+
+    fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {
+        Box::pin(async {
+            let (client, id) = (&self.client, self.lease.fence.lease());
+            let (connection, request) = (client.connection().await?, TimeToLiveRequest { id, keys: true });
+            let found = client.supervise(&connection, connection.call(&request).boxed()).await?;
+            let entries = found.keys.iter().filter_map(|key| client.root.entry_of(key, id));
+            Ok(entries.collect())
+        })
+    }
+
+    fn heartbeat(&self) -> SessionFuture<'_, ()> {
+        // The other connection must not go stale while the keeper is idle.
+        let client = Arc::clone(&self.client);
+        task::spawn(&Handle::current(), async move { drop(client.search().await) });
+        self.lease
+            .renew(&self.heartbeat_client)
+            .inspect_err(|error| self.note_failure(error))
+            .boxed()
+    }
+
+    fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed> {
+        self.transact(changes)
+            .inspect_err(|error| self.note_failure(error))
+            .boxed()
+    }
+
+    fn settle(&self) -> SessionFuture<'_, ()> {
+        self.lease
+            .fence
+            .settle(&self.client)
+            .inspect_err(|error| self.note_failure(error))
+            .boxed()
+    }
+
+    fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool> {
+        self.client.add_cooldown(entry, length).boxed()
+    }
+
+    fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
+        let request = RangeRequest {
+            limit: signed(SHORT_QUEUE),
+            keys_only: true,
+            ..RangeRequest::prefix(&self.client.root.prefix(name))
+        };
+        self.client.read(request).map_ok(|page| page.more).boxed()
+    }
+
+    fn watch(self: Arc<Self>, seen: Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
+        let Snapshot { name, revision, .. } = seen;
+        Box::pin(async move { self.queues.mirror(&name).watch(revision.cast_signed(), &entries).await })
+    }
+
+    fn close(&self) -> SessionFuture<'_, ()> {
+        self.lease.end(&self.client).boxed()
+    }
+}

@@ -1,0 +1,103 @@
+//! Asks one member about itself, for a diagnosis.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+
+use super::connection::MemberConnection;
+use super::messages::{MemberListRequest, StatusRequest};
+use super::status::has_no_leader;
+use crate::backend::session::config::ConsensusConfig;
+use crate::backend::session::session::{MemberFacts, MemberRole};
+use crate::connect::HostSearch;
+use crate::engine::StepError;
+use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
+use crate::engine::diagnosis::{Findings, parse_version};
+
+const UPDATE: &str = "Update to etcd 3.5.23, 3.6.5 or a later release.";
+
+pub(super) async fn survey(config: Arc<ConsensusConfig>, member: usize) -> Result<MemberFacts, StepError> {
+    let mut facts = MemberFacts::new("etcd", "P9");
+    let open = |address| MemberConnection::open(Arc::clone(&config), address, None).boxed();
+    let connection = match HostSearch::of(&config.members[member..=member]).run(open).await {
+        Err(error) if has_no_leader(&error) => return Ok(facts.without_leader()),
+        opened => opened?,
+    };
+    if let Ok(list) = connection.call(&MemberListRequest {}).await {
+        facts.voters = Some(list.members.iter().filter(|member| !member.is_learner).count());
+        facts.cluster_id = Some(list.header.cluster_id);
+    }
+    let out = &mut facts.findings;
+    match connection.call(&StatusRequest {}).await {
+        Ok(status) => {
+            let leads = status.leader == status.header.member_id;
+            facts.role = Some(if leads {
+                MemberRole::Leader
+            } else {
+                MemberRole::Follower
+            });
+            facts.version = format!("etcd {}", status.version);
+            check_version(&status.version, out);
+            for alarm in status.errors.iter().filter(|error| error.contains("alarm:")) {
+                out.add(Serious, "alarm", &format!("an alarm is active ({})", alarm.trim()))
+                    .why("etcd refuses new keys and leases, so no lock can be acquired.")
+                    .remedy(
+                        "For NOSPACE, run etcdctl compaction and defrag. For CORRUPT, replace that member. Then \
+                             run etcdctl alarm disarm.",
+                    );
+            }
+        }
+        Err(error) if error.is_unanswered() => return Err(error),
+        Err(_) => out
+            .add(Note, "status-hidden", "this user may not read the member's status")
+            .why("Its version, its role and the alarms were not checked.")
+            .remedy("Repeat the diagnosis as a user with the role root."),
+    }
+    Ok(facts)
+}
+
+fn check_version(version: &str, out: &mut Findings) {
+    let Some(numbers) = parse_version(version) else { return };
+    if matches!(numbers, (3, ..4, _) | (3, 4, ..38) | (3, 5, ..23) | (3, 6, ..5)) {
+        out.add(
+            Warning,
+            "known-faults",
+            &format!("etcd {version} has known faults in its leases"),
+        )
+        .why("It can confirm the renewal of a lease that it has just revoked, which allows two holders.")
+        .remedy(UPDATE);
+    }
+    if numbers < (3, 5, 0) {
+        out.add(
+            Warning,
+            "end-of-life",
+            &format!("the series of etcd {version} has ended"),
+        )
+        .why("Its faults and vulnerabilities are no longer fixed.")
+        .remedy(UPDATE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn faulty_and_ended_versions_are_recognised() {
+        for (version, expected) in [
+            ("3.4.23", "known-faults end-of-life"),
+            ("3.4.45", "end-of-life"),
+            ("3.5.22", "known-faults"),
+            ("3.5.23", ""),
+            ("3.6.4", "known-faults"),
+            ("3.6.5", ""),
+            ("3.8.0-alpha.0", ""),
+            ("unknown", ""),
+        ] {
+            let mut out = Findings::default();
+            check_version(version, &mut out);
+            let ids: Vec<_> = out.0.iter().map(|finding| finding.id).collect();
+            assert_eq!(ids.join(" "), expected, "{version}");
+        }
+    }
+}

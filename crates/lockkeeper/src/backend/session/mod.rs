@@ -1,0 +1,371 @@
+//! The engine for etcd and ZooKeeper, where a majority of servers agrees on every change.
+//!
+//! Neither has scripts, and neither expires single keys. Both have sessions, ordered entries that end with their
+//! session, and watches. [`session`] describes that common ground, and the other modules build the objects on it.
+
+mod barrier;
+pub(crate) mod config;
+mod contender;
+mod cooldown;
+mod diagnosis;
+mod draft;
+#[cfg(feature = "etcd")]
+pub(crate) mod etcd;
+mod heartbeat;
+mod inspect;
+mod latch;
+mod lock;
+mod operation;
+pub(crate) mod path;
+pub(crate) mod record;
+mod reservation;
+mod restore;
+mod semaphore;
+pub(crate) mod session;
+pub(crate) mod snapshot;
+mod sweep;
+#[cfg(feature = "zookeeper")]
+pub(crate) mod zookeeper;
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::{FutureExt, TryFutureExt};
+use tokio::runtime::Handle;
+use tokio::sync::{SetOnce, mpsc, oneshot, watch};
+use tokio::task::AbortHandle;
+use tokio::time::{sleep, timeout};
+
+use self::config::ConsensusConfig;
+use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
+use self::operation::RecordWriters;
+use self::session::{Ensemble, Session, SessionFuture};
+use crate::base::clock::{Clock, Moment};
+use crate::base::kind::ObjectKind;
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+use crate::base::process::ProcessId;
+use crate::base::task;
+use crate::engine::diagnosis::Diagnosis;
+use crate::engine::{
+    Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, ObjectSpec, ProcessFuture,
+    ProcessList, ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalChange, SignalTable, Step, StepError,
+    StepFuture, Subscription, Target, Topic,
+};
+use crate::error::Error;
+
+/// The use-by time of every request. An answered release is always final here, so this is before any answer's time.
+const USE_BY: u64 = 1;
+
+type Contenders = HashMap<(Name, Owner), mpsc::UnboundedSender<ContenderStep>>;
+
+/// The result of opening a session, and when it was known.
+type SessionOpening = (Result<Arc<dyn Session>, StepError>, Moment);
+
+#[derive(Debug)]
+pub(crate) struct ConsensusEngine {
+    this: Weak<Self>,
+    ensemble: Box<dyn Ensemble>,
+    clock: Arc<dyn Clock>,
+    /// The keeper's thread, on which all requests run.
+    runtime: Handle,
+    /// The id of this process, if it stores its description.
+    recorded_process: Option<ProcessId>,
+    config: ConsensusConfig,
+    last_opening: tokio::sync::Mutex<Option<SessionOpening>>,
+    lost_sessions: watch::Sender<u64>,
+    closed: SetOnce<()>,
+    /// Whether a caller has got a hold or changed a record. A keeper that only reads never sweeps.
+    has_stored: AtomicBool,
+    contenders: Mutex<Contenders>,
+    record_writers: Mutex<RecordWriters>,
+    /// One channel for each waiter, which its contender signals.
+    waiter_signals: Arc<SignalTable>,
+    /// One channel for each name that is observed, with a task that watches the name.
+    name_signals: Arc<SignalTable>,
+}
+
+impl ConsensusEngine {
+    pub(crate) fn new(
+        ensemble: Box<dyn Ensemble>,
+        config: &ConsensusConfig,
+        recorded_process: Option<ProcessId>,
+        clock: Arc<dyn Clock>,
+        runtime: Handle,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
+            ensemble,
+            clock,
+            runtime,
+            recorded_process,
+            config: config.clone(),
+            last_opening: tokio::sync::Mutex::default(),
+            lost_sessions: watch::Sender::new(0),
+            closed: SetOnce::new(),
+            has_stored: AtomicBool::new(false),
+            contenders: Mutex::default(),
+            record_writers: Mutex::default(),
+            waiter_signals: Arc::new(SignalTable::new(|_| {})),
+            name_signals: Arc::new(name_signals(Weak::clone(this))),
+        })
+    }
+
+    fn shared(&self) -> Arc<Self> {
+        self.this.upgrade().expect("the engine is in use")
+    }
+
+    fn now(&self) -> Moment {
+        Moment::of(&*self.clock)
+    }
+
+    /// The time of an answer in microseconds. The servers report none, so it is local and must never be stored.
+    fn time(&self) -> u64 {
+        self.now().as_nanos() / 1_000 + USE_BY + 1
+    }
+
+    fn contenders(&self) -> MutexGuard<'_, Contenders> {
+        self.contenders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts work on the keeper's thread. Dropping the future does not cancel it.
+    fn start<T: Send + 'static, F: Future<Output = Result<T, StepError>> + Send + 'static>(
+        &self,
+        work: impl FnOnce(Arc<Self>) -> F,
+    ) -> SessionFuture<'static, T> {
+        reply_of(task::run_on(&self.runtime, work(self.shared())))
+    }
+
+    /// Waits for a reply, at most for `limit`. The caller needs no runtime.
+    fn within<'a, T: 'a>(&self, limit: Duration, reply: SessionFuture<'a, T>) -> SessionFuture<'a, T> {
+        let _context = self.runtime.enter();
+        let no_reply = move |_| Err(StepError::possible(Cause::NoReply("answer", limit)));
+        timeout(limit, reply).unwrap_or_else(no_reply).boxed()
+    }
+
+    /// Sends a step to the contender of an owner id, if it has one for that name.
+    fn send<T: Send + 'static>(
+        &self,
+        target: &Target,
+        owner: &Owner,
+        step: impl FnOnce(ReplySender<T>) -> ContenderStep,
+    ) -> Option<SessionFuture<'static, T>> {
+        let (sender, reply) = oneshot::channel();
+        let key = (target.name.clone(), owner.clone());
+        self.contenders().get(&key)?.send(step(sender)).ok()?;
+        Some(reply_of(reply))
+    }
+
+    async fn acquire(&self, step: Acquire) -> Result<Acquired, StepError> {
+        let request = step.requests.sending(self.now(), USE_BY);
+        let (sender, reply) = oneshot::channel();
+        let start = || {
+            let (sender, steps) = mpsc::unbounded_channel();
+            task::spawn(&self.runtime, contender::run(self.shared(), step.clone(), steps));
+            sender
+        };
+        drop(
+            self.contenders()
+                .entry((step.target.name.clone(), step.owner.clone()))
+                .or_insert_with(start)
+                .send(ContenderStep::Acquire(sender)),
+        );
+        let result = reply_of(reply).await;
+        if matches!(result, Ok(Acquired::InSession { .. })) {
+            self.has_stored.store(true, Ordering::Relaxed);
+        }
+        match &result {
+            Ok(_) => request.answered(),
+            Err(error) if error.is_final() => request.refused(error.effect),
+            Err(_) => {}
+        }
+        result
+    }
+
+    async fn renew(&self, step: Renew, lane: Lane, limit: Duration) -> Result<Renewed, StepError> {
+        let (lease, must_read) = (Duration::from_millis(step.lease), lane == Lane::Foreground);
+        match self.send(&step.target, &step.owner, |reply| ContenderStep::Renew {
+            lease,
+            must_read,
+            reply,
+        }) {
+            Some(reply) => self.within(limit, reply).await,
+            None => Ok(Renewed::Gone),
+        }
+    }
+
+    fn release(&self, step: Release) -> SessionFuture<'static, Released> {
+        if let Some(reply) = self.send(&step.target, &step.owner, ContenderStep::Release) {
+            return reply;
+        }
+        // The owner id may be that of another process.
+        self.start(async move |engine| {
+            let was_held = inspect::force_release(&*engine.access().await?, &step.target, Some(&step.owner)).await?;
+            Ok(Released::of(was_held.then_some(0)))
+        })
+    }
+
+    async fn reply(&self, lane: Lane, step: Step, limit: Duration) -> Result<Reply, StepError> {
+        let reply = match step {
+            Step::Renew(holds) => {
+                let replies = holds.into_iter().map(|hold| self.renew(hold, lane, limit));
+                return Ok(Reply::Renewed(join_all(replies).await));
+            }
+            Step::Acquire(step) => self.acquire(step).map_ok(Reply::Acquired).boxed(),
+            Step::Release(step) if step.target.spec.kind == ObjectKind::JobLock => {
+                self.release_job(step).map_ok(Reply::Released).boxed()
+            }
+            Step::Release(step) => self.release(step).map_ok(Reply::Released).boxed(),
+            Step::ForceRelease(step) => self.start(async move |engine| {
+                inspect::force_release(&*engine.access().await?, &step.0, None)
+                    .await
+                    .map(Reply::ForceReleased)
+            }),
+            Step::Inspect(step) => self
+                .start(async move |engine| Ok(Reply::Inspected(Box::new(inspect::inspect(&engine, &step.0).await?)))),
+            Step::Operate(step) => self.operate(step).map_ok(Reply::Operated).boxed(),
+        };
+        self.within(limit, reply).await
+    }
+
+    /// Signals each change of the channel's name, until the task is aborted.
+    async fn watch_name(self: Arc<Self>, channel: Arc<Channel>) {
+        let Ok(name) = Name::new(channel.name()) else { return };
+        loop {
+            let changed = async {
+                let session = self.start(async |engine| engine.session().await).await?;
+                let seen = session.read(&name).await?;
+                // Subscribers read after this signal, and the watch covers every later change.
+                channel.set_live(true);
+                channel.signal();
+                session.watch(seen, Vec::new()).await
+            };
+            if changed.await.is_err() {
+                channel.set_live(false);
+                sleep(WATCH_RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// A table that watches each name for as long as it has subscribers.
+fn name_signals(engine: Weak<ConsensusEngine>) -> SignalTable {
+    let tasks = Mutex::<HashMap<Arc<str>, AbortHandle>>::default();
+    SignalTable::new(move |change| {
+        let mut tasks = tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        match (change, engine.upgrade()) {
+            (SignalChange::First(channel), Some(engine)) => {
+                let task = engine
+                    .runtime
+                    .spawn(engine.shared().watch_name(Arc::clone(&channel)).boxed());
+                tasks.insert(Arc::clone(channel.name()), task.abort_handle());
+            }
+            (SignalChange::First(_), None) => {}
+            (SignalChange::Last(channel), _) => tasks.remove(channel.name()).iter().for_each(AbortHandle::abort),
+        }
+    })
+}
+
+fn reply_of<T: Send + 'static>(reply: oneshot::Receiver<Result<T, StepError>>) -> SessionFuture<'static, T> {
+    let ended = |_| {
+        Err(StepError::possible(Cause::Unreachable(
+            "the keeper's thread has ended".to_owned(),
+        )))
+    };
+    reply.unwrap_or_else(ended).boxed()
+}
+
+impl Engine for ConsensusEngine {
+    fn clock(&self) -> &Arc<dyn Clock> {
+        &self.clock
+    }
+
+    fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
+        let opened = self.start(async |engine| {
+            engine.access().await?;
+            // The process record needs a session. A server that refuses one can still be read.
+            if engine.recorded_process.is_some() {
+                let failure = engine.session().await.err();
+                return failure.filter(StepError::is_transient).map_or(Ok(()), Err);
+            }
+            Ok(())
+        });
+        opened.map_err(|error| error.into_nameless_error("connecting")).boxed()
+    }
+
+    fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
+        let sent = self.now();
+        let answer = move |reply| Answer {
+            reply,
+            sent,
+            server_time: self.time(),
+        };
+        self.reply(lane, step, limit).map_ok(answer).boxed()
+    }
+
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
+        let prefix = pattern
+            .split(['*', '?', '[', '\\'])
+            .next()
+            .unwrap_or_default()
+            .to_owned();
+        self.within(
+            limit,
+            self.start(async move |engine| engine.access().await?.list(&prefix, cursor).await),
+        )
+    }
+
+    fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
+        let ProcessRequest::Read(id) = request else {
+            return Box::pin(async { Ok(ProcessList::default()) });
+        };
+        self.within(
+            limit,
+            self.start(async move |engine| inspect::read_process(&*engine.access().await?, id).await),
+        )
+    }
+
+    fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
+        let name = match topic {
+            Topic::Change { member, waiter: None } => target.name_of(*member),
+            _ => {
+                let subscription = self.waiter_signals.subscribe(&target.channel_of(topic));
+                subscription.channel().set_live(true);
+                return subscription;
+            }
+        };
+        self.name_signals.subscribe(&name.as_str().into())
+    }
+
+    fn supports(&self, spec: &ObjectSpec) -> Result<(), &'static str> {
+        Err(match spec.kind {
+            _ if spec.layout == Layout::Plain => "the plain layout is a format of Redis; leave the layout unset",
+            ObjectKind::FencedMutex => "it shares tokens with Redisson; use an ordinary mutex, which has tokens too",
+            ObjectKind::CountingSemaphore => "its permits belong to no session; use a semaphore with leased permits",
+            _ => return Ok(()),
+        })
+    }
+
+    fn has_sessions(&self) -> bool {
+        true
+    }
+
+    fn diagnose(&self) -> SessionFuture<'_, Vec<Diagnosis>> {
+        task::request_on(&self.runtime, self.shared().diagnose_members())
+    }
+
+    fn close_session(&self) -> BoxFuture<'_, ()> {
+        self.close().boxed()
+    }
+
+    fn failovers(&self) -> Option<watch::Receiver<u64>> {
+        Some(self.lost_sessions.subscribe())
+    }
+
+    fn round_trips(&self) -> u64 {
+        self.ensemble.round_trips()
+    }
+}

@@ -1,0 +1,365 @@
+//! The task that performs one keeper's operations on a semaphore, a latch or a barrier.
+//!
+//! It reads the name, applies all queued operations to a draft, and stores that by compare-and-set. So the callers of
+//! one process share their requests, and only processes compete.
+//!
+//! Each write also adds a *receipt*: an entry in the session, under a name of this keeper. After a lost reply, the
+//! receipt says whether the write took effect, whatever other clients have done to the record since.
+
+use std::collections::{HashMap, HashSet};
+use std::iter::{from_fn, repeat};
+use std::mem::take;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::contender::ReplySender;
+use super::draft::{DraftOutcome, LocalWaiters, RecordDraft};
+use super::session::{NameChange, NewEntry, Session, SessionFuture};
+use super::snapshot::{Entry, Role, Snapshot};
+use super::{ConsensusEngine, barrier, latch, record, reply_of, semaphore};
+use crate::base::backoff::Backoff;
+use crate::base::clock::Moment;
+use crate::base::kind::ObjectKind;
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+use crate::base::task;
+use crate::engine::{Action, BarrierAction, Cause, InFlightRequests, Operation, Outcome, ParticipantState, StepError};
+use crate::error::Effect;
+
+/// How often the task checks for callers that have gone, and retries a failed clean-up.
+const CLEAN_UP_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The longest pause after another process has changed the record first.
+const MAX_CONFLICT_PAUSE: Duration = Duration::from_millis(100);
+
+type QueuedOperation = (Operation, ReplySender<Outcome>);
+
+pub(super) type RecordWriters = HashMap<(Name, ObjectKind), mpsc::UnboundedSender<QueuedOperation>>;
+
+/// The result of an operation that must not run again. It is kept for as long as its caller can retry.
+type KeptResult = (Result<Outcome, StepError>, Weak<InFlightRequests>);
+
+struct RecordWriter {
+    engine: Arc<ConsensusEngine>,
+    name: Name,
+    kind: ObjectKind,
+    queue: Vec<QueuedOperation>,
+    results: HashMap<Owner, KeptResult>,
+    waiters: LocalWaiters,
+    /// The owner ids of the entries that this task has added, and that may still exist.
+    entries: HashSet<Owner>,
+    unanswered: Option<UnansweredWrite>,
+    has_written: bool,
+    /// When to read the name even without an operation, to delete an expired record.
+    next_check: Moment,
+}
+
+/// A write whose reply was lost, and what follows if it took effect.
+struct UnansweredWrite {
+    session: Arc<dyn Session>,
+    receipt: Owner,
+    waiters: LocalWaiters,
+    outcomes: Vec<(Operation, DraftOutcome)>,
+}
+
+impl ConsensusEngine {
+    pub(super) fn operate(&self, operation: Operation) -> SessionFuture<'static, Outcome> {
+        let (name, kind) = (operation.target.name.clone(), operation.target.spec.kind);
+        let mut writers = self.record_writers();
+        let writer = writers.entry((name.clone(), kind)).or_insert_with(|| {
+            let (sender, operations) = mpsc::unbounded_channel();
+            let writer = RecordWriter::new(self.shared(), name, kind);
+            task::spawn(&self.runtime, writer.run(operations));
+            sender
+        });
+        let (sender, reply) = oneshot::channel();
+        drop(writer.send((operation, sender)));
+        reply_of(reply)
+    }
+
+    pub(super) fn record_writers(&self) -> MutexGuard<'_, RecordWriters> {
+        self.record_writers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Removes a receipt in the background, retrying for as long as its session lasts.
+    fn discard(&self, session: &Arc<dyn Session>, receipt: &Entry) {
+        let (engine, session, receipt) = (self.shared(), Arc::clone(session), [receipt.clone()]);
+        task::spawn(&self.runtime, async move {
+            while session.remove(&receipt).await.is_err() && engine.is_alive(&*session) {
+                sleep(CLEAN_UP_INTERVAL).await;
+            }
+        });
+    }
+}
+
+impl RecordWriter {
+    fn new(engine: Arc<ConsensusEngine>, name: Name, kind: ObjectKind) -> Self {
+        Self {
+            engine,
+            name,
+            kind,
+            queue: Vec::new(),
+            results: HashMap::new(),
+            waiters: LocalWaiters::default(),
+            entries: HashSet::new(),
+            unanswered: None,
+            has_written: false,
+            next_check: Moment::MAX,
+        }
+    }
+
+    /// Runs until no caller is left, and nothing remains to be removed.
+    async fn run(mut self, mut operations: mpsc::UnboundedReceiver<QueuedOperation>) {
+        let mut backoff = Backoff::new(Duration::from_millis(1), MAX_CONFLICT_PAUSE);
+        let mut pause = CLEAN_UP_INTERVAL;
+        loop {
+            if self.queue.is_empty() {
+                let next = timeout(pause, operations.recv()).await;
+                self.queue.extend(next.ok().flatten());
+            }
+            self.queue.extend(from_fn(|| operations.try_recv().ok()));
+            pause = CLEAN_UP_INTERVAL;
+            self.forget_callers();
+            self.answer_retries();
+            if self.has_work() {
+                match self.work().await {
+                    Ok(true) => backoff.reset(),
+                    Ok(false) => sleep(backoff.next()).await,
+                    Err(error) => self.fail(&error),
+                }
+            } else if self.results.is_empty() && self.waiters.seats.is_empty() && !self.waiters.is_watched {
+                // Operations are sent under this lock, so none is lost.
+                let mut writers = self.engine.record_writers();
+                if self.next_check < Moment::MAX {
+                    pause = self.next_check.since(self.engine.now());
+                } else if operations.is_empty() {
+                    writers.remove(&(self.name.clone(), self.kind));
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Drops what was kept for callers that have gone.
+    fn forget_callers(&mut self) {
+        self.results.retain(|_, (_, caller)| caller.strong_count() > 0);
+        self.waiters.seats.retain(|_, seat| seat.caller.strong_count() > 0);
+        self.waiters.is_watched = self.engine.name_signals.listeners(self.name.as_str()) > 0;
+        if !self.waiters.is_watched {
+            self.waiters.latch_entry = None;
+        }
+    }
+
+    /// Removes the operations from the queue that have already run, or whose callers no longer wait.
+    fn answer_retries(&mut self) {
+        for (operation, reply) in take(&mut self.queue) {
+            // A participant that gives up must break the barrier, however slow its arrival is.
+            let is_arrival = matches!(operation.action, Action::Barrier(BarrierAction::Arrive { .. }));
+            match self.results.get(&operation.idempotency_key) {
+                Some((result, _)) => drop(reply.send(result.clone())),
+                None if reply.is_closed() && !is_arrival => {}
+                None => self.queue.push((operation, reply)),
+            }
+        }
+    }
+
+    fn has_work(&self) -> bool {
+        let is_due = self.unanswered.is_some() || self.next_check <= self.engine.now();
+        !self.queue.is_empty() || is_due || !self.unneeded_entries().is_empty()
+    }
+
+    fn unneeded_entries(&self) -> HashSet<&Owner> {
+        let needed = self.waiters.entries();
+        self.entries.iter().filter(|owner| !needed.contains(owner)).collect()
+    }
+
+    /// Fails the queued operations. Only those of an unanswered write may have run.
+    fn fail(&mut self, error: &StepError) {
+        let sent = self.unanswered.iter().flat_map(|write| &write.outcomes);
+        let sent: HashSet<_> = sent.map(|(operation, _)| &operation.idempotency_key).collect();
+        for (operation, reply) in take(&mut self.queue) {
+            let mut error = StepError::none(error.cause.clone());
+            if sent.contains(&operation.idempotency_key) {
+                error.effect = Effect::Possible;
+            }
+            drop(reply.send(Err(error)));
+        }
+        if !error.is_transient() {
+            self.next_check = Moment::MAX;
+        }
+    }
+
+    /// Performs the queued operations. Returns false if another process changed the record first.
+    async fn work(&mut self) -> Result<bool, StepError> {
+        self.resolve().await?;
+        let session = self.engine.session().await?;
+        let snapshot = self.clean_up(&*session, session.read(&self.name).await?).await?;
+        self.answer_retries();
+        let operations = self.next_batch();
+        let Some((outcomes, snapshot)) = self.write(&session, snapshot, operations).await? else {
+            return Ok(false);
+        };
+        // This comes before the replies, because a process may exit as soon as its wait has ended.
+        let cleaned = async {
+            let snapshot = self.clean_up(&*session, snapshot).await?;
+            self.write(&session, snapshot, Vec::new()).await
+        };
+        if !matches!(cleaned.await, Ok(Some(_))) {
+            self.next_check = self.engine.now();
+        }
+        let outcomes = outcomes.into_iter().chain(repeat(Ok(None)));
+        for ((operation, reply), outcome) in take(&mut self.queue).into_iter().zip(outcomes) {
+            match outcome.transpose() {
+                Some(result) => drop(reply.send(result)),
+                None => self.queue.push((operation, reply)),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Moves the first operation of each caller to the front of the queue, and returns those.
+    fn next_batch(&mut self) -> Vec<Operation> {
+        let mut callers = HashSet::new();
+        let is_first = |(operation, _): &QueuedOperation| callers.insert(operation.idempotency_key.clone());
+        let (first, later): (Vec<_>, _) = self.queue.drain(..).partition(is_first);
+        let batch = first.iter().map(|(operation, _)| operation.clone()).collect();
+        self.queue.extend(first.into_iter().chain(later));
+        batch
+    }
+
+    /// Applies operations to a snapshot. Returns their outcomes and the new state, or `None` after a conflict.
+    async fn write(
+        &mut self,
+        session: &Arc<dyn Session>,
+        mut snapshot: Snapshot,
+        operations: Vec<Operation>,
+    ) -> Result<Option<(Vec<DraftOutcome>, Snapshot)>, StepError> {
+        snapshot.check_kind(self.kind)?;
+        let mut draft = RecordDraft::new(&snapshot, self.waiters.clone())?;
+        let outcomes = match self.kind {
+            ObjectKind::Latch => latch::operate(&mut draft, &operations),
+            ObjectKind::Barrier => barrier::operate(&mut draft, &operations)?,
+            _ => semaphore::operate(&mut draft, &operations),
+        };
+        let (change, waiters) = (draft.change(), draft.waiters);
+        if let Some(change) = change {
+            self.has_written = true;
+            self.entries.extend(draft.joining);
+            let receipt = operations.first().map(new_receipt);
+            let add_receipt = receipt.as_ref().map(|receipt| NameChange {
+                add: vec![NewEntry::new(receipt, Role::Process)],
+                ..NameChange::of(&receipt_name(receipt))
+            });
+            let changes: Vec<_> = [change].into_iter().chain(add_receipt).collect();
+            let mut committed = match session.commit(&changes).await {
+                Ok(committed) if committed.is_applied => committed,
+                Ok(_) => return Ok(None),
+                Err(error) => {
+                    let receipt = receipt.filter(|_| error.effect == Effect::Possible);
+                    self.unanswered = receipt.map(|receipt| UnansweredWrite {
+                        session: Arc::clone(session),
+                        receipt,
+                        waiters,
+                        outcomes: operations.into_iter().zip(outcomes).collect(),
+                    });
+                    return Err(error);
+                }
+            };
+            self.engine.has_stored.store(true, Ordering::Relaxed);
+            if let Some(receipt) = receipt.and_then(|receipt| committed.snapshots[1].entry_of(&receipt)) {
+                self.engine.discard(session, receipt);
+            }
+            snapshot = committed.snapshots.swap_remove(0);
+        }
+        self.waiters = waiters;
+        for (operation, outcome) in operations.iter().zip(&outcomes) {
+            self.keep(operation, outcome.clone());
+        }
+        self.next_check = match record::time_left(&snapshot).filter(|_| self.has_written) {
+            // Other processes keep the record. The last of them deletes it, unless it crashes.
+            Some(Duration::ZERO) => self.engine.now().plus(session.proof().timeout),
+            Some(left) => self.engine.now().plus(left),
+            None => Moment::MAX,
+        };
+        Ok(Some((outcomes, snapshot)))
+    }
+
+    /// Keeps an outcome if a retry could not get it from the servers.
+    fn keep(&mut self, operation: &Operation, outcome: DraftOutcome) {
+        let Some(result) = outcome.transpose() else { return };
+        let has_ended = matches!(result, Ok(Outcome::ParticipantState(state)) if barrier::has_ended(state));
+        if has_ended || operation.action.is_change() {
+            let caller = Arc::downgrade(&operation.requests);
+            self.results.insert(operation.idempotency_key.clone(), (result, caller));
+        }
+    }
+
+    /// Finds out whether the unanswered write took effect. Nothing else is written before that.
+    async fn resolve(&mut self) -> Result<(), StepError> {
+        let Some(UnansweredWrite { session, receipt, .. }) = &self.unanswered else {
+            return Ok(());
+        };
+        let mut is_applied = false;
+        if self.engine.is_alive(&**session) {
+            session.settle().await?;
+            if let Some(receipt) = session.read(&receipt_name(receipt)).await?.entry_of(receipt) {
+                self.engine.discard(session, receipt);
+                is_applied = true;
+            } else {
+                // A missing receipt proves nothing if it ended with the session.
+                session.heartbeat().await?;
+            }
+        }
+        match self.unanswered.take() {
+            Some(write) if is_applied => {
+                self.waiters = write.waiters;
+                self.forget_callers();
+                for (operation, outcome) in write.outcomes {
+                    self.keep(&operation, outcome);
+                }
+            }
+            Some(write) if !self.engine.is_alive(&*write.session) => {
+                for (operation, _) in write.outcomes {
+                    self.keep(&operation, unknown_outcome(operation.action));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Removes the entries that no local caller needs, and an expired record. Returns the state after that.
+    async fn clean_up(&mut self, session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
+        let unneeded = self.unneeded_entries();
+        let entries = snapshot.entries.iter().filter(|entry| unneeded.contains(&entry.owner));
+        let entries: Vec<_> = entries.cloned().collect();
+        if !entries.is_empty() {
+            session.remove(&entries).await?;
+            snapshot = session.read(&self.name).await?;
+        }
+        self.entries = self.waiters.entries().into_iter().cloned().collect();
+        record::purge(session, snapshot).await
+    }
+}
+
+fn new_receipt(operation: &Operation) -> Owner {
+    let process = operation.idempotency_key.process();
+    Owner::from_text(&format!("{process}:{}", fastrand::u64(..)))
+}
+
+fn receipt_name(receipt: &Owner) -> Name {
+    Name::new(&format!("lockkeeper_result:{}", receipt.process())).expect("the name is short and has no braces")
+}
+
+/// The outcome of an operation whose reply was lost together with the session.
+fn unknown_outcome(action: Action) -> DraftOutcome {
+    if matches!(action, Action::Barrier(BarrierAction::Arrive { .. })) {
+        return Ok(Some(Outcome::ParticipantState(ParticipantState::Broken)));
+    }
+    let reason = "the reply was lost, and the session ended before the result could be read";
+    Err(StepError::possible(Cause::Unreachable(reason.to_owned())))
+}

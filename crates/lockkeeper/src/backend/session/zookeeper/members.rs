@@ -1,0 +1,178 @@
+//! Finds a member that works, and opens or resumes a session there.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::time::timeout;
+use zookeeper_client::{Client, Error as DriverError, SessionInfo};
+
+use super::connection::{self, ZooKeeperConnection};
+use super::error::step_error;
+use super::liveness::{REQUIRED_TICKS, WANTED_TICKS};
+use super::probe;
+use crate::backend::session::config::ConsensusConfig;
+use crate::base::clock::{Clock, Moment};
+use crate::connect::url::invalid;
+use crate::connect::{HostAddress, HostSearch};
+use crate::engine::{Cause, NO_REPLY_AFTER, SessionProof, StepError, no_reply};
+use crate::error::{Refusal, UrlError};
+
+const MAX_TICK: Duration = Duration::from_secs(60 * 60);
+
+/// A member is left after this part of the session timeout. A third may have passed before, which leaves over a third.
+const SILENCES_PER_TIMEOUT: u32 = 4;
+
+#[derive(Debug)]
+pub(super) struct ZooKeeperMembers {
+    pub(super) config: ConsensusConfig,
+    pub(super) clock: Arc<dyn Clock>,
+    /// The address of the last connection, which is tried last.
+    previous: Mutex<Option<HostAddress>>,
+}
+
+/// What is needed to resume a session.
+#[derive(Debug)]
+pub(super) struct SessionIdentity {
+    info: SessionInfo,
+    pub(super) proof: Arc<SessionProof>,
+}
+
+impl ZooKeeperMembers {
+    pub(super) fn new(config: &ConsensusConfig, clock: Arc<dyn Clock>) -> Result<Self, UrlError> {
+        if config.tick.is_some_and(|tick| tick.is_zero() || tick > MAX_TICK) {
+            return Err(invalid("tick must be the servers' tickTime, such as 2s"));
+        }
+        Ok(Self {
+            config: config.clone(),
+            clock,
+            previous: Mutex::default(),
+        })
+    }
+
+    fn previous(&self) -> MutexGuard<'_, Option<HostAddress>> {
+        self.previous.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn now(&self) -> Moment {
+        Moment::of(&*self.clock)
+    }
+
+    /// Resumes a session, or opens one. After that, the member has applied every earlier write of the session.
+    pub(super) async fn connect(
+        &self,
+        resumed: Option<&SessionIdentity>,
+    ) -> Result<(ZooKeeperConnection, SessionIdentity), StepError> {
+        let old_timeout = resumed.map(|session| session.proof.timeout);
+        let limit = self
+            .config
+            .connect_limit
+            .min(old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT);
+        let digest = self.digest().await?;
+        let (member, tick) = self.find_member(limit).await?;
+        *self.previous() = Some(member.clone());
+
+        let wanted = old_timeout.unwrap_or(self.config.session_timeout.max(tick * WANTED_TICKS));
+        let mut connector = Client::connector();
+        if let Some(digest) = digest {
+            connector = connector.with_auth("digest", digest.as_bytes());
+        }
+        if let Some(session) = resumed {
+            connector = connector.with_session(session.info.clone());
+        }
+        let (address, sent) = (&member.to_string(), self.now());
+        let starting = async {
+            match &self.config.tls {
+                Some(tls) => connection::start_encrypted(connector, wanted, member.open(Some(tls)).await?).await,
+                None => Ok(connection::start(connector, wanted, member.socket).await),
+            }
+        };
+        let connected = timeout(limit, starting).await;
+        let connected = connected.map_err(|_| StepError::none(Cause::NoReply("session", limit)))?;
+        let (client, driver) = connected
+            .map_err(|error| self.stream_error(address, &error))?
+            .and_then(|started| match resumed {
+                // ClickHouse Keeper silently replaces an expired session, and another member may have other limits.
+                Some(old) if started.0.session_id() != old.info.id() || started.0.session_timeout() < wanted => {
+                    Err(DriverError::SessionExpired)
+                }
+                _ => Ok(started),
+            })
+            .map_err(|error| {
+                if let (DriverError::SessionExpired, Some(session)) = (&error, resumed) {
+                    session.proof.mark_gone();
+                }
+                step_error(&error, address)
+            })?;
+
+        let granted = client.session_timeout();
+        check_timeout(granted, tick)?;
+        let proof = resumed.map_or_else(
+            || Arc::new(SessionProof::new(granted, sent)),
+            |old| Arc::clone(&old.proof),
+        );
+        let info = client.session().clone();
+        let settings = connection::MemberTerms {
+            address: address.clone(),
+            tick,
+            silence_limit: self.config.response_limit.min(granted / SILENCES_PER_TIMEOUT),
+            proof: Arc::clone(&proof),
+            clock: Arc::clone(&self.clock),
+        };
+        let connection = ZooKeeperConnection::establish(client, driver, settings, sent).await?;
+        tracing::debug!(address, ?tick, timeout = ?granted, "connected to ZooKeeper");
+        Ok((connection, SessionIdentity { info, proof }))
+    }
+
+    /// The login for the `digest` scheme.
+    async fn digest(&self) -> Result<Option<String>, StepError> {
+        let login = match (&self.config.credentials, &self.config.login) {
+            (Some(source), _) => source.fetch(self.config.connect_limit).await?,
+            (None, Some(login)) => login.clone(),
+            (None, None) => return Ok(None),
+        };
+        let user = login.user.or_else(|| self.config.login.as_ref()?.user.clone());
+        let why = "a password needs a user; write user@ before the hosts";
+        let user = user.ok_or_else(|| StepError::none(Cause::Refused(Refusal::Permission, why.to_owned())))?;
+        Ok(Some(format!("{user}:{}", login.password)))
+    }
+
+    /// Probes all addresses of all members, and returns the first that answers, with its tick.
+    async fn find_member(&self, limit: Duration) -> Result<(HostAddress, Duration), StepError> {
+        let previous = self.previous().clone();
+        let search = HostSearch {
+            previous: previous.as_ref(),
+            stagger: NO_REPLY_AFTER.min(limit / 4),
+            // Each probe has its own limit, so that the error names the silent members.
+            limit: limit.saturating_mul(2),
+            ..HostSearch::of(&self.config.members)
+        };
+        search.run(|member| self.probe(member, limit).boxed()).await
+    }
+
+    async fn probe(&self, member: HostAddress, limit: Duration) -> Result<(HostAddress, Duration), StepError> {
+        let ask = async { probe::shortest_timeout(&mut member.open(self.config.tls.as_ref()).await?).await };
+        let shortest = timeout(limit, ask).await;
+        let shortest = shortest
+            .unwrap_or_else(|_| Err(io::Error::other(no_reply("session", limit))))
+            .map_err(|error| self.stream_error(&member.to_string(), &error))?;
+        Ok((member, self.config.tick.unwrap_or(shortest / 2)))
+    }
+
+    fn stream_error(&self, address: &str, error: &io::Error) -> StepError {
+        let cause = self.config.tls.as_ref().and_then(|tls| tls.cause(address, error));
+        StepError::none(cause.unwrap_or_else(|| Cause::Unreachable(format!("{address}: {}", probe::describe(error)))))
+    }
+}
+
+fn check_timeout(granted: Duration, tick: Duration) -> Result<(), StepError> {
+    if granted >= tick * REQUIRED_TICKS {
+        return Ok(());
+    }
+    let why = format!(
+        "a session of {granted:?} is too short for a tick of {tick:?}: set tick= in the URL to the servers' tickTime, \
+         or raise their maxSessionTimeout to {WANTED_TICKS} ticks"
+    );
+    Err(StepError::none(Cause::Refused(Refusal::Other, why)))
+}

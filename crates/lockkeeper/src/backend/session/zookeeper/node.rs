@@ -1,0 +1,187 @@
+//! The names of the nodes below a name's own node.
+//!
+//! An entry is `_c_<owner id>~<serial>~<role>-<marker><number>`. Curator orders nodes by what follows its marker, and
+//! ignores the rest. The serial keeps paths unique, because the numbers restart when an empty parent is deleted.
+
+use crate::backend::session::path::{escape, unescape};
+use crate::backend::session::session::NewEntry;
+use crate::backend::session::snapshot::{Entry, Role};
+use crate::base::owner::Owner;
+
+/// The parent of a semaphore's applicants, as in Curator's `InterProcessSemaphoreV2`.
+pub(super) const APPLICANTS: &str = "locks";
+
+/// The parent of a semaphore's permits.
+pub(super) const PERMITS: &str = "leases";
+
+/// The node of the record.
+pub(super) const RECORD: &str = "lockkeeper_record";
+
+/// Starts the name of the record's sibling, which is new for each write. A transaction compares the record by it,
+/// because it cannot compare a zxid, and a node's version restarts when the node is created again.
+pub(super) const STAMP: &str = "lockkeeper_stamp-";
+
+/// A parent's counter stops here. Later nodes repeat this number or get a negative one.
+pub(super) const LAST_NUMBER: i64 = i32::MAX as i64;
+
+const LOCK_MARKER: &str = "lock-";
+
+/// The markers of Curator and kazoo, which precede the number.
+const FOREIGN_MARKERS: [(&str, Role); 7] = [
+    (LOCK_MARKER, Role::Mutex),
+    ("latch-", Role::Candidate),
+    ("__READ__", Role::Reader),
+    ("__WRIT__", Role::Writer),
+    ("lease-", Role::Permit),
+    ("__lock__", Role::Mutex),
+    ("__rlock__", Role::Reader),
+];
+
+/// The word for each role. An applicant has its number of permits instead.
+const ROLE_WORDS: [(&str, Role); 9] = [
+    ("mutex", Role::Mutex),
+    ("job", Role::Job),
+    ("cooldown", Role::Cooldown),
+    ("candidate", Role::Candidate),
+    ("reader", Role::Reader),
+    ("writer", Role::Writer),
+    ("permit", Role::Permit),
+    ("participant", Role::Participant),
+    ("process", Role::Process),
+];
+
+/// The child of the name's node that has the entries of this role, if they are not its own children.
+pub(super) const fn folder_of(role: Role) -> Option<&'static str> {
+    match role {
+        Role::Applicant(_) => Some(APPLICANTS),
+        Role::Permit => Some(PERMITS),
+        _ => None,
+    }
+}
+
+/// The name of a new node. The server appends the number, unless the entry has a position.
+pub(super) fn name_of(entry: &NewEntry, serial: &str, uses_selector: bool) -> String {
+    let find = |table: &[(&'static str, Role)]| table.iter().find(|row| row.1 == entry.role).map(|row| row.0);
+    let word = match entry.role {
+        Role::Applicant(permits) => permits.to_string(),
+        _ => find(&ROLE_WORDS).unwrap_or_default().to_owned(),
+    };
+    let marker = match entry.role {
+        Role::Candidate if uses_selector => LOCK_MARKER,
+        _ => find(&FOREIGN_MARKERS).unwrap_or(LOCK_MARKER),
+    };
+    let number = entry
+        .position
+        .map(|position| format!("{position:010}"))
+        .unwrap_or_default();
+    format!("_c_{}~{serial}~{word}-{marker}{number}", escape(entry.owner.as_str()))
+}
+
+/// Parses a child of `parent`, which is a name's node or one of its folders. Returns `None` if it is no entry.
+pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_selector: bool) -> Option<Entry> {
+    let stem = child.trim_end_matches(|character: char| character.is_ascii_digit());
+    let number: i64 = child[stem.len()..]
+        .parse()
+        .ok()
+        .filter(|_| child.len() - stem.len() >= 9)?;
+    let ((head, marked), position) = match strip_marker(stem) {
+        Some(found) => (found, number),
+        None => (strip_marker(stem.strip_suffix('-')?)?, LAST_NUMBER),
+    };
+    let own = parse_own(head);
+    let is_foreign = own.is_none();
+    let (owner, role) = own.unwrap_or_else(|| {
+        let role = match marked {
+            Role::Mutex if folder.is_some() => Role::Applicant(1),
+            Role::Mutex if uses_selector => Role::Candidate,
+            role => role,
+        };
+        (Owner::from_text(child), role)
+    });
+    (folder_of(role) == folder).then(|| Entry {
+        key: [parent, child].join("/"),
+        owner,
+        is_foreign,
+        role,
+        position,
+        token: None,
+        text: None,
+        session: None,
+        time_left: None,
+    })
+}
+
+pub(super) fn serial_of(path: &str) -> Option<&str> {
+    path.rsplit('~').nth(1)
+}
+
+pub(super) fn parent_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(parent, _)| parent)
+}
+
+fn strip_marker(stem: &str) -> Option<(&str, Role)> {
+    FOREIGN_MARKERS
+        .iter()
+        .find_map(|(marker, role)| Some((stem.strip_suffix(marker)?, *role)))
+}
+
+fn parse_own(head: &str) -> Option<(Owner, Role)> {
+    let mut parts = head.strip_prefix("_c_")?.strip_suffix('-')?.rsplitn(3, '~');
+    let (word, owner) = (parts.next()?, parts.nth(1)?);
+    let role = match ROLE_WORDS.iter().find(|row| row.0 == word) {
+        Some(row) => row.1,
+        None => Role::Applicant(word.parse().ok()?),
+    };
+    // A long queue is parsed for each of its waiters, and generated ids need no decoding.
+    let owner = if owner.contains('%') {
+        Owner::from_text(&unescape(owner)?)
+    } else {
+        Owner::from_text(owner)
+    };
+    Some((owner, role))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_role_is_read_back_with_either_kind_of_election() {
+        let roles = ROLE_WORDS.iter().map(|row| row.1).chain([Role::Applicant(12)]);
+        for (role, uses_selector) in roles.flat_map(|role| [(role, false), (role, true)]) {
+            let new = NewEntry {
+                position: Some(7),
+                ..NewEntry::new(&Owner::from_text("a-b:1~/lock-"), role)
+            };
+            let found = parse(
+                "/a",
+                folder_of(role),
+                &name_of(&new, "3", uses_selector),
+                !uses_selector,
+            )
+            .unwrap();
+            assert_eq!(
+                (found.owner, found.role, found.position, found.is_foreign),
+                (new.owner, role, 7, false)
+            );
+        }
+    }
+
+    #[test]
+    fn the_nodes_of_other_libraries_count_by_their_number() {
+        for (folder, child, expected) in [
+            (None, "_c_1f-2e-lock-0000000004", Some((Role::Mutex, 4))),
+            (None, "1f2e__lock__0000000005", Some((Role::Mutex, 5))),
+            (None, "_c_1f-2e-__READ__0000000006", Some((Role::Reader, 6))),
+            (None, "lock--2147483648", Some((Role::Mutex, LAST_NUMBER))),
+            (None, "__WRIT__-000000001", Some((Role::Writer, LAST_NUMBER))),
+            (Some(APPLICANTS), "_c_1f-lock-0000000000", Some((Role::Applicant(1), 0))),
+            (Some(PERMITS), "_c_1f-lease-0000000001", Some((Role::Permit, 1))),
+            (None, "block-1", None),
+            (None, RECORD, None),
+        ] {
+            let found = parse("/a", folder, child, false).filter(|entry| entry.is_foreign);
+            assert_eq!(found.map(|entry| (entry.role, entry.position)), expected, "{child}");
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! Reads the nodes of a name into a snapshot.
+
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use zookeeper_client::{Client, CreateMode, Error as DriverError, MultiReadResult, MultiWriteResult, Stat};
+
+use super::connection::empty_write;
+use super::error::{DriverResult, if_present};
+use super::mirror::ChildMirror;
+use super::node::{self, APPLICANTS, LAST_NUMBER, PERMITS, RECORD};
+use super::tree::{NodeTree, or_slash};
+use crate::backend::session::path::unescape;
+use crate::backend::session::snapshot::{Entry, ObjectRecord, Role, Snapshot, excerpt};
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+
+/// The children of a name's node whose contents belong to its snapshot.
+const FOLDERS: [&str; 3] = [PERMITS, APPLICANTS, RECORD];
+
+/// A node that exists only within the transaction that reads the leader's clock. No name is stored like this.
+const CLOCK: &str = "%clock";
+
+pub(super) struct NodeContents {
+    pub(super) data: Vec<u8>,
+    pub(super) stat: Stat,
+    pub(super) children: Vec<String>,
+}
+
+/// Reads several nodes at the same instant, with the children of those that it `lists`.
+pub(super) async fn read_nodes(
+    client: &Client,
+    paths: &[String],
+    lists: impl Fn(&String) -> bool,
+) -> DriverResult<Vec<Option<NodeContents>>> {
+    let mut reader = client.new_multi_reader();
+    for path in paths {
+        reader.add_get_data(path)?;
+        if lists(path) {
+            reader.add_get_children(path)?;
+        }
+    }
+    let mut results = reader.commit().await?.into_iter();
+    let next = |path| {
+        let (node, unlisted) = (results.next(), MultiReadResult::Children { children: Vec::new() });
+        match (node, if lists(path) { results.next() } else { Some(unlisted) }) {
+            (Some(MultiReadResult::Data { data, stat }), Some(MultiReadResult::Children { children })) => {
+                Ok(Some(NodeContents { data, stat, children }))
+            }
+            (Some(MultiReadResult::Error { err }), _) => if_present(Err(err)),
+            _ => Err(DriverError::MarshallingError),
+        }
+    };
+    paths.iter().map(next).collect()
+}
+
+/// The revision of the snapshot that a listing of this name's node would return.
+pub(super) async fn revision_of(client: &Client, path: String) -> DriverResult<u64> {
+    let found = read_nodes(client, &with_folders(path), |_| false).await?;
+    // The record is created anew by each write, and has no children.
+    let revisions = found.iter().flatten().map(|node| node.stat.pzxid.cast_unsigned());
+    Ok(revisions.max().unwrap_or(0))
+}
+
+pub(super) fn empty_snapshot(name: &Name) -> Snapshot {
+    Snapshot {
+        name: name.clone(),
+        revision: 0,
+        entries: Vec::new(),
+        record: None,
+    }
+}
+
+pub(super) fn folders_of(path: &str) -> [String; 3] {
+    FOLDERS.map(|folder| [path, folder].join("/"))
+}
+
+fn with_folders(path: String) -> Vec<String> {
+    folders_of(&path).into_iter().chain([path]).collect()
+}
+
+impl NodeTree {
+    /// Whether a name's node had a record or the folders of a semaphore when it was last read.
+    pub(super) fn has_folders(&self, path: &str) -> bool {
+        folders_of(path).iter().any(|folder| self.is_known(folder))
+    }
+
+    /// Reads the record and the names of the entries, as far as the member knows them. The entries are not ordered.
+    pub(super) async fn list(
+        &self,
+        client: &Client,
+        name: &Name,
+        excerpt_for: Option<&Owner>,
+    ) -> DriverResult<Snapshot> {
+        let (path, mut snapshot) = (self.path_of(name), empty_snapshot(name));
+        if self.mirrors.is_long(&path)
+            && !self.has_folders(&path)
+            && let Some(stat) = client.check_stat(&path).await?
+            && let Some((entries, now)) = self.mirrored(client, (&path, &stat), None, excerpt_for).await?
+        {
+            self.set_known(&path, true);
+            (snapshot.entries, snapshot.revision) = (entries, now.pzxid.cast_unsigned());
+            return Ok(snapshot);
+        }
+        if !self.has_folders(&path) {
+            let found = if_present(client.get_children(&path).await)?;
+            self.set_known(&path, found.is_some());
+            let Some((children, stat)) = found else {
+                return Ok(snapshot);
+            };
+            if !children.iter().any(|child| FOLDERS.contains(&child.as_str())) {
+                self.add_children(&mut snapshot, &path, None, &children, &stat);
+                return Ok(snapshot);
+            }
+            self.count_round_trip();
+        }
+        let paths = with_folders(path);
+        let long = Vec::from_iter(paths[..2].iter().filter(|folder| self.mirrors.is_long(folder)));
+        let mut nodes = read_nodes(client, &paths, |path| !long.contains(&path)).await?;
+        for index in (0..2).filter(|index| long.contains(&&paths[*index])) {
+            let Some(NodeContents { stat, .. }) = nodes[index] else {
+                continue;
+            };
+            match self
+                .mirrored(client, (&paths[index], &stat), Some(FOLDERS[index]), None)
+                .await?
+            {
+                Some((entries, now)) if now.pzxid == stat.pzxid => snapshot.entries.extend(entries),
+                // The permits must be those of the same instant as the record.
+                _ => {
+                    snapshot.entries.clear();
+                    nodes = read_nodes(client, &paths, |_| true).await?;
+                    break;
+                }
+            }
+        }
+        for (index, found) in nodes.into_iter().enumerate() {
+            self.set_known(&paths[index], found.is_some());
+            let Some(NodeContents { data, stat, children }) = found else {
+                continue;
+            };
+            match FOLDERS.get(index).copied() {
+                Some(RECORD) => {
+                    let (text, version) = (String::from_utf8_lossy(&data).into_owned(), stat.mzxid.cast_unsigned());
+                    snapshot.revision = snapshot.revision.max(version);
+                    snapshot.record = Some(ObjectRecord { text, version });
+                }
+                folder => self.add_children(&mut snapshot, &paths[index], folder, &children, &stat),
+            }
+        }
+        Ok(snapshot)
+    }
+
+    /// The entries below a parent with many children, and the parent at that time, which is no earlier than `stat`.
+    async fn mirrored(
+        &self,
+        client: &Client,
+        (parent, stat): (&str, &Stat),
+        folder: Option<&str>,
+        excerpt_for: Option<&Owner>,
+    ) -> DriverResult<Option<(Vec<Entry>, Stat)>> {
+        let parse = |child: &str| node::parse(parent, folder, child, self.uses_selector);
+        let read = |mirror: &ChildMirror| {
+            if FOLDERS.iter().any(|folder| mirror.children.contains_key(*folder)) {
+                return None;
+            }
+            let all = mirror.children.values().flatten();
+            // Past the last number, the order is not known yet.
+            let entries = match excerpt_for.filter(|_| all.clone().all(|entry| entry.position < LAST_NUMBER)) {
+                Some(owner) => excerpt(&all, owner).into_iter().cloned().collect(),
+                None => all.cloned().collect(),
+            };
+            Some((entries, mirror.stat))
+        };
+        self.mirrors.read(client, (parent, stat), &parse, read).await
+    }
+
+    fn add_children(
+        &self,
+        snapshot: &mut Snapshot,
+        parent: &str,
+        folder: Option<&str>,
+        children: &[String],
+        stat: &Stat,
+    ) {
+        snapshot.revision = snapshot.revision.max(stat.pzxid.cast_unsigned());
+        self.mirrors.note_listing(parent, children.len());
+        let parse = |child: &String| node::parse(parent, folder, child, self.uses_selector);
+        snapshot.entries.extend(children.iter().filter_map(parse));
+    }
+
+    /// Orders the entries. It first reads the nodes whose names do not say enough, and those that are `wanted`.
+    pub(super) async fn complete(
+        &self,
+        client: &Client,
+        snapshot: &mut Snapshot,
+        is_wanted: &(dyn Fn(&str) -> bool + Sync),
+    ) -> DriverResult<()> {
+        let mut reads = Vec::new();
+        for entry in &mut snapshot.entries {
+            if entry.role == Role::Cooldown || entry.position == LAST_NUMBER || is_wanted(&entry.key) {
+                reads.push(async move { (client.get_data(&entry.key).await, entry) });
+            }
+        }
+        if !reads.is_empty() {
+            self.count_round_trip();
+        }
+        for (found, entry) in join_all(reads).await {
+            // An entry that is gone by now stays in the snapshot, because another may have taken its position.
+            let Some((data, stat)) = if_present(found)? else {
+                entry.time_left = (entry.role == Role::Cooldown).then_some(Duration::ZERO);
+                continue;
+            };
+            let text = String::from_utf8_lossy(&data);
+            if entry.role == Role::Cooldown {
+                let end_ms = stat.ctime.saturating_add(text.parse().unwrap_or(0));
+                entry.time_left = Some(self.time_until(client, end_ms).await?);
+            }
+            if entry.position == LAST_NUMBER {
+                entry.position = LAST_NUMBER.saturating_add(stat.czxid);
+            }
+            entry.token = Some(stat.czxid.cast_unsigned());
+            entry.session = (stat.ephemeral_owner != 0).then(|| format!("session {:#x}", stat.ephemeral_owner));
+            entry.text = Some(text.into_owned());
+        }
+        snapshot.entries.sort_by_key(|entry| entry.position);
+        Ok(())
+    }
+
+    /// The time until the leader's clock has passed `end_ms`, a Unix time.
+    async fn time_until(&self, client: &Client, end_ms: i64) -> DriverResult<Duration> {
+        // A write below the name would wake its watchers, which would then read the clock too.
+        let (path, mut writer) = (format!("{}/{CLOCK}", self.root), client.new_multi_writer());
+        writer.add_create(&path, &[], &self.options(CreateMode::Persistent))?;
+        writer.add_set_data(&path, &[], None)?;
+        writer.add_delete(&path, None)?;
+        self.count_round_trip();
+        let since_epoch = |ms: i64| Duration::from_millis(ms.max(0).cast_unsigned());
+        let end = since_epoch(end_ms.saturating_add(1));
+        match writer.commit().await.map_err(DriverError::from).as_deref() {
+            Ok([_, MultiWriteResult::SetData { stat }, _]) => Ok(end.saturating_sub(since_epoch(stat.mtime))),
+            Ok(_) => Err(DriverError::MarshallingError),
+            // A client that may not create nodes gets an estimate, which never ends the cooldown.
+            Err(DriverError::NoAuth | DriverError::QuotaExceeded) => {
+                let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+                Ok(end.saturating_sub(now).max(Duration::from_secs(1)))
+            }
+            Err(error) => Err(error.clone()),
+        }
+    }
+
+    pub(super) async fn inspect(&self, client: &Client, name: &Name) -> DriverResult<Snapshot> {
+        self.count_round_trip();
+        let caught_up = empty_write(client);
+        let mut snapshot = self.list(client, name, None).await?;
+        caught_up.await?;
+        self.complete(client, &mut snapshot, &|_| true).await?;
+        snapshot.entries.retain(|entry| entry.token.is_some());
+        Ok(snapshot)
+    }
+
+    /// Returns the entries of the client's session, each with its name.
+    pub(super) async fn own_entries(&self, client: &Client) -> DriverResult<Vec<(Name, Entry)>> {
+        let parse = |path: &String| {
+            let (parent, child) = path.rsplit_once('/')?;
+            let mut parts = parent.strip_prefix(&self.root)?.split('/').skip(1);
+            let name = Name::new(&unescape(parts.next()?)?).ok()?;
+            Some((name, node::parse(parent, parts.next(), child, self.uses_selector)?))
+        };
+        Ok(self.size.list(client).await?.iter().filter_map(parse).collect())
+    }
+
+    /// Returns all names that start with `prefix`. ZooKeeper cannot list children in pages.
+    pub(super) async fn names(&self, client: &Client, prefix: &str) -> DriverResult<Vec<String>> {
+        self.count_round_trip();
+        let caught_up = empty_write(client);
+        let children = if_present(client.list_children(or_slash(&self.root)).await)?.unwrap_or_default();
+        caught_up.await?;
+        let names = children.iter().filter_map(|child| unescape(child));
+        Ok(names.filter(|name| name.starts_with(prefix)).collect())
+    }
+}

@@ -1,0 +1,231 @@
+//! A session, which moves to another member when its connection fails.
+
+use std::fmt;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::{FutureExt, TryFutureExt};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+use zookeeper_client::Client;
+
+use super::connection::empty_write;
+use super::containers::{CONTAINER_IDLE_TIME, CONTAINERS_PER_REQUEST};
+use super::error::DriverResult;
+use super::members::{SessionIdentity, ZooKeeperMembers};
+use super::mirror::ChildMirrors;
+use super::read::folders_of;
+use super::tree::NodeTree;
+use super::watch::WatchingConnection;
+use crate::backend::session::session::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
+use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
+use crate::base::name::Name;
+use crate::base::task;
+use crate::engine::{Cursor, Page, SessionProof, StepError};
+use crate::error::Effect;
+
+pub(super) struct ZooKeeperSession {
+    members: Arc<ZooKeeperMembers>,
+    identity: SessionIdentity,
+    tree: NodeTree,
+    latest: Mutex<Arc<WatchingConnection>>,
+    /// Why and when reconnecting last failed. It is locked during an attempt.
+    last_failure: tokio::sync::Mutex<Option<(StepError, Instant)>>,
+    /// Keeps the session from closing in the middle of that work.
+    deleting_containers: tokio::sync::Mutex<()>,
+}
+
+impl ZooKeeperSession {
+    pub(super) async fn open(
+        members: Arc<ZooKeeperMembers>,
+        round_trips: Arc<AtomicU64>,
+    ) -> Result<Arc<Self>, StepError> {
+        let (connection, identity) = members.connect(None).await?;
+        let (config, mirrors) = (&members.config, ChildMirrors::new(connection.closing()));
+        let tree = connection
+            .run(async |client| NodeTree::open(&client, config, mirrors, round_trips).await)
+            .await?;
+        let session = Arc::new(Self {
+            members,
+            identity,
+            tree,
+            latest: Mutex::new(WatchingConnection::new(connection)),
+            last_failure: tokio::sync::Mutex::default(),
+            deleting_containers: tokio::sync::Mutex::default(),
+        });
+        let weak = Arc::downgrade(&session);
+        task::spawn(&Handle::current(), async move {
+            loop {
+                sleep(CONTAINER_IDLE_TIME).await;
+                let Some(session) = weak.upgrade() else { return };
+                session.delete_containers(CONTAINER_IDLE_TIME).await;
+            }
+        });
+        Ok(session)
+    }
+
+    /// Deletes the containers that have been empty for `idle`. After a failure it leaves them to the servers.
+    async fn delete_containers(&self, idle: Duration) {
+        let _deleting = self.deleting_containers.lock().await;
+        // Reconnecting would keep an abandoned session alive.
+        let latest = Arc::clone(&self.latest());
+        // The folders of a semaphore go first, and then its own node.
+        for _ in 0..2 {
+            for paths in self.tree.take_emptied(idle).chunks(CONTAINERS_PER_REQUEST) {
+                // Behind the callers, this could not keep up with them.
+                let delete = async |client: Arc<Client>| self.tree.delete_containers(&client, paths).await;
+                drop(latest.connection.run_at_once(delete).await);
+            }
+        }
+    }
+
+    fn latest(&self) -> MutexGuard<'_, Arc<WatchingConnection>> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns an open connection. Callers that wait for the same attempt to reconnect share its result.
+    async fn connected(&self) -> Result<Arc<WatchingConnection>, StepError> {
+        let asked = Instant::now();
+        let mut last_failure = self.last_failure.lock().await;
+        if self.latest().connection.is_closed() {
+            match &*last_failure {
+                Some((error, ended)) if *ended > asked => return Err(error.clone()),
+                _ if self.proof().is_gone() => return Err(StepError::not_sent("the session has expired")),
+                _ => {}
+            }
+            let (connection, _) = (self.members.connect(Some(&self.identity)).boxed().await)
+                .map_err(|error| StepError::none(error.cause))
+                .inspect_err(|error| *last_failure = Some((error.clone(), Instant::now())))?;
+            self.tree.mirrors.move_to(connection.closing());
+            *self.latest() = WatchingConnection::new(connection);
+        }
+        Ok(Arc::clone(&self.latest()))
+    }
+
+    async fn run<T, F: Future<Output = DriverResult<T>>>(
+        &self,
+        requests: impl FnOnce(Arc<Client>) -> F,
+    ) -> Result<T, StepError> {
+        self.connected().await?.connection.run(requests).await
+    }
+}
+
+impl NameAccess for ZooKeeperSession {
+    fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        Box::pin(async move { Ok(self.commit(&[NameChange::of(name)]).await?.snapshots.remove(0)) })
+    }
+
+    fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
+        self.run(async move |client| self.tree.inspect(&client, name).await)
+            .map_err(|error| StepError::none(error.cause))
+            .boxed()
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, _: Cursor) -> SessionFuture<'a, Page> {
+        self.run(async move |client| Ok((self.tree.names(&client, prefix).await?, None)))
+            .map_err(|error| StepError::none(error.cause))
+            .boxed()
+    }
+
+    fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
+        self.run(async move |client| self.tree.remove(&client, entries).await)
+            .boxed()
+    }
+}
+
+impl Session for ZooKeeperSession {
+    fn proof(&self) -> &Arc<SessionProof> {
+        &self.identity.proof
+    }
+
+    fn has_added(&self, entry: &Entry) -> bool {
+        self.tree.has_added(entry)
+    }
+
+    fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {
+        self.run(async |client| self.tree.own_entries(&client).await).boxed()
+    }
+
+    fn heartbeat(&self) -> SessionFuture<'_, ()> {
+        Box::pin(async { self.connected().await?.connection.heartbeat().await })
+    }
+
+    fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed> {
+        Box::pin(async move {
+            let mut effect = Effect::None;
+            let so_far = &mut effect;
+            let result = self
+                .run(move |client| async move { self.tree.commit(&client, changes, so_far).await })
+                .await;
+            result.map_err(|error| StepError { effect, ..error })
+        })
+    }
+
+    /// A request of an older connection is either ordered before this write, or refused because the session has moved.
+    fn settle(&self) -> SessionFuture<'_, ()> {
+        self.tree.count_round_trip();
+        self.run(async |client| empty_write(&client).await).boxed()
+    }
+
+    fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool> {
+        self.run(async move |client| self.tree.add_cooldown(&client, entry, length).await)
+            .boxed()
+    }
+
+    fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
+        self.tree.count_round_trip();
+        self.run(async move |client| {
+            let found = client.check_stat(&self.tree.path_of(name)).await?;
+            Ok(found.is_some_and(|stat| usize::try_from(stat.num_children).unwrap_or(0) > SHORT_QUEUE))
+        })
+        .boxed()
+    }
+
+    fn delete_empty_parents<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
+        self.run(async move |client| {
+            let path = self.tree.path_of(name);
+            let had_folders =
+                self.tree.has_folders(&path) && self.tree.delete_containers(&client, &folders_of(&path)).await?;
+            Ok(self.tree.delete_containers(&client, &[path]).await? || had_folders)
+        })
+        .boxed()
+    }
+
+    fn watch(self: Arc<Self>, seen: Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
+        // A watch never reconnects. Its owner may stop polling it, and all other calls would wait for that attempt.
+        let latest = Arc::clone(&self.latest());
+        // Each waiter of a long queue would otherwise keep a copy of it.
+        let Snapshot { name, revision, .. } = seen;
+        Box::pin(async move {
+            if entries.is_empty() {
+                latest.watch_name(&self.tree, &name, revision).boxed().await
+            } else {
+                latest.watch_entries(&self.tree, &entries).await
+            }
+        })
+    }
+
+    fn close(&self) -> SessionFuture<'_, ()> {
+        Box::pin(async {
+            if self.proof().is_gone() {
+                return Ok(());
+            }
+            self.delete_containers(Duration::ZERO).await;
+            self.connected().await?.connection.end_session().await
+        })
+    }
+}
+
+impl Drop for ZooKeeperSession {
+    /// Watches refer to the connection too, and its pings would keep the session alive.
+    fn drop(&mut self) {
+        self.latest().connection.close();
+    }
+}
+
+impl fmt::Debug for ZooKeeperSession {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ZooKeeperSession").field(&self.identity).finish()
+    }
+}

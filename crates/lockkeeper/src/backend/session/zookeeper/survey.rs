@@ -1,0 +1,87 @@
+//! Asks one member about itself, for a diagnosis.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::join;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::members::ZooKeeperMembers;
+use crate::backend::session::session::{MemberFacts, MemberRole};
+use crate::connect::{HostAddress, HostSearch, TlsSettings};
+use crate::engine::StepError;
+use crate::engine::diagnosis::Severity::{Note, Serious};
+use crate::engine::diagnosis::parse_version;
+
+const MAX_STATUS_BYTES: u64 = 4_096;
+
+pub(super) async fn survey(all: &ZooKeeperMembers, member: usize) -> Result<MemberFacts, StepError> {
+    let mut config = all.config.clone();
+    config.members = vec![config.members.swap_remove(member)];
+    let alone = ZooKeeperMembers::new(&config, Arc::clone(&all.clock));
+    let alone = alone.map_err(|error| StepError::not_sent(error.to_string()))?;
+    let read = |address| read_status(address, config.tls.as_ref()).boxed();
+    let reading = HostSearch {
+        limit: config.response_limit,
+        ..HostSearch::of(&config.members)
+    };
+    let (connected, status) = join(alone.connect(None), reading.run(read)).await;
+    let (status, mut facts) = (status.unwrap_or_default(), MemberFacts::new("ZooKeeper", "P10"));
+    let connection = match connected {
+        Err(_) if status.contains("not currently serving requests") => return Ok(facts.without_leader()),
+        connected => connected?.0,
+    };
+    let servers = connection
+        .run(async |client| client.get_data("/zookeeper/config").await)
+        .await;
+    drop(connection.end_session().await);
+
+    // The node is empty on a standalone server.
+    facts.voters = servers
+        .ok()
+        .map(|(data, _)| String::from_utf8_lossy(&data).matches(":participant").count().max(1));
+    add_status(&status, &mut facts);
+    Ok(facts)
+}
+
+/// Sends the only four-letter command that is allowed by default.
+async fn read_status(address: HostAddress, tls: Option<&TlsSettings>) -> Result<String, StepError> {
+    let mut reply = Vec::new();
+    let ask = async {
+        let mut stream = address.open(tls).await?;
+        stream.write_all(b"srvr").await?;
+        stream.flush().await?;
+        stream.take(MAX_STATUS_BYTES).read_to_end(&mut reply).await
+    };
+    match ask.await {
+        // The server may reset the connection after its reply.
+        Err(error) if reply.is_empty() => Err(StepError::not_sent(error.to_string())),
+        _ => Ok(String::from_utf8_lossy(&reply).into_owned()),
+    }
+}
+
+fn add_status(status: &str, facts: &mut MemberFacts) {
+    let field = |name| status.lines().find_map(|line| line.strip_prefix(name));
+    facts.role = field("Mode: ").map(|mode| match mode {
+        "leader" | "standalone" => MemberRole::Leader,
+        "follower" => MemberRole::Follower,
+        _ => MemberRole::Observer,
+    });
+    let out = &mut facts.findings;
+    let Some(version) = field("Zookeeper version: ").and_then(|text| text.split(['-', ',']).next()) else {
+        return out
+            .add(
+                Note,
+                "status-hidden",
+                "the command srvr returned no version of ZooKeeper",
+            )
+            .why("The member's version was not checked.")
+            .remedy("Make sure that the server is ZooKeeper 3.6 or later.");
+    };
+    facts.version = format!("ZooKeeper {version}");
+    if parse_version(version).is_some_and(|numbers| numbers < (3, 6, 0)) {
+        out.add(Serious, "too-old", &format!("ZooKeeper {version} is too old"))
+            .why("The server lacks requests that the locks rely on.")
+            .remedy("Run ZooKeeper 3.6 or later.");
+    }
+}

@@ -1,0 +1,86 @@
+//! Carries the driver's plain connection over a stream that Lockkeeper has encrypted.
+//!
+//! The driver accepts no stream, only a host and a port. Its own TLS cannot verify a name at a chosen address, and it
+//! installs a cryptography provider for the whole process. So the driver connects to a loopback port of this process.
+//!
+//! Any local process could connect to that port too, and would then act with the client's certificate. So the driver
+//! identifies itself: it asks for a random session timeout, which the tunnel replaces with the real one. The tunnel
+//! allows one guess, and forwards nothing before it.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::net::TcpListener;
+
+use crate::connect::ServerStream;
+
+/// Where a connect request has its timeout: after its length, the protocol version and the last zxid.
+const TIMEOUT_OFFSET: usize = 4 + 4 + 8;
+
+/// The entrance of a tunnel for one connection.
+pub(super) struct Tunnel {
+    listener: TcpListener,
+    /// The session timeout in milliseconds that identifies the driver.
+    secret: u32,
+}
+
+impl Tunnel {
+    pub(super) async fn bind() -> io::Result<Self> {
+        let loopback: [SocketAddr; 2] = [(Ipv4Addr::LOCALHOST, 0).into(), (Ipv6Addr::LOCALHOST, 0).into()];
+        let random = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?;
+        Ok(Self {
+            listener: TcpListener::bind(&loopback[..]).await?,
+            // It fits into a signed number, and is too long to time out.
+            secret: (random >> 2) | (1 << 30),
+        })
+    }
+
+    /// The address to which the driver connects.
+    pub(super) fn entrance(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+
+    /// The session timeout that the driver must ask for.
+    pub(super) fn secret_timeout(&self) -> Duration {
+        Duration::from_millis(self.secret.into())
+    }
+
+    /// Forwards the first connection to `server` until either side closes, if it is the driver's.
+    pub(super) async fn forward(&self, mut server: ServerStream, session_timeout: Duration) -> io::Result<()> {
+        let (mut driver, _) = self.listener.accept().await?;
+        driver.set_nodelay(true)?;
+        let mut head = [0; TIMEOUT_OFFSET + 4];
+        driver.read_exact(&mut head).await?;
+        if head[TIMEOUT_OFFSET..] != self.secret.to_be_bytes() {
+            return Err(io::Error::other(
+                "another program connected to the client's loopback port",
+            ));
+        }
+        let timeout_ms = i32::try_from(session_timeout.as_millis()).unwrap_or(i32::MAX);
+        head[TIMEOUT_OFFSET..].copy_from_slice(&timeout_ms.to_be_bytes());
+        server.write_all(&head).await?;
+        copy_bidirectional(&mut driver, &mut server).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpStream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn another_program_cannot_use_the_tunnel() {
+        let (tunnel, (server, mut received)) = (Tunnel::bind().await.unwrap(), tokio::io::duplex(64));
+        let mut stranger = TcpStream::connect(tunnel.entrance().unwrap()).await.unwrap();
+        let request = [45, 0, 0, 0, tunnel.secret ^ 1, 0, 0].map(u32::to_be_bytes).concat();
+        stranger.write_all(&request).await.unwrap();
+        stranger.shutdown().await.unwrap();
+        received.shutdown().await.unwrap();
+        let forwarded = tunnel.forward(Box::new(server), Duration::from_secs(30)).await;
+        assert_eq!(received.read_to_end(&mut Vec::new()).await.unwrap(), 0);
+        assert!(forwarded.is_err());
+    }
+}

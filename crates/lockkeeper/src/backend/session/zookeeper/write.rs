@@ -1,0 +1,377 @@
+//! Writes entries and records.
+//!
+//! Parents are containers, which are deleted some time after their last child. The servers would keep a container that
+//! never had a child, so each is created in the same transaction as its first child.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures_util::future::{OptionFuture, join_all, try_join_all};
+use zookeeper_client::{
+    Client, CreateMode, Error as DriverError, MultiWriteError, MultiWriteResult, MultiWriter, Stat,
+};
+
+use super::connection::empty_write;
+use super::containers::CONTAINER_MARK;
+use super::error::{DriverResult, if_present};
+use super::node::{self, RECORD, STAMP, parent_of};
+use super::read::{empty_snapshot, read_nodes};
+use super::size::path_bytes;
+use super::tree::NodeTree;
+use super::uncontended::SoleEntry;
+use crate::backend::session::session::{Committed, NameChange, NewEntry};
+use crate::backend::session::snapshot::{Entry, Role, Snapshot};
+use crate::base::lease::whole_milliseconds;
+use crate::error::Effect;
+
+/// How often a transaction is sent while its parents appear or disappear.
+const MAX_ATTEMPTS: usize = 16;
+
+/// The default of `jute.maxbuffer`, rounded down. The server drops the connection after a longer request.
+const MAX_REQUEST_BYTES: usize = 1_000_000;
+
+/// An allowance for the header and the ACL of one operation.
+const OPERATION_BYTES: usize = 100;
+
+/// One operation of a transaction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NodeWrite<'a> {
+    Create(CreateMode, &'a str),
+    /// Requires that the node exists.
+    Check,
+    Delete,
+}
+
+const ANY_VERSION: i32 = -1;
+
+const NEW_PARENT: NodeWrite<'_> = NodeWrite::Create(CreateMode::Container, CONTAINER_MARK);
+
+/// The operations of a transaction, each with its path.
+type NodeWrites<'a> = Vec<(String, NodeWrite<'a>)>;
+
+impl NodeTree {
+    /// Makes the changes and reads their names. `effect` says at any time whether something may have been written.
+    pub(super) async fn commit(
+        &self,
+        client: &Client,
+        changes: &[NameChange],
+        effect: &mut Effect,
+    ) -> DriverResult<Committed> {
+        let only_reads =
+            |change: &NameChange| change.add.is_empty() && change.remove.is_empty() && change.record.is_none();
+        if changes.iter().all(only_reads) {
+            let mut committed = self.read(client, changes).await?;
+            committed.is_applied = changes.iter().zip(&committed.snapshots).all(|(change, snapshot)| {
+                let found = snapshot.record.as_ref().map(|record| record.version);
+                change.if_record.is_none_or(|expected| expected == found)
+            });
+            return Ok(committed);
+        }
+        for _ in 0..MAX_ATTEMPTS {
+            let mut writes = Vec::new();
+            for change in changes {
+                if !self.plan_record(client, change, &mut writes).await? {
+                    return self.read(client, changes).await;
+                }
+                self.plan_entries(change, &mut writes);
+            }
+            let (mut writer, bytes) = (self.transaction(client, &writes)?, ephemeral_bytes(&writes));
+            let epoch = self.size.add(client, bytes).await?;
+            let written = writer.commit();
+            *effect = Effect::Possible;
+            self.count_round_trip();
+            let (written, listed) = if let Some(previous) = self.expects_to_be_alone(changes, &writes) {
+                let written = written.await;
+                let added = written.as_deref().ok().and_then(|results| self.last_added(results));
+                if let Some(entry) = added.filter(|entry| previous.is_none_or(|sole| sole.vouches_for(entry))) {
+                    return Ok(self.committed_alone(&changes[0], entry));
+                }
+                self.count_round_trip();
+                (written, self.list_all(client, changes).await)
+            } else {
+                let listed = self.list_all(client, changes).await;
+                (written.await, listed)
+            };
+            let (index, error) = match written {
+                Ok(results) => return self.committed(client, listed?, &results).await,
+                Err(MultiWriteError::OperationFailed { index, source }) => (index, source),
+                Err(MultiWriteError::RequestFailed { source }) => return Err(source),
+            };
+            *effect = Effect::None;
+            self.size.subtract(epoch, bytes);
+            // The listing has corrected the guesses about the parents.
+            let ((path, write), snapshots) = (writes.get(index).ok_or(DriverError::MarshallingError)?, listed?);
+            match (write, error) {
+                (&NEW_PARENT, DriverError::NoNode) if parent_of(path) == self.root => {
+                    self.count_round_trip();
+                    client.mkdir(&self.root, &self.options(CreateMode::Persistent)).await?;
+                }
+                (&NEW_PARENT, DriverError::NodeExists) | (NodeWrite::Create(..), DriverError::NoNode) => {}
+                (&NEW_PARENT, DriverError::NoAuth) if self.is_known(path) => {}
+                (_, DriverError::NoNode | DriverError::NodeExists | DriverError::BadVersion) => {
+                    return self.committed(client, snapshots, &[]).await;
+                }
+                (_, error) => return Err(error),
+            }
+        }
+        Err(DriverError::NoNode)
+    }
+
+    /// Reads the names without changing them.
+    async fn read(&self, client: &Client, changes: &[NameChange]) -> DriverResult<Committed> {
+        self.count_round_trip();
+        let caught_up = changes
+            .iter()
+            .any(|change| !change.may_lag)
+            .then(|| empty_write(client));
+        let snapshots = self.list_all(client, changes).await?;
+        OptionFuture::from(caught_up).await.transpose()?;
+        self.committed(client, snapshots, &[]).await
+    }
+
+    async fn list_all(&self, client: &Client, changes: &[NameChange]) -> DriverResult<Vec<Snapshot>> {
+        try_join_all(
+            changes
+                .iter()
+                .map(|change| self.list(client, &change.name, change.excerpt_for.as_ref())),
+        )
+        .await
+    }
+
+    /// Returns `Some` if the transaction only adds one entry, either to a new parent or after a sole entry.
+    fn expects_to_be_alone(&self, changes: &[NameChange], writes: &NodeWrites<'_>) -> Option<Option<SoleEntry>> {
+        let (
+            [change],
+            [
+                parents @ ..,
+                (path, NodeWrite::Create(CreateMode::EphemeralSequential, _)),
+            ],
+        ) = (changes, &writes[..])
+        else {
+            return None;
+        };
+        match parents {
+            _ if change.add.iter().any(|entry| node::folder_of(entry.role).is_some()) => None,
+            [] => self.sole_entries().take_removed(parent_of(path)).map(Some),
+            [(_, NEW_PARENT)] => Some(None),
+            _ => None,
+        }
+    }
+
+    /// The entry that a transaction ended with, if the reply has its token.
+    fn last_added(&self, results: &[MultiWriteResult]) -> Option<Entry> {
+        let MultiWriteResult::Create { path, stat } = results.last()? else {
+            return None;
+        };
+        let (parent, child) = path.rsplit_once('/')?;
+        Some(Entry {
+            token: Some(token_of(stat)?),
+            ..node::parse(parent, None, child, self.uses_selector)?
+        })
+    }
+
+    fn committed_alone(&self, change: &NameChange, entry: Entry) -> Committed {
+        self.set_known(parent_of(&entry.key), true);
+        self.sole_entries().insert(entry.clone());
+        let snapshot = Snapshot {
+            revision: entry.token.unwrap_or_default(),
+            entries: vec![entry],
+            ..empty_snapshot(&change.name)
+        };
+        Committed {
+            is_applied: true,
+            snapshots: vec![snapshot],
+        }
+    }
+
+    /// Completes the snapshots with the tokens of the new entries. A refused transaction has no `results`.
+    async fn committed(
+        &self,
+        client: &Client,
+        mut snapshots: Vec<Snapshot>,
+        results: &[MultiWriteResult],
+    ) -> DriverResult<Committed> {
+        let mut tokens = HashMap::new();
+        for result in results {
+            if let MultiWriteResult::Create { path, stat } = result {
+                tokens.insert(path.as_str(), token_of(stat));
+            }
+        }
+        let lacks_token = |path: &str| tokens.get(path) == Some(&None);
+        for snapshot in &mut snapshots {
+            for entry in &mut snapshot.entries {
+                entry.token = tokens.get(entry.key.as_str()).copied().flatten();
+            }
+            self.complete(client, snapshot, &lacks_token).await?;
+            snapshot
+                .entries
+                .retain(|entry| entry.token.is_some() || !lacks_token(&entry.key));
+            if let [entry] = &snapshot.entries[..]
+                && matches!(tokens.get(entry.key.as_str()), Some(Some(_)))
+                && snapshot.record.is_none()
+                && !self.has_folders(&self.path_of(&snapshot.name))
+            {
+                self.sole_entries().insert(entry.clone());
+            }
+        }
+        Ok(Committed {
+            is_applied: !results.is_empty(),
+            snapshots,
+        })
+    }
+
+    /// Adds the operations that compare and write the record. Returns false if it is known to differ.
+    async fn plan_record<'a>(
+        &self,
+        client: &Client,
+        change: &'a NameChange,
+        writes: &mut NodeWrites<'a>,
+    ) -> DriverResult<bool> {
+        let Some(expected) = change.if_record else {
+            return Ok(true);
+        };
+        let parent = self.path_of(&change.name);
+        let path = format!("{parent}/{RECORD}");
+        let text = change.record.as_ref().and_then(Option::as_deref);
+        if let Some(expected) = expected {
+            self.count_round_trip();
+            let found = read_nodes(client, &[parent.clone(), path.clone()], |_| true).await?;
+            let siblings = match &found[..] {
+                [Some(node), Some(record)] if record.stat.mzxid.cast_unsigned() == expected => &node.children,
+                _ => return Ok(false),
+            };
+            self.set_known(&parent, true);
+            let write = if change.record.is_some() {
+                NodeWrite::Delete
+            } else {
+                NodeWrite::Check
+            };
+            let old = siblings
+                .iter()
+                .filter(|child| *child == RECORD || child.starts_with(STAMP));
+            writes.extend(old.map(|child| (format!("{parent}/{child}"), write)));
+        } else {
+            self.plan_parent(&parent, writes);
+            if text.is_none() {
+                // No operation checks that a node is missing.
+                writes.push((path.clone(), NodeWrite::Create(CreateMode::Persistent, "")));
+                writes.push((path.clone(), NodeWrite::Delete));
+            }
+        }
+        if let Some(text) = text {
+            let mode = if change.is_record_ephemeral {
+                CreateMode::Ephemeral
+            } else {
+                CreateMode::Persistent
+            };
+            let stamp = format!("{parent}/{STAMP}{}", self.next_serial());
+            writes.extend([
+                (path, NodeWrite::Create(mode, text)),
+                (stamp, NodeWrite::Create(mode, "")),
+            ]);
+        }
+        Ok(true)
+    }
+
+    fn plan_entries<'a>(&self, change: &'a NameChange, writes: &mut NodeWrites<'a>) {
+        for entry in &change.add {
+            let mut parent = self.path_of(&change.name);
+            self.plan_parent(&parent, writes);
+            if let Some(folder) = node::folder_of(entry.role) {
+                parent = format!("{parent}/{folder}");
+                self.plan_parent(&parent, writes);
+            }
+            let mode = entry
+                .position
+                .map_or(CreateMode::EphemeralSequential, |_| CreateMode::Ephemeral);
+            let child = node::name_of(entry, &self.next_serial(), self.uses_selector);
+            let text = entry.text.as_deref().unwrap_or_default();
+            writes.push((format!("{parent}/{child}"), NodeWrite::Create(mode, text)));
+        }
+        writes.extend(change.remove.iter().map(|entry| (entry.key.clone(), NodeWrite::Delete)));
+    }
+
+    fn plan_parent(&self, path: &str, writes: &mut NodeWrites<'_>) {
+        if !self.is_known(path) && writes.iter().all(|(planned, _)| planned != path) {
+            writes.push((path.to_owned(), NEW_PARENT));
+        }
+    }
+
+    fn transaction<'a>(&self, client: &'a Client, writes: &[(String, NodeWrite<'_>)]) -> DriverResult<MultiWriter<'a>> {
+        let (mut writer, mut bytes) = (client.new_multi_writer(), 0);
+        for (path, write) in writes {
+            bytes += OPERATION_BYTES + path.len();
+            if let NodeWrite::Create(_, text) = write {
+                bytes += text.len();
+            }
+            match *write {
+                NodeWrite::Create(mode, text) => writer.add_create(path, text.as_bytes(), &self.options(mode)),
+                NodeWrite::Check => writer.add_check_version(path, ANY_VERSION),
+                NodeWrite::Delete => {
+                    self.note_deletion(path);
+                    writer.add_delete(path, None)
+                }
+            }?;
+        }
+        if bytes > MAX_REQUEST_BYTES {
+            return Err(DriverError::BadArguments(
+                &"the transaction exceeds ZooKeeper's limit of 1 MB",
+            ));
+        }
+        Ok(writer)
+    }
+
+    pub(super) async fn remove(&self, client: &Client, entries: &[Entry]) -> DriverResult<usize> {
+        self.count_round_trip();
+        entries.iter().for_each(|entry| self.note_deletion(&entry.key));
+        let epoch = self.size.epoch();
+        let results = join_all(entries.iter().map(|entry| client.delete(&entry.key, None))).await;
+        let mut existed = 0;
+        for (entry, result) in entries.iter().zip(results) {
+            if if_present(result)?.is_some() {
+                self.sole_entries().mark_removed(&entry.key);
+                if self.has_added(entry) && entry.role != Role::Cooldown {
+                    self.size.subtract(epoch, path_bytes(&entry.key, false));
+                }
+                existed += 1;
+            }
+        }
+        Ok(existed)
+    }
+
+    /// Adds a persistent node beside an entry. Its data is its lifetime in milliseconds.
+    pub(super) async fn add_cooldown(&self, client: &Client, entry: &Entry, length: Duration) -> DriverResult<bool> {
+        // A repeated call uses the same path, and so finds the result of one whose reply was lost.
+        let serial = node::serial_of(&entry.key).unwrap_or_default();
+        let child = node::name_of(&NewEntry::cooldown_of(entry), serial, self.uses_selector);
+        let (path, length_ms) = (
+            format!("{}/{child}", parent_of(&entry.key)),
+            whole_milliseconds(length).to_string(),
+        );
+        let writes = [
+            (entry.key.clone(), NodeWrite::Check),
+            (path, NodeWrite::Create(CreateMode::Persistent, &length_ms)),
+        ];
+        self.count_round_trip();
+        let written = self.transaction(client, &writes)?.commit().await;
+        match written.map_err(DriverError::from) {
+            Err(DriverError::NodeExists) => Ok(true),
+            written => Ok(if_present(written)?.is_some()),
+        }
+    }
+}
+
+/// What a transaction adds to the [size](super::size) of its session.
+fn ephemeral_bytes(writes: &NodeWrites<'_>) -> usize {
+    let bytes = |(path, write): &(String, NodeWrite<'_>)| match write {
+        NodeWrite::Create(CreateMode::Ephemeral, _) => path_bytes(path, false),
+        NodeWrite::Create(CreateMode::EphemeralSequential, _) => path_bytes(path, true),
+        _ => 0,
+    };
+    writes.iter().map(bytes).sum()
+}
+
+/// The token of a new node. Older servers do not report it in the reply to a transaction.
+fn token_of(stat: &Stat) -> Option<u64> {
+    (!stat.is_invalid()).then_some(stat.czxid.cast_unsigned())
+}

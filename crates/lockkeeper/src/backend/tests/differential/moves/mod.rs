@@ -1,0 +1,301 @@
+//! Generates random moves: our steps, and writes by other clients in between.
+
+mod described;
+mod fair;
+mod peers;
+mod steps;
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use fastrand::Rng;
+
+pub(super) use self::fair::fair_waiters;
+use crate::backend::embedded::tests::Foreign;
+use crate::backend::recipes::all_specs;
+use crate::base::kind::ObjectKind;
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+use crate::engine::{
+    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, ForceRelease, Inspect, MULTI_MUTEX, MUTEX, ObjectSpec,
+    PLAIN_MUTEX, QueueEntry, READER, SEMAPHORE, Step, Target, WRITER,
+};
+
+/// The next event on both engines.
+pub(super) enum Move {
+    Step(Step),
+    /// Time passes.
+    Lapse(Duration),
+    /// Another client writes a key, with an optional TTL in milliseconds.
+    Write {
+        key: String,
+        value: Foreign,
+        life: Option<u64>,
+    },
+    /// Another client deletes a key.
+    Remove(String),
+    /// All stored state is compared.
+    CompareAll,
+}
+
+/// The objects that share each name: all held objects that have no names of their own below.
+static KINDS: LazyLock<Vec<&ObjectSpec>> = LazyLock::new(|| {
+    let apart = [&READER, &WRITER, &SEMAPHORE, &MULTI_MUTEX];
+    all_specs()
+        .filter(|spec| spec.kind.has_holders() && !apart.contains(spec))
+        .collect()
+});
+
+/// The objects that share the names of read-write locks.
+const RWLOCK_KINDS: [&ObjectSpec; 3] = [&READER, &WRITER, &MUTEX];
+/// The semaphores. They have their own names, or a lock would nearly always occupy the key.
+const NUMBERS: [&ObjectSpec; 2] = [&SEMAPHORE, &COUNTING_SEMAPHORE];
+const NUMBER_NAMES: [&str; 3] = ["slots", "{slots}:2", "pörmits\r\n"];
+
+/// Names used only by waiting mutex callers, so that a queue forms and advances.
+const QUEUE_NAMES: [(&str, &ObjectSpec); 4] = [
+    ("line", &MUTEX),
+    ("{line}:1", &MUTEX),
+    ("plain line", &PLAIN_MUTEX),
+    ("plain line:1", &PLAIN_MUTEX),
+];
+
+/// The members of each multi mutex, as indices into the names.
+const SETS: [&[usize]; 4] = [&[0, 1], &[1, 2, 4], &[0, 2, 3, 4], &[3]];
+
+/// The number of barriers. The first has one participant, the second two, and so on.
+const BARRIERS: u64 = 3;
+
+/// Few names and few owners, so that steps collide.
+const RWLOCK_NAMES: [&str; 4] = ["rw", "{rw}:1", "{rw}:2", "{rw}:3"];
+const NAMES: [&str; 5] = ["a", "order:1", "{orders}:42", "{orders}:43", "zwölf\r\n"];
+/// The prefix of all owner ids.
+pub(super) const PROCESS: &str = "3f1b2c4d-0000-4000-8000-00000000beef";
+const OWNERS: u64 = 5;
+const LONGEST_LEASE: u64 = 60_000;
+const LARGEST_BLOCK: u32 = 4_000;
+
+/// Generates moves, biased towards those that find existing state.
+pub(super) struct Moves {
+    random: Rng,
+    targets: Vec<Arc<Target>>,
+    /// Sets of the same names.
+    sets: Vec<Arc<Target>>,
+    barriers: Vec<Arc<Target>>,
+    /// A name that every object uses.
+    shared: Name,
+    /// Recent participants of barriers.
+    parties: VecDeque<Owner>,
+    owners: Vec<Owner>,
+    /// Owner ids made of permit ids.
+    permits: Vec<Owner>,
+    /// The last owner of each target, by index. The sets follow the single targets.
+    granted: HashMap<usize, Owner>,
+    /// The last queue entry of each name.
+    queue_entries: HashMap<Name, (Owner, QueueEntry)>,
+    /// The index of the queue name in use.
+    queue: usize,
+    /// A step that must come next.
+    planned: Option<Step>,
+}
+
+impl Moves {
+    /// Each walk number has its own names.
+    pub(super) fn new(walk: u32, seed: u64) -> Self {
+        let target = |name: &str, kind| {
+            let name = Name::new(&format!("{name}/{walk}")).expect("these are good names");
+            Arc::new(Target::new(kind, name))
+        };
+        let targets = NAMES
+            .iter()
+            .flat_map(|name| KINDS.iter().map(move |&kind| target(name, kind)));
+        let rwlocks = RWLOCK_NAMES
+            .iter()
+            .flat_map(|name| RWLOCK_KINDS.map(|kind| target(name, kind)));
+        let lines = QUEUE_NAMES.map(|(name, kind)| target(name, kind));
+        let numbers = NUMBER_NAMES
+            .iter()
+            .flat_map(|name| NUMBERS.map(|kind| target(name, kind)));
+        let sets = SETS.map(|places| {
+            let mut members: Vec<Name> = places
+                .iter()
+                .map(|place| target(NAMES[*place], &FAIR_MUTEX).name.clone())
+                .collect();
+            members.sort_unstable();
+            Arc::new(Target::of_members(&MULTI_MUTEX, Name::joined(&members), members))
+        });
+        Self {
+            random: Rng::with_seed(seed),
+            targets: targets
+                .chain(rwlocks)
+                .chain(lines)
+                .chain(numbers)
+                .chain([target("fair", &FAIR_MUTEX)])
+                .collect(),
+            sets: sets.to_vec(),
+            barriers: (1..=BARRIERS)
+                .map(|number| target(&format!("barrier:{number}"), &BARRIER))
+                .collect(),
+            shared: target("shared", &MUTEX).name.clone(),
+            parties: VecDeque::new(),
+            owners: (1..=OWNERS)
+                .map(|number| Owner::from_text(&format!("{PROCESS}:{number}")))
+                .collect(),
+            permits: (0..OWNERS).map(permits).collect(),
+            granted: HashMap::new(),
+            queue_entries: HashMap::new(),
+            queue: 0,
+            planned: None,
+        }
+    }
+
+    pub(super) fn targets(&self) -> &[Arc<Target>] {
+        &self.targets
+    }
+
+    /// Records a grant, so that later steps can use its owner.
+    pub(super) fn note_granted(&mut self, target: &Arc<Target>, owner: &Owner) {
+        let mut known = self.targets.iter().chain(&self.sets);
+        let index = known.position(|known| known == target);
+        self.granted
+            .insert(index.expect("only known targets are asked for"), owner.clone());
+    }
+
+    pub(super) fn next(&mut self) -> Move {
+        if let Some(step) = self.planned.take() {
+            return Move::Step(step);
+        }
+        match self.random.u32(0..1120) {
+            0..240 => Move::Step(self.acquire()),
+            240..320 => Move::Step(self.queue_step()),
+            320..370 => self.barrier(),
+            370..420 => Move::Step(self.convert()),
+            420..570 => Move::Step(self.release()),
+            570..630 => Move::Step(self.cooldown()),
+            630..760 => Move::Step(Step::Renew(self.renewals())),
+            760..775 => Move::Step(Step::ForceRelease(ForceRelease(self.lock().1))),
+            775..830 => Move::Step(self.operate()),
+            830..860 => Move::Step(Step::Inspect(Inspect(self.target().1.name.clone()))),
+            860..910 => Move::Lapse(self.lapse()),
+            910..935 => self.write_name(),
+            935..940 => self.write_fair_queue(),
+            940..945 => self.write_rwlock(),
+            945..949 => self.write_permits(),
+            949..955 => self.write_tokens(),
+            955..975 => Move::Remove(self.target().1.name.as_str().to_owned()),
+            975..980 => {
+                let target = self.target().1;
+                Move::Remove(match self.random.u32(0..4) {
+                    0 => target.fair_queue_key(),
+                    1 => target.timeout_key(),
+                    2 => target.queue_key.clone(),
+                    _ => target.yield_key.clone(),
+                })
+            }
+            980..995 => {
+                let target = self.target().1;
+                Move::Remove(if self.random.bool() {
+                    target.token_key.clone()
+                } else {
+                    target.peer_token_key.clone()
+                })
+            }
+            995..1000 => Move::CompareAll,
+            _ => Move::Step(self.fair_step()),
+        }
+    }
+
+    fn target(&mut self) -> (usize, Arc<Target>) {
+        // Readers and writers must meet each other more often than they meet a mutex.
+        if self.random.u32(0..3) == 0 {
+            return self.side();
+        }
+        let index = self.random.usize(0..self.targets.len());
+        (index, Arc::clone(&self.targets[index]))
+    }
+
+    /// A target that supports a forced release.
+    fn lock(&mut self) -> (usize, Arc<Target>) {
+        loop {
+            let (index, target) = self.target();
+            if ![&SEMAPHORE, &COUNTING_SEMAPHORE].contains(&target.spec) {
+                return (index, target);
+            }
+        }
+    }
+
+    fn owner(&mut self) -> Owner {
+        self.owners[self.random.usize(0..self.owners.len())].clone()
+    }
+
+    /// Elections have their own owner ids, because a mutex that found its id in an election's hash would corrupt it.
+    fn owner_for(&mut self, kind: &'static ObjectSpec) -> Owner {
+        let owner = self.owner();
+        match kind {
+            spec if spec == &ELECTION => Owner::from_text(&format!("{}:leads", owner.as_str())),
+            spec if spec == &WRITER => owner.writing(),
+            spec if spec == &SEMAPHORE => self.permits[self.random.usize(0..self.permits.len())].clone(),
+            _ => owner,
+        }
+    }
+
+    /// A target or a set of them and, two times in three, the owner who probably holds it.
+    fn target_and_owner(&mut self) -> (Arc<Target>, Owner) {
+        let (index, target) = if self.random.u32(0..6) == 0 {
+            let index = self.random.usize(0..self.sets.len());
+            (self.targets.len() + index, Arc::clone(&self.sets[index]))
+        } else {
+            self.target()
+        };
+        let likely = self.granted.get(&index).filter(|_| self.random.u32(0..3) > 0).cloned();
+        let owner = likely.unwrap_or_else(|| match target.spec {
+            // Two kinds of holders must not share an owner id in one hash.
+            spec if spec.kind == ObjectKind::Mutex && self.is_rwlock(index) => {
+                Owner::from_text(&format!("{}0", self.owner().as_str()))
+            }
+            kind => self.owner_for(kind),
+        });
+        (target, owner)
+    }
+
+    /// Whether the name of this target is one of the read-write locks.
+    fn is_rwlock(&self, index: usize) -> bool {
+        index >= NAMES.len() * KINDS.len()
+    }
+
+    /// A reader or, less often, a writer, with its index.
+    fn side(&mut self) -> (usize, Arc<Target>) {
+        let name = self.random.usize(0..RWLOCK_NAMES.len());
+        let index = NAMES.len() * KINDS.len() + name * RWLOCK_KINDS.len() + self.random.usize(0..3) % 2;
+        (index, Arc::clone(&self.targets[index]))
+    }
+
+    /// Usually shorter than a lease, sometimes longer than the TTL of the token records.
+    fn lapse(&mut self) -> Duration {
+        let longest = [2_000, 20_000, 100_000, 800_000][self.random.usize(0..4)];
+        Duration::from_millis(self.random.u64(1..=longest))
+    }
+
+    fn life(&mut self) -> Option<u64> {
+        if self.random.u32(0..4) > 0 {
+            Some(self.lease())
+        } else {
+            None
+        }
+    }
+}
+
+/// Whether both have a name in common.
+fn overlap(one: &Target, other: &Target) -> bool {
+    one.parts()
+        .iter()
+        .any(|part| other.parts().iter().any(|other| part.name == other.name))
+}
+
+/// One to three permit ids whose bytes are valid UTF-8.
+fn permits(number: u64) -> Owner {
+    let letter = |place: u64| char::from(b'a' + u8::try_from(number * 3 + place).unwrap_or(0));
+    let id = |place| format!("{:02x}", u32::from(letter(place))).repeat(16);
+    Owner::from_text(&(0..=number % 3).map(id).collect::<String>())
+}

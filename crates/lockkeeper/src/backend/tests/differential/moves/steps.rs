@@ -1,0 +1,328 @@
+//! Generates our steps.
+
+use std::sync::Arc;
+
+use super::{
+    BARRIER, COUNTING_SEMAPHORE, KINDS, LARGEST_BLOCK, LONGEST_LEASE, Move, Moves, NAMES, Owner, QUEUE_NAMES, READER,
+    RWLOCK_KINDS, RWLOCK_NAMES, SEMAPHORE, Step, overlap,
+};
+use crate::backend::recipes::all_specs;
+use crate::backend::recipes::calls_of;
+use crate::base::kind::ObjectKind;
+use crate::engine::{
+    Acquire, Action, BarrierAction, Cooldown, InFlightRequests, Inspect, LATCH, Operation, Release, Renew, Target,
+    Waiting, job_lock_in,
+};
+
+impl Moves {
+    /// An upgrade or downgrade, usually by the current holder.
+    pub(super) fn convert(&mut self) -> Step {
+        let (index, target) = self.side();
+        let other = if target.spec == &READER { index + 1 } else { index - 1 };
+        let likely = self.granted.get(&other).filter(|_| self.random.u32(0..4) > 0).cloned();
+        let (from, owner) = match (likely, target.spec) {
+            (Some(from), spec) if spec == &READER => (from, self.owner()),
+            (Some(from), _) => (from, self.owner().writing()),
+            (None, spec) if spec == &READER => {
+                let owner = self.owner();
+                (owner.writing(), owner)
+            }
+            (None, _) => {
+                let owner = self.owner();
+                (owner.clone(), owner.writing())
+            }
+        };
+        let conversion = Step::Acquire(Acquire {
+            from: Some(from),
+            ..Acquire::new(&target, &owner, self.lease())
+        });
+        if target.spec == &READER || self.random.u32(0..3) > 0 {
+            return conversion;
+        }
+        // By chance alone, an upgrade would seldom meet a second reader.
+        self.planned = Some(conversion);
+        let (readers, reader) = (Arc::clone(&self.targets[other]), self.owner());
+        Step::Acquire(Acquire::new(&readers, &reader, self.lease()))
+    }
+
+    pub(super) fn lease(&mut self) -> u64 {
+        self.random.u64(1_000..=LONGEST_LEASE)
+    }
+
+    pub(super) fn acquire(&mut self) -> Step {
+        let (target, owner) = self.target_and_owner();
+        let acquire = Acquire {
+            period: if target.spec.kind == ObjectKind::JobLock {
+                self.lease()
+            } else {
+                0
+            },
+            permits: self.random.u32(1..4),
+            total_permits: (target.spec == &SEMAPHORE && self.random.u32(0..3) == 0).then(|| self.random.u32(0..7)),
+            block: if self.random.bool() {
+                1
+            } else {
+                self.random.u32(1..=LARGEST_BLOCK)
+            },
+            waiting: self.random.bool().then(|| Waiting {
+                waited: [0, 600, 1_000, 1_500][self.random.usize(0..4)],
+                grace: self.random.u64(1..=8_000),
+                pause: [0, 0, 1, 400][self.random.usize(0..4)],
+            }),
+            will_queue: self.random.bool(),
+            candidate: self
+                .random
+                .bool()
+                .then(|| format!("node {}", self.random.u32(0..3)).into()),
+            ..Acquire::new(&target, &owner, self.lease())
+        };
+        self.waits(acquire)
+    }
+
+    /// A step of one of a few owners that enqueue for a mutex, release it, or leave its queue.
+    pub(super) fn queue_step(&mut self) -> Step {
+        let place = NAMES.len() * KINDS.len() + RWLOCK_NAMES.len() * RWLOCK_KINDS.len();
+        // Several steps in a row use one name, so that its queue grows before its lock expires.
+        if self.random.u32(0..20) == 0 {
+            self.queue = self.random.usize(0..QUEUE_NAMES.len());
+        }
+        let target = Arc::clone(&self.targets[place + self.queue]);
+        let owner = self.owners[self.random.usize(0..3)].clone();
+        let what = self.random.u32(0..12);
+        let leaving = self.queue_entries.get(&target.name).filter(|_| what == 0).cloned();
+        if let Some((owner, queue_entry)) = leaving {
+            return Step::Release(Release {
+                queue_entry: Some(queue_entry),
+                ..Release::new(&target, &owner)
+            });
+        }
+        if self.random.bool() {
+            self.planned = Some(Step::Operate(Operation::new(&target, Action::CheckWaiters, &owner)));
+        }
+        if what < 6 {
+            return Step::Release(Release {
+                needs_time: self.random.bool(),
+                is_contended: self.random.bool(),
+                ..Release::new(&target, &owner)
+            });
+        }
+        let acquire = Acquire {
+            block: self.random.u32(1..3),
+            waiting: (what < 11).then(|| Waiting {
+                waited: 0,
+                grace: [2_000, 2_000, 12_000][self.random.usize(0..3)],
+                pause: u64::from(self.random.u32(0..4) == 0),
+            }),
+            will_queue: what < 11,
+            ..Acquire::new(&target, &owner, 30_000)
+        };
+        self.waits(acquire)
+    }
+
+    /// Records the queue entry that this step may create.
+    fn waits(&mut self, acquire: Acquire) -> Step {
+        if let Some(queue_entry) = acquire.queue_entry() {
+            let name = acquire.target.name.clone();
+            self.queue_entries.insert(name, (acquire.owner.clone(), queue_entry));
+        }
+        Step::Acquire(acquire)
+    }
+
+    pub(super) fn release(&mut self) -> Step {
+        let (target, owner) = self.target_and_owner();
+        match self
+            .queue_entries
+            .get(&target.name)
+            .filter(|_| self.random.bool())
+            .cloned()
+        {
+            Some((owner, queue_entry)) if target.hands_off_remotely() => Step::Release(Release {
+                queue_entry: Some(queue_entry),
+                ..Release::new(&target, &owner)
+            }),
+            _ => Step::Release(Release {
+                needs_time: self.random.bool(),
+                is_contended: self.random.bool(),
+                ..Release::new(&target, &owner)
+            }),
+        }
+    }
+
+    /// A cooldown that has already expired, or that lasts for its maximum.
+    pub(super) fn cooldown(&mut self) -> Step {
+        let (target, owner) = self.target_and_owner();
+        let kind = job_lock_in(target.spec.layout);
+        let target = Arc::new(Target::new(kind, target.name.clone()));
+        let until = match self.random.u32(0..3) {
+            0 => self.random.u64(0..1_000_000),
+            // Far ahead of every server's time, so that a seed replays whatever the time is.
+            _ => u64::from(u32::MAX) * 1_000_000,
+        };
+        let cooldown = Cooldown {
+            until,
+            longest: self.random.u64(0..=LONGEST_LEASE),
+        };
+        Step::Release(Release {
+            cooldown: Some(cooldown),
+            ..Release::new(&target, &owner)
+        })
+    }
+
+    /// An operation. There are few idempotency keys, so that some operations are retries.
+    pub(super) fn operate(&mut self) -> Step {
+        if self.random.u32(0..3) > 0 {
+            return self.change_permits();
+        }
+        if self.random.u32(0..3) == 0 {
+            return self.sample();
+        }
+        let name = self.target().1.name.clone();
+        let action = match self.random.u32(0..8) {
+            0 | 1 => Action::SetCount(self.random.u64(0..4)),
+            2 | 3 => Action::CountDown,
+            4 => Action::Count,
+            5 | 6 => Action::AwaitLatch {
+                since: [0, 1, u64::MAX >> 11][self.random.usize(0..3)],
+            },
+            _ => Action::RemoveLatch,
+        };
+        let idempotency_key = match self.random.u32(0..4) {
+            0 => self.owner(),
+            _ => Owner::from_text(&format!("mark:{}", self.random.u64(..))),
+        };
+        Step::Operate(Operation::new(
+            &Arc::new(Target::new(&LATCH, name)),
+            action,
+            &idempotency_key,
+        ))
+    }
+
+    /// One of an object's sample operations, on the name that all objects share.
+    fn sample(&mut self) -> Step {
+        let specs: Vec<_> = all_specs()
+            .filter(|spec| !calls_of(spec).operations().is_empty())
+            .collect();
+        let spec = specs[self.random.usize(0..specs.len())];
+        let operations = calls_of(spec).operations();
+        let action = operations[self.random.usize(0..operations.len())];
+        let idempotency_key = Owner::from_text(&format!("mark:{}", self.random.u64(0..1_000)));
+        let target = Arc::new(Target::new(spec, self.shared.clone()));
+        Step::Operate(Operation::new(&target, action, &idempotency_key))
+    }
+
+    /// A barrier operation, usually by a recent participant, and sometimes on another object's name.
+    pub(super) fn barrier(&mut self) -> Move {
+        let number = self.random.usize(0..self.barriers.len());
+        let mut target = Arc::clone(&self.barriers[number]);
+        match self.random.u32(0..60) {
+            0 => return Move::Remove(target.name.as_str().to_owned()),
+            1 => return Move::Remove(target.barrier_parties_key()),
+            2 | 3 => {
+                let name = target.name.clone();
+                return Move::Step(Step::Inspect(Inspect(name)));
+            }
+            _ => {}
+        }
+        let others = if self.random.u32(0..20) == 0 { 2 } else { 1 };
+        let parties = number as u64 + others;
+        // Most leases are long. An expired one breaks the barrier, which then never fills.
+        let lease = if self.random.u32(0..10) == 0 {
+            [1, 200][self.random.usize(0..2)]
+        } else {
+            [30_000, 45_000, 60_000][self.random.usize(0..3)]
+        };
+        let action = match self.random.u32(0..40) {
+            0..22 => BarrierAction::Arrive {
+                parties,
+                lease,
+                acts: self.random.bool(),
+            },
+            22..27 => BarrierAction::Heartbeat { lease },
+            27..32 => BarrierAction::Open,
+            32..34 => BarrierAction::Leave,
+            34..38 => BarrierAction::Reset { parties },
+            _ => BarrierAction::Query,
+        };
+        if !matches!(action, BarrierAction::Arrive { .. } | BarrierAction::Reset { .. }) && self.random.u32(0..10) == 0
+        {
+            target = Arc::new(Target::new(&BARRIER, self.target().1.name.clone()));
+        }
+        let comes = matches!(action, BarrierAction::Arrive { .. }) && self.random.u32(0..4) > 0;
+        let idempotency_key = if matches!(action, BarrierAction::Reset { .. }) {
+            // Not a participant's id. Some resets are retries.
+            Owner::from_text(&format!("reset:{}", self.random.u64(0..1_000)))
+        } else if comes || self.parties.is_empty() {
+            let idempotency_key = Owner::from_text(&format!("party:{}", self.random.u64(..)));
+            self.parties.push_back(idempotency_key.clone());
+            if self.parties.len() > 8 {
+                self.parties.pop_front();
+            }
+            idempotency_key
+        } else {
+            self.parties[self.random.usize(0..self.parties.len())].clone()
+        };
+        Move::Step(Step::Operate(Operation::new(
+            &target,
+            Action::Barrier(action),
+            &idempotency_key,
+        )))
+    }
+
+    /// An operation on a semaphore.
+    pub(super) fn change_permits(&mut self) -> Step {
+        let target = loop {
+            let target = self.target().1;
+            if [&SEMAPHORE, &COUNTING_SEMAPHORE].contains(&target.spec) {
+                break target;
+            }
+        };
+        let action = match self.random.u32(0..12) {
+            0..3 => Action::TrySetPermits {
+                permits: self.random.u64(0..9),
+                life: self.life(),
+            },
+            3 | 4 if target.spec == &SEMAPHORE => Action::SetPermits(self.random.u64(0..9)),
+            3..7 => Action::AddPermits {
+                permits: self.random.i64(-3..6),
+                if_there: self.random.bool(),
+            },
+            7 => Action::DrainPermits,
+            8 => Action::RemovePermits,
+            _ => Action::CountPermits,
+        };
+        let idempotency_key = match self.random.u32(0..4) {
+            0 => self.owner(),
+            _ => Owner::from_text(&format!("mark:{}", self.random.u64(..))),
+        };
+        Step::Operate(Operation::new(&target, action, &idempotency_key))
+    }
+
+    /// A batch without duplicate holds, because the engines may renew in different orders.
+    pub(super) fn renewals(&mut self) -> Vec<Renew> {
+        let mut entries: Vec<Renew> = Vec::new();
+        for _ in 0..self.random.usize(1..=6) {
+            let (target, owner) = loop {
+                let (target, owner) = self.target_and_owner();
+                if target.spec != &COUNTING_SEMAPHORE {
+                    break (target, owner);
+                }
+            };
+            if entries
+                .iter()
+                .any(|entry| overlap(&entry.target, &target) && entry.owner == owner)
+            {
+                continue;
+            }
+            let lease = self.lease();
+            entries.push(Renew {
+                target,
+                owner,
+                lease,
+                longest: lease + if self.random.bool() { 0 } else { self.lease() },
+                refresh_token: self.random.bool(),
+                requests: Arc::new(InFlightRequests::new()),
+            });
+        }
+        entries
+    }
+}

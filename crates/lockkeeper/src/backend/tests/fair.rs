@@ -1,0 +1,381 @@
+//! The queue of the fair mutex, step by step, on both engines.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use lockkeeper_testkit::{RedisServer, wait_until};
+use tokio::runtime::Handle;
+
+use crate::backend::embedded::EmbeddedEngine;
+use crate::backend::recipes::calls_of;
+use crate::backend::redis::{RedisConfig, RedisEngine};
+use crate::base::clock::SystemClock;
+use crate::base::lease::whole_milliseconds;
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+use crate::engine::{
+    Acquire, Acquired, Engine, FAIR_MUTEX, ForceRelease, HandoffMessage, Inspect, Inspection, Lane, Release, Released,
+    Subscription, Target, Topic, TypedStep, Waiting,
+};
+
+const LEASE: u64 = 30_000;
+const GRACE: u64 = 5_000;
+const HANDOFF_TTL: u64 = 50_000;
+
+/// The rounding error of a time, in milliseconds.
+const ROUNDING: u64 = 2;
+
+struct FairQueueStage {
+    engine: Arc<dyn Engine>,
+    target: Arc<Target>,
+    begun: Instant,
+}
+
+impl FairQueueStage {
+    fn on(engine: Arc<dyn Engine>) -> Self {
+        let name = Name::new("f").unwrap();
+        let target = Arc::new(Target::new(&FAIR_MUTEX, name));
+        Self {
+            engine,
+            target,
+            begun: Instant::now(),
+        }
+    }
+
+    /// The allowed error of a time: as long as the test has run.
+    fn tolerance(&self) -> u64 {
+        u64::try_from(self.begun.elapsed().as_millis()).unwrap() + ROUNDING
+    }
+
+    async fn perform<S: TypedStep>(&self, step: S) -> S::Reply {
+        let limit = Duration::from_secs(2);
+        self.engine.ask(Lane::Foreground, step, limit).await.unwrap().reply
+    }
+
+    async fn acquire(&self, caller: u64, waiting: bool) -> Acquired {
+        let step = Acquire {
+            waiting: waiting.then_some(Waiting {
+                waited: 0,
+                grace: GRACE,
+                pause: 0,
+            }),
+            ..Acquire::new(&self.target, &owner(caller), LEASE)
+        };
+        self.perform(step).await
+    }
+
+    /// A request of a caller that has waited for long.
+    async fn poll(&self, caller: u64, grace: u64) -> Acquired {
+        let (waited, pause) = (60_000, 0);
+        let mut step = Acquire::new(&self.target, &owner(caller), LEASE);
+        step.waiting = Some(Waiting { waited, grace, pause });
+        self.perform(step).await
+    }
+
+    /// Grants the lock to caller 1, and enqueues subscribed waiters.
+    async fn held_with(&self, waiters: impl IntoIterator<Item = u64>) -> Vec<Subscription> {
+        assert!(self.is_granted(1).await);
+        let mut subscriptions = Vec::new();
+        for caller in waiters {
+            assert!(!self.is_granted(caller).await);
+            subscriptions.push(self.listen(caller).await);
+        }
+        subscriptions
+    }
+
+    /// Polls with the shortest grace until the lock is granted, and lets that grace pass.
+    async fn overtake_silent_head(&self, caller: u64) {
+        wait_until("a grant", Duration::from_secs(10), async || {
+            match self.poll(caller, 1).await {
+                Acquired::Busy(busy) => Err(busy),
+                _ => Ok(()),
+            }
+        })
+        .await;
+        tokio::time::sleep(Duration::from_millis(ROUNDING)).await;
+    }
+
+    async fn is_granted(&self, caller: u64) -> bool {
+        matches!(self.acquire(caller, true).await, Acquired::Granted { .. })
+    }
+
+    async fn release(&self, caller: u64) -> Released {
+        let step = Release::new(&self.target, &owner(caller));
+        self.perform(step).await
+    }
+
+    async fn inspect(&self) -> Inspection {
+        let step = Inspect(self.target.name.clone());
+        self.perform(step).await
+    }
+
+    /// Asserts the waiters, and the approximate milliseconds until their timeouts.
+    async fn assert_queue(&self, expected: &[(u64, u64)]) {
+        let found = self.inspect().await.waiting;
+        let owners: Vec<_> = found.iter().map(|waiter| waiter.owner.clone()).collect();
+        let wanted: Vec<_> = expected
+            .iter()
+            .map(|(caller, _)| owner(*caller).as_str().to_owned())
+            .collect();
+        assert_eq!(owners, wanted);
+        for (waiter, (caller, left)) in found.iter().zip(expected) {
+            let reported = waiter.time_left.map(whole_milliseconds).unwrap();
+            assert!(
+                reported.abs_diff(*left) <= self.tolerance(),
+                "{caller}: {reported} instead of {left}"
+            );
+        }
+    }
+
+    async fn listen(&self, caller: u64) -> Subscription {
+        let topic = Topic::Change {
+            member: 0,
+            waiter: Some(owner(caller)),
+        };
+        let subscription = self.engine.subscribe(&self.target, &topic);
+        let live = subscription.channel().becomes_live();
+        tokio::time::timeout(Duration::from_secs(10), live).await.unwrap();
+        subscription
+    }
+}
+
+/// The hundreds of `caller` select its process. Callers from 100 on accept a hand-off, and 90 to 99 are Redisson's.
+fn owner(caller: u64) -> Owner {
+    let process = format!("3f1b2c4d-0000-4000-8000-{:012}", caller / 100);
+    let ours = Owner::from_text(&format!("{process}:{}", 5_000_000_000_000_000_000 + caller));
+    match caller {
+        0..90 => ours,
+        90..100 => Owner::from_text(&format!("{process}:{caller}")),
+        _ => ours.accepting_handoff(HANDOFF_TTL),
+    }
+}
+
+async fn heard(subscription: &Subscription, seen: u64) {
+    let changed = subscription.channel().changed(seen);
+    tokio::time::timeout(Duration::from_secs(10), changed).await.unwrap();
+    assert_eq!(subscription.channel().last_message(), Some(0));
+}
+
+async fn redis(server: &RedisServer) -> Arc<dyn Engine> {
+    let config = RedisConfig::from_url(&server.url()).unwrap();
+    RedisEngine::connect(config, Arc::new(SystemClock), Handle::current())
+        .await
+        .unwrap()
+}
+
+/// The test vectors of Redisson's fair lock that apply to our waiters.
+async fn the_queue_has_redissons_layout(engine: Arc<dyn Engine>) {
+    let queue = FairQueueStage::on(engine);
+    assert!(queue.is_granted(1).await);
+    queue.assert_queue(&[]).await;
+    for caller in [2, 3, 4] {
+        match queue.acquire(caller, true).await {
+            Acquired::Busy(busy) => assert!(busy.time_left.unwrap().abs_diff(LEASE) <= queue.tolerance()),
+            granted => panic!("{granted:?}"),
+        }
+    }
+    queue.assert_queue(&[(2, 35_000), (3, 35_000), (4, 35_000)]).await;
+    assert!(!queue.is_granted(3).await, "a retry keeps the position");
+    queue.assert_queue(&[(2, 35_000), (3, 35_000), (4, 35_000)]).await;
+    assert_eq!(queue.release(3).await, Released::NotThere, "it gives up");
+    queue.assert_queue(&[(2, 35_000), (4, 35_000)]).await;
+
+    let next = queue.listen(2).await;
+    let seen = next.channel().count();
+    assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
+    heard(&next, seen).await;
+    queue.assert_queue(&[(2, 35_000), (4, 35_000)]).await;
+    assert!(
+        matches!(queue.acquire(5, false).await, Acquired::Busy(_)),
+        "a single attempt does not overtake"
+    );
+    queue.assert_queue(&[(2, 35_000), (4, 35_000)]).await;
+    assert!(queue.is_granted(2).await);
+    queue.assert_queue(&[(4, 35_000)]).await;
+    let last = queue.listen(4).await;
+    let seen = last.channel().count();
+    assert_eq!(queue.release(2).await, Released::Freed { receivers: 1 });
+    heard(&last, seen).await;
+    // Releasing a free lock wakes the head again, as in Redisson.
+    let seen = last.channel().count();
+    assert_eq!(queue.release(2).await, Released::NotThere);
+    heard(&last, seen).await;
+}
+
+/// Rule 9 of the layout: a head that leaves while the lock is free wakes the next waiter in the same step.
+async fn a_head_that_gives_up_a_free_lock_wakes_the_next(engine: Arc<dyn Engine>) {
+    let queue = FairQueueStage::on(engine);
+    assert!(queue.is_granted(1).await);
+    assert!(!queue.is_granted(2).await);
+    assert!(!queue.is_granted(3).await);
+    let (head, next) = (queue.listen(2).await, queue.listen(3).await);
+    assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
+    let seen = next.channel().count();
+    assert_eq!(queue.release(2).await, Released::NotThere);
+    heard(&next, seen).await;
+    assert!(queue.is_granted(3).await);
+    drop(head);
+}
+
+/// A waiter that finds the lock free wakes the head, and limits its timeout to one grace.
+async fn a_head_that_does_not_come_is_hurried_once(engine: Arc<dyn Engine>) {
+    let queue = FairQueueStage::on(engine);
+    assert!(queue.is_granted(1).await);
+    assert!(!queue.is_granted(2).await);
+    let head = queue.listen(2).await;
+    assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
+    let seen = head.channel().count();
+    let Acquired::Busy(busy) = queue.acquire(3, true).await else {
+        panic!("it is the head's turn");
+    };
+    assert!(busy.time_left.unwrap() <= GRACE, "{busy:?}");
+    heard(&head, seen).await;
+    queue.assert_queue(&[(2, GRACE - 1_000), (3, 35_000)]).await;
+    assert!(!queue.is_granted(3).await);
+    queue.assert_queue(&[(2, GRACE - 1_000), (3, 35_000)]).await;
+    assert!(queue.is_granted(2).await);
+}
+
+/// A message without a receiver goes to the next waiter.
+async fn a_disconnected_head_is_skipped(engine: Arc<dyn Engine>) {
+    let queue = FairQueueStage::on(engine);
+    assert!(queue.is_granted(1).await);
+    assert!(!queue.is_granted(2).await);
+    assert!(!queue.is_granted(3).await);
+    let next = queue.listen(3).await;
+    let seen = next.channel().count();
+    assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
+    heard(&next, seen).await;
+}
+
+async fn a_release_hands_off_to_the_head_alone(engine: Arc<dyn Engine>) {
+    let queue = FairQueueStage::on(engine);
+    let waiters = queue.held_with([100, 200, 300]).await;
+    assert_eq!(queue.release(1).await, Released::Freed { receivers: 0 });
+    let arrived = async || waiters[0].channel().next_handoff().ok_or("no message");
+    let HandoffMessage::Granted(to, grant) = wait_until("a hand-off", Duration::from_secs(10), arrived).await else {
+        panic!("not a grant");
+    };
+    assert_eq!((to, whole_milliseconds(grant.life)), (owner(100), HANDOFF_TTL));
+    queue.assert_queue(&[(200, HANDOFF_TTL + GRACE), (300, 35_000)]).await;
+    assert_eq!(waiters[1].channel().messages(), 0);
+    // If the message is lost, a request gets the same grant.
+    assert_eq!(queue.acquire(100, true).await, Acquired::granted(grant.first_token, 1));
+}
+
+async fn a_disconnected_head_gets_no_handoff(engine: Arc<dyn Engine>) {
+    let queue = FairQueueStage::on(engine);
+    assert!(queue.is_granted(1).await && !queue.is_granted(100).await);
+    queue.release(1).await;
+    queue.assert_queue(&[(100, 35_000)]).await;
+}
+
+async fn an_outside_subscriber_prevents_the_handoff(engine: Arc<dyn Engine>) {
+    let queue = FairQueueStage::on(engine);
+    let outside = queue.engine.subscribe(&queue.target, &Topic::CHANGE);
+    outside.channel().becomes_live().await;
+    let _waiters = queue.held_with([100]).await;
+    assert_eq!(queue.release(1).await, Released::Freed { receivers: 2 });
+    assert!(!queue.inspect().await.is_held());
+}
+
+/// The process of callers 100 to 199 stays subscribed, but never reacts.
+async fn a_silent_process_loses_all_entries_after_one_grace(engine: Arc<dyn Engine>) {
+    let queue = FairQueueStage::on(engine);
+    let waiters = queue.held_with([100, 200, 101, 201, 102, 103, 202]).await;
+    queue.release(1).await;
+    assert!(queue.perform(ForceRelease(Arc::clone(&queue.target))).await);
+    assert!(queue.is_granted(200).await);
+    queue.release(200).await;
+    assert!(!queue.inspect().await.is_held(), "a second hand-off");
+    queue.overtake_silent_head(201).await;
+    let seen = waiters[5].channel().count();
+    queue.release(201).await;
+    queue.assert_queue(&[(202, 35_000)]).await;
+    heard(&waiters[5], seen).await;
+
+    // The process resumes, and is served again.
+    queue.poll(103, GRACE).await;
+    assert!(queue.is_granted(202).await);
+    queue.release(202).await;
+    assert_eq!(queue.inspect().await.holders[0].owner, owner(103).as_str());
+}
+
+async fn a_process_that_polls_keeps_its_other_entries(engine: Arc<dyn Engine>) {
+    let queue = FairQueueStage::on(engine);
+    let _waiters = queue.held_with([2, 100, 3]).await;
+    queue.release(1).await;
+    queue.overtake_silent_head(100).await;
+    assert!(!queue.is_granted(3).await);
+    assert!(!queue.is_granted(101).await);
+    queue.release(100).await;
+    queue.assert_queue(&[(3, 35_000), (101, 35_000)]).await;
+}
+
+/// Each grant to a Redisson waiter subtracts five minutes from all timeouts, and may come before the next poll.
+async fn a_waiter_behind_peers_is_extended_before_their_grants(engine: Arc<dyn Engine>) {
+    let queue = FairQueueStage::on(engine);
+    let _waiters = queue.held_with([100, 101, 90, 91, 102]).await;
+    queue.release(1).await;
+    queue.release(100).await;
+    let extended = HANDOFF_TTL + GRACE + 600_000;
+    queue.assert_queue(&[(90, 35_000), (91, 40_000), (102, extended)]).await;
+}
+
+macro_rules! on_both_engines {
+    ($($case:ident),* $(,)?) => {
+        mod embedded { $(
+            #[tokio::test]
+            async fn $case() { super::$case(std::sync::Arc::new(super::EmbeddedEngine::new())).await; }
+        )* }
+        mod redis { $(
+            #[tokio::test]
+            async fn $case() {
+                let server = super::RedisServer::start();
+                super::$case(super::redis(&server).await).await;
+            }
+        )* }
+    };
+}
+
+on_both_engines!(
+    the_queue_has_redissons_layout,
+    a_head_that_gives_up_a_free_lock_wakes_the_next,
+    a_head_that_does_not_come_is_hurried_once,
+    a_disconnected_head_is_skipped,
+    a_release_hands_off_to_the_head_alone,
+    a_disconnected_head_gets_no_handoff,
+    an_outside_subscriber_prevents_the_handoff,
+    a_silent_process_loses_all_entries_after_one_grace,
+    a_process_that_polls_keeps_its_other_entries,
+    a_waiter_behind_peers_is_extended_before_their_grants,
+);
+
+/// The number of commands for a grant and for a poll does not grow with the queue.
+#[tokio::test]
+async fn a_turn_takes_few_commands_however_many_wait() {
+    let server = RedisServer::start();
+    let queue = FairQueueStage::on(redis(&server).await);
+    let _waiters = queue.held_with(100..199).await;
+    queue.release(1).await;
+    let scripts = calls_of(&FAIR_MUTEX).scripts();
+    let in_scripts: Vec<_> = scripts.iter().flat_map(|script| script.commands()).collect();
+    let counts = async || {
+        let mut stats = server.command_stats().await;
+        let requests = stats["evalsha"].calls;
+        stats.retain(|name, _| in_scripts.contains(&name.as_str()));
+        (requests, stats.values().map(|one| one.calls).sum::<u64>())
+    };
+    // A slow request is hedged, and its repeat has commands of its own.
+    let assert_within = |before: (u64, u64), after: (u64, u64), requests, commands| {
+        let repeats = after.0 - before.0 - requests;
+        assert!(repeats > 0 || after.1 - before.1 <= commands, "{before:?} {after:?}");
+    };
+    let before = counts().await;
+    queue.release(100).await;
+    assert!(!queue.is_granted(199).await);
+    let between = counts().await;
+    assert_within(before, between, 2, 20);
+    queue.poll(199, GRACE).await;
+    assert_within(between, counts().await, 1, 21);
+}

@@ -1,0 +1,153 @@
+//! Credentials that change, and the thread that runs the user's function for them.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{fmt, io, thread};
+
+use futures_util::future::BoxFuture;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use crate::base::task;
+use crate::engine::StepError;
+
+/// How many calls may be queued for a thread that the user's function blocks.
+const MAX_QUEUED_CALLS: usize = 64;
+
+/// A password, and optionally a user, for one new connection.
+///
+/// A [credentials function](crate::KeeperBuilder::credentials) returns them. `Debug` prints neither.
+///
+/// ```
+/// let credentials = lockkeeper::Credentials::password("open sesame").user("shop");
+/// assert_eq!(format!("{credentials:?}"), "Credentials { .. }");
+/// ```
+#[derive(Clone)]
+pub struct Credentials {
+    pub(crate) user: Option<String>,
+    pub(crate) password: String,
+}
+
+impl Credentials {
+    /// Creates credentials for the user of the URL, or else the default user.
+    #[must_use]
+    pub fn password(password: impl Into<String>) -> Self {
+        Self {
+            user: None,
+            password: password.into(),
+        }
+    }
+
+    /// Sets the user, overriding the URL.
+    #[must_use]
+    pub fn user(mut self, user: impl Into<String>) -> Self {
+        self.user = Some(user.into());
+        self
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
+    }
+}
+
+/// The result of a [credentials function](crate::KeeperBuilder::credentials). `?` converts other errors to it.
+pub type CredentialsResult = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>;
+
+type CredentialsQueue = mpsc::Sender<BoxFuture<'static, ()>>;
+
+/// The user's credentials function.
+///
+/// It runs on a thread of its own. On the keeper's thread, a function that blocks would stop all renewals.
+pub(crate) struct CredentialsSource {
+    function: Arc<dyn Fn() -> BoxFuture<'static, CredentialsResult> + Send + Sync>,
+    state: Mutex<CredentialsState>,
+}
+
+#[derive(Default)]
+struct CredentialsState {
+    /// The thread starts with the first call, and ends when its queue is dropped.
+    queue: Option<CredentialsQueue>,
+    last_user: Option<String>,
+}
+
+impl CredentialsSource {
+    pub(crate) fn new<F>(function: impl Fn() -> F + Send + Sync + 'static) -> Arc<Self>
+    where
+        F: Future<Output = CredentialsResult> + Send + 'static,
+    {
+        Arc::new(Self {
+            function: Arc::new(move || Box::pin(function())),
+            state: Mutex::default(),
+        })
+    }
+
+    /// Calls the function, and cancels it after `limit` or when this future is dropped. All errors are transient.
+    pub(crate) async fn fetch(&self, limit: Duration) -> Result<Credentials, StepError> {
+        let result = timeout(limit, self.call()).await;
+        let result = result.unwrap_or_else(|_| Err(format!("timed out after {limit:?}")));
+        let credentials = result.map_err(|why| StepError::not_sent(format!("the credentials function {why}")))?;
+        self.state().last_user.clone_from(&credentials.user);
+        Ok(credentials)
+    }
+
+    /// The user of the latest credentials, whom the server may name in an error.
+    pub(crate) fn last_user(&self) -> Option<String> {
+        self.state().last_user.clone()
+    }
+
+    async fn call(&self) -> Result<Credentials, String> {
+        let queue = self.queue().map_err(|error| format!("could not be started: {error}"))?;
+        let (function, (mut sender, result)) = (Arc::clone(&self.function), oneshot::channel());
+        let call = async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                // The block defers the call, so that a cancelled one never starts.
+                result = async { function().await } => drop(sender.send(result.map_err(|error| describe(&*error)))),
+            }
+        };
+        drop(queue.send(Box::pin(call)).await);
+        // A panic ends only its task, which drops the sender.
+        result.await.map_err(|_| "panicked".to_owned())?
+    }
+
+    fn queue(&self) -> io::Result<CredentialsQueue> {
+        match &mut self.state().queue {
+            Some(queue) => Ok(queue.clone()),
+            none => Ok(none.insert(start_thread()?).clone()),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, CredentialsState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for CredentialsSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CredentialsSource").finish_non_exhaustive()
+    }
+}
+
+/// Starts a thread that runs each queued future as a task.
+fn start_thread() -> io::Result<CredentialsQueue> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let (queue, mut calls) = mpsc::channel(MAX_QUEUED_CALLS);
+    let serve = async move {
+        while let Some(call) = calls.recv().await {
+            task::spawn(&Handle::current(), call);
+        }
+    };
+    let thread = thread::Builder::new().name("lockkeeper-auth".to_owned());
+    thread.spawn(move || runtime.block_on(serve))?;
+    Ok(queue)
+}
+
+/// Formats a failure with its sources, because the outer error of an HTTP client seldom says why.
+fn describe(error: &(dyn std::error::Error + 'static)) -> String {
+    let chain = std::iter::successors(Some(error), |error| error.source());
+    chain.fold("failed".to_owned(), |text, error| format!("{text}: {error}"))
+}

@@ -1,0 +1,98 @@
+//! Opens the streams of all engines: resolves a host, connects to one of its addresses, and encrypts.
+//!
+//! The drivers only speak their protocols on these streams. On their own they would wait for an address that accepts
+//! connections but is frozen, and would install a cryptography provider for the whole process.
+
+pub(crate) mod credentials;
+mod search;
+#[cfg(test)]
+mod tests;
+mod tls;
+pub(crate) mod url;
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use std::{fmt, io};
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+
+pub(crate) use self::search::HostSearch;
+pub(crate) use self::tls::TlsSettings;
+
+pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+
+/// A connection to a server, with or without TLS.
+pub(crate) type ServerStream = Box<dyn Duplex>;
+
+/// One of the addresses that a host resolves to.
+#[derive(Clone, Debug)]
+pub(crate) struct HostAddress {
+    /// The host's index in the list that was searched.
+    index: usize,
+    /// The name or address as the user wrote it. The server's certificate must contain it.
+    host: String,
+    pub(crate) socket: SocketAddr,
+}
+
+impl HostAddress {
+    /// Connects, and completes the TLS handshake if there are settings for one. The caller enforces the time limit.
+    pub(crate) async fn open(&self, tls: Option<&TlsSettings>) -> io::Result<ServerStream> {
+        let stream = TcpStream::connect(self.socket).await?;
+        configure(&stream)?;
+        match tls {
+            Some(tls) => tls.encrypt(&self.host, stream).await,
+            None => Ok(Box::new(stream)),
+        }
+    }
+
+    /// The host and the port, as in a URL.
+    #[cfg(feature = "etcd")]
+    pub(crate) fn authority(&self) -> String {
+        authority(&self.host, self.socket.port())
+    }
+}
+
+impl fmt::Display for HostAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.parse::<IpAddr>() {
+            Ok(_) => write!(f, "{}", self.socket),
+            Err(_) => write!(f, "{}:{} ({})", self.host, self.socket.port(), self.socket.ip()),
+        }
+    }
+}
+
+/// Formats `host:port` or `[::1]:port`.
+pub(crate) fn authority(host: &str, port: u16) -> String {
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
+}
+
+/// Returns the current addresses of a host, in the system's order of preference.
+async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    #[cfg(test)]
+    if let Some(addresses) = tests::addresses_of(host) {
+        return Ok(addresses);
+    }
+    Ok(tokio::net::lookup_host((host, port)).await?.collect())
+}
+
+/// Enables keepalive and `TCP_NODELAY`. The system's defaults miss a dead peer for minutes and delay small requests.
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    let keepalive = TcpKeepalive::new()
+        .with_time(Duration::from_secs(1))
+        .with_interval(Duration::from_secs(1));
+    #[cfg(any(target_os = "linux", target_os = "android", target_os = "macos", target_os = "ios"))]
+    let keepalive = keepalive.with_retries(3);
+    let socket = SockRef::from(stream);
+    socket.set_tcp_keepalive(&keepalive)?;
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    socket.set_tcp_user_timeout(Some(Duration::from_secs(4)))?;
+    stream.set_nodelay(true)
+}

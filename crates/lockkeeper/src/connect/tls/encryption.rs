@@ -1,0 +1,134 @@
+//! Encrypts a stream with rustls, and explains why that failed.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use super::TlsSettings;
+use crate::connect::ServerStream;
+use crate::engine::Cause;
+use crate::error::{TlsFault, UrlError};
+
+impl TlsSettings {
+    /// Checks the files and the provider, so that a bad configuration fails before the first connection.
+    pub(crate) fn check(&self) -> Result<(), UrlError> {
+        // The system's certificates take long to read, and are not needed here.
+        self.client_config(Vec::new).map(drop)
+    }
+
+    /// Performs the handshake, and verifies the server's certificate for `host` or the configured name.
+    pub(in crate::connect) async fn encrypt(&self, host: &str, stream: TcpStream) -> io::Result<ServerStream> {
+        let name = ServerName::try_from(self.server_name.as_deref().unwrap_or(host).to_owned());
+        let name = name.map_err(|_| io::Error::other(rustls::Error::from(CertificateError::NotValidForName)))?;
+        let config = self.client_config(|| rustls_native_certs::load_native_certs().certs);
+        let connector = TlsConnector::from(Arc::new(config.map_err(io::Error::other)?));
+        Ok(Box::new(connector.connect(name, stream).await?))
+    }
+
+    fn client_config(&self, system_roots: fn() -> Vec<CertificateDer<'static>>) -> Result<ClientConfig, UrlError> {
+        let mut roots = RootCertStore::empty();
+        match &self.ca {
+            Some(ca) if roots.add_parsable_certificates(certificates(ca)?).0 == 0 => {
+                return Err(unusable(ca, "no valid certificate in PEM format"));
+            }
+            Some(_) => {}
+            None => drop(roots.add_parsable_certificates(system_roots())),
+        }
+        let builder = ClientConfig::builder_with_provider(provider()?)
+            .with_safe_default_protocol_versions()
+            .map_err(|_| UrlError::Tls("the process's rustls provider supports neither TLS 1.2 nor TLS 1.3"))?
+            .with_root_certificates(roots);
+        let mut config = match &self.identity {
+            Some((certificate, file)) => {
+                // The parser's message may quote the key.
+                let key = PrivateKeyDer::from_pem_slice(&read(file)?);
+                let key = key.map_err(|_| unusable(file, "no private key in PEM format"))?;
+                let config = builder.with_client_auth_cert(certificates(certificate)?, key);
+                config.map_err(|error| unusable(certificate, &error.to_string()))?
+            }
+            None => builder.with_no_client_auth(),
+        };
+        config.alpn_protocols.extend(self.alpn.map(Vec::from));
+        Ok(config)
+    }
+
+    /// Converts an error of the stream to `server`. Returns `None` if it is not about TLS, such as a network failure.
+    pub(crate) fn cause(&self, server: &str, error: &io::Error) -> Option<Cause> {
+        let fault = classify(error.get_ref()?.downcast_ref()?);
+        let remedy = match fault {
+            TlsFault::UnknownIssuer => "trust the server's certificate authority with tls-ca=FILE",
+            TlsFault::WrongName => "use a host name from the server's certificate, or set tls-server-name=NAME",
+            TlsFault::OutOfDate => "renew the server's certificate, or correct this machine's clock",
+            TlsFault::NotTls => &self.plain_text_advice(),
+            TlsFault::ClientCertificate => "set tls-cert=FILE and tls-key=FILE to a certificate that the server trusts",
+            TlsFault::Other => "check the server's log and the TLS versions that it allows",
+        };
+        Some(Cause::Tls(fault, format!("{server}: {error}; {remedy}")))
+    }
+}
+
+/// The process's own provider if it has installed one, or else that of the cargo feature. This installs none.
+fn provider() -> Result<Arc<CryptoProvider>, UrlError> {
+    let built_in: &[fn() -> CryptoProvider] = &[
+        #[cfg(feature = "tls-ring")]
+        rustls::crypto::ring::default_provider,
+        #[cfg(feature = "tls")]
+        rustls::crypto::aws_lc_rs::default_provider,
+    ];
+    let installed = CryptoProvider::get_default().cloned();
+    let provider = installed.or_else(|| built_in.first().map(|provider| Arc::new(provider())));
+    provider.ok_or(UrlError::Tls(
+        "TLS has no cryptography provider: call rustls's CryptoProvider::install_default before connecting, or enable \
+         Lockkeeper's cargo feature \"tls\" or \"tls-ring\"",
+    ))
+}
+
+fn read(file: &Path) -> Result<Vec<u8>, UrlError> {
+    std::fs::read(file).map_err(|error| unusable(file, &error.to_string()))
+}
+
+fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, UrlError> {
+    Ok(CertificateDer::pem_slice_iter(&read(file)?).flatten().collect())
+}
+
+fn unusable(file: &Path, problem: &str) -> UrlError {
+    UrlError::Certificate(format!("the TLS file {} cannot be used: {problem}", file.display()))
+}
+
+fn classify(error: &rustls::Error) -> TlsFault {
+    match error {
+        rustls::Error::InvalidCertificate(problem) => match problem {
+            CertificateError::UnknownIssuer | CertificateError::BadSignature => TlsFault::UnknownIssuer,
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => TlsFault::WrongName,
+            CertificateError::Expired
+            | CertificateError::ExpiredContext { .. }
+            | CertificateError::NotValidYet
+            | CertificateError::NotValidYetContext { .. } => TlsFault::OutOfDate,
+            // Usually `CaUsedAsEndEntity`, which is typical of a self-signed certificate.
+            CertificateError::Other(_) => TlsFault::UnknownIssuer,
+            _ => TlsFault::Other,
+        },
+        rustls::Error::InvalidMessage(_) => TlsFault::NotTls,
+        rustls::Error::AlertReceived(
+            AlertDescription::CertificateRequired
+            | AlertDescription::NoCertificate
+            | AlertDescription::BadCertificate
+            | AlertDescription::UnsupportedCertificate
+            | AlertDescription::CertificateRevoked
+            | AlertDescription::CertificateExpired
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::UnknownCA
+            // A signature mismatch: the certificate is from another authority with the same name.
+            | AlertDescription::DecryptError
+            | AlertDescription::AccessDenied,
+        ) => TlsFault::ClientCertificate,
+        _ => TlsFault::Other,
+    }
+}
