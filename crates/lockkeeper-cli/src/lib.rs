@@ -4,7 +4,6 @@
 //! - [`commands`]: one file per command
 //! - [`observation`]: polls the locks that match a pattern
 //! - `console`: the web page for operators
-//! - [`demo`]: the ticket sale
 //! - [`supervisor`]: runs a command while a lock is held
 //! - [`output`]: tables and JSON
 //! - `runtime`: runs futures on tokio
@@ -19,7 +18,6 @@ pub mod arguments;
 pub mod commands;
 #[cfg(feature = "console")]
 pub mod console;
-pub mod demo;
 pub mod executable;
 pub mod exit;
 pub mod observation;
@@ -35,9 +33,6 @@ use std::process::ExitCode;
 pub fn main() -> ExitCode {
     #[cfg(target_os = "linux")]
     if let Some(code) = supervisor::helper() {
-        return code;
-    }
-    if let Some(code) = demo::helper() {
         return code;
     }
     let words: Vec<_> = std::env::args_os().collect();

@@ -28,8 +28,6 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Check each member of an ensemble", "doctor --url zookeeper://one,two,three/locks"),
     ("Print the source of each script for a review", "scripts list --json"),
     ("Load the scripts as an administrator", "scripts load --url redis://admin@cache --password-file pw"),
-    ("Compare the strategies without a server", "demo"),
-    ("Sell from four processes, with a slow database", "demo --redis redis://127.0.0.1:6379 --processes 4 --work 5ms"),
     ("Install the completions for fish", "completions fish > ~/.config/fish/completions/lockkeeper.fish"),
     ("Read the manual", "man | man -l -"),
 ];

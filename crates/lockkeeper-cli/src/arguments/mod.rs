@@ -3,7 +3,6 @@
 mod address;
 #[cfg(feature = "console")]
 mod console;
-mod demo;
 mod doctor;
 mod duration;
 mod elect;
@@ -18,7 +17,6 @@ mod work;
 
 #[cfg(feature = "console")]
 pub use console::{CONSOLE_NOTES, CONSOLE_PASSWORD_VARIABLE, CONSOLE_TOKEN_VARIABLE, ConsoleArguments};
-pub use demo::{DemoArguments, Strategy};
 pub use doctor::DoctorArguments;
 pub use duration::parse_duration;
 pub use elect::{ELECT_NOTES, ElectArguments};
@@ -75,8 +73,6 @@ pub enum Command {
     Doctor(DoctorArguments),
     /// List the Lua scripts for Redis, or load them for users who lack the permission
     Scripts(ScriptsArguments),
-    /// Sell tickets to many buyers at once, with and without a lock
-    Demo(DemoArguments),
     /// Print completions for a shell
     Completions(CompletionsArguments),
     /// Print the manual page in roff (try: lockkeeper man | man -l -)

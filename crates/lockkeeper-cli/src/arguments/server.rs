@@ -14,7 +14,6 @@ pub const PASSWORD_VARIABLE: &str = "LOCKKEEPER_PASSWORD";
 /// Environment variable for the server's URL.
 pub const URL_VARIABLE: &str = "LOCKKEEPER_URL";
 const URL_OPTION: &str = "--url";
-const URL_OPTIONS: [&str; 2] = [URL_OPTION, "--redis"];
 
 /// The options that name a server.
 #[derive(Args)]
@@ -200,12 +199,9 @@ pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
             break;
         }
         let text = word.to_str().unwrap_or_default();
-        let joined = text.split_once('=').filter(|(option, _)| URL_OPTIONS.contains(option));
-        let apart = || {
-            let option = URL_OPTIONS.into_iter().find(|option| text == *option)?;
-            Some((option, words.as_slice().first()?.to_str()?))
-        };
-        let Some((option, address)) = joined.or_else(apart) else {
+        let joined = text.strip_prefix(URL_OPTION).and_then(|rest| rest.strip_prefix('='));
+        let apart = || words.as_slice().first().filter(|_| text == URL_OPTION)?.to_str();
+        let Some(address) = joined.or_else(apart) else {
             clean.push(word.clone());
             continue;
         };
@@ -214,7 +210,7 @@ pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
         }
         match Address::read(address) {
             // One variable cannot hold several passwords, so the whole URL moves to the environment.
-            Some(read) if read.has_other_passwords() && option == URL_OPTION => {
+            Some(read) if read.has_other_passwords() => {
                 hidden.push((URL_VARIABLE, Secret::new(address.to_owned())));
             }
             Some(Address {
@@ -223,9 +219,9 @@ pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
                 ..
             }) => {
                 hidden.push((PASSWORD_VARIABLE, password));
-                clean.push(format!("{option}={url}").into());
+                clean.push(format!("{URL_OPTION}={url}").into());
             }
-            _ => clean.push(format!("{option}={address}").into()),
+            _ => clean.push(format!("{URL_OPTION}={address}").into()),
         }
     }
     clean.extend(words.cloned());
@@ -306,8 +302,8 @@ mod tests {
                 "canary",
             ),
             (
-                "lockkeeper demo --redis=redis://u:canary@host".to_owned(),
-                "lockkeeper demo --redis=redis://u@host",
+                "lockkeeper ls --url=redis://u:canary@host".to_owned(),
+                "lockkeeper ls --url=redis://u@host",
                 PASSWORD_VARIABLE,
                 "canary",
             ),

@@ -107,10 +107,6 @@ fn check_run(run: &RunArguments) -> Result<(), &'static str> {
 
 fn check(arguments: &Arguments) -> Result<(), UsageError> {
     match &arguments.command {
-        Command::Demo(demo) if demo.processes > 1 && demo.redis.is_none() => Err(UsageError::conflict(
-            "demo",
-            "--processes above 1 needs --redis: processes cannot share the embedded engine",
-        )),
         Command::Run(run) if run.work.lease.is_zero() => Err(UsageError::conflict("run", NO_LEASE)),
         Command::Elect(elect) if elect.work.lease.is_zero() => Err(UsageError::conflict("elect", NO_LEASE)),
         #[cfg(feature = "console")]
@@ -125,7 +121,7 @@ fn check(arguments: &Arguments) -> Result<(), UsageError> {
 #[cfg(test)]
 mod tests {
     use super::parse;
-    use crate::arguments::{Arguments, Command, Kind, Layout, RunArguments, Strategy, command};
+    use crate::arguments::{Arguments, Command, Kind, Layout, RunArguments, command};
     use crate::exit::Exit;
     use std::time::Duration;
 
@@ -269,31 +265,12 @@ mod tests {
             "watch --every 1ms",
             "console --listen here",
             "console --tls-cert c.pem",
-            "demo --processes 2",
-            "demo --strategy other",
-            "demo --stock 0",
             "completions other",
         ] {
             assert_eq!(read(line).expect_err(line), Exit::Usage, "{line}");
         }
-        for line in ["--help", "--version", "run --help", "elect --help", "demo -h"] {
+        for line in ["--help", "--version", "run --help", "elect --help", "ls -h"] {
             assert_eq!(read(line).expect_err(line), Exit::Success, "{line}");
-        }
-    }
-
-    #[test]
-    fn strategies_repeat_and_default_to_all() {
-        for (line, expected) in [
-            ("demo", Strategy::ALL.to_vec()),
-            (
-                "demo --strategy mutex --strategy none",
-                vec![Strategy::None, Strategy::Mutex],
-            ),
-        ] {
-            let Command::Demo(demo) = read(line).expect(line).command else {
-                panic!("{line}")
-            };
-            assert_eq!(demo.chosen(), expected);
         }
     }
 }

@@ -53,7 +53,6 @@ pub fn dispatch(command: &Command) -> Exit {
         #[cfg(feature = "console")]
         Command::Console(arguments) => console::console(arguments),
         Command::Unlock(arguments) => unlock::unlock(arguments),
-        Command::Demo(arguments) => crate::demo::run(arguments),
     }
 }
 

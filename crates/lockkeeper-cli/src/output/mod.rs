@@ -1,11 +1,9 @@
 //! Output formats: text and tables for people, JSON for programs.
 
 mod colour;
-mod conclusion;
 mod diagnosis;
 mod listing;
 mod locks;
-mod sales;
 mod terminal;
 mod text;
 
@@ -15,6 +13,5 @@ pub use listing::{abbreviation_for, write_changes, write_list};
 pub use locks::{
     HolderReport, LockReport, LockState, ProcessReport, UnlockReport, WaiterReport, write_lock, write_unlock,
 };
-pub use sales::{SaleReport, write_sale_line, write_sales};
 pub use terminal::screen;
 pub use text::{sanitized, to_json, write_json};

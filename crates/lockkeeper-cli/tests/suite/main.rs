@@ -5,6 +5,5 @@ mod commands;
 mod consensus;
 #[cfg(feature = "console")]
 mod console;
-mod demo;
 mod operations;
 mod program;

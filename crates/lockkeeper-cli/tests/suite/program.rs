@@ -71,7 +71,7 @@ fn completions_know_the_commands() {
         let output = lockkeeper(&["completions", shell]);
         assert_eq!(output.status.code(), Some(0), "{shell}");
         let script = text(&output.stdout);
-        for part in ["run", "show", "unlock", "demo", "max-hold"] {
+        for part in ["run", "show", "unlock", "doctor", "max-hold"] {
             assert!(script.contains(part), "{part} for {shell}");
         }
     }
@@ -87,7 +87,7 @@ fn the_manual_page_has_every_command() {
         "LOCKKEEPER RUN",
         "LOCKKEEPER SHOW",
         "LOCKKEEPER UNLOCK",
-        "LOCKKEEPER DEMO",
+        "LOCKKEEPER DOCTOR",
         "LOCKKEEPER_DEADLINE",
         "max\\-hold",
     ] {
@@ -98,12 +98,10 @@ fn the_manual_page_has_every_command() {
 #[test]
 fn commands_that_need_redis_say_so() {
     for url in ["etcd://u:canary@127.0.0.1:1", "zookeepers://u:canary@127.0.0.1:1"] {
-        for words in [&["scripts", "load", "--url", url][..], &["demo", "--redis", url]] {
-            let output = lockkeeper(words);
-            let message = text(&output.stderr);
-            assert_eq!(output.status.code(), Some(64), "{message}");
-            assert!(message.contains("Redis") && !message.contains("canary"), "{message}");
-        }
+        let output = lockkeeper(&["scripts", "load", "--url", url]);
+        let message = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(64), "{message}");
+        assert!(message.contains("Redis") && !message.contains("canary"), "{message}");
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::{Matcher, Proxy, RedisServer};
 use nix::sys::signal::Signal;
 
-use super::stage::{Background, Program, code, lockkeeper, preloadable, run, until};
+use super::stage::{Background, code, lockkeeper, preloadable, run, until};
 
 /// The delay that a busy machine may add to a timeout. The faults under test add at least five seconds.
 const LEEWAY: Duration = Duration::from_millis(2_500);
@@ -113,31 +113,6 @@ fn a_name_lookup_that_hangs_does_not_outlast_the_wait() {
     // The first connection may still acquire the lock. Its release then has five seconds.
     assert!(started.elapsed() < Duration::from_secs(7) + LEEWAY, "{output:?}");
     assert!(matches!(code(&output.unwrap()), 0 | 69 | 75));
-}
-
-#[test]
-fn a_signal_ends_a_sale_although_the_server_is_frozen() {
-    let server = RedisServer::start();
-    let mut sale = Program(
-        lockkeeper(&server)
-            .args(["demo", "--redis", &server.url(), "--strategy", "mutex"])
-            .args(["--stock", "900000", "--requests", "1000000"])
-            .stderr(std::process::Stdio::null())
-            .spawn()
-            .unwrap(),
-    );
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    until("something is sold", || {
-        let size: u64 = runtime.block_on(server.query(redis::cmd("DBSIZE").arg(&[] as &[&str])));
-        size >= 2
-    });
-    server.freeze();
-    let pid = nix::unistd::Pid::from_raw(i32::try_from(sale.0.id()).unwrap());
-    nix::sys::signal::kill(pid, Signal::SIGINT).unwrap();
-    until("the sale ended", || sale.0.try_wait().unwrap().is_some());
-    server.thaw();
-    assert_eq!(sale.0.wait().unwrap().code(), Some(130));
-    assert_eq!(code(&run(&server, &["ls"])), 0);
 }
 
 #[test]

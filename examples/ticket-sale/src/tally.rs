@@ -1,7 +1,7 @@
 //! Counts the outcomes of purchases and builds the report.
 
 use crate::arguments::Strategy;
-use crate::output::SaleReport;
+use crate::report::SaleReport;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -42,7 +42,7 @@ impl From<Waits> for Vec<(u64, u64)> {
 
 /// How a purchase ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PurchaseOutcome {
+pub(crate) enum PurchaseOutcome {
     /// The buyer got a ticket.
     Sold,
     /// No tickets were left.
@@ -53,19 +53,19 @@ pub(super) enum PurchaseOutcome {
 
 /// The combined results of several purchases.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Tally {
+pub(crate) struct Tally {
     /// Sales that were confirmed to a buyer.
-    pub(super) sold: u64,
+    pub(crate) sold: u64,
     /// Requests that gave up.
-    pub(super) gave_up: u64,
+    pub(crate) gave_up: u64,
     /// Requests to the server, or steps of the embedded engine and its stock.
-    pub(super) round_trips: u64,
+    pub(crate) round_trips: u64,
     waits: Waits,
 }
 
 impl Tally {
     /// Counts one purchase and its wait.
-    pub(super) fn count(&mut self, outcome: PurchaseOutcome, waited: Duration) {
+    pub(crate) fn count(&mut self, outcome: PurchaseOutcome, waited: Duration) {
         match outcome {
             PurchaseOutcome::Sold => self.sold += 1,
             PurchaseOutcome::GaveUp => self.gave_up += 1,
@@ -76,7 +76,7 @@ impl Tally {
     }
 
     /// Adds another tally to this one.
-    pub(super) fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         self.sold += other.sold;
         self.gave_up += other.gave_up;
         self.round_trips += other.round_trips;
@@ -85,8 +85,8 @@ impl Tally {
     }
 
     /// Builds the report from this tally and the number of tickets `left` in the stock.
-    #[allow(clippy::cast_precision_loss)] // Counts of a demo are far below 2^53.
-    pub(super) fn report(
+    #[allow(clippy::cast_precision_loss)] // Counts of a sale are far below 2^53.
+    pub(crate) fn report(
         &self,
         strategy: Strategy,
         stock: u64,

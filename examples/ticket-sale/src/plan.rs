@@ -1,35 +1,36 @@
 //! Divides a sale among processes.
 
 use crate::arguments::Strategy;
-use clap::ValueEnum;
+use crate::server::Server;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// One process's share of a sale. A worker receives it as JSON, and gets the password from its environment.
+/// One process's share of a sale. A worker receives it as JSON through a pipe, which keeps the password from `ps`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Plan {
-    /// The server's URL without the password, or `None` for the embedded engine.
-    pub(super) server: Option<String>,
+pub(crate) struct Plan {
+    /// The server, or `None` for the embedded engine.
+    pub(crate) server: Option<Server>,
     /// The prefix of all keys of this sale.
-    pub(super) prefix: String,
-    strategy: String,
+    pub(crate) prefix: String,
+    /// How the buyers are synchronized.
+    pub(crate) strategy: Strategy,
     /// The process's number.
-    pub(super) process: u64,
+    pub(crate) process: u64,
     /// The number of concurrent buyers.
-    pub(super) buyers: u64,
+    pub(crate) buyers: u64,
     /// The number of purchase attempts, across all buyers.
-    pub(super) requests: u64,
+    pub(crate) requests: u64,
     /// Extra time between the read and the write of each purchase.
-    pub(super) work: Duration,
+    pub(crate) work: Duration,
 }
 
 impl Plan {
     /// The whole sale in one process.
-    pub(super) fn new(server: Option<String>, prefix: String, strategy: Strategy, buyers: u64, requests: u64) -> Self {
+    pub(crate) fn new(server: Option<Server>, prefix: String, strategy: Strategy, buyers: u64, requests: u64) -> Self {
         Self {
             server,
             prefix,
-            strategy: strategy.name().to_owned(),
+            strategy,
             process: 0,
             buyers,
             requests,
@@ -37,13 +38,8 @@ impl Plan {
         }
     }
 
-    /// The strategy; `None` if another version of the program made the plan.
-    pub(super) fn strategy(&self) -> Option<Strategy> {
-        Strategy::from_str(&self.strategy, false).ok()
-    }
-
     /// Divides the sale evenly. Uses fewer processes if one would otherwise have no buyer or no request.
-    pub(super) fn share(&self, processes: u64) -> Vec<Self> {
+    pub(crate) fn share(&self, processes: u64) -> Vec<Self> {
         let processes = processes.min(self.buyers).min(self.requests).max(1);
         let part = |whole: u64, number: u64| whole / processes + u64::from(number < whole % processes);
         (0..processes)
@@ -81,6 +77,6 @@ mod tests {
     fn a_plan_survives_serialization() {
         let text = serde_json::to_string(&plan(1, 2)).expect("text");
         let back: Plan = serde_json::from_str(&text).expect("a plan");
-        assert_eq!((back.strategy(), &back), (Some(Strategy::Spin), &plan(1, 2)));
+        assert_eq!(back, plan(1, 2));
     }
 }

@@ -1,17 +1,16 @@
 //! Runs one strategy's sale and builds its report.
 
-use super::error::DemoError;
-use super::plan::Plan;
-use super::pool::WorkerPool;
-use super::progress::Progress;
-use super::shop::{Shop, mutex_name};
-use super::stock::{EmbeddedStock, RedisStock};
-use super::tally::Tally;
-use crate::arguments::{DemoArguments, Server, Strategy};
-use crate::commands::print_error;
-use crate::output::SaleReport;
-use crate::runtime::spawn;
-use futures_util::future::LocalBoxFuture;
+use crate::arguments::{Arguments, Strategy};
+use crate::error::{SaleError, print_error};
+use crate::plan::Plan;
+use crate::pool::WorkerPool;
+use crate::progress::Progress;
+use crate::report::SaleReport;
+use crate::server::Server;
+use crate::shop::{Shop, mutex_name};
+use crate::stock::{EmbeddedStock, RedisStock};
+use crate::tally::Tally;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -24,20 +23,20 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A sale's report, and warnings that the table has no column for.
 #[derive(Debug)]
-pub(super) struct SaleResult {
-    pub(super) report: SaleReport,
-    pub(super) notes: Vec<String>,
+pub(crate) struct SaleResult {
+    pub(crate) report: SaleReport,
+    pub(crate) notes: Vec<String>,
 }
 
 /// Sells the stock once.
-pub(super) async fn sell(
-    arguments: &DemoArguments,
+pub(crate) async fn sell(
+    arguments: &Arguments,
     server: Option<&Server>,
     strategy: Strategy,
-) -> Result<SaleResult, DemoError> {
+) -> Result<SaleResult, SaleError> {
     let mut plan = Plan::new(
-        server.map(|server| server.url.clone()),
-        format!("lockkeeper-demo:{:016x}", fastrand::u64(..)),
+        server.cloned(),
+        format!("ticket-sale:{:016x}", fastrand::u64(..)),
         strategy,
         arguments.buyers.into(),
         arguments.requests,
@@ -56,21 +55,21 @@ pub(super) async fn sell(
 }
 
 struct SaleRunner<'a> {
-    arguments: &'a DemoArguments,
+    arguments: &'a Arguments,
     strategy: Strategy,
     progress: Progress,
 }
 
 impl SaleRunner<'_> {
-    async fn embedded(&self, plan: Plan) -> Result<SaleResult, DemoError> {
+    async fn embedded(&self, plan: Plan) -> Result<SaleResult, SaleError> {
         let stock = EmbeddedStock::new(self.arguments.stock);
-        let shop = Shop::embedded(plan, stock.clone())?;
+        let shop = Shop::embedded(plan, stock.clone());
         let done = Arc::new(AtomicU64::new(0));
         let (tally, time) = self.watch(Box::pin(shop.serve(Arc::clone(&done))), &done, None).await?;
         Ok(self.result(&tally, stock.left(), time))
     }
 
-    async fn on_server(&self, plan: Plan, server: &Server) -> Result<SaleResult, DemoError> {
+    async fn on_server(&self, plan: Plan, server: &Server) -> Result<SaleResult, SaleError> {
         let stock = RedisStock::new(server, &plan.prefix)?;
         // Fail at once if the server is down at the start. Only later outages are retried.
         stock.check_connection().await?;
@@ -84,11 +83,11 @@ impl SaleRunner<'_> {
         sold
     }
 
-    async fn on_stock(&self, plan: Plan, server: &Server, stock: &RedisStock) -> Result<SaleResult, DemoError> {
+    async fn on_stock(&self, plan: Plan, server: &Server, stock: &RedisStock) -> Result<SaleResult, SaleError> {
         stock.fill(self.arguments.stock).await?;
         let done = Arc::new(AtomicU64::new(0));
         let (tally, time) = if self.arguments.processes > 1 {
-            let pool = WorkerPool::start(plan.share(self.arguments.processes.into()), server).await?;
+            let pool = WorkerPool::start(plan.share(self.arguments.processes.into())).await?;
             self.watch(Box::pin(pool.work(Arc::clone(&done))), &done, Some(stock))
                 .await?
         } else {
@@ -99,20 +98,20 @@ impl SaleRunner<'_> {
         Ok(self.result(&tally, stock.left().await?, time))
     }
 
-    /// Runs `work` while it updates the progress bar and extends the stock's expiry.
+    /// Runs `work` while it shows the progress and extends the stock's expiry.
     async fn watch(
         &self,
-        mut work: LocalBoxFuture<'_, Result<Tally, DemoError>>,
+        mut work: LocalBoxFuture<'_, Result<Tally, SaleError>>,
         done: &AtomicU64,
         stock: Option<&RedisStock>,
-    ) -> Result<(Tally, Duration), DemoError> {
+    ) -> Result<(Tally, Duration), SaleError> {
         let start = Instant::now();
         let mut show = tokio::time::interval(PROGRESS_INTERVAL);
         let mut kept = Instant::now();
         loop {
             tokio::select! {
                 tally = &mut work => return Ok((tally?, start.elapsed())),
-                _ = tokio::signal::ctrl_c() => return Err(DemoError::Interrupted),
+                _ = tokio::signal::ctrl_c() => return Err(SaleError::Interrupted),
                 _ = show.tick() => self.progress.show(done.load(Ordering::Relaxed)),
             }
             if let Some(stock) = stock
@@ -121,7 +120,7 @@ impl SaleRunner<'_> {
                 kept = Instant::now();
                 let stock = stock.clone();
                 // The buyers report server errors, so this result can be ignored.
-                spawn(async move { drop(stock.extend_expiry().await) });
+                tokio::spawn::<BoxFuture<'_, ()>>(Box::pin(async move { drop(stock.extend_expiry().await) }));
             }
         }
     }

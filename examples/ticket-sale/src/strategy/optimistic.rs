@@ -1,10 +1,10 @@
 //! Optimistic concurrency: there is no lock, and a write fails if the stock changed after the read.
 
-use crate::demo::backoff::Backoff;
-use crate::demo::buyer::Buyer;
-use crate::demo::error::DemoError;
-use crate::demo::stock::Stock;
-use crate::demo::tally::PurchaseOutcome;
+use crate::backoff::Backoff;
+use crate::buyer::Buyer;
+use crate::error::SaleError;
+use crate::stock::Stock;
+use crate::tally::PurchaseOutcome;
 use std::time::Duration;
 
 const MAX_ATTEMPTS: u32 = 100;
@@ -12,7 +12,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(2);
 const MAX_PAUSE: Duration = Duration::from_millis(64);
 
 /// WATCH, read, MULTI, write, EXEC. After a conflict, retries with exponential backoff.
-pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<PurchaseOutcome, DemoError> {
+pub(crate) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<PurchaseOutcome, SaleError> {
     let mut backoff = Backoff::new();
     let mut pause = FIRST_PAUSE;
     let mut attempts = 0;

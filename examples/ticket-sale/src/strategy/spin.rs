@@ -4,11 +4,11 @@
 //! Without a server, the lock lives in memory next to the stock, and each buyer polls it at the same rate. The
 //! library's mutex in polling mode would not be comparable, because the callers of one process share a wait queue.
 
-use crate::demo::backoff::Backoff;
-use crate::demo::buyer::{Buyer, MAX_WAIT};
-use crate::demo::error::DemoError;
-use crate::demo::stock::Stock;
-use crate::demo::tally::PurchaseOutcome;
+use crate::backoff::Backoff;
+use crate::buyer::{Buyer, MAX_WAIT};
+use crate::error::SaleError;
+use crate::stock::Stock;
+use crate::tally::PurchaseOutcome;
 use std::time::{Duration, Instant};
 
 /// Each pause is a random part of this, so that the buyers do not all poll at once and leave the lock idle.
@@ -20,7 +20,7 @@ const MARGIN: Duration = Duration::from_millis(500);
 const MAX_ACQUISITIONS: u32 = 10;
 
 /// Lock, read, write, unlock.
-pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<PurchaseOutcome, DemoError> {
+pub(crate) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<PurchaseOutcome, SaleError> {
     let started = Instant::now();
     let mut backoff = Backoff::new();
     for _ in 0..MAX_ACQUISITIONS {
@@ -44,13 +44,13 @@ pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Resu
     }
     if buyer.is_outcome_unknown() {
         let text = "the outcome of a sale is not known".to_owned();
-        return Err(DemoError::Unreachable(text));
+        return Err(SaleError::Unreachable(text));
     }
     Ok(PurchaseOutcome::GaveUp)
 }
 
 /// Acquires the lock and returns its deadline, or `None` if it stayed busy until `limit`.
-async fn lock<S: Stock>(stock: &S, value: &str, limit: Instant) -> Result<Option<Instant>, DemoError> {
+async fn lock<S: Stock>(stock: &S, value: &str, limit: Instant) -> Result<Option<Instant>, SaleError> {
     while Instant::now() < limit {
         let sent = Instant::now();
         // A grant is useless if its reply arrives after the deadline, as it may after an outage.
@@ -68,7 +68,7 @@ async fn under_lock<S: Stock>(
     stock: &S,
     buyer: &mut Buyer,
     until: Instant,
-) -> Result<Option<PurchaseOutcome>, DemoError> {
+) -> Result<Option<PurchaseOutcome>, SaleError> {
     let Some(reading) = stock.read(buyer.name(), 0, Some(until)).await? else {
         return Ok(None);
     };

@@ -2,15 +2,15 @@
 
 use super::connection::{ReconnectingConnection, Script, StockRequest, decode};
 use super::{Sale, Stock, StockReading};
-use crate::arguments::Server;
-use crate::demo::error::DemoError;
+use crate::error::SaleError;
+use crate::server::Server;
 use redis::Pipeline;
 use redis::aio::MultiplexedConnection;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Lifetime of the stock's key, in case the demo is killed before it deletes it.
+/// Lifetime of the stock's key, in case the program is killed before it deletes it.
 const KEY_TTL: Duration = Duration::from_secs(15 * 60);
 /// Each `WATCH` needs a dedicated connection. Buyers beyond this limit wait for one.
 const MAX_WATCH_CONNECTIONS: usize = 64;
@@ -21,7 +21,7 @@ static RELEASE: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("sc
 
 /// A stock on a server.
 #[derive(Clone, Debug)]
-pub(in crate::demo) struct RedisStock(Arc<RedisStockInner>);
+pub(crate) struct RedisStock(Arc<RedisStockInner>);
 
 #[derive(Debug)]
 struct RedisStockInner {
@@ -34,7 +34,7 @@ struct RedisStockInner {
 
 /// A connection with an active `WATCH`. Dropping it returns the connection to the pool.
 #[derive(Debug)]
-pub(in crate::demo) struct ConnectionWatch {
+pub(crate) struct ConnectionWatch {
     connection: Option<MultiplexedConnection>,
     shared: Arc<RedisStockInner>,
     _permit: OwnedSemaphorePermit,
@@ -56,7 +56,7 @@ impl RedisStockInner {
 
 impl RedisStock {
     /// Creates a client for the stock whose keys begin with `prefix`.
-    pub(in crate::demo) fn new(server: &Server, prefix: &str) -> Result<Self, DemoError> {
+    pub(crate) fn new(server: &Server, prefix: &str) -> Result<Self, SaleError> {
         Ok(Self(Arc::new(RedisStockInner {
             connection: ReconnectingConnection::new(server)?,
             stock: format!("{prefix}:stock"),
@@ -67,12 +67,12 @@ impl RedisStock {
     }
 
     /// Checks that the server is reachable, without retries.
-    pub(in crate::demo) async fn check_connection(&self) -> Result<(), DemoError> {
+    pub(crate) async fn check_connection(&self) -> Result<(), SaleError> {
         self.0.connection.connect().await.map(drop)
     }
 
     /// Opens the connections for `WATCH` in advance, so that connecting does not count as waiting.
-    pub(in crate::demo) async fn open_watch_connections(&self, buyers: u64) -> Result<(), DemoError> {
+    pub(crate) async fn open_watch_connections(&self, buyers: u64) -> Result<(), SaleError> {
         for _ in (0..buyers).take(MAX_WATCH_CONNECTIONS) {
             let connection = self.0.connection.connect().await?;
             self.0.idle().push(connection);
@@ -81,7 +81,7 @@ impl RedisStock {
     }
 
     /// Stores the initial number of tickets.
-    pub(in crate::demo) async fn fill(&self, left: u64) -> Result<(), DemoError> {
+    pub(crate) async fn fill(&self, left: u64) -> Result<(), SaleError> {
         let mut commands = Pipeline::new();
         commands.hset(&self.0.stock, "left", left).ignore();
         self.expiring(&mut commands);
@@ -89,22 +89,22 @@ impl RedisStock {
     }
 
     /// Extends the stock's expiry.
-    pub(in crate::demo) async fn extend_expiry(&self) -> Result<(), DemoError> {
+    pub(crate) async fn extend_expiry(&self) -> Result<(), SaleError> {
         let mut commands = Pipeline::new();
         self.expiring(&mut commands);
         self.query(commands).await.map(drop)
     }
 
     /// Tickets left.
-    pub(in crate::demo) async fn left(&self) -> Result<u64, DemoError> {
+    pub(crate) async fn left(&self) -> Result<u64, SaleError> {
         let mut commands = Pipeline::new();
         commands.hget(&self.0.stock, "left");
         let (left,): (Option<u64>,) = decode(self.query(commands).await?)?;
-        left.ok_or(DemoError::Gone)
+        left.ok_or(SaleError::Gone)
     }
 
     /// Deletes the stock's keys and the keys in `also`.
-    pub(in crate::demo) async fn remove(&self, also: &[String]) -> Result<(), DemoError> {
+    pub(crate) async fn remove(&self, also: &[String]) -> Result<(), SaleError> {
         let mut commands = Pipeline::new();
         commands.del(&[&self.0.stock, &self.0.lock]).ignore();
         commands.del(also).ignore();
@@ -119,7 +119,7 @@ impl RedisStock {
             .ignore();
     }
 
-    async fn query(&self, commands: Pipeline) -> Result<redis::Value, DemoError> {
+    async fn query(&self, commands: Pipeline) -> Result<redis::Value, SaleError> {
         self.0.connection.query(&StockRequest::Commands(commands), None).await
     }
 
@@ -128,9 +128,9 @@ impl RedisStock {
     }
 }
 
-fn reading((left, last): (Option<u64>, Option<u64>)) -> Result<StockReading, DemoError> {
+fn reading((left, last): (Option<u64>, Option<u64>)) -> Result<StockReading, SaleError> {
     Ok(StockReading {
-        left: left.ok_or(DemoError::Gone)?,
+        left: left.ok_or(SaleError::Gone)?,
         last: last.unwrap_or(0),
     })
 }
@@ -138,7 +138,7 @@ fn reading((left, last): (Option<u64>, Option<u64>)) -> Result<StockReading, Dem
 impl Stock for RedisStock {
     type Watch = ConnectionWatch;
 
-    async fn read(&self, buyer: &str, token: u64, until: Option<Instant>) -> Result<Option<StockReading>, DemoError> {
+    async fn read(&self, buyer: &str, token: u64, until: Option<Instant>) -> Result<Option<StockReading>, SaleError> {
         if token == 0 {
             let mut commands = Pipeline::new();
             self.reading(buyer, &mut commands);
@@ -153,13 +153,13 @@ impl Stock for RedisStock {
         let arguments = vec![token.to_string(), buyer.to_owned()];
         let request = StockRequest::Script(&READ, &self.0.stock, arguments);
         let values: Option<Vec<u64>> = decode(self.0.connection.query(&request, until).await?)?;
-        match values.ok_or(DemoError::Gone)?.as_slice() {
+        match values.ok_or(SaleError::Gone)?.as_slice() {
             &[left, last] => Ok(Some(StockReading { left, last })),
             _ => Ok(None),
         }
     }
 
-    async fn overwrite(&self, left: u64) -> Result<(), DemoError> {
+    async fn overwrite(&self, left: u64) -> Result<(), SaleError> {
         let mut commands = Pipeline::new();
         commands.hset(&self.0.stock, "left", left).ignore();
         // A delayed request could recreate the key, so it must set the expiry too.
@@ -167,7 +167,7 @@ impl Stock for RedisStock {
         self.query(commands).await.map(drop)
     }
 
-    async fn record(&self, sale: &Sale<'_>, until: Option<Instant>) -> Result<bool, DemoError> {
+    async fn record(&self, sale: &Sale<'_>, until: Option<Instant>) -> Result<bool, SaleError> {
         let arguments = vec![
             sale.left.to_string(),
             sale.buyer.to_owned(),
@@ -177,13 +177,13 @@ impl Stock for RedisStock {
         ];
         let request = StockRequest::Script(&RECORD, &self.0.stock, arguments);
         let recorded: Option<u8> = decode(self.0.connection.query(&request, until).await?)?;
-        Ok(recorded.ok_or(DemoError::Gone)? == 1)
+        Ok(recorded.ok_or(SaleError::Gone)? == 1)
     }
 
-    async fn watch(&self, buyer: &str) -> Result<(StockReading, ConnectionWatch), DemoError> {
+    async fn watch(&self, buyer: &str) -> Result<(StockReading, ConnectionWatch), SaleError> {
         let permits = Arc::clone(&self.0.permits);
         let permit = permits.acquire_owned().await;
-        let permit = permit.map_err(|closed| DemoError::Refused(closed.to_string()))?;
+        let permit = permit.map_err(|closed| SaleError::Refused(closed.to_string()))?;
         let idle = self.0.idle().pop();
         let mut connection = match idle {
             Some(connection) => connection,
@@ -204,7 +204,7 @@ impl Stock for RedisStock {
         Ok((reading(values)?, watch))
     }
 
-    async fn commit(&self, mut watch: ConnectionWatch, sale: &Sale<'_>) -> Result<bool, DemoError> {
+    async fn commit(&self, mut watch: ConnectionWatch, sale: &Sale<'_>) -> Result<bool, SaleError> {
         let mut commands = Pipeline::new();
         commands.atomic();
         commands
@@ -225,7 +225,7 @@ impl Stock for RedisStock {
         Ok(written.is_some())
     }
 
-    async fn try_lock(&self, value: &str, ttl: Duration) -> Result<bool, DemoError> {
+    async fn try_lock(&self, value: &str, ttl: Duration) -> Result<bool, SaleError> {
         let mut commands = Pipeline::new();
         commands
             .cmd("SET")
@@ -240,7 +240,7 @@ impl Stock for RedisStock {
         Ok(holder.as_deref() == Some(value))
     }
 
-    async fn unlock(&self, value: &str, until: Option<Instant>) -> Result<(), DemoError> {
+    async fn unlock(&self, value: &str, until: Option<Instant>) -> Result<(), SaleError> {
         let request = StockRequest::Script(&RELEASE, &self.0.lock, vec![value.to_owned()]);
         self.0.connection.query(&request, until).await.map(drop)
     }

@@ -2,11 +2,11 @@
 //!
 //! The stock checks the fencing token, so the sale is correct even if a holder is paused beyond its lease.
 
-use crate::demo::backoff::Backoff;
-use crate::demo::buyer::{Buyer, MAX_WAIT};
-use crate::demo::error::DemoError;
-use crate::demo::stock::Stock;
-use crate::demo::tally::PurchaseOutcome;
+use crate::backoff::Backoff;
+use crate::buyer::{Buyer, MAX_WAIT};
+use crate::error::SaleError;
+use crate::stock::Stock;
+use crate::tally::PurchaseOutcome;
 use lockkeeper::Mutex;
 use std::time::Instant;
 
@@ -14,11 +14,7 @@ use std::time::Instant;
 const MAX_ACQUISITIONS: u32 = 100;
 
 /// Lock, read, write, unlock.
-pub(in crate::demo) async fn buy<S: Stock>(
-    stock: &S,
-    mutex: &Mutex,
-    buyer: &mut Buyer,
-) -> Result<PurchaseOutcome, DemoError> {
+pub(crate) async fn buy<S: Stock>(stock: &S, mutex: &Mutex, buyer: &mut Buyer) -> Result<PurchaseOutcome, SaleError> {
     let started = Instant::now();
     let mut backoff = Backoff::new();
     let mut acquisitions = 0;
@@ -46,7 +42,7 @@ pub(in crate::demo) async fn buy<S: Stock>(
 }
 
 /// Buys under the lock. Returns `None` if the token was fenced off, in which case the sale is never recorded.
-async fn with_token<S: Stock>(stock: &S, buyer: &mut Buyer, token: u64) -> Result<Option<PurchaseOutcome>, DemoError> {
+async fn with_token<S: Stock>(stock: &S, buyer: &mut Buyer, token: u64) -> Result<Option<PurchaseOutcome>, SaleError> {
     let Some(reading) = stock.read(buyer.name(), token, None).await? else {
         return Ok(None);
     };
@@ -65,7 +61,7 @@ async fn with_token<S: Stock>(stock: &S, buyer: &mut Buyer, token: u64) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::demo::stock::EmbeddedStock;
+    use crate::stock::EmbeddedStock;
 
     #[tokio::test]
     async fn a_holder_who_slept_past_the_lease_cannot_write() {

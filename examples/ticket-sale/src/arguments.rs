@@ -1,13 +1,13 @@
-//! `lockkeeper demo`.
+//! The command line.
 
-use super::duration::parse_duration;
-use clap::{Args, ValueEnum};
+use clap::{Parser, ValueEnum};
+use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// How concurrent buyers are synchronized.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum)]
-pub enum Strategy {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+pub(crate) enum Strategy {
     /// Read, decrement, write back: oversells
     None,
     /// WATCH, MULTI, EXEC with bounded retries
@@ -20,11 +20,10 @@ pub enum Strategy {
 
 impl Strategy {
     /// All strategies, in the order of the result table.
-    pub const ALL: [Self; 4] = [Self::None, Self::Optimistic, Self::Spin, Self::Mutex];
+    pub(crate) const ALL: [Self; 4] = [Self::None, Self::Optimistic, Self::Spin, Self::Mutex];
 
     /// The name on the command line and in the output.
-    #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::None => "none",
             Self::Optimistic => "optimistic",
@@ -34,51 +33,74 @@ impl Strategy {
     }
 }
 
-/// `lockkeeper demo`.
-#[derive(Debug, Args)]
-pub struct DemoArguments {
+const EXAMPLES: &str = "\
+Examples:
+  # Compare the strategies without a server
+  ticket-sale
+
+  # Sell from four processes, with a slow database
+  ticket-sale --redis redis://127.0.0.1:6379 --processes 4 --work 5ms";
+
+/// Sell tickets to many buyers at once, with and without a lock
+#[derive(Parser)]
+#[command(version, after_help = EXAMPLES)]
+pub(crate) struct Arguments {
     /// Tickets for sale
     #[arg(long, value_name = "NUMBER", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
-    pub stock: u64,
+    pub(crate) stock: u64,
 
     /// Purchase attempts; use more than there are tickets, so that the last ones must be refused
     #[arg(long, value_name = "NUMBER", default_value_t = 2_200, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
-    pub requests: u64,
+    pub(crate) requests: u64,
 
     /// Concurrent buyers, across all processes
     #[arg(long, value_name = "NUMBER", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub buyers: u32,
+    pub(crate) buyers: u32,
 
     /// The number of processes that run the buyers; more than one needs --redis
     #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
-    pub processes: u32,
+    pub(crate) processes: u32,
 
     /// Extra time between reading and writing the stock, such as 5ms for a slow database
-    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
-    pub work: Duration,
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = humantime::parse_duration)]
+    pub(crate) work: Duration,
 
     /// The URL of a Redis server [default: the embedded engine]
     #[arg(long, value_name = "URL")]
-    pub redis: Option<String>,
+    pub(crate) redis: Option<String>,
 
-    /// A file whose first line is the server's password (or set LOCKKEEPER_PASSWORD)
+    /// A file whose first line is the server's password (or set LOCKKEEPER_PASSWORD); `ps` shows one in the URL
     #[arg(long, value_name = "FILE", requires = "redis")]
-    pub password_file: Option<PathBuf>,
+    pub(crate) password_file: Option<PathBuf>,
 
     /// Only this strategy; may be repeated [default: all]
     #[arg(long = "strategy", value_enum, value_name = "STRATEGY")]
-    pub strategies: Vec<Strategy>,
+    pub(crate) strategies: Vec<Strategy>,
 
     /// Print one JSON object per line
     #[arg(long)]
-    pub json: bool,
+    pub(crate) json: bool,
 }
 
-impl DemoArguments {
+impl Arguments {
     /// The strategies to run, each once, in the order of the table.
-    #[must_use]
-    pub fn chosen(&self) -> Vec<Strategy> {
+    pub(crate) fn chosen(&self) -> Vec<Strategy> {
         let wanted = |strategy: &Strategy| self.strategies.is_empty() || self.strategies.contains(strategy);
         Strategy::ALL.into_iter().filter(wanted).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn strategies_repeat_and_default_to_all() {
+        let chosen = |line: &str| Arguments::try_parse_from(line.split(' ')).expect(line).chosen();
+        assert_eq!(chosen("ticket-sale"), Strategy::ALL);
+        assert_eq!(
+            chosen("ticket-sale --strategy mutex --strategy none"),
+            [Strategy::None, Strategy::Mutex]
+        );
     }
 }

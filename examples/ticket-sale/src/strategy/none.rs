@@ -1,12 +1,12 @@
 //! No synchronization: concurrent buyers overwrite each other's updates.
 
-use crate::demo::buyer::Buyer;
-use crate::demo::error::DemoError;
-use crate::demo::stock::Stock;
-use crate::demo::tally::PurchaseOutcome;
+use crate::buyer::Buyer;
+use crate::error::SaleError;
+use crate::stock::Stock;
+use crate::tally::PurchaseOutcome;
 
 /// Read, decrement, write back.
-pub(in crate::demo) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<PurchaseOutcome, DemoError> {
+pub(crate) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<PurchaseOutcome, SaleError> {
     let reading = stock.read(buyer.name(), 0, None).await?;
     let left = reading.map_or(0, |reading| reading.left);
     let outcome = if left == 0 {

@@ -4,7 +4,7 @@
 //! here nor the mutex on the embedded engine.
 
 use super::{Sale, Stock, StockReading};
-use crate::demo::error::DemoError;
+use crate::error::SaleError;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -41,10 +41,10 @@ impl StockState {
 
 /// A stock that lives in memory.
 #[derive(Clone, Debug)]
-pub(in crate::demo) struct EmbeddedStock(Arc<Mutex<StockState>>);
+pub(crate) struct EmbeddedStock(Arc<Mutex<StockState>>);
 
 impl EmbeddedStock {
-    pub(in crate::demo) fn new(left: u64) -> Self {
+    pub(crate) fn new(left: u64) -> Self {
         Self(Arc::new(Mutex::new(StockState {
             left,
             ..StockState::default()
@@ -52,7 +52,7 @@ impl EmbeddedStock {
     }
 
     /// Tickets left.
-    pub(in crate::demo) fn left(&self) -> u64 {
+    pub(crate) fn left(&self) -> u64 {
         self.state().left
     }
 
@@ -80,7 +80,7 @@ impl Stock for EmbeddedStock {
     /// The version that was read.
     type Watch = u64;
 
-    async fn read(&self, buyer: &str, token: u64, _until: Option<Instant>) -> Result<Option<StockReading>, DemoError> {
+    async fn read(&self, buyer: &str, token: u64, _until: Option<Instant>) -> Result<Option<StockReading>, SaleError> {
         self.query().await;
         let mut state = self.state();
         if token > 0 {
@@ -92,13 +92,13 @@ impl Stock for EmbeddedStock {
         Ok(Some(state.reading(buyer)))
     }
 
-    async fn overwrite(&self, left: u64) -> Result<(), DemoError> {
+    async fn overwrite(&self, left: u64) -> Result<(), SaleError> {
         self.query().await;
         self.state().left = left;
         Ok(())
     }
 
-    async fn record(&self, sale: &Sale<'_>, _until: Option<Instant>) -> Result<bool, DemoError> {
+    async fn record(&self, sale: &Sale<'_>, _until: Option<Instant>) -> Result<bool, SaleError> {
         self.query().await;
         let mut state = self.state();
         let last = state.reading(sale.buyer).last;
@@ -112,13 +112,13 @@ impl Stock for EmbeddedStock {
         Ok(true)
     }
 
-    async fn watch(&self, buyer: &str) -> Result<(StockReading, u64), DemoError> {
+    async fn watch(&self, buyer: &str) -> Result<(StockReading, u64), SaleError> {
         self.query().await;
         let state = self.state();
         Ok((state.reading(buyer), state.version))
     }
 
-    async fn commit(&self, watch: u64, sale: &Sale<'_>) -> Result<bool, DemoError> {
+    async fn commit(&self, watch: u64, sale: &Sale<'_>) -> Result<bool, SaleError> {
         self.query().await;
         let mut state = self.state();
         let unchanged = state.version == watch;
@@ -128,7 +128,7 @@ impl Stock for EmbeddedStock {
         Ok(unchanged)
     }
 
-    async fn try_lock(&self, value: &str, ttl: Duration) -> Result<bool, DemoError> {
+    async fn try_lock(&self, value: &str, ttl: Duration) -> Result<bool, SaleError> {
         self.step().await;
         let now = Instant::now();
         let mut state = self.state();
@@ -139,7 +139,7 @@ impl Stock for EmbeddedStock {
         Ok(!taken)
     }
 
-    async fn unlock(&self, value: &str, _until: Option<Instant>) -> Result<(), DemoError> {
+    async fn unlock(&self, value: &str, _until: Option<Instant>) -> Result<(), SaleError> {
         self.step().await;
         self.state().lock.take_if(|(holder, _)| holder == value);
         Ok(())

@@ -1,13 +1,16 @@
-//! The messages between the demo and its workers: lines of JSON on the worker's standard input and output.
+//! The messages between the program and its workers: lines of JSON on the worker's standard input and output.
 
-use super::error::DemoError;
-use super::plan::Plan;
-use super::tally::Tally;
+use crate::error::SaleError;
+use crate::plan::Plan;
+use crate::tally::Tally;
 use serde::{Deserialize, Serialize};
+
+/// The hidden subcommand that runs this program as a worker.
+pub(crate) const WORKER_SUBCOMMAND: &str = "__buyers";
 
 /// A message to a worker.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum ToWorker {
+pub(crate) enum ToWorker {
     /// The first message. The worker connects and replies with `Ready`.
     Prepare(Plan),
     /// Starts the buyers. It is sent when all workers are ready.
@@ -16,7 +19,7 @@ pub(super) enum ToWorker {
 
 /// A message from a worker.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum FromWorker {
+pub(crate) enum FromWorker {
     /// The worker is connected and waits for `Begin`.
     Ready,
     /// The number of requests completed so far.
@@ -24,5 +27,5 @@ pub(super) enum FromWorker {
     /// All requests are complete. This is the last message.
     Finished(Tally),
     /// The worker failed. This is the last message.
-    Failed(DemoError),
+    Failed(SaleError),
 }

@@ -1,7 +1,9 @@
-//! `lockkeeper demo`: its output, its clean-up, and its behaviour when the server fails.
+//! The program's output, its clean-up, and its behaviour when the server fails.
 
 use lockkeeper_testkit::process::Process;
 use lockkeeper_testkit::{RedisServer, wait_until};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
@@ -9,7 +11,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 /// How many tickets the sale with a killed server has; 600 unless set.
-const TICKETS_VARIABLE: &str = "LOCKKEEPER_DEMO_TICKETS";
+const TICKETS_VARIABLE: &str = "TICKET_SALE_TICKETS";
 const FIELDS: [&str; 12] = [
     "strategy",
     "stock",
@@ -26,12 +28,12 @@ const FIELDS: [&str; 12] = [
 ];
 
 fn program(words: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
-    command.arg("demo").args(words);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_ticket-sale"));
+    command.args(words);
     command
 }
 
-fn demo(words: &[&str]) -> Output {
+fn sell(words: &[&str]) -> Output {
     program(words)
         .args(["--stock", "200", "--requests", "300"])
         .output()
@@ -46,7 +48,7 @@ fn text(bytes: &[u8]) -> String {
 fn reports(output: &Output) -> Vec<Value> {
     let problem = text(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{problem}");
-    assert_eq!(problem, "", "no warnings, and no progress bar without a terminal");
+    assert_eq!(problem, "", "no warnings, and no progress without a terminal");
     text(&output.stdout).lines().map(report).collect()
 }
 
@@ -82,7 +84,7 @@ fn assert_all_strategies(reports: &[Value]) {
 
 #[test]
 fn without_a_server_only_the_unguarded_sale_oversells() {
-    let output = demo(&["--json"]);
+    let output = sell(&["--json"]);
     let reports = reports(&output);
     assert_all_strategies(&reports);
     for line in text(&output.stdout).lines() {
@@ -100,7 +102,7 @@ fn without_a_server_only_the_unguarded_sale_oversells() {
 #[test]
 fn the_unguarded_sale_oversells_every_time() {
     for _ in 0..20 {
-        let reports = reports(&demo(&["--json", "--strategy", "none"]));
+        let reports = reports(&sell(&["--json", "--strategy", "none"]));
         assert_eq!(reports.len(), 1);
         assert!(count(&reports[0], "oversold") > 0, "{}", reports[0]);
     }
@@ -108,7 +110,7 @@ fn the_unguarded_sale_oversells_every_time() {
 
 #[test]
 fn people_get_a_table_without_control_characters() {
-    let output = demo(&["--strategy", "mutex", "--strategy", "none"]);
+    let output = sell(&["--strategy", "mutex", "--strategy", "none"]);
     assert_eq!(output.status.code(), Some(0));
     let table = text(&output.stdout);
     for part in [
@@ -140,9 +142,32 @@ fn extra_work_is_part_of_every_strategys_wait() {
 }
 
 #[test]
+fn bad_usage_is_64_and_help_is_0() {
+    for (line, code) in [
+        ("--processes 2", 64),
+        ("--strategy other", 64),
+        ("--stock 0", 64),
+        ("-h", 0),
+    ] {
+        let output = program(&[]).args(line.split(' ')).output().expect("the program");
+        assert_eq!(output.status.code(), Some(code), "{line}");
+    }
+}
+
+#[test]
+fn a_url_of_another_store_is_refused_without_showing_its_password() {
+    for url in ["etcd://u:canary@127.0.0.1:1", "zookeepers://u:canary@127.0.0.1:1"] {
+        let output = sell(&["--redis", url]);
+        let message = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(64), "{message}");
+        assert!(message.contains("Redis") && !message.contains("canary"), "{message}");
+    }
+}
+
+#[test]
 fn a_server_that_is_not_there_is_69_and_nothing_is_printed() {
     // Port 1 is reserved, so no server listens there.
-    let output = demo(&["--json", "--redis", "redis://127.0.0.1:1"]);
+    let output = sell(&["--json", "--redis", "redis://127.0.0.1:1"]);
     assert_eq!(output.status.code(), Some(69));
     assert!(output.stdout.is_empty() && !output.stderr.is_empty());
 }
@@ -150,14 +175,19 @@ fn a_server_that_is_not_there_is_69_and_nothing_is_printed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_server_all_strategies_sell_and_leave_nothing_behind() {
     let server = RedisServer::start();
-    assert_all_strategies(&reports(&demo(&["--json", "--redis", &server.url()])));
+    assert_all_strategies(&reports(&sell(&["--json", "--redis", &server.url()])));
     assert_eq!(server.keys().await, Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn processes_share_one_stock_and_the_password_is_passed_on_unseen() {
     let server = RedisServer::builder().password("canary").start();
-    let output = demo(&["--json", "--processes", "4", "--redis", &server.url()]);
+    let url = format!("redis://{}", server.address());
+    let mut command = program(&["--json", "--processes", "4", "--redis", &url]);
+    command
+        .args(["--stock", "200", "--requests", "300"])
+        .env("LOCKKEEPER_PASSWORD", "canary");
+    let output = command.output().expect("the program");
     assert!(!text(&output.stderr).contains("canary"));
     assert_all_strategies(&reports(&output));
     assert_eq!(server.keys().await, Vec::<String>::new());
@@ -266,7 +296,7 @@ async fn every_key_expires_and_a_lost_stock_is_an_error() {
     let keys = server.keys().await;
     assert!(keys.len() >= 2, "{keys:?}");
     for key in keys {
-        assert!(key.contains("lockkeeper-demo:"), "{key}");
+        assert!(key.contains("ticket-sale:"), "{key}");
         let life: i64 = server.query(redis::cmd("PTTL").arg(&key)).await;
         // -2 means that the lock was released meanwhile. -1 would be a key without an expiry.
         assert!(life == -2 || (1..=900_000).contains(&life), "{key}: {life}");
@@ -299,4 +329,18 @@ async fn children_show_no_address_and_end_with_their_parent_however_it_ends() {
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_signal_ends_a_sale_although_the_server_is_frozen() {
+    let server = RedisServer::start();
+    let mut command = program(&["--redis", &server.url(), "--strategy", "mutex"]);
+    command.args(["--stock", "900000", "--requests", "1000000"]);
+    let mut sale = Process::from_command(command).expect("the program");
+    until_left_below(&server, 899_950).await;
+    server.freeze();
+    kill(Pid::from_raw(sale.pid().cast_signed()), Signal::SIGINT).expect("a living process");
+    let status = sale.wait(Duration::from_secs(20)).await.expect("the end");
+    server.thaw();
+    assert_eq!(status.code(), Some(130));
 }

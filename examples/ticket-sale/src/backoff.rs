@@ -1,6 +1,6 @@
 //! Exponential backoff for retries while the server is unreachable.
 
-use super::error::DemoError;
+use crate::error::SaleError;
 use std::time::{Duration, Instant};
 
 /// How long to keep retrying: long enough for a server to restart with its data.
@@ -10,14 +10,14 @@ const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// The state of one retry loop. Its timeout starts at the first error.
 #[derive(Debug)]
-pub(super) struct Backoff {
+pub(crate) struct Backoff {
     ends: Option<Instant>,
     never_after: Option<Instant>,
     pause: Duration,
 }
 
 impl Backoff {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             ends: None,
             never_after: None,
@@ -26,7 +26,7 @@ impl Backoff {
     }
 
     /// Like [`new`](Self::new), but also stops retrying at `moment`.
-    pub(super) fn until(moment: Option<Instant>) -> Self {
+    pub(crate) fn until(moment: Option<Instant>) -> Self {
         Self {
             never_after: moment,
             ..Self::new()
@@ -38,7 +38,7 @@ impl Backoff {
     /// # Errors
     ///
     /// The given error, if it is permanent or the timeout is reached.
-    pub(super) async fn wait_after(&mut self, error: DemoError) -> Result<(), DemoError> {
+    pub(crate) async fn wait_after(&mut self, error: SaleError) -> Result<(), SaleError> {
         if !error.is_transient() {
             return Err(error);
         }
@@ -60,13 +60,13 @@ impl Backoff {
 mod tests {
     use super::*;
 
-    fn unreachable() -> DemoError {
-        DemoError::Unreachable("connection refused".to_owned())
+    fn unreachable() -> SaleError {
+        SaleError::Unreachable("connection refused".to_owned())
     }
 
     #[tokio::test]
     async fn only_transient_errors_are_retried_until_the_deadline() {
-        assert_eq!(Backoff::new().wait_after(DemoError::Gone).await, Err(DemoError::Gone));
+        assert_eq!(Backoff::new().wait_after(SaleError::Gone).await, Err(SaleError::Gone));
         let end = Instant::now() + Duration::from_millis(40);
         let mut backoff = Backoff::until(Some(end));
         let mut retries = 0;

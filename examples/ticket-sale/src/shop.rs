@@ -1,14 +1,14 @@
 //! Runs the buyers of one process.
 
-use super::buyer::{Buyer, think};
-use super::error::DemoError;
-use super::plan::Plan;
-use super::stock::{EmbeddedStock, RedisStock, Stock};
-use super::strategy::{mutex, none, optimistic, spin};
-use super::tally::Tally;
-use crate::arguments::{Server, Strategy};
-use crate::commands::server::connect;
-use crate::runtime::Task;
+use crate::arguments::Strategy;
+use crate::buyer::{Buyer, think};
+use crate::error::SaleError;
+use crate::plan::Plan;
+use crate::server::Server;
+use crate::stock::{EmbeddedStock, RedisStock, Stock};
+use crate::strategy::{mutex, none, optimistic, spin};
+use crate::tally::Tally;
+use futures_util::future::BoxFuture;
 use lockkeeper::{Keeper, Mutex};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex as Shared, OnceLock, PoisonError};
@@ -17,57 +17,39 @@ use tokio::task::JoinSet;
 
 /// The stock and the keeper that the buyers of one process share.
 #[derive(Debug)]
-pub(super) struct Shop<S> {
+pub(crate) struct Shop<S> {
     plan: Plan,
-    strategy: Strategy,
     stock: S,
     keeper: Option<Keeper>,
 }
 
 /// The name of the mutex of a sale.
-pub(super) fn mutex_name(prefix: &str) -> String {
+pub(crate) fn mutex_name(prefix: &str) -> String {
     format!("{prefix}:mutex")
 }
 
 impl Shop<EmbeddedStock> {
     /// Creates a shop on the embedded engine.
-    pub(super) fn embedded(plan: Plan, stock: EmbeddedStock) -> Result<Self, DemoError> {
-        let strategy = strategy(&plan)?;
-        let keeper = (strategy == Strategy::Mutex).then(Keeper::embedded);
-        Ok(Self {
-            plan,
-            strategy,
-            stock,
-            keeper,
-        })
+    pub(crate) fn embedded(plan: Plan, stock: EmbeddedStock) -> Self {
+        let keeper = (plan.strategy == Strategy::Mutex).then(Keeper::embedded);
+        Self { plan, stock, keeper }
     }
 }
 
 impl Shop<RedisStock> {
     /// Connects to a stock on a server, which other processes may share.
-    pub(super) async fn connect(plan: Plan, server: &Server) -> Result<Self, DemoError> {
-        let strategy = strategy(&plan)?;
+    pub(crate) async fn connect(plan: Plan, server: &Server) -> Result<Self, SaleError> {
         let stock = RedisStock::new(server, &plan.prefix)?;
         stock.check_connection().await?;
-        if strategy == Strategy::Optimistic {
+        if plan.strategy == Strategy::Optimistic {
             stock.open_watch_connections(plan.buyers).await?;
         }
-        let keeper = match strategy {
-            Strategy::Mutex => Some(connect(server).await?),
+        let keeper = match plan.strategy {
+            Strategy::Mutex => Some(server.connect().await?),
             _ => None,
         };
-        Ok(Self {
-            plan,
-            strategy,
-            stock,
-            keeper,
-        })
+        Ok(Self { plan, stock, keeper })
     }
-}
-
-fn strategy(plan: &Plan) -> Result<Strategy, DemoError> {
-    plan.strategy()
-        .ok_or_else(|| DemoError::Process("unknown strategy".to_owned()))
 }
 
 impl<S: Stock> Shop<S> {
@@ -76,7 +58,7 @@ impl<S: Stock> Shop<S> {
     /// # Errors
     ///
     /// The first error that retries did not resolve. The other buyers are then cancelled.
-    pub(super) async fn serve(self, done: Arc<AtomicU64>) -> Result<Tally, DemoError> {
+    pub(crate) async fn serve(self, done: Arc<AtomicU64>) -> Result<Tally, SaleError> {
         let mutex = self
             .keeper
             .as_ref()
@@ -88,7 +70,7 @@ impl<S: Stock> Shop<S> {
         let mut buyers = JoinSet::new();
         for number in 0..self.plan.buyers {
             let buyer = run_buyer(
-                self.strategy,
+                self.plan.strategy,
                 self.stock.clone(),
                 mutex.clone(),
                 Buyer::new(self.plan.process, number).with_work(self.plan.work),
@@ -97,14 +79,14 @@ impl<S: Stock> Shop<S> {
                 Arc::clone(&done),
             );
             let first_error = Arc::clone(&first_error);
-            buyers.spawn::<Task>(Box::pin(async move {
+            buyers.spawn::<BoxFuture<'_, ()>>(Box::pin(async move {
                 if let Err(error) = buyer.await {
                     first_error.get_or_init(|| error);
                 }
             }));
         }
         while let Some(buyer) = buyers.join_next().await {
-            buyer.map_err(|error| DemoError::Process(error.to_string()))?;
+            buyer.map_err(|error| SaleError::Process(error.to_string()))?;
             if let Some(error) = first_error.get() {
                 return Err(error.clone());
             }
@@ -128,7 +110,7 @@ async fn run_buyer<S: Stock>(
     requests: Arc<AtomicU64>,
     tally: Arc<Shared<Tally>>,
     done: Arc<AtomicU64>,
-) -> Result<(), DemoError> {
+) -> Result<(), SaleError> {
     let one_less = |left: u64| left.checked_sub(1);
     while requests
         .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less)
@@ -141,7 +123,7 @@ async fn run_buyer<S: Stock>(
             (Strategy::Optimistic, _) => optimistic::buy(&stock, &mut buyer).await?,
             (Strategy::Spin, _) => spin::buy(&stock, &mut buyer).await?,
             (Strategy::Mutex, Some(mutex)) => mutex::buy(&stock, mutex, &mut buyer).await?,
-            (Strategy::Mutex, None) => return Err(DemoError::Process("the mutex is missing".to_owned())),
+            (Strategy::Mutex, None) => return Err(SaleError::Process("the mutex is missing".to_owned())),
         };
         let waited = started.elapsed();
         let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,8 +1,8 @@
 //! The stock's connection to the server, with reconnects and retries.
 
-use crate::arguments::Server;
-use crate::demo::backoff::Backoff;
-use crate::demo::error::DemoError;
+use crate::backoff::Backoff;
+use crate::error::SaleError;
+use crate::server::Server;
 use futures_util::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
@@ -50,22 +50,23 @@ pub(super) struct ReconnectingConnection {
 }
 
 impl ReconnectingConnection {
-    pub(super) fn new(server: &Server) -> Result<Self, DemoError> {
+    pub(super) fn new(server: &Server) -> Result<Self, SaleError> {
         // The driver encrypts with the process's provider, and would panic in a build that has two.
         #[cfg(feature = "tls")]
         drop(rustls::crypto::ring::default_provider().install_default());
-        let misread = |_| DemoError::Refused("invalid server URL".to_owned());
+        let misread = |_| SaleError::Refused("invalid server URL".to_owned());
         let info = server.url.as_str().into_connection_info().map_err(misread)?;
         let mut settings = info.redis_settings().clone();
         if let Some(password) = &server.password {
-            settings = settings.set_password(password.reveal());
+            settings = settings.set_password(password);
         }
+        let password = settings.password().map(str::to_owned);
         let info = info
             .set_redis_settings(settings)
             .set_tcp_settings(TcpSettings::default().set_nodelay(true));
         Ok(Self {
             client: Client::open(info).map_err(misread)?,
-            password: server.password.as_ref().map(|password| password.reveal().to_owned()),
+            password,
             current: Mutex::new(None),
             trips: AtomicU64::new(0),
         })
@@ -77,7 +78,7 @@ impl ReconnectingConnection {
     }
 
     /// Opens a dedicated connection.
-    pub(super) fn connect(&self) -> BoxFuture<'_, Result<MultiplexedConnection, DemoError>> {
+    pub(super) fn connect(&self) -> BoxFuture<'_, Result<MultiplexedConnection, SaleError>> {
         // The driver's future is large. Boxing keeps it out of the future of every request.
         Box::pin(async {
             let config = AsyncConnectionConfig::new()
@@ -87,13 +88,13 @@ impl ReconnectingConnection {
             let connecting = self.client.get_multiplexed_async_connection_with_config(&config);
             match tokio::time::timeout(REPLY_TIMEOUT, connecting).await {
                 Ok(result) => result.map_err(|error| self.error(&error)),
-                Err(_) => Err(DemoError::Unreachable("timed out connecting".to_owned())),
+                Err(_) => Err(SaleError::Unreachable("timed out connecting".to_owned())),
             }
         })
     }
 
     /// Sends an idempotent request. Retries until it gets a reply, the backoff times out, or `until` is reached.
-    pub(super) async fn query(&self, request: &StockRequest<'_>, until: Option<Instant>) -> Result<Value, DemoError> {
+    pub(super) async fn query(&self, request: &StockRequest<'_>, until: Option<Instant>) -> Result<Value, SaleError> {
         let mut backoff = Backoff::until(until);
         loop {
             match self.send(request).await {
@@ -104,10 +105,10 @@ impl ReconnectingConnection {
     }
 
     /// Sends the request once, on the shared connection.
-    async fn send(&self, request: &StockRequest<'_>) -> Result<Value, DemoError> {
+    async fn send(&self, request: &StockRequest<'_>) -> Result<Value, SaleError> {
         let (number, mut connection) = self.connection().await?;
         let answer = self.send_over(&mut connection, request).await;
-        if answer.as_ref().is_err_and(DemoError::is_transient) {
+        if answer.as_ref().is_err_and(SaleError::is_transient) {
             self.forget(number).await;
         }
         answer
@@ -118,7 +119,7 @@ impl ReconnectingConnection {
         &self,
         connection: &mut MultiplexedConnection,
         request: &StockRequest<'_>,
-    ) -> Result<Value, DemoError> {
+    ) -> Result<Value, SaleError> {
         self.trips.fetch_add(1, Ordering::Relaxed);
         let answer = match request {
             StockRequest::Commands(commands) => commands.query_async(connection).await,
@@ -140,7 +141,7 @@ impl ReconnectingConnection {
         answer.map_err(|error| self.error(&error))
     }
 
-    async fn connection(&self) -> Result<(u64, MultiplexedConnection), DemoError> {
+    async fn connection(&self) -> Result<(u64, MultiplexedConnection), SaleError> {
         let mut current = self.current.lock().await;
         if let Some((number, connection)) = &*current {
             return Ok((*number, connection.clone()));
@@ -157,7 +158,7 @@ impl ReconnectingConnection {
         self.current.lock().await.take_if(|(current, _)| *current == number);
     }
 
-    fn error(&self, error: &RedisError) -> DemoError {
+    fn error(&self, error: &RedisError) -> SaleError {
         let mut text = error.to_string();
         if let Some(password) = self.password.as_deref().filter(|password| !password.is_empty()) {
             text = text.replace(password, "...");
@@ -175,14 +176,14 @@ impl ReconnectingConnection {
                 )
             );
         if is_transient {
-            DemoError::Unreachable(text)
+            SaleError::Unreachable(text)
         } else {
-            DemoError::Refused(text)
+            SaleError::Refused(text)
         }
     }
 }
 
 /// Converts a reply to the expected type.
-pub(super) fn decode<T: FromRedisValue>(reply: Value) -> Result<T, DemoError> {
-    T::from_redis_value(reply).map_err(|error| DemoError::Refused(error.to_string()))
+pub(super) fn decode<T: FromRedisValue>(reply: Value) -> Result<T, SaleError> {
+    T::from_redis_value(reply).map_err(|error| SaleError::Refused(error.to_string()))
 }

@@ -1,11 +1,9 @@
 //! Starts and controls the worker processes, each of which runs a share of the buyers.
 
-use super::error::DemoError;
-use super::message::{FromWorker, ToWorker};
-use super::plan::Plan;
-use super::tally::Tally;
-use crate::arguments::{PASSWORD_VARIABLE, Server};
-use crate::output::to_json;
+use crate::error::SaleError;
+use crate::message::{FromWorker, ToWorker, WORKER_SUBCOMMAND};
+use crate::plan::Plan;
+use crate::tally::Tally;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -20,7 +18,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Worker processes that are connected and ready to begin. Dropping the pool kills them.
 #[derive(Debug)]
-pub(super) struct WorkerPool(Vec<Worker>);
+pub(crate) struct WorkerPool(Vec<Worker>);
 
 /// One worker process.
 #[derive(Debug)]
@@ -32,10 +30,10 @@ struct Worker {
 
 impl WorkerPool {
     /// Starts a worker for each plan and waits until all are connected.
-    pub(super) async fn start(plans: Vec<Plan>, server: &Server) -> Result<Self, DemoError> {
+    pub(crate) async fn start(plans: Vec<Plan>) -> Result<Self, SaleError> {
         let mut workers = Vec::new();
         for plan in plans {
-            let mut worker = Worker::start(server)?;
+            let mut worker = Worker::start()?;
             worker.send(&ToWorker::Prepare(plan)).await?;
             workers.push(worker);
         }
@@ -44,15 +42,15 @@ impl WorkerPool {
             match timeout_at(deadline, worker.receive()).await {
                 Ok(FromWorker::Ready) => {}
                 Ok(FromWorker::Failed(error)) => return Err(error),
-                Ok(_) => return Err(DemoError::Process("unexpected message".to_owned())),
-                Err(_) => return Err(DemoError::Process("timed out waiting for it to connect".to_owned())),
+                Ok(_) => return Err(SaleError::Process("unexpected message".to_owned())),
+                Err(_) => return Err(SaleError::Process("timed out waiting for it to connect".to_owned())),
             }
         }
         Ok(Self(workers))
     }
 
     /// Starts the sale in all workers and adds up their tallies. `done` counts the completed requests.
-    pub(super) async fn work(self, done: Arc<AtomicU64>) -> Result<Tally, DemoError> {
+    pub(crate) async fn work(self, done: Arc<AtomicU64>) -> Result<Tally, SaleError> {
         let mut working = FuturesUnordered::new();
         for worker in self.0 {
             working.push(worker.work(Arc::clone(&done)));
@@ -66,20 +64,17 @@ impl WorkerPool {
 }
 
 impl Worker {
-    fn start(server: &Server) -> Result<Self, DemoError> {
-        let failed = |error: std::io::Error| DemoError::Process(error.to_string());
+    fn start() -> Result<Self, SaleError> {
+        let failed = |error: std::io::Error| SaleError::Process(error.to_string());
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
         command
-            .arg(super::WORKER_SUBCOMMAND)
+            .arg(WORKER_SUBCOMMAND)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true);
-        if let Some(password) = &server.password {
-            command.env(PASSWORD_VARIABLE, password);
-        }
         let mut child = command.spawn().map_err(failed)?;
         let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(DemoError::Process("its standard input or output is missing".to_owned()));
+            return Err(SaleError::Process("its standard input or output is missing".to_owned()));
         };
         Ok(Self {
             child,
@@ -88,15 +83,15 @@ impl Worker {
         })
     }
 
-    async fn send(&mut self, message: &ToWorker) -> Result<(), DemoError> {
-        let line = to_json(message).map_err(|error| DemoError::Process(error.to_string()))? + "\n";
+    async fn send(&mut self, message: &ToWorker) -> Result<(), SaleError> {
+        let line = serde_json::to_string(message).map_err(|error| SaleError::Process(error.to_string()))? + "\n";
         let written = self.stdin.write_all(line.as_bytes()).await;
-        written.map_err(|error| DemoError::Process(error.to_string()))
+        written.map_err(|error| SaleError::Process(error.to_string()))
     }
 
     /// Reads the worker's next message. A closed pipe or an invalid message becomes `Failed`.
     async fn receive(&mut self) -> FromWorker {
-        let failed = |text: String| FromWorker::Failed(DemoError::Process(text));
+        let failed = |text: String| FromWorker::Failed(SaleError::Process(text));
         match self.stdout.next_line().await {
             Ok(Some(line)) => serde_json::from_str(&line).unwrap_or_else(|error| failed(error.to_string())),
             Ok(None) => failed("it exited before it finished".to_owned()),
@@ -104,7 +99,7 @@ impl Worker {
         }
     }
 
-    async fn work(mut self, done: Arc<AtomicU64>) -> Result<Tally, DemoError> {
+    async fn work(mut self, done: Arc<AtomicU64>) -> Result<Tally, SaleError> {
         self.send(&ToWorker::Begin).await?;
         let mut counted = 0;
         loop {
@@ -120,7 +115,7 @@ impl Worker {
                     return Ok(tally);
                 }
                 FromWorker::Failed(error) => return Err(error),
-                FromWorker::Ready => return Err(DemoError::Process("unexpected message".to_owned())),
+                FromWorker::Ready => return Err(SaleError::Process("unexpected message".to_owned())),
             }
         }
     }

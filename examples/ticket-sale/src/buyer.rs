@@ -1,21 +1,21 @@
 //! One buyer's state. It numbers its sales, so that it can recognize a sale whose reply was lost.
 
-use super::stock::{Sale, StockReading};
+use crate::stock::{Sale, StockReading};
 use std::time::Duration;
 
 /// The longest pause before a purchase.
 const MAX_THINKING_TIME: Duration = Duration::from_millis(2);
 /// How long a buyer waits for the lock before it gives up a purchase.
-pub(super) const MAX_WAIT: Duration = Duration::from_secs(300);
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(300);
 
 /// Pauses before a purchase, outside any lock. Otherwise the last buyer would always be first again.
-pub(super) async fn think() {
+pub(crate) async fn think() {
     tokio::time::sleep(MAX_THINKING_TIME.mul_f64(fastrand::f64())).await;
 }
 
 /// One buyer.
 #[derive(Debug)]
-pub(super) struct Buyer {
+pub(crate) struct Buyer {
     name: String,
     work: Duration,
     attempts: u64,
@@ -25,7 +25,7 @@ pub(super) struct Buyer {
 
 impl Buyer {
     /// Creates a buyer whose name is unique across all processes.
-    pub(super) fn new(process: u64, number: u64) -> Self {
+    pub(crate) fn new(process: u64, number: u64) -> Self {
         Self {
             name: format!("buyer:{process}:{number}"),
             work: Duration::ZERO,
@@ -35,29 +35,29 @@ impl Buyer {
         }
     }
 
-    pub(super) fn with_work(self, work: Duration) -> Self {
+    pub(crate) fn with_work(self, work: Duration) -> Self {
         Self { work, ..self }
     }
 
     /// Spends the time of `--work` between the read and the write.
-    pub(super) async fn work(&self) {
+    pub(crate) async fn work(&self) {
         if !self.work.is_zero() {
             tokio::time::sleep(self.work).await;
         }
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
     /// A lock value that is unique to this buyer and attempt.
-    pub(super) fn fresh_value(&mut self) -> String {
+    pub(crate) fn fresh_value(&mut self) -> String {
         self.attempts += 1;
         format!("{}:{}", self.name, self.attempts)
     }
 
     /// Prepares the write that sells one ticket. Its outcome is unknown until the stock replies.
-    pub(super) fn prepare_sale(&mut self, reading: StockReading, token: u64) -> Sale<'_> {
+    pub(crate) fn prepare_sale(&mut self, reading: StockReading, token: u64) -> Sale<'_> {
         self.attempts += 1;
         self.outcome_unknown = true;
         Sale {
@@ -70,7 +70,7 @@ impl Buyer {
     }
 
     /// Notes whether the stock recorded the last sale.
-    pub(super) fn confirm(&mut self, recorded: bool) {
+    pub(crate) fn confirm(&mut self, recorded: bool) {
         self.outcome_unknown = false;
         if recorded {
             self.recorded = self.attempts;
@@ -78,7 +78,7 @@ impl Buyer {
     }
 
     /// Whether the reading shows that a sale whose reply was lost has been recorded.
-    pub(super) fn recognises(&mut self, reading: StockReading) -> bool {
+    pub(crate) fn recognises(&mut self, reading: StockReading) -> bool {
         let after_all = reading.last != self.recorded;
         self.recorded = reading.last;
         if after_all {
@@ -88,7 +88,7 @@ impl Buyer {
     }
 
     /// Whether the outcome of the last sale is still unknown.
-    pub(super) fn is_outcome_unknown(&self) -> bool {
+    pub(crate) fn is_outcome_unknown(&self) -> bool {
         self.outcome_unknown
     }
 }

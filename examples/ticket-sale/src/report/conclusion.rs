@@ -1,6 +1,6 @@
-//! The sentence that ends `demo`. It states only what the reports show, whichever strategy they favour.
+//! The sentence that follows the table. It states only what the reports show, whichever strategy they favour.
 
-use super::sales::{SaleReport, milliseconds};
+use super::{SaleReport, milliseconds};
 use crate::arguments::Strategy;
 
 /// Says which strategies sold tickets twice, and compares the mutex with the fastest other one that did not.
