@@ -1,32 +1,11 @@
-//! The library's integration tests, in one binary. `tests/README.md` maps cases to tests.
+//! The library's integration tests, in one binary. `tests/README.md` says how they are sorted.
 
-mod attacks;
-mod callers;
-mod carrying;
-mod catalogue;
-mod cluster;
-mod cluster_mixed;
-mod cluster_multi;
+mod chaos;
 mod conformance;
-mod connecting;
-mod consensus;
-mod doctor;
-mod fairness;
 mod faults;
-mod holders;
-mod lifecycle;
-mod listing;
-mod lost_replies;
-mod managed;
-mod manual_clock;
-mod observing;
-mod package;
-mod quorum;
-mod scripts;
-mod security;
-mod structure;
-mod topologies;
-mod virtual_time;
+mod fixture;
+mod model;
+mod repository;
 
 /// Runs each named case in both layouts.
 macro_rules! in_both_layouts {

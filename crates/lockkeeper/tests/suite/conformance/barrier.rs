@@ -8,8 +8,8 @@ use lockkeeper::{Barrier, BarrierRound, Error, Keeper, LeaseError, ObjectKind, P
 use lockkeeper_testkit::wait_until;
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::stage::{ALL_ROUNDS, SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
+use crate::fixture::stage::{ALL_ROUNDS, SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

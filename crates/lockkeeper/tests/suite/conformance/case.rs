@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::Stage;
 use super::blocking::Pair;
 use super::capability::Capability;
-use super::deployment::Topology;
+use crate::fixture::deployment::Topology;
 
 /// The function of a case. `Style` tells the async ones from the blocking ones.
 pub(crate) trait Body<Style> {

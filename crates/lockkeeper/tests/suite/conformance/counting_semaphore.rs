@@ -7,8 +7,8 @@ use std::time::Duration;
 use lockkeeper::{CountingSemaphore, Error, ObjectKind, PermitsError};
 use lockkeeper_testkit::wait_until;
 
-use super::stage::{ALL_ROUNDS, SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
+use crate::fixture::stage::{ALL_ROUNDS, SOON, soon};
 
 on_both_engines!(
     #![needs(CountingSemaphore)]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use lockkeeper::{Error, ObjectKind, PermitsError};
 
-use super::stage::soon;
 use super::{Stage, on_both_engines};
+use crate::fixture::stage::soon;
 
 on_both_engines!(
     #![needs(OtherObjects)]

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
 
-use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
+use crate::fixture::stage::{SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

@@ -5,8 +5,8 @@ use lockkeeper::{Error, HoldState, Inspection, Keeper, Layout, Lease, MutexGuard
 use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
 
-use super::stage::{ALL_ROUNDS, SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
+use crate::fixture::stage::{ALL_ROUNDS, SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

@@ -68,7 +68,7 @@ async fn a_spin_mutex_excludes_and_waits_by_asking(stage: Stage) {
     let waiting = tokio::spawn(async move { second.spin_mutex("spin").lock().await });
     tokio::task::yield_now().await;
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    let guard = super::stage::soon("the spinning waiter", waiting)
+    let guard = crate::fixture::stage::soon("the spinning waiter", waiting)
         .await
         .unwrap()
         .unwrap();

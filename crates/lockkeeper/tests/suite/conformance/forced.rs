@@ -3,8 +3,8 @@
 use lockkeeper::{Error, Lease, LossReason, PermitsError};
 use lockkeeper_testkit::wait_until;
 
-use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines};
+use crate::fixture::stage::{SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

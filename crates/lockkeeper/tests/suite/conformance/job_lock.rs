@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, HoldState, JobLock, Keeper, Layout, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::wait_until;
 
-use super::stage::{SOON, soon};
 use super::{Stage, on_every_stage, on_every_topology};
+use crate::fixture::stage::{SOON, soon};
 
 on_every_stage!(
     #![needs(OtherObjects)]

@@ -7,8 +7,8 @@ use lockkeeper::{CountDownLatch, Error, Keeper, LatchEnd, ObjectKind};
 use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
 
-use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
+use crate::fixture::stage::{SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

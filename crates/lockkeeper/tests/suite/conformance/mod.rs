@@ -2,15 +2,18 @@
 
 mod barrier;
 mod blocking;
-mod capability;
+pub(crate) mod capability;
 mod case;
 mod counting_semaphore;
+mod crowds;
 mod declared_permits;
-mod deployment;
+mod dropped;
 mod election;
+mod extremes;
 mod fair;
 mod fenced;
 mod forced;
+mod handles;
 mod job_lock;
 mod latch;
 pub(crate) mod multi;
@@ -18,15 +21,16 @@ mod mutex;
 mod numbers;
 mod order;
 mod ownership;
+mod polling;
 mod rwlock;
 mod rwlock_fairness;
 mod rwlock_reentry;
 mod scan;
 mod semaphore;
-mod stage;
+mod thousands;
 mod waiting;
 
-use stage::Stage;
+use crate::fixture::stage::Stage;
 
 /// Runs each named case on the embedded engine and on Redis in both layouts, on etcd and on ZooKeeper.
 ///
@@ -37,8 +41,8 @@ macro_rules! on_every_stage {
         $crate::conformance::declare!([
             embedded_redisson: None, Redisson;
             embedded_plain: None, Plain;
-            redis_redisson: Some($crate::conformance::deployment::Topology::chosen()), Redisson;
-            redis_plain: Some($crate::conformance::deployment::Topology::chosen()), Plain;
+            redis_redisson: Some($crate::fixture::deployment::Topology::chosen()), Redisson;
+            redis_plain: Some($crate::fixture::deployment::Topology::chosen()), Plain;
         ] $($list)*);
     };
 }
@@ -49,7 +53,7 @@ macro_rules! on_both_engines {
     ($($list:tt)*) => {
         $crate::conformance::declare!([
             embedded: None, Redisson;
-            redis: Some($crate::conformance::deployment::Topology::chosen()), Redisson;
+            redis: Some($crate::fixture::deployment::Topology::chosen()), Redisson;
         ] $($list)*);
     };
 }
@@ -87,7 +91,7 @@ pub(crate) use on_every_topology;
 macro_rules! on_topology {
     ($module:ident, $topology:ident, $($case:ident),*) => {
         $crate::conformance::tests!(
-            $module, Some($crate::conformance::deployment::Topology::$topology), Redisson, [$($case)*]
+            $module, Some($crate::fixture::deployment::Topology::$topology), Redisson, [$($case)*]
         );
     };
 }
@@ -97,7 +101,8 @@ pub(crate) use on_topology;
 macro_rules! declare {
     ($stages:tt $(#![needs($($all:ident),*)])? $($(#[needs($($own:ident),*)])? $case:ident),* $(,)?) => {
         mod cases {
-            use $crate::conformance::{capability::Capability, case, deployment::Topology};
+            use $crate::conformance::{capability::Capability, case};
+            use $crate::fixture::deployment::Topology;
 
             const NEEDS: &[Capability] = &[$($(Capability::$all),*)?];
             $(pub(super) fn $case(topology: Option<Topology>, layout: lockkeeper::Layout) {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LeaseError, LossReason, NameError, ObjectKind, Unlocked};
 
-use super::stage::{SOON, soon};
 use super::{Stage, on_every_stage, on_every_topology};
+use crate::fixture::stage::{SOON, soon};
 
 on_every_stage!(
     locks_excludes_and_frees,

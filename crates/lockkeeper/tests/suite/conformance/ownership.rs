@@ -2,8 +2,8 @@ use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
 
-use super::stage::soon;
 use super::{Stage, on_every_stage};
+use crate::fixture::stage::soon;
 
 on_every_stage!(
     ownership_belongs_to_the_guard,

@@ -8,8 +8,8 @@ use lockkeeper::{Error, Keeper, Polling, RwLock};
 use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
 
-use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines};
+use crate::fixture::stage::{SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

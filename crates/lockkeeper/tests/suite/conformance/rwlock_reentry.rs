@@ -7,8 +7,8 @@ use lockkeeper::{Error, HoldState, Lease, Unlocked};
 use lockkeeper_testkit::wait_until;
 
 use super::blocking::Pair;
-use super::stage::{SOON, soon};
 use super::{Stage, on_both_engines};
+use crate::fixture::stage::{SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

@@ -9,8 +9,8 @@ use futures_util::future::poll_immediate;
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, PermitsError, Semaphore, Unlocked};
 use lockkeeper_testkit::wait_until;
 
-use super::stage::{ALL_ROUNDS, SOON, soon};
 use super::{Stage, on_both_engines, on_every_topology};
+use crate::fixture::stage::{ALL_ROUNDS, SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

@@ -1,0 +1,123 @@
+//! Extreme settings, such as `Duration::MAX`, that a caller may compute.
+
+use std::time::Duration;
+
+use lockkeeper::{Error, Keeper, Polling};
+use lockkeeper_testkit::RedisServer;
+
+use crate::fixture::stage::soon;
+
+/// With an infinite re-check interval, only signals wake a waiter.
+#[tokio::test]
+async fn a_recheck_without_end_is_one() {
+    let server = RedisServer::start();
+    let patient = || Keeper::builder().recheck(Duration::MAX);
+    let on_redis = (
+        patient().connect(&server.url()).await.unwrap(),
+        patient().connect(&server.url()).await.unwrap(),
+    );
+    let embedded = patient().embedded();
+    let peer = embedded.embedded_peer().unwrap();
+    for (holder, waiter) in [on_redis, (embedded, peer)] {
+        waits(&holder, &waiter).await;
+    }
+}
+
+async fn waits(holder: &Keeper, waiter: &Keeper) {
+    let mutex = holder.mutex("seat").lock().await.unwrap();
+    let fair = holder.fair_mutex("fair").lock().await.unwrap();
+    let latch = holder.latch("latch");
+    latch.try_set_count(1).await.unwrap();
+    let slots = holder.semaphore("slots");
+    slots.try_set_permits(1).await.unwrap();
+    let permit = slots.acquire().await.unwrap();
+    let waiting = {
+        let (seat, fair, latch, slots) = (
+            waiter.mutex("seat"),
+            waiter.fair_mutex("fair"),
+            waiter.latch("latch"),
+            waiter.semaphore("slots"),
+        );
+        tokio::spawn(async move {
+            let all = tokio::join!(seat.lock(), fair.lock(), latch.wait(), slots.acquire());
+            (all.0.map(drop), all.1.map(drop), all.2.map(drop), all.3.map(drop))
+        })
+    };
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    mutex.unlock().await.unwrap();
+    fair.unlock().await.unwrap();
+    latch.count_down().await.unwrap();
+    permit.unlock().await.unwrap();
+    let all = soon("all that wait", waiting).await.unwrap();
+    assert_eq!(all, (Ok(()), Ok(()), Ok(()), Ok(())));
+}
+
+/// An infinite polling pause blocks no other caller, and its own caller still times out.
+#[tokio::test]
+async fn a_polling_pause_without_end_is_one() {
+    let holder = Keeper::embedded();
+    let waiter = holder.embedded_peer().unwrap();
+    let _seat = holder.mutex("seat").lock().await.unwrap();
+    let _fair = holder.fair_mutex("fair").lock().await.unwrap();
+    let never = Polling::every(Duration::MAX);
+    let growing = Polling::every(Duration::from_secs(1)).growing(f64::INFINITY, Duration::MAX);
+    for polling in [never, growing] {
+        for mutex in [waiter.mutex("seat"), waiter.fair_mutex("fair")] {
+            let mutex = mutex.polling(polling).wait(Duration::from_millis(50));
+            let reported = soon("the end of the wait", mutex.lock()).await;
+            assert!(reported.is_err_and(|error| error.is_contention()));
+        }
+    }
+}
+
+/// Every engine treats infinite limits as very long ones.
+#[tokio::test]
+async fn limits_without_end_are_long_ones() {
+    let server = RedisServer::start();
+    let endless = || {
+        Keeper::builder()
+            .fair_grace(Duration::MAX)
+            .unreachable_after(Duration::MAX)
+    };
+    let on_redis = endless().connect(&server.url()).await.unwrap();
+    for holder in [on_redis, endless().embedded()] {
+        let fair = holder.fair_mutex("fair").max_hold(Duration::MAX);
+        let held = soon("the first", fair.lock()).await.unwrap();
+        let next = tokio::spawn({
+            let fair = fair.clone().wait(Duration::MAX);
+            async move { fair.lock().await.map(drop) }
+        });
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        let gives_up = fair.clone().wait(Duration::from_millis(50)).lock().await;
+        assert!(gives_up.is_err_and(|error| error.is_contention()));
+        assert!(!next.is_finished());
+        let reported = held.extend(Duration::MAX).await;
+        assert!(matches!(reported, Err(Error::Lease(_))), "{reported:?}");
+        held.unlock().await.unwrap();
+        soon("the next", next).await.unwrap().unwrap();
+
+        let reported = holder.barrier("meet", 2).lease(Duration::MAX).wait().await;
+        assert!(matches!(reported, Err(Error::Lease(_))), "{reported:?}");
+        let reported = holder.job_lock("job").at_least(Duration::MAX).try_start().await;
+        assert!(matches!(reported, Err(Error::Lease(_))), "{reported:?}");
+        let slots = holder.semaphore("slots");
+        assert!(slots.try_set_permits_for(1, Duration::MAX).await.is_err());
+        assert!(slots.try_set_permits_for(1, Duration::ZERO).await.is_err());
+        assert!(slots.set_permits(u32::MAX).await.is_err());
+        slots.add_permits(i32::MIN).await.unwrap();
+        slots.add_permits(i32::MIN).await.unwrap();
+        assert_eq!(slots.available_permits().await.unwrap(), 2 * i64::from(i32::MIN));
+        slots.set_permits(i32::MAX.cast_unsigned()).await.unwrap();
+        slots.add_permits(i32::MAX).await.unwrap();
+        assert_eq!(slots.drain_permits().await.unwrap(), 2 * i32::MAX.cast_unsigned());
+        assert!(slots.acquire_many(u32::MAX).await.is_err());
+        assert_eq!(slots.total_permits().await.unwrap(), 0);
+        let latch = holder.latch("latch");
+        assert!(latch.try_set_count(u32::MAX).await.unwrap());
+        assert_eq!(latch.count_down().await.unwrap(), u64::from(u32::MAX) - 1);
+        assert!(latch.remove().await.unwrap());
+        let waited = soon("a long wait", holder.latch("none").wait_timeout(Duration::MAX)).await;
+        assert!(waited.is_ok(), "{waited:?}");
+        soon("the close", holder.close_within(Duration::MAX)).await;
+    }
+}

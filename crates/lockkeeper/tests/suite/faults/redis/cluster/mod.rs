@@ -1,0 +1,506 @@
+//! Locks on a real cluster: sharding, slot migration and failover.
+
+mod multi;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use lockkeeper::{Error, HoldState, Keeper, LatchEnd, Lease, Refusal, Unlocked};
+use lockkeeper_testkit::{RedisCluster, RedisServer, real_time, wait_until};
+use redis::cmd;
+use tokio::task::JoinSet;
+
+/// The time limit for a hung test. It allows for a failover of several seconds.
+pub(crate) const SOON: Duration = Duration::from_secs(30);
+
+pub(crate) async fn keeper(cluster: &RedisCluster) -> Keeper {
+    Keeper::connect(&cluster.url()).await.expect("a running cluster")
+}
+
+pub(crate) async fn soon<F: Future>(what: &str, future: F) -> F::Output {
+    match real_time::timeout(SOON, future).await {
+        Ok(output) => output,
+        Err(_) => panic!("still waiting for: {what}"),
+    }
+}
+
+/// A name in the shard of the master with this index.
+pub(crate) async fn name_on(cluster: &RedisCluster, index: usize) -> String {
+    for number in 0..1_000 {
+        let name = format!("name-{number}");
+        if cluster.first_master_of(cluster.slot(&name).await) == index {
+            return name;
+        }
+    }
+    panic!("a thousand names, and none on master {index}");
+}
+
+pub(crate) async fn exists(node: &RedisServer, key: &str) -> bool {
+    node.query::<i64>(cmd("EXISTS").arg(key)).await == 1
+}
+
+/// With a single-server URL, a cluster node refuses most names. The error suggests the cluster URL.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_node_behind_a_single_server_url_is_reported() {
+    let cluster = RedisCluster::start(2, false).await;
+    let keeper = Keeper::connect(&cluster.master(0).url()).await.unwrap();
+    let name = name_on(&cluster, 1).await;
+    let error = keeper.mutex(&name).try_lock().await.unwrap_err();
+    assert!(error.to_string().contains("redis+cluster://"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_name_is_locked_on_its_own_shard() {
+    let cluster = RedisCluster::start(3, false).await;
+    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    for number in 0..30 {
+        let name = match number % 3 {
+            0 => format!("order:{number}"),
+            1 => format!("{{orders}}:{number}"),
+            _ => format!("with space {number}"),
+        };
+        for (one, other) in [
+            (first.mutex(&name), second.mutex(&name)),
+            (first.fair_mutex(&name), second.fair_mutex(&name)),
+            (first.fenced_mutex(&name), second.fenced_mutex(&name)),
+        ] {
+            let guard = soon("the lock", one.lock()).await.unwrap();
+            assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
+            assert_eq!(first.inspect(&name).await.unwrap().holders[0].owner, guard.owner());
+            let shard = cluster.first_master_of(cluster.slot(&name).await);
+            assert!(exists(cluster.master(shard), &name).await);
+            guard.extend(Duration::from_secs(40)).await.unwrap();
+            assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        }
+    }
+}
+
+/// B33: helper keys share the slot of the name.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
+    let cluster = RedisCluster::start(3, false).await;
+    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    for index in 0..3 {
+        let name = name_on(&cluster, index).await;
+        let guard = first.mutex(&name).lease(Lease::fixed(SOON * 4)).lock().await.unwrap();
+        let waiting = tokio::spawn({
+            let mutex = second.mutex(&name);
+            async move { mutex.lock().await }
+        });
+        let channel = format!("redisson_lock__channel:{{{name}}}");
+        wait_until("a subscription in the shard", SOON, async || {
+            let reported: Vec<String> = cluster.master(index).query(cmd("PUBSUB").arg("SHARDCHANNELS")).await;
+            if reported.contains(&channel) {
+                Ok(())
+            } else {
+                Err(reported)
+            }
+        })
+        .await;
+        guard.unlock().await.unwrap();
+        // Only the message can wake the waiter in time, since the lease is far longer than this wait.
+        soon("the waiter", waiting)
+            .await
+            .unwrap()
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
+    }
+}
+
+/// Redisson's testInCluster and the other read-write lock operations, on every shard.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn read_write_locks_live_on_the_shard_of_their_name() {
+    let cluster = RedisCluster::start(3, false).await;
+    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let mut renewed = Vec::new();
+    for index in 0..3 {
+        let plain = name_on(&cluster, index).await;
+        for name in [plain.clone(), format!("{{{plain}}}:tagged")] {
+            let lease = Lease::renewed(Duration::from_secs(2));
+            let (lock, other) = (first.rwlock(&name).lease(lease), second.rwlock(&name));
+            let (reader, beside) = (lock.read().await.unwrap(), other.read().await.unwrap());
+            assert!(exists(cluster.master(index), &name).await);
+            let (reader, error) = reader.try_upgrade().await.unwrap_err();
+            assert!(matches!(error, Error::OtherReaders { .. }), "{error:?}");
+            let writing = tokio::spawn({
+                let other = other.clone();
+                async move { other.write().await }
+            });
+            wait_until("a notice", SOON, async || {
+                !first.inspect(&name).await.unwrap().waiting.is_empty()
+            })
+            .await;
+            beside.unlock().await.unwrap();
+            let writer = soon("the upgrade", reader.try_upgrade()).await.unwrap();
+            let reader = writer.downgrade().await.unwrap();
+            assert!(
+                matches!(other.try_read().await, Err(Error::Busy { .. })),
+                "a writer waits"
+            );
+            assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+            let writer = soon("the writer who waited", writing).await.unwrap().unwrap();
+            assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+            renewed.push(lock.read().await.unwrap());
+        }
+    }
+    // Let renewal batches run on several shards.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    for reader in renewed {
+        assert_eq!(reader.state(), HoldState::Held);
+        assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+    }
+}
+
+/// B33: the helper keys of semaphores and latches share the name's slot, and messages wake waiters on every shard.
+///
+/// Redisson's layout has one exception: a latch whose name contains a hash tag.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
+    let cluster = RedisCluster::start(3, false).await;
+    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    for index in 0..3 {
+        let plain = name_on(&cluster, index).await;
+        for name in [format!("{plain} leased"), format!("{{{plain}}}:leased")] {
+            let semaphore = first.semaphore(&name);
+            semaphore.try_set_permits(2).await.unwrap();
+            let both = semaphore.acquire_many(2).await.unwrap();
+            both.extend(SOON * 4).await.unwrap();
+            let waiting = tokio::spawn({
+                let semaphore = second.semaphore(&name);
+                async move { semaphore.acquire().await }
+            });
+            listened(&cluster, "redisson_sc", &name).await;
+            assert_eq!(both.unlock().await, Ok(Unlocked::Freed));
+            soon("a permit", waiting)
+                .await
+                .unwrap()
+                .unwrap()
+                .unlock()
+                .await
+                .unwrap();
+            assert_eq!(semaphore.total_permits().await, Ok(2));
+        }
+        let counting = first.counting_semaphore(format!("{{{plain}}}:plain"));
+        counting.try_set_permits(1).await.unwrap();
+        counting.acquire(1).await.unwrap();
+        let waiting = tokio::spawn({
+            let counting = second.counting_semaphore(format!("{{{plain}}}:plain"));
+            async move { counting.acquire(1).await }
+        });
+        listened(&cluster, "redisson_sc", &format!("{{{plain}}}:plain")).await;
+        counting.release(1).await.unwrap();
+        soon("the number", waiting).await.unwrap().unwrap();
+
+        let latch = first.latch(format!("{plain} latch"));
+        latch.try_set_count(1).await.unwrap();
+        let waiting = tokio::spawn({
+            let latch = second.latch(format!("{plain} latch"));
+            async move { latch.wait().await }
+        });
+        listened(
+            &cluster,
+            "redisson_countdownlatch__channel__",
+            &format!("{plain} latch"),
+        )
+        .await;
+        assert_eq!(latch.count_down().await, Ok(0));
+        assert_eq!(soon("the latch", waiting).await.unwrap(), Ok(LatchEnd::Open));
+    }
+    let split = first.latch("{orders}:42");
+    let refused = split.try_set_count(1).await;
+    let slot = Refusal::Slot;
+    assert!(
+        matches!(&refused, Err(Error::Refused { refusal, .. }) if *refusal == slot),
+        "{refused:?}"
+    );
+    assert_eq!(split.count().await, Ok(0), "nothing was set");
+}
+
+/// Waits until the channel of `name` has a subscriber on any shard.
+pub(crate) async fn listened(cluster: &RedisCluster, prefix: &str, name: &str) {
+    wait_until("a subscription in a shard", SOON, async || {
+        let mut all = Vec::new();
+        for index in 0..3 {
+            let reported: Vec<String> = cluster.master(index).query(cmd("PUBSUB").arg("SHARDCHANNELS")).await;
+            all.extend(reported);
+        }
+        let found = all
+            .iter()
+            .any(|channel| channel.starts_with(prefix) && channel.contains(name));
+        if found { Ok(()) } else { Err(all) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slot_that_moves_takes_its_locks_along() {
+    let cluster = RedisCluster::start(3, false).await;
+    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let slot = cluster.slot("{moving}").await;
+    let index = cluster.first_master_of(slot);
+    let (from, to) = (cluster.master(index), cluster.master((index + 1) % 3));
+    let held = first.mutex("{moving}:held").lock().await.unwrap();
+    let waiting = tokio::spawn({
+        let mutex = second.mutex("{moving}:held");
+        async move { mutex.lock().await }
+    });
+    cluster.begin_move(slot, from, to).await;
+    // During a migration, multi-key requests fail if some keys are missing. So a new lock waits until it ends.
+    let new = tokio::spawn({
+        let mutex = first.mutex("{moving}:new");
+        async move { mutex.lock().await }
+    });
+    let error = second.mutex("{moving}:tried").try_lock().await.unwrap_err();
+    assert!(!error.is_contention() && error.is_retryable(), "{error:?}");
+    assert_eq!(held.state(), HoldState::Held);
+    cluster.end_move(slot, from, to).await;
+    let new = soon("a new lock", new).await.unwrap().unwrap();
+    assert!(exists(to, "{moving}:held").await && exists(to, "{moving}:new").await);
+    soon("a renewal on the new master", held.extend(Duration::from_secs(60)))
+        .await
+        .unwrap();
+    assert_eq!(soon("the unlock", new.unlock()).await, Ok(Unlocked::Freed));
+    assert_eq!(soon("the unlock", held.unlock()).await, Ok(Unlocked::Freed));
+    let guard = soon("the waiter", waiting).await.unwrap().unwrap();
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_orderly_failover_keeps_held_locks() {
+    let cluster = RedisCluster::start(3, true).await;
+    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let name = name_on(&cluster, 0).await;
+    let lease = Lease::renewed(Duration::from_secs(4));
+    let held = first.mutex(&name).lease(lease).lock().await.unwrap();
+    let waiting = tokio::spawn({
+        let mutex = second.mutex(&name);
+        async move { mutex.lock().await }
+    });
+    cluster.fail_over(0).await;
+    // Longer than the lease: it is renewed on the new master.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(held.state(), HoldState::Held);
+    assert!(exists(cluster.replica(0), &name).await);
+    assert_eq!(soon("the unlock", held.unlock()).await, Ok(Unlocked::Freed));
+    let guard = soon("the waiter", waiting).await.unwrap().unwrap();
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_master_that_dies_is_replaced_and_the_others_continue() {
+    let cluster = RedisCluster::start(3, true).await;
+    let keeper = keeper(&cluster).await;
+    let (name, other) = (name_on(&cluster, 0).await, name_on(&cluster, 1).await);
+    keeper.mutex(&name).lock().await.unwrap().unlock().await.unwrap();
+    cluster.master(0).kill();
+    let guard = keeper.mutex(&other).lock().await.unwrap();
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    let started = Instant::now();
+    let wait = Duration::from_millis(300);
+    let error = keeper.mutex(&name).wait(wait).lock().await.unwrap_err();
+    assert!(!error.is_contention(), "{error:?}");
+    assert!(started.elapsed() < wait + Duration::from_secs(2));
+    cluster.takes_over(0).await;
+    let guard = soon("the lock on the new master", async {
+        loop {
+            match keeper.mutex(&name).wait(SOON).lock().await {
+                Ok(guard) => return guard,
+                Err(error) => assert!(error.is_retryable(), "{error:?}"),
+            }
+        }
+    })
+    .await;
+    assert!(exists(cluster.replica(0), &name).await);
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+/// When a whole shard is down, its locks fail with the reason and all other locks keep working.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_that_is_down_fails_alone() {
+    let cluster = RedisCluster::start(3, false).await;
+    let keeper = keeper(&cluster).await;
+    let names = [
+        name_on(&cluster, 0).await,
+        name_on(&cluster, 1).await,
+        name_on(&cluster, 2).await,
+    ];
+    let held = keeper
+        .mutex(&names[0])
+        .lease(Lease::renewed(Duration::from_secs(2)))
+        .lock()
+        .await
+        .unwrap();
+    let safe = keeper
+        .mutex(&names[1])
+        .lease(Lease::renewed(Duration::from_secs(2)))
+        .lock()
+        .await
+        .unwrap();
+    cluster.master(0).kill();
+    let error = keeper
+        .mutex(format!("{{{}}}:2", names[0]))
+        .wait(Duration::from_millis(500))
+        .lock()
+        .await
+        .unwrap_err();
+    assert!(!error.is_contention() && error.is_retryable(), "{error:?}");
+    soon("the loss", held.lost()).await;
+    assert_eq!(safe.state(), HoldState::Held, "renewed beside the shard that is down");
+    let guard = keeper.mutex(&names[2]).lock().await.unwrap();
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(safe.unlock().await, Ok(Unlocked::Freed));
+}
+
+/// A shard that does not answer must not hold up the renewals of others, however many there are.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {
+    let cluster = RedisCluster::start(3, false).await;
+    let keeper = keeper(&cluster).await;
+    let lease = Lease::renewed(Duration::from_secs(6));
+    let (mut frozen, mut healthy) = (Vec::new(), Vec::new());
+    for name in names_in_slots_of_their_own(&cluster, 300).await {
+        let guard = keeper.mutex(&name).lease(lease).lock().await.unwrap();
+        match cluster.first_master_of(cluster.slot(&name).await) {
+            0 => frozen.push(guard),
+            _ => healthy.push(guard),
+        }
+    }
+    cluster.master(0).freeze();
+    // Each healthy hold is renewed several times during this wait.
+    wait_until("the end of all holds on the frozen shard", SOON, async || {
+        let doubtful = healthy.iter().filter(|guard| guard.state() != HoldState::Held).count();
+        assert_eq!(doubtful, 0, "of {} on the other shards", healthy.len());
+        let left = frozen
+            .iter()
+            .filter(|guard| !matches!(guard.state(), HoldState::Lost(_)))
+            .count();
+        if left == 0 { Ok(()) } else { Err(left) }
+    })
+    .await;
+    assert!(frozen.len() > 30 && healthy.len() > 60);
+    for guard in healthy {
+        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    }
+    cluster.master(0).thaw();
+}
+
+/// Each slot needs a request of its own, and none of them waits for the answer to another.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
+    const SLOTS: usize = 1_000;
+    let cluster = RedisCluster::start(1, false).await;
+    let keeper = keeper(&cluster).await;
+    // The first renewal opens the renewal connection.
+    let short = keeper.mutex("short").lease(Lease::renewed(Duration::from_secs(1)));
+    let short = short.lock().await.unwrap();
+    let mut last = short.remaining();
+    wait_until("a renewal", SOON, async || {
+        let before = std::mem::replace(&mut last, short.remaining());
+        (last > before).then_some(()).ok_or(())
+    })
+    .await;
+    short.unlock().await.unwrap();
+    let lease = Lease::renewed(Duration::from_secs(15));
+    let names = names_in_slots_of_their_own(&cluster, SLOTS).await;
+    let guards = join_all(names.iter().map(|name| {
+        let mutex = keeper.mutex(name).lease(lease);
+        async move { mutex.lock().await.unwrap() }
+    }))
+    .await;
+    cluster.master(0).freeze();
+    let before = keeper.round_trips();
+    wait_until("a request for every slot", SOON, async || {
+        let sent = keeper.round_trips() - before;
+        if sent >= SLOTS as u64 { Ok(()) } else { Err(sent) }
+    })
+    .await;
+    cluster.master(0).thaw();
+    wait_until("the renewal of every hold", SOON, async || {
+        let others = guards.iter().filter(|guard| guard.state() != HoldState::Held).count();
+        if others == 0 { Ok(()) } else { Err(others) }
+    })
+    .await;
+}
+
+/// After a failover, the replicated queue is still served and holds do not overlap.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_queued_waiter_is_served_after_an_orderly_failover() {
+    let cluster = RedisCluster::start(3, true).await;
+    let name = name_on(&cluster, 0).await;
+    let guard = keeper(&cluster).await.mutex(&name).lock().await.unwrap();
+    let holders = Arc::new(AtomicUsize::new(0));
+    let mut waiting = JoinSet::new();
+    for count in 1..=4 {
+        let keeper = keeper(&cluster).await;
+        let (mutex, holders) = (keeper.mutex(&name), Arc::clone(&holders));
+        waiting.spawn(async move {
+            let guard = mutex.lock().await.unwrap();
+            let before = holders.fetch_add(1, Ordering::SeqCst);
+            // Hold long enough to detect an overlap.
+            real_time::sleep(Duration::from_millis(100)).await;
+            holders.fetch_sub(1, Ordering::SeqCst);
+            guard.unlock().await.unwrap();
+            drop(keeper);
+            before
+        });
+        wait_until("a queue entry", SOON, async || {
+            let queue = format!("lockkeeper_queue:{{{name}}}");
+            let positions: usize = cluster.master(0).query(cmd("ZCARD").arg(queue)).await;
+            if positions == count { Ok(()) } else { Err(positions) }
+        })
+        .await;
+    }
+    cluster.fail_over(0).await;
+    guard.unlock().await.unwrap();
+    while let Some(before) = soon("the next waiter", waiting.join_next()).await {
+        assert_eq!(before.unwrap(), 0, "two had the lock");
+    }
+}
+
+/// Returns `count` names in distinct slots.
+async fn names_in_slots_of_their_own(cluster: &RedisCluster, count: usize) -> Vec<String> {
+    let mut slots = HashSet::new();
+    let mut names = Vec::new();
+    for number in 0.. {
+        let name = format!("name-{number}");
+        if slots.insert(cluster.slot(&name).await) {
+            names.push(name);
+        }
+        if names.len() == count {
+            break;
+        }
+    }
+    names
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_seed_node_is_enough_and_none_is_an_error() {
+    let cluster = RedisCluster::start(3, false).await;
+    let url = format!("redis+cluster://127.0.0.1:1,{}", cluster.master(2).address());
+    let keeper = Keeper::connect(&url).await.unwrap();
+    for index in 0..3 {
+        let name = name_on(&cluster, index).await;
+        let guard = keeper.mutex(&name).lock().await.unwrap();
+        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    }
+    let error = Keeper::connect("redis+cluster://127.0.0.1:1,127.0.0.1:2")
+        .await
+        .unwrap_err();
+    assert!(error.is_unreachable(), "{error:?}");
+    for bad in [
+        "redis+cluster://",
+        "redis+cluster://a,,b",
+        "redis+cluster://127.0.0.1:1/3",
+    ] {
+        assert!(matches!(Keeper::connect(bad).await, Err(Error::Url(_))), "{bad}");
+    }
+    // A server without cluster mode is refused.
+    let alone = RedisServer::start();
+    let url = format!("redis+cluster://{}", alone.address());
+    assert!(matches!(Keeper::connect(&url).await, Err(Error::Refused { .. })));
+}

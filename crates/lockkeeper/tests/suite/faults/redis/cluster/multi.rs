@@ -1,0 +1,229 @@
+//! The multi mutex and the barrier on a real cluster.
+
+use std::time::Duration;
+
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, NameError, Unlocked};
+use lockkeeper_testkit::{RedisCluster, wait_until};
+use redis::cmd;
+
+use super::{SOON, exists, keeper, listened, name_on, soon};
+use crate::conformance::multi::overlap;
+
+/// One name on each of three shards.
+async fn names(cluster: &RedisCluster) -> [String; 3] {
+    [
+        name_on(cluster, 0).await,
+        name_on(cluster, 1).await,
+        name_on(cluster, 2).await,
+    ]
+}
+
+async fn held(cluster: &RedisCluster, names: &[String; 3]) -> [bool; 3] {
+    let mut held = [false; 3];
+    for (index, name) in names.iter().enumerate() {
+        held[index] = exists(cluster.master(index), name).await;
+    }
+    held
+}
+
+async fn all_become_free(cluster: &RedisCluster, names: &[String; 3]) {
+    wait_until("all names to be free", SOON, async || {
+        let held = held(cluster, names).await;
+        if held == [false; 3] { Ok(()) } else { Err(held) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
+    let cluster = RedisCluster::start(3, false).await;
+    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let names = names(&cluster).await;
+    let lease = Lease::renewed(Duration::from_secs(2));
+    let all = first.multi_mutex(&names).lease(lease).lock().await.unwrap();
+    assert_eq!(held(&cluster, &names).await, [true; 3]);
+    for name in &names {
+        let single = second.fenced_mutex(name).try_lock().await;
+        assert!(matches!(single, Err(Error::Busy { .. })), "{single:?}");
+        assert_eq!(first.inspect(name).await.unwrap().holders[0].owner, all.owner());
+        assert_eq!(first.inspect(name).await.unwrap().token, all.token(name));
+    }
+    // Longer than the lease, with batches on every shard.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert_eq!(all.state(), HoldState::Held);
+    all.extend(SOON).await.unwrap();
+    assert_eq!(all.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(held(&cluster, &names).await, [false; 3]);
+
+    // Losing one name loses the whole hold, and the other names are released.
+    let all = first.multi_mutex(&names).lease(lease).lock().await.unwrap();
+    let _: i64 = cluster.master(1).query(cmd("DEL").arg(&names[1])).await;
+    soon("the loss", all.lost()).await;
+    assert_eq!(all.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+    all_become_free(&cluster, &names).await;
+}
+
+/// Names in the same slot are acquired by one request.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn names_that_share_a_slot_are_taken_by_one_script() {
+    let cluster = RedisCluster::start(3, false).await;
+    let keeper = keeper(&cluster).await;
+    let other = name_on(&cluster, 0).await;
+    for (names, requests) in [
+        (vec!["{orders}:1".to_owned(), "{orders}:2".to_owned()], 1),
+        (vec!["{orders}:1".to_owned(), "{orders}:2".to_owned(), other], 2),
+    ] {
+        // Load the scripts and open the connections.
+        keeper.multi_mutex(&names).lock().await.unwrap().unlock().await.unwrap();
+        let before = keeper.round_trips();
+        let all = keeper.multi_mutex(&names).lock().await.unwrap();
+        assert_eq!(keeper.round_trips() - before, requests, "{names:?}");
+        let before = keeper.round_trips();
+        assert_eq!(all.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(keeper.round_trips() - before, requests, "{names:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_busy_name_on_any_shard_leaves_the_others_free() {
+    let cluster = RedisCluster::start(3, false).await;
+    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let names = names(&cluster).await;
+    for (index, name) in names.iter().enumerate() {
+        let single = second.mutex(name).lease(Lease::fixed(SOON * 4)).lock().await.unwrap();
+        let mut only = [false; 3];
+        only[index] = true;
+        let refused = first.multi_mutex(&names).try_lock().await.unwrap_err();
+        assert!(
+            matches!(&refused, Error::Busy { name: busy, .. } if busy == name),
+            "{refused:?}"
+        );
+        assert_eq!(held(&cluster, &names).await, only, "given back before the answer");
+
+        // A waiter holds no names, and a message from the busy name's shard wakes it.
+        let waiting = tokio::spawn({
+            let all = first.multi_mutex(&names);
+            async move { all.lock().await }
+        });
+        listened(&cluster, "redisson_lock__channel", name).await;
+        wait_until("no name held", SOON, async || held(&cluster, &names).await == only).await;
+        single.unlock().await.unwrap();
+        let all = soon("the waiter", waiting).await.unwrap().unwrap();
+        assert_eq!(all.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(held(&cluster, &names).await, [false; 3]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_kind_on_any_shard_is_reported_by_its_name() {
+    let cluster = RedisCluster::start(3, false).await;
+    let keeper = keeper(&cluster).await;
+    let names = names(&cluster).await;
+    for (index, name) in names.iter().enumerate() {
+        let _: i64 = cluster.master(index).query(cmd("LPUSH").arg(name).arg("x")).await;
+        let refused = keeper.multi_mutex(&names).lock().await.unwrap_err();
+        assert!(
+            matches!(&refused, Error::WrongKind { name: wrong, .. } if wrong == name),
+            "{refused:?}"
+        );
+        let mut only = [false; 3];
+        only[index] = true;
+        assert_eq!(held(&cluster, &names).await, only);
+        let _: i64 = cluster.master(index).query(cmd("DEL").arg(name)).await;
+    }
+    let none: [&str; 0] = [];
+    let refused = keeper.multi_mutex(none).try_lock().await.unwrap_err();
+    assert!(matches!(refused, Error::Name(NameError::NoNames)), "{refused:?}");
+}
+
+/// Sets that span shards neither deadlock nor livelock, in any order of names.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overlapping_sets_of_all_shards_all_finish() {
+    let cluster = RedisCluster::start(3, false).await;
+    let keepers = [keeper(&cluster).await, keeper(&cluster).await, keeper(&cluster).await];
+    overlap(keepers).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wait_that_is_dropped_anywhere_holds_nothing() {
+    let cluster = RedisCluster::start(3, false).await;
+    let keeper = keeper(&cluster).await;
+    let names = names(&cluster).await;
+    // Drop the call at times from before its first request to after its last reply.
+    for microseconds in (0..4_000).step_by(100) {
+        let all = keeper.multi_mutex(&names).lease(Lease::fixed(SOON * 4));
+        let limit = Duration::from_micros(microseconds);
+        drop(tokio::time::timeout(limit, all.lock()).await);
+    }
+    all_become_free(&cluster, &names).await;
+    let guard = soon("all of them", keeper.multi_mutex(&names).lock()).await.unwrap();
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+/// While one shard is unreachable, the names on other shards are not kept.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_that_is_down_keeps_no_name_of_the_others() {
+    let cluster = RedisCluster::start(3, false).await;
+    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let names = names(&cluster).await;
+    let held = first
+        .multi_mutex(&names)
+        .lease(Lease::renewed(Duration::from_secs(2)))
+        .lock()
+        .await
+        .unwrap();
+    cluster.master(1).kill();
+    soon("the loss", held.lost()).await;
+    drop(held);
+    let wait = Duration::from_millis(500);
+    let error = second.multi_mutex(&names).wait(wait).lock().await.unwrap_err();
+    assert!(!error.is_contention() && error.is_retryable(), "{error:?}");
+    for index in [0, 2] {
+        let guard = soon("a name of another shard", second.mutex(&names[index]).lock())
+            .await
+            .unwrap();
+        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    }
+}
+
+async fn waits_for(keeper: &Keeper, name: &str, waiting: u32) {
+    wait_until("a participant to wait", SOON, async || {
+        keeper.barrier(name, 2).waiting().await == Ok(waiting)
+    })
+    .await;
+}
+
+/// B33: a barrier's keys share the name's slot, and its messages wake participants on every shard.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn barriers_live_on_the_shards_of_their_names() {
+    let cluster = RedisCluster::start(3, false).await;
+    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    for index in 0..3 {
+        let plain = name_on(&cluster, index).await;
+        for name in [plain.clone(), format!("{{{plain}}}:tagged")] {
+            let lease = Duration::from_secs(120);
+            let waiting = tokio::spawn({
+                let barrier = first.barrier(&name, 2).lease(lease);
+                async move { barrier.wait().await }
+            });
+            waits_for(&second, &name, 1).await;
+            listened(&cluster, "lockkeeper_barrier_channel", &plain).await;
+            assert!(exists(cluster.master(index), &name).await);
+            let came = soon("the second participant", second.barrier(&name, 2).wait())
+                .await
+                .unwrap();
+            // Only the message can wake the participant in time, since its next heartbeat is much later.
+            let waited = soon("the first participant", waiting).await.unwrap().unwrap();
+            assert_eq!(came.round, waited.round);
+
+            let waiting = tokio::spawn({
+                let barrier = first.barrier(&name, 2).lease(lease);
+                async move { barrier.wait().await }
+            });
+            waits_for(&second, &name, 1).await;
+            second.barrier(&name, 2).reset().await.unwrap();
+            let broken = soon("the broken round", waiting).await.unwrap();
+            assert!(matches!(broken, Err(Error::BarrierBroken { .. })), "{broken:?}");
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! The doctor's trials, on healthy deployments and on servers that lack something.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::{Diagnosis, Keeper, Severity, Verdict};
+use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
+use lockkeeper_testkit::{
+    ManagedRedis, Matcher, Proxy, RedisCluster, RedisServer, Restriction, independent_masters, wait_until,
+};
+
+async fn diagnose(url: &str) -> Diagnosis {
+    Keeper::builder().diagnose(url, "shop:[order]").await.unwrap().remove(0)
+}
+
+fn with_verdict(report: &Diagnosis, verdict: Verdict) -> Vec<&'static str> {
+    let trials = report.trials.iter().filter(|trial| trial.verdict == verdict);
+    trials.map(|trial| trial.what).collect()
+}
+
+fn severity(report: &Diagnosis, id: &str) -> Option<Severity> {
+    report
+        .findings
+        .iter()
+        .find(|finding| finding.id == id)
+        .map(|finding| finding.severity)
+}
+
+#[track_caller]
+fn assert_trial(report: &Diagnosis, what: &str, verdict: Verdict, detail: &str) {
+    let trial = report.trials.iter().find(|trial| trial.what == what);
+    let is_expected = trial.is_some_and(|trial| trial.verdict == verdict && trial.detail.contains(detail));
+    assert!(is_expected, "{what}: {report:#?}");
+}
+
+/// The objects may be slow, because the machine may be busy.
+#[track_caller]
+fn assert_healthy(report: &Diagnosis) {
+    for id in ["cannot-lock", "cannot-operate", "permissions"] {
+        assert_eq!(severity(report, id), None, "{report:#?}");
+    }
+    for what in ["renewal", "signal", "clean-up"] {
+        assert_trial(report, what, Verdict::Works, "");
+    }
+    assert!(report.trials.len() >= 17, "{report:#?}");
+}
+
+async fn assert_empty(servers: impl IntoIterator<Item = &RedisServer>) {
+    for server in servers {
+        assert_eq!(server.keys().await, [""; 0]);
+    }
+}
+
+fn user(rules: &str) -> (RedisServer, String) {
+    let server = RedisServer::builder()
+        .user("app", &format!("on >hunter2 {rules}"))
+        .start();
+    let url = format!("redis://app:hunter2@{}", server.address());
+    (server, url)
+}
+
+#[tokio::test]
+async fn everything_works_on_one_server_and_no_quarantine_begins() {
+    let server = RedisServer::start();
+    let report = diagnose(&format!("{}?quarantine=1m", server.url())).await;
+    assert_healthy(&report);
+    assert_eq!(with_verdict(&report, Verdict::Unsupported), [""; 0]);
+    assert!(server.calls("ping").await > 0);
+    assert_empty([&server]).await;
+}
+
+#[tokio::test]
+async fn everything_works_on_a_cluster() {
+    let cluster = RedisCluster::start(3, false).await;
+    assert_healthy(&diagnose(&cluster.url()).await);
+    assert_empty(cluster.nodes()).await;
+
+    // One node alone refuses most names.
+    let report = diagnose(&cluster.master(0).url()).await;
+    assert_trial(&report, "renewal", Verdict::Fails, "redis+cluster://");
+    assert_empty(cluster.nodes()).await;
+}
+
+#[tokio::test]
+async fn a_quorum_names_what_it_does_not_offer() {
+    let (servers, url) = independent_masters(3);
+    let report = diagnose(&url).await;
+    assert_healthy(&report);
+    assert_trial(&report, "semaphore", Verdict::Unsupported, "use one server");
+    assert_empty(&servers).await;
+}
+
+#[tokio::test]
+async fn the_guides_user_is_not_warned_of_other_objects() {
+    let guide = include_str!("../../../../src/guide/security.md");
+    let (_, rules) = guide.split_once("ACL SETUSER shop on >PASSWORD ").unwrap();
+    let rules: Vec<_> = rules.split_once("```").unwrap().0.split_whitespace().collect();
+    let (server, url) = user(&rules.join(" "));
+    let report = diagnose(&url).await;
+    assert_eq!(with_verdict(&report, Verdict::Fails), [""; 0], "{report:#?}");
+    assert_eq!(severity(&report, "permissions"), Some(Severity::Note));
+    let forbidden = with_verdict(&report, Verdict::Forbidden);
+    assert!(
+        forbidden.contains(&"fair mutex") && !forbidden.contains(&"mutex"),
+        "{report:#?}"
+    );
+    assert!(!format!("{report:?}").contains("hunter2"));
+    assert_empty([&server]).await;
+
+    let foreign = Keeper::builder().diagnose(&url, "store:order").await.unwrap();
+    assert_eq!(severity(&foreign[0], "permissions"), Some(Severity::Serious));
+}
+
+#[tokio::test]
+async fn a_missing_command_is_found_by_the_trial_that_needs_it() {
+    let check = async |lacking: &str, parameters: &str, what, verdict, detail, id| {
+        let (server, url) = user(&format!("~* &* +@all {lacking}"));
+        let report = diagnose(&(url + parameters)).await;
+        assert_trial(&report, what, verdict, detail);
+        assert!(severity(&report, id).is_some(), "{lacking}: {report:#?}");
+        assert_empty([&server]).await;
+    };
+    tokio::join!(
+        check("-subscribe", "", "signal", Verdict::Slow, "NOPERM", "no-signals"),
+        check("-ping", "", "heartbeat", Verdict::Slow, "'ping'", "no-signals"),
+        check(
+            "-publish",
+            "",
+            "signal",
+            Verdict::Slow,
+            "delivered no signal",
+            "no-signals"
+        ),
+        check("-hdel -unlink", "", "mutex", Verdict::Fails, "releasing", "cannot-lock"),
+        check("-scan", "", "listing", Verdict::Forbidden, "'scan'", "permissions"),
+        check(
+            "-wait",
+            "?replicas=1",
+            "mutex",
+            Verdict::Forbidden,
+            "'wait'",
+            "permissions"
+        ),
+        check(
+            "-getex",
+            "?quarantine=1m",
+            "renewal",
+            Verdict::Works,
+            "",
+            "quarantine-hidden"
+        ),
+    );
+}
+
+#[tokio::test]
+async fn stand_ins_for_rented_redis_work() {
+    let cases = [
+        (Restriction::ChecksSlots, true),
+        (Restriction::RoutesByFirstKey, true),
+        (Restriction::Renamed(&WITHHELD_COMMANDS), false),
+        (Restriction::Forbidden(&WITHHELD_COMMANDS), false),
+        (Restriction::Dragonfly, false),
+    ];
+    join_all(cases.map(async |(restriction, is_sharded)| {
+        let redis = ManagedRedis::start(restriction).await;
+        let report = diagnose(redis.url()).await;
+        assert_healthy(&report);
+        assert_eq!(severity(&report, "sharded").is_some(), is_sharded, "{report:#?}");
+        assert!(report.worst() < Some(Severity::Serious), "{report:#?}");
+        assert_empty(redis.servers()).await;
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn a_distant_server_is_slow() {
+    let server = RedisServer::start();
+    let proxy = Proxy::start(server.address());
+    let _delay = proxy
+        .on(Matcher::scripts().containing("election"))
+        .delay_replies(Duration::from_millis(550));
+    assert_trial(&diagnose(&proxy.url()).await, "election", Verdict::Slow, "acquired in");
+}
+
+#[tokio::test]
+async fn a_renewal_that_does_not_arrive_is_found() {
+    let server = RedisServer::start();
+    let proxy = Proxy::start(server.address());
+    let renew = lockkeeper::redis::scripts()
+        .into_iter()
+        .find(|script| script.name == "renew")
+        .unwrap();
+    let _hole = proxy
+        .on(Matcher::scripts().containing(&renew.hash).containing(":renewal-"))
+        .black_hole();
+    let report = diagnose(&proxy.url()).await;
+    assert_trial(&report, "renewal", Verdict::Fails, "lost");
+    assert_eq!(severity(&report, "cannot-lock"), Some(Severity::Serious));
+}
+
+#[tokio::test]
+async fn a_cancelled_diagnosis_cleans_up() {
+    let server = RedisServer::start();
+    let url = server.url();
+    let has_keys = async |wanted: bool| {
+        let is_reached = async || server.keys().await.is_empty() != wanted;
+        wait_until("the keys", Duration::from_secs(30), is_reached).await;
+    };
+    tokio::select! {
+        report = diagnose(&url) => panic!("{report:#?}"),
+        () = has_keys(true) => {}
+    }
+    has_keys(false).await;
+}

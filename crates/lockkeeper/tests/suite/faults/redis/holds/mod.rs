@@ -1,0 +1,14 @@
+//! The life of a hold on one server: hand-off, renewal, loss, cancelling and dropping.
+
+mod abandoned;
+mod cancelled;
+mod clocks;
+mod holders;
+mod late_grants;
+mod local_handoff;
+mod native_release;
+mod ownership;
+mod plain_queue;
+mod remote_handoff;
+mod renewal;
+mod wake_ups;

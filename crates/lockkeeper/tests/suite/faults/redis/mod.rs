@@ -1,0 +1,14 @@
+//! Redis in all its deployments.
+
+pub(crate) mod cluster;
+mod connecting;
+mod doctor;
+mod holds;
+mod listing;
+mod managed;
+mod objects;
+mod processes;
+mod quorum;
+pub(crate) mod security;
+mod sentinel;
+mod server;

@@ -1,0 +1,12 @@
+//! The objects other than the mutex, on one server behind a proxy.
+
+mod barrier;
+mod cooldown;
+mod election;
+mod fair;
+mod kinds;
+mod latch;
+mod multi;
+mod rwlock;
+mod semaphores;
+mod wrong_kind;

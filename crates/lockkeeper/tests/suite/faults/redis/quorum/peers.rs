@@ -1,0 +1,127 @@
+//! The plain layout is compatible with classic Redlock: `SET NX PX` and compare-and-delete on each node.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::{Error, Layout};
+use redis::aio::MultiplexedConnection;
+use redis::{Script, cmd};
+
+use crate::fixture::masters::{Bed, ms, soon};
+
+/// A minimal Redlock client.
+struct Redlock {
+    nodes: Vec<MultiplexedConnection>,
+    value: String,
+}
+
+impl Redlock {
+    async fn new(bed: &Bed) -> Self {
+        let nodes = join_all(bed.servers.iter().map(|server| server.connection())).await;
+        Self {
+            nodes,
+            value: format!("peer-{}", fastrand::u64(..)),
+        }
+    }
+
+    async fn try_lock(&self, name: &str, lease: u64) -> bool {
+        let started = std::time::Instant::now();
+        let granted = join_all(self.nodes.iter().map(|node| async {
+            let mut node = node.clone();
+            let mut set = cmd("SET");
+            set.arg(name).arg(&self.value).arg("NX").arg("PX").arg(lease);
+            set.query_async::<Option<String>>(&mut node).await.unwrap().is_some()
+        }))
+        .await;
+        let count = granted.iter().filter(|granted| **granted).count();
+        let valid = Duration::from_millis(lease - lease / 100 - 2) > started.elapsed();
+        if count > self.nodes.len() / 2 && valid {
+            return true;
+        }
+        self.unlock(name).await;
+        false
+    }
+
+    async fn lock(&self, name: &str, lease: u64) {
+        while !self.try_lock(name, lease).await {
+            tokio::time::sleep(ms(fastrand::u64(1..20))).await;
+        }
+    }
+
+    async fn unlock(&self, name: &str) -> usize {
+        let script =
+            Script::new("if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0");
+        let freed = join_all(self.nodes.iter().map(|node| {
+            let mut call = script.key(name);
+            call.arg(&self.value);
+            async move { call.invoke_async::<usize>(&mut node.clone()).await.unwrap() }
+        }))
+        .await;
+        freed.into_iter().sum()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_keeps_the_other_out() {
+    for nodes in [3, 5] {
+        let bed = Bed::new(nodes, Layout::Plain);
+        let keeper = bed.keeper().await;
+        let peer = Redlock::new(&bed).await;
+        let guard = bed.mutex(&keeper, "a").lock().await.unwrap();
+        assert!(!peer.try_lock("a", 10_000).await);
+        guard.unlock().await.unwrap();
+        bed.everywhere("a", 0).await;
+        assert!(peer.try_lock("a", 10_000).await);
+        let refused = bed.mutex(&keeper, "a").try_lock().await;
+        assert!(
+            matches!(refused, Err(Error::Busy { time_left: Some(_), .. })),
+            "{refused:?}"
+        );
+        assert_eq!(keeper.inspect("a").await.unwrap().holders[0].owner, peer.value);
+        assert_eq!(peer.unlock("a").await, nodes);
+        let guard = soon("a lock that nobody signals", bed.mutex(&keeper, "a").lock())
+            .await
+            .unwrap();
+        guard.unlock().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn both_take_turns_and_never_meet() {
+    const TURNS: u64 = 10;
+    let bed = Bed::new(3, Layout::Plain);
+    let counter = Arc::new(AtomicU64::new(0));
+    let mut tasks = Vec::new();
+    for _ in 0..2 {
+        let peer = Redlock::new(&bed).await;
+        let seen_by_peer = Arc::clone(&counter);
+        tasks.push(tokio::spawn(async move {
+            for _ in 0..TURNS {
+                peer.lock("a", 10_000).await;
+                let seen = seen_by_peer.load(Ordering::SeqCst);
+                tokio::task::yield_now().await;
+                seen_by_peer.store(seen + 1, Ordering::SeqCst);
+                assert!(peer.unlock("a").await >= 2);
+            }
+        }));
+        let keeper = bed.keeper().await;
+        let mutex = bed.mutex(&keeper, "a").wait(ms(60_000));
+        let counter = Arc::clone(&counter);
+        tasks.push(tokio::spawn(async move {
+            for _ in 0..TURNS {
+                let guard = mutex.lock().await.unwrap();
+                let seen = counter.load(Ordering::SeqCst);
+                tokio::task::yield_now().await;
+                counter.store(seen + 1, Ordering::SeqCst);
+                guard.unlock().await.unwrap();
+            }
+        }));
+    }
+    for task in tasks {
+        task.await.unwrap();
+    }
+    assert_eq!(counter.load(Ordering::SeqCst), 4 * TURNS);
+    bed.everywhere("a", 0).await;
+}

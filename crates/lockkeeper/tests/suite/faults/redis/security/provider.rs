@@ -1,0 +1,58 @@
+//! Enabling TLS leaves a program's own use of rustls alone.
+
+use std::process::Command;
+
+use lockkeeper::{Error, Keeper, UrlError};
+use rustls::crypto::{CryptoProvider, ring};
+
+const IS_CHILD: &str = "LOCKKEEPER_TEST_PROVIDER";
+
+/// Rustls panics in a program that has both providers and installs neither. So no driver may bring one along.
+#[test]
+fn each_feature_compiles_only_its_own_provider() {
+    for (feature, expected) in [("tls", "aws-lc-rs"), ("tls-ring", "ring"), ("tls-no-provider", "")] {
+        let output = Command::new(env!("CARGO"))
+            .args([
+                "tree",
+                "--frozen",
+                "-p",
+                "lockkeeper",
+                "--edges=normal",
+                "--prefix=none",
+            ])
+            .arg(format!("--features=etcd,zookeeper,{feature}"))
+            .output()
+            .unwrap();
+        let tree = String::from_utf8(output.stdout).unwrap();
+        let has = |name: &&str| tree.lines().any(|line| line.starts_with(&format!("{name} v")));
+        assert!(has(&"rustls"), "{}", String::from_utf8_lossy(&output.stderr));
+        let providers: Vec<_> = ["aws-lc-rs", "ring"].into_iter().filter(has).collect();
+        assert_eq!(providers.join(" "), expected, "{feature}");
+    }
+}
+
+/// A provider cannot be uninstalled, so this test runs itself in a process of its own.
+#[tokio::test]
+async fn no_provider_is_installed_and_the_programs_own_is_used() {
+    if std::env::var_os(IS_CHILD).is_none() {
+        let name = "faults::redis::security::provider::no_provider_is_installed_and_the_programs_own_is_used";
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        let output = child.args(["--exact", name]).env(IS_CHILD, "").output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        return assert!(text.contains("1 passed"), "{text}");
+    }
+    let closed = lockkeeper_testkit::free_address();
+    let urls = ["rediss", "etcds", "zookeepers"].map(|scheme| format!("{scheme}://{closed}"));
+    for url in &urls {
+        assert!(Keeper::connect(url).await.unwrap_err().is_unreachable());
+    }
+    let useless = CryptoProvider {
+        cipher_suites: Vec::new(),
+        ..ring::default_provider()
+    };
+    useless.install_default().expect("the process has no provider yet");
+    for url in &urls {
+        let error = Keeper::connect(url).await.unwrap_err();
+        assert!(matches!(error, Error::Url(UrlError::Tls(_))), "{error:?}");
+    }
+}

@@ -1,0 +1,127 @@
+//! Server clocks that jump, and new masters with a different clock.
+//!
+//! A client cannot prevent the damage. It reports lost holds, and tokens still rise.
+
+use std::time::Instant;
+
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason};
+use lockkeeper_testkit::{RedisServer, ReplicatedGroup, wait_until};
+use redis::cmd;
+
+use crate::fixture::group::{SOON, is_copied, keeper, ms, soon};
+
+const MINUTE: i64 = 60_000;
+
+/// H04: all leases expire at once and another client gets the lock. The holder notices at its next renewal.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
+    let server = RedisServer::builder().own_clock().start();
+    let (first, second) = (
+        Keeper::connect(&server.url()).await.unwrap(),
+        Keeper::connect(&server.url()).await.unwrap(),
+    );
+    let lease = Lease::renewed(ms(6_000));
+    let guard = first.mutex("a").lease(lease).lock().await.unwrap();
+    server.set_clock(MINUTE);
+    let put = Instant::now();
+    let next = soon("the next holder", second.mutex("a").lease(lease).wait(SOON).lock())
+        .await
+        .unwrap();
+    assert!(next.token() > guard.token());
+    assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
+    assert!(
+        put.elapsed() < ms(4_000),
+        "a third of the lease, and a little: {:?}",
+        put.elapsed()
+    );
+    next.unlock().await.unwrap();
+}
+
+/// H05: holds survive without getting longer, and tokens rise although the clock went back.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clock_that_is_put_back_lengthens_nothing_that_is_held() {
+    let server = RedisServer::builder().own_clock().start();
+    let (first, second) = (
+        Keeper::connect(&server.url()).await.unwrap(),
+        Keeper::connect(&server.url()).await.unwrap(),
+    );
+    let guard = first.mutex("a").lease(Lease::renewed(ms(3_000))).lock().await.unwrap();
+    server.set_clock(-60 * MINUTE);
+    wait_until("a capped TTL", SOON, async || {
+        let left: i64 = server.query(cmd("PTTL").arg("a")).await;
+        if left <= 3_100 { Ok(()) } else { Err(left) }
+    })
+    .await;
+    assert_eq!(guard.state(), HoldState::Held);
+    assert!(matches!(second.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+    let token = guard.token();
+    guard.unlock().await.unwrap();
+    assert!(second.mutex("a").lock().await.unwrap().token() > token);
+}
+
+/// Waits until the replica has had traffic from its master since its clock changed. Otherwise sentinels would consider
+/// it disconnected.
+async fn follows_its_clock(group: &ReplicatedGroup) {
+    let [master, replica] = group.nodes() else {
+        panic!("one replica")
+    };
+    let seconds = async |server: &RedisServer| -> i64 {
+        let micros = server.info_field("server", "server_time_usec").await;
+        micros.parse::<i64>().unwrap() / 1_000_000
+    };
+    wait_until("a replica with another clock", SOON, async || {
+        let apart = seconds(replica).await - seconds(master).await;
+        master.query::<()>(cmd("SET").arg("marker").arg(apart)).await;
+        let silent = replica.info_field("replication", "master_last_io_seconds_ago").await;
+        if apart.abs() > 40 && ["0", "1"].contains(&&*silent) {
+            Ok(())
+        } else {
+            Err((apart, silent))
+        }
+    })
+    .await;
+}
+
+/// H19. The replica that takes over is ahead by more than a lease, or behind.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_master_with_another_clock_is_no_silent_loss() {
+    for ahead in [45_000, -45_000] {
+        let group = ReplicatedGroup::builder().replicas(1).own_clocks().start().await;
+        let (holder, other) = (keeper(&group).await, keeper(&group).await);
+        group.nodes()[1].set_clock(ahead);
+        let guard = holder.mutex("a").lock().await.unwrap();
+        follows_its_clock(&group).await;
+        group.nodes()[0].kill();
+        group.master_other_than(0).await;
+        let token = guard.token();
+        if ahead > 0 {
+            assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
+        } else {
+            wait_until("a confirmed hold", SOON, async || match guard.state() {
+                HoldState::Held => Ok(()),
+                other => Err(other),
+            })
+            .await;
+            assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+            guard.unlock().await.unwrap();
+        }
+        let next = soon("the next holder", other.mutex("a").lock()).await.unwrap();
+        assert!(next.token() > token, "{ahead}");
+    }
+}
+
+/// H23: a master restarts without data before sentinels notice, and empties its replicas too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_master_that_is_back_at_once_without_its_data_is_reported_as_a_loss() {
+    let group = ReplicatedGroup::builder().down_after(SOON).start().await;
+    let (holder, other) = (keeper(&group).await, keeper(&group).await);
+    let guard = holder.mutex("a").lease(Lease::renewed(ms(6_000))).lock().await.unwrap();
+    for replica in [1, 2] {
+        is_copied(&group, replica, "a").await;
+    }
+    group.nodes()[0].restart_empty();
+    assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
+    let next = soon("the next holder", other.mutex("a").lock()).await.unwrap();
+    assert!(next.token() > guard.token());
+    assert_eq!(group.named_master().await, Some(0), "nobody took over");
+}

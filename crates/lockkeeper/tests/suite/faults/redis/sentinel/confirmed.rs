@@ -1,0 +1,324 @@
+//! Grants and renewals that replicas must confirm (`replicas(n)`).
+
+use lockkeeper::redis::RedisConfig;
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason};
+use lockkeeper_testkit::{ReplicatedGroup, wait_until};
+use redis::cmd;
+
+use crate::fixture::group::{SOON, has, keeper_with, ms, soon};
+
+async fn cuttable() -> ReplicatedGroup {
+    ReplicatedGroup::builder().sentinels(0).proxied_links().start().await
+}
+
+/// A keeper on node 0 that requires `replicas` confirmations.
+async fn confirmed_by(group: &ReplicatedGroup, replicas: u32) -> Keeper {
+    let config = RedisConfig::from_url(&format!("{}?replicas={replicas}", group.nodes()[0].url())).unwrap();
+    let config = config.replica_limit(ms(500)).unwrap();
+    Keeper::builder().connect_with(config).await.unwrap()
+}
+
+fn is_unconfirmed(error: &Error, expected: (u32, u32)) -> bool {
+    matches!(error, Error::Unconfirmed { confirmed, wanted } if (*confirmed, *wanted) == expected)
+}
+
+/// A grant is on the replicas before its caller has it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_grant_reaches_the_replicas_before_the_caller() {
+    let group = cuttable().await;
+    let keeper = confirmed_by(&group, 2).await;
+    for round in 0..20 {
+        let name = format!("copied:{round}");
+        let guard = keeper.mutex(&name).lock().await.unwrap();
+        for replica in [1, 2] {
+            assert!(has(&group, replica, &name).await, "{name} on {replica}");
+        }
+        guard.unlock().await.unwrap();
+    }
+}
+
+/// The first call spends part of its time limit on loading the script. It must still report the missing replicas.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_call_reports_missing_replicas_too() {
+    let server = lockkeeper_testkit::RedisServer::start();
+    let keeper = Keeper::connect(&format!("{}?replicas=2", server.url())).await.unwrap();
+    let error = soon("a refusal", keeper.mutex("name").try_lock()).await.unwrap_err();
+    assert!(is_unconfirmed(&error, (0, 2)), "{error:?}");
+}
+
+/// H14, H15, H16, B62, B63: one of two replicas is cut off. The grant is refused and undone, so it blocks no later
+/// caller.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn too_few_confirmations_undo_the_grant() {
+    let group = cuttable().await;
+    let (strict, also, lax) = (
+        confirmed_by(&group, 2).await,
+        confirmed_by(&group, 2).await,
+        confirmed_by(&group, 1).await,
+    );
+    let before = strict.mutex("before").lock().await.unwrap();
+    group.cut_link(1);
+    let error = soon("a refusal", strict.mutex("name").try_lock()).await.unwrap_err();
+    assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
+    assert!(error.is_retryable() && !error.is_contention());
+    wait_until("the undoing", SOON, async || !has(&group, 0, "name").await).await;
+    // A waiting call fails at once too. Its wait is for the lock, not for replicas.
+    let error = soon("a refusal", strict.mutex("name").wait(SOON).lock())
+        .await
+        .unwrap_err();
+    assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
+    wait_until("the undoing", SOON, async || !has(&group, 0, "name").await).await;
+    // A keeper that needs one replica succeeds. Later callers get "busy", which needs no confirmation.
+    let guard = soon("the lock", lax.mutex("name").lock()).await.unwrap();
+    let error = soon("a refusal", also.mutex("name").try_lock()).await.unwrap_err();
+    assert!(matches!(error, Error::Busy { .. }), "{error:?}");
+    guard.unlock().await.unwrap();
+    // A release needs no confirmation.
+    before.unlock().await.unwrap();
+    group.mend_link(1).await;
+    for keeper in [&strict, &also] {
+        let guard = soon("the lock", keeper.mutex("name").lock()).await.unwrap();
+        guard.unlock().await.unwrap();
+    }
+}
+
+/// A multi mutex is one grant. Replicas confirm all its names before the call returns, or none is kept.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn several_names_are_confirmed_or_undone_together() {
+    const NAMES: [&str; 3] = ["several:a", "several:b", "several:c"];
+    let group = cuttable().await;
+    let (strict, lax) = (confirmed_by(&group, 2).await, confirmed_by(&group, 1).await);
+    let all = strict.multi_mutex(NAMES).lease(Lease::renewed(ms(6000)));
+    for _ in 0..10 {
+        let guard = all.lock().await.unwrap();
+        for replica in [1, 2] {
+            for name in NAMES {
+                assert!(has(&group, replica, name).await, "{name} on {replica}");
+            }
+        }
+        guard.unlock().await.unwrap();
+    }
+    let guard = all.lock().await.unwrap();
+    let tokens = NAMES.map(|name| guard.token(name).unwrap());
+    group.cut_link(1);
+    soon("doubt", async {
+        while guard.state() == HoldState::Held {
+            tokio::time::sleep(ms(5)).await;
+        }
+    })
+    .await;
+    assert_eq!(guard.state(), HoldState::Doubtful);
+    // A release needs no confirmation.
+    guard.unlock().await.unwrap();
+    for waiting in [false, true] {
+        let refused = if waiting {
+            all.lock().await
+        } else {
+            all.try_lock().await
+        };
+        let error = refused.unwrap_err();
+        assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
+        wait_until("the undoing", SOON, async || {
+            for name in NAMES {
+                if has(&group, 0, name).await {
+                    return Err(name);
+                }
+            }
+            Ok(())
+        })
+        .await;
+    }
+    // A busy name is still reported as busy, and the other names stay free.
+    let held = soon("the lock", lax.mutex(NAMES[1]).lock()).await.unwrap();
+    let error = soon("a refusal", all.try_lock()).await.unwrap_err();
+    assert!(
+        matches!(&error, Error::Busy { name, .. } if name == NAMES[1]),
+        "{error:?}"
+    );
+    assert!(!has(&group, 0, NAMES[0]).await && !has(&group, 0, NAMES[2]).await);
+    held.unlock().await.unwrap();
+    group.mend_link(1).await;
+    let guard = soon("the lock", all.lock()).await.unwrap();
+    for (name, token) in NAMES.into_iter().zip(tokens) {
+        assert!(guard.token(name).unwrap() > token, "{name}");
+    }
+    guard.unlock().await.unwrap();
+}
+
+/// B63: disconnected replicas do not lower the configured number of confirmations.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disconnected_replicas_count_as_missing() {
+    let group = cuttable().await;
+    let (all, one) = (confirmed_by(&group, 2).await, confirmed_by(&group, 1).await);
+    group.nodes()[1].kill();
+    let error = soon("a refusal", all.mutex("a").try_lock()).await.unwrap_err();
+    assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
+    let guard = soon("the lock", one.mutex("b").lock()).await.unwrap();
+    guard.unlock().await.unwrap();
+    group.nodes()[2].kill();
+    for (keeper, wanted) in [(&all, 2), (&one, 1)] {
+        let error = soon("a refusal", keeper.mutex("c").try_lock()).await.unwrap_err();
+        assert!(is_unconfirmed(&error, (0, wanted)), "{error:?}");
+        wait_until("the undoing", SOON, async || !has(&group, 0, "c").await).await;
+    }
+}
+
+/// H15: unless all replicas must confirm, one that lacks the lock may be promoted.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_did_not_confirm_may_be_promoted() {
+    let group = cuttable().await;
+    let keeper = confirmed_by(&group, 1).await;
+    group.cut_link(1);
+    let guard = soon("the lock", keeper.mutex("name").lock()).await.unwrap();
+    assert!(has(&group, 2, "name").await && !has(&group, 1, "name").await);
+    group.nodes()[0].kill();
+    group.nodes()[1]
+        .query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE"))
+        .await;
+    let other = Keeper::connect(&group.nodes()[1].url()).await.unwrap();
+    let second = soon("the lock", other.mutex("name").lock()).await.unwrap();
+    assert!(!matches!(guard.state(), HoldState::Lost(_)), "two holders");
+    assert!(second.token() > guard.token(), "whom a resource can tell apart");
+    // The replica that confirmed does have the lock.
+    group.nodes()[2]
+        .query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE"))
+        .await;
+    let other = Keeper::connect(&group.nodes()[2].url()).await.unwrap();
+    assert!(matches!(other.mutex("name").try_lock().await, Err(Error::Busy { .. })));
+}
+
+/// An unconfirmed renewal is retried and counts only once it is confirmed. Otherwise the hold is lost at its deadline,
+/// even though the master renewed it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_without_confirmation_does_not_count() {
+    let group = cuttable().await;
+    let keeper = confirmed_by(&group, 2).await;
+    let lease = Lease::renewed(ms(6000));
+    let guard = keeper.mutex("name").lease(lease).lock().await.unwrap();
+    group.cut_link(2);
+    soon("doubt", async {
+        while guard.state() == HoldState::Held {
+            tokio::time::sleep(ms(5)).await;
+        }
+    })
+    .await;
+    assert_eq!(guard.state(), HoldState::Doubtful);
+    group.mend_link(2).await;
+    wait_until("a confirmed hold", SOON, async || match guard.state() {
+        HoldState::Held => Ok(()),
+        other => Err(other),
+    })
+    .await;
+    let error = async {
+        group.cut_link(2);
+        guard.extend(ms(6000)).await.unwrap_err()
+    };
+    assert!(is_unconfirmed(&soon("a refusal", error).await, (1, 2)));
+    assert!(matches!(
+        soon("the loss", guard.lost()).await,
+        LossReason::RenewalFailed(_)
+    ));
+    assert!(
+        has(&group, 0, "name").await,
+        "on the master it was renewed all the same"
+    );
+    drop(guard);
+    wait_until("the release", SOON, async || !has(&group, 0, "name").await).await;
+}
+
+/// H16, H31: `WAIT` delays neither the keeper's other calls nor its renewals.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_for_replicas_blocks_no_other_traffic() {
+    let group = cuttable().await;
+    let config = RedisConfig::from_url(&format!("{}?replicas=2", group.nodes()[0].url())).unwrap();
+    let config = config.replica_limit(ms(1700)).unwrap();
+    let keeper = Keeper::builder().connect_with(config).await.unwrap();
+    let held = keeper.mutex("held").lock().await.unwrap();
+    group.cut_link(1);
+    let (first, second) = (keeper.mutex("first"), keeper.mutex("second"));
+    let mut waiting = tokio::spawn(async move { tokio::join!(first.try_lock(), second.try_lock()) });
+    wait_until("two connections that wait", SOON, async || {
+        let clients = group.nodes()[0].client_list().await;
+        clients.iter().filter(|client| client.command() == "wait").count() == 2
+    })
+    .await;
+    // These must finish first. On a shared connection they would queue behind the two `WAIT`s.
+    let others = async {
+        held.unlock().await.unwrap();
+        keeper.inspect("first").await.unwrap();
+    };
+    tokio::select! {
+        biased;
+        () = others => {}
+        ended = &mut waiting => panic!("behind the waiting: {ended:?}"),
+    }
+    let (first, second) = soon("two refusals", waiting).await.unwrap();
+    assert!(is_unconfirmed(&first.unwrap_err(), (1, 2)));
+    assert!(is_unconfirmed(&second.unwrap_err(), (1, 2)));
+}
+
+/// H13: a grant that reached no replica is lost with its master. Without confirmation, the holder notices right after
+/// the failover. With confirmation, it never got the lock.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
+    let group = ReplicatedGroup::builder().proxied_links().start().await;
+    let careless = keeper_with(&group, Keeper::builder()).await;
+    let careful = keeper_with(&group, Keeper::builder().replicas(2)).await;
+    let kept = careful.mutex("kept").lock().await.unwrap();
+    group.cut_link(1);
+    group.cut_link(2);
+    let guard = careless.mutex("careless").lock().await.unwrap();
+    let error = soon("a refusal", careful.mutex("careful").try_lock())
+        .await
+        .unwrap_err();
+    assert!(is_unconfirmed(&error, (0, 2)), "{error:?}");
+    group.nodes()[0].kill();
+    assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
+    let promoted = group.master_other_than(0).await;
+    assert!(has(&group, promoted, "kept").await);
+    let taken = soon("the lock", careless.mutex("careless").lock()).await.unwrap();
+    assert!(taken.token() > guard.token());
+    taken.unlock().await.unwrap();
+    // One replica was promoted, so only one of the two confirmations is possible.
+    soon("a refusal", async {
+        loop {
+            match careful.mutex("late").try_lock().await {
+                Err(Error::Unconfirmed { wanted: 2, .. }) => return,
+                // The keeper is still connecting to the new master.
+                Err(_) => tokio::time::sleep(ms(20)).await,
+                Ok(guard) => panic!("granted: {guard:?}"),
+            }
+        }
+    })
+    .await;
+    // The old master returns as the second replica.
+    group.nodes()[0].restart_empty();
+    let free = soon("the lock", async {
+        loop {
+            match careful.mutex("careful").try_lock().await {
+                Ok(guard) => return guard,
+                Err(_) => tokio::time::sleep(ms(50)).await,
+            }
+        }
+    })
+    .await;
+    free.unlock().await.unwrap();
+    drop(kept);
+}
+
+/// H24: inspection never reads from a replica.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn inspection_reads_from_the_master() {
+    let group = ReplicatedGroup::builder().replicas(1).proxied_links().start().await;
+    let keeper = keeper_with(&group, Keeper::builder()).await;
+    group.cut_link(1);
+    let guard = keeper.mutex("name").lock().await.unwrap();
+    assert_eq!(keeper.inspect("name").await.unwrap().holders.len(), 1);
+    assert!(!has(&group, 1, "name").await);
+    assert_eq!(
+        group.ask::<Vec<String>>(1, cmd("KEYS").arg("*name*")).await,
+        Some(Vec::new()),
+        "the replica has no key of the lock"
+    );
+    guard.unlock().await.unwrap();
+}

@@ -1,0 +1,162 @@
+//! Finding the master through a majority of the sentinels.
+
+use lockkeeper::redis::RedisConfig;
+use lockkeeper::{Error, HoldState, Keeper, Lease};
+use lockkeeper_testkit::replicated::MASTER_NAME;
+use lockkeeper_testkit::{ReplicatedGroup, wait_until};
+use redis::cmd;
+
+use crate::fixture::group::{SOON, keeper, ms, soon};
+
+/// The URL and the builder both support a database and separate credentials for master and sentinels.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_master_is_found_by_url_and_by_builder() {
+    let group = ReplicatedGroup::builder()
+        .replicas(1)
+        .password("inside")
+        .sentinel_password("outside")
+        .start()
+        .await;
+    let hosts: Vec<String> = group.sentinels().iter().map(|one| one.address().to_string()).collect();
+    let url = format!(
+        "redis+sentinel://:inside@{}/{MASTER_NAME}/2?sentinel_password=outside",
+        hosts.join(",")
+    );
+    let by_url = Keeper::connect(&url).await.unwrap();
+    let config = RedisConfig::sentinel(MASTER_NAME, &hosts)
+        .unwrap()
+        .sentinel_login(None, "outside")
+        .with_database(2);
+    let builder = Keeper::builder().password("inside");
+    let by_builder = builder.connect_with(config).await.unwrap();
+    let guard = by_url.mutex("found").lock().await.unwrap();
+    assert!(matches!(
+        by_builder.mutex("found").try_lock().await,
+        Err(Error::Busy { .. })
+    ));
+    let mut connection = group.nodes()[0].connection_for_db(2).await;
+    let found: bool = cmd("EXISTS").arg("found").query_async(&mut connection).await.unwrap();
+    assert!(found, "in database 2 of the master");
+    guard.unlock().await.unwrap();
+
+    for wrong in [
+        format!("redis+sentinel://:inside@{}/{MASTER_NAME}", hosts.join(",")),
+        format!(
+            "redis+sentinel://:inside@{}/{MASTER_NAME}?sentinel_password=canary",
+            hosts.join(",")
+        ),
+        format!(
+            "redis+sentinel://:canary@{}/{MASTER_NAME}?sentinel_password=outside",
+            hosts.join(",")
+        ),
+    ] {
+        let error = soon("a refusal", Keeper::connect(&wrong)).await.unwrap_err();
+        assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+        let shown = format!("{error} {error:?}");
+        assert!(!shown.contains("canary") && !shown.contains("outside"), "{shown}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
+    let group = ReplicatedGroup::builder().replicas(0).start().await;
+    let unknown = group.url().replace(MASTER_NAME, "nobody");
+    let error = soon("an answer", Keeper::connect(&unknown)).await.unwrap_err();
+    assert!(error.is_unreachable(), "{error:?}");
+    let reported = error.to_string();
+    assert!(
+        reported.contains("nobody") && reported.contains("know no master of this name"),
+        "{reported}"
+    );
+    // The address of a sentinel in the place of a server's.
+    let error = Keeper::connect(&group.sentinels()[0].url()).await.unwrap_err();
+    assert!(
+        !error.is_retryable() && error.to_string().contains("redis+sentinel://"),
+        "{error}"
+    );
+    let port = lockkeeper_testkit::free_address().port();
+    let nowhere = format!("redis+sentinel://127.0.0.1:{port}/{MASTER_NAME}");
+    let error = soon("an answer", Keeper::connect(&nowhere)).await.unwrap_err();
+    assert!(error.is_unreachable(), "{error:?}");
+}
+
+/// Finding the master needs a majority of the configured sentinels. A connected keeper works without them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_minority_leads_nobody_to_a_master() {
+    let group = ReplicatedGroup::builder().replicas(1).start().await;
+    let before = keeper(&group).await;
+    let guard = before
+        .mutex("known")
+        .lease(Lease::renewed(ms(1500)))
+        .lock()
+        .await
+        .unwrap();
+    group.sentinels()[1].freeze();
+    group.sentinels()[2].kill();
+    let error = soon("an answer", Keeper::connect(&group.url())).await.unwrap_err();
+    assert!(
+        error.is_unreachable() && error.to_string().contains("majority"),
+        "{error:?}"
+    );
+    // The existing connection needs no sentinel.
+    let other = before.mutex("other").lock().await.unwrap();
+    other.unlock().await.unwrap();
+    assert_ne!(guard.remaining(), ms(0));
+    group.sentinels()[1].thaw();
+    let found = wait_until("a majority", SOON, async || {
+        Keeper::connect(&group.url()).await.map_err(|error| error.to_string())
+    })
+    .await;
+    assert!(matches!(found.mutex("known").try_lock().await, Err(Error::Busy { .. })));
+    assert!(!matches!(guard.state(), HoldState::Lost(_)));
+}
+
+/// A single sentinel that names another master is ignored, in its messages and in its replies.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failover_that_only_one_sentinel_knows_is_ignored() {
+    let group = ReplicatedGroup::builder().replicas(1).start().await;
+    let holder = keeper(&group).await;
+    let guard = holder.mutex("kept").lock().await.unwrap();
+    group.sentinels()[1].freeze();
+    group.sentinels()[2].freeze();
+    // A forced failover needs no agreement from other sentinels.
+    let mut forced = cmd("SENTINEL");
+    forced.arg("FAILOVER").arg(MASTER_NAME);
+    let () = group.sentinels()[0].query(&forced).await;
+    // That sentinel demotes the old master, which closes our connections. Now no master has a majority.
+    wait_until("two opinions", SOON, async || {
+        let named = group.sentinels()[0]
+            .query::<(String, u16)>(cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(MASTER_NAME))
+            .await;
+        named.1 == group.nodes()[1].address().port()
+    })
+    .await;
+    wait_until("the end of the old master", SOON, async || {
+        group.masters_by_role().await == [1]
+    })
+    .await;
+    let taken = group.nodes()[1].calls("evalsha").await;
+    let error = soon("an answer", holder.mutex("free").wait(ms(2500)).lock())
+        .await
+        .unwrap_err();
+    assert!(
+        error.is_unreachable() || matches!(error, Error::Refused { .. }),
+        "nobody says that it is busy: {error:?}"
+    );
+    assert_eq!(
+        group.nodes()[1].calls("evalsha").await,
+        taken,
+        "nothing was asked of it"
+    );
+    // The same keeper recovers once a majority agrees.
+    group.sentinels()[1].thaw();
+    group.sentinels()[2].thaw();
+    let free = soon("the lock", holder.mutex("free").lock()).await.unwrap();
+    free.unlock().await.unwrap();
+    assert!(group.nodes()[1].calls("evalsha").await > taken);
+    wait_until("the hold, confirmed", SOON, async || match guard.state() {
+        HoldState::Held => Ok(()),
+        other => Err(other),
+    })
+    .await;
+}

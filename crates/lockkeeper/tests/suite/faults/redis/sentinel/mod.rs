@@ -1,0 +1,9 @@
+//! A master with replicas and sentinels: which guarantees hold across a failover, and which do not.
+
+#[cfg(target_os = "linux")]
+mod clocks;
+mod confirmed;
+mod discovery;
+mod failover;
+mod permissions;
+mod quarantine;

@@ -1,0 +1,60 @@
+//! The permissions that a master and its sentinels need in addition to those of the objects.
+
+use lockkeeper::{Error, Keeper, Lease, Refusal};
+use lockkeeper_testkit::{RedisServer, ReplicatedGroup};
+use redis::cmd;
+
+use crate::fixture::group::{SOON, ms, soon};
+
+/// What a mutex needs; see the guide's chapter on security.
+const MUTEX: &str = "~* &* +evalsha +script|load +time +ping +subscribe +unsubscribe +client|setname \
+    +exists +getrange +hdel +hexists +hget +hset +hstrlen +pexpire +pexpireat +pttl +publish +set +type";
+
+async fn set_user(server: &RedisServer, rules: &str) {
+    let mut command = cmd("ACL");
+    command.arg("SETUSER").arg("app").arg("reset").arg("on").arg(">inside");
+    command.arg("-@all");
+    for rule in rules.split_whitespace() {
+        command.arg(rule);
+    }
+    server.query::<()>(&command).await;
+}
+
+async fn try_it(group: &ReplicatedGroup) -> Result<(), Error> {
+    let url = group.url().replace("://", "://app:inside@");
+    let url = format!("{url}?replicas=1&sentinel_user=app&sentinel_password=inside");
+    let keeper = Keeper::builder().quarantine(ms(500)).connect(&url).await?;
+    let mutex = keeper.mutex("name").lease(Lease::fixed(ms(500))).wait(SOON);
+    let guard = mutex.lock().await?;
+    guard.extend(ms(500)).await?;
+    guard.unlock().await.map(drop)
+}
+
+/// The listed permissions are sufficient, and each is necessary.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_permission_for_a_replicated_group_is_needed() {
+    let group = ReplicatedGroup::builder().replicas(1).sentinels(1).start().await;
+    let (master, sentinel) = (&group.nodes()[0], &group.sentinels()[0]);
+    let of_master = ["+role", "+wait", "+info", "+getex"];
+    let of_sentinel = "+sentinel|get-master-addr-by-name +subscribe +ping &+switch-master";
+    set_user(sentinel, of_sentinel).await;
+    set_user(master, &format!("{MUTEX} {}", of_master.join(" "))).await;
+    soon("a lock", try_it(&group)).await.unwrap();
+    for missing in of_master {
+        let rest: Vec<_> = of_master.into_iter().filter(|one| *one != missing).collect();
+        set_user(master, &format!("{MUTEX} {}", rest.join(" "))).await;
+        let error = soon("a refusal", try_it(&group)).await.unwrap_err();
+        let is_reported = matches!(
+            error,
+            Error::Refused {
+                refusal: Refusal::Permission,
+                ..
+            }
+        );
+        assert!(is_reported, "{missing}: {error:?}");
+    }
+    set_user(master, &format!("{MUTEX} {}", of_master.join(" "))).await;
+    set_user(sentinel, "+subscribe +ping &+switch-master").await;
+    let error = soon("a refusal", try_it(&group)).await.unwrap_err();
+    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+}

@@ -1,0 +1,54 @@
+//! A wait that is too short for a reply times out. It does not report an outage.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use lockkeeper::{Error, Keeper, Layout};
+use lockkeeper_testkit::Matcher;
+
+use crate::fixture::bed::{Bed, assert_unreachable, soon};
+
+type Call = Pin<Box<dyn Future<Output = Result<(), Error>>>>;
+
+/// One wait for each kind of object, all of them free.
+fn calls(keeper: &Keeper, wait: Duration) -> Vec<(&'static str, Call)> {
+    macro_rules! call {
+        ($what:literal, $handle:expr, |$held:ident| $wait:expr) => {{
+            let $held = $handle;
+            ($what, Box::pin(async move { $wait.await.map(drop) }) as Call)
+        }};
+    }
+    vec![
+        call!("mutex", keeper.mutex("a").wait(wait), |one| one.lock()),
+        call!("plain", keeper.mutex("b").layout(Layout::Plain).wait(wait), |one| one
+            .lock()),
+        call!("fair", keeper.fair_mutex("c").wait(wait), |one| one.lock()),
+        call!("several", keeper.multi_mutex(["d", "e"]).wait(wait), |one| one.lock()),
+        call!("reader", keeper.rwlock("f").wait(wait), |one| one.read()),
+        call!("writer", keeper.rwlock("g").wait(wait), |one| one.write()),
+        call!("permit", keeper.semaphore("h").wait(wait), |one| one.acquire()),
+        call!("leader", keeper.election("i").wait(wait), |one| one.campaign()),
+        call!("latch", keeper.latch("j"), |one| one.wait_timeout(wait)),
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wait_without_time_for_an_answer_is_no_outage() {
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = bed.behind_proxy().await;
+    let slow = bed.proxy.on(Matcher::any()).delay_replies(Duration::from_millis(100));
+    for (what, call) in calls(&keeper, Duration::from_millis(10)) {
+        let ended = soon(what, call).await;
+        assert!(matches!(ended, Err(Error::TimedOut { .. })), "{what}: {ended:?}");
+    }
+    slow.remove();
+    bed.server.freeze();
+    for (what, call) in calls(&keeper, Duration::from_millis(600)) {
+        assert_unreachable(&soon(what, call).await.unwrap_err());
+    }
+    // Earlier calls have now seen a long silence, so even a short wait reports the outage.
+    for (what, call) in calls(&keeper, Duration::from_millis(10)) {
+        assert_unreachable(&soon(what, call).await.unwrap_err());
+    }
+    bed.server.thaw();
+}

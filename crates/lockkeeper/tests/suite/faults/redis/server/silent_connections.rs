@@ -1,0 +1,212 @@
+//! Connections that die without a reset while new connections work, as when a firewall drops its state.
+
+use std::time::{Duration, Instant};
+
+use lockkeeper::{HoldState, Keeper, Layout, Lease, Mutex, MutexGuard, Unlocked};
+use lockkeeper_testkit::{Matcher, Rule, free_address, wait_until};
+
+use crate::fixture::bed::{Bed, SOON, soon};
+use crate::in_both_layouts;
+
+in_both_layouts!(
+    holds_outlive_silent_connections,
+    the_next_hold_after_an_outage_survives,
+    calls_find_their_way_around_a_silent_connection,
+    a_silent_connection_is_replaced_though_nobody_waits_long,
+);
+
+const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+/// Black-holes all open connections.
+fn silence(bed: &Bed) -> Rule {
+    silence_until(bed, bed.proxy.connections())
+}
+
+/// Black-holes all connections up to number `connections`.
+fn silence_until(bed: &Bed, connections: u64) -> Rule {
+    let old = Matcher::any().when(move |request| request.connection <= connections);
+    bed.proxy.on(old).black_hole()
+}
+
+/// A hold whose connections are black-holed, and a control hold on healthy connections.
+///
+/// The control has the same lease but less time per renewal. It is lost only if the machine stalls.
+struct Held {
+    mutex: Mutex,
+    calm: Mutex,
+    guards: (MutexGuard, MutexGuard),
+}
+
+impl Held {
+    async fn take(mutex: Mutex, calm: Mutex) -> Self {
+        let guards = (mutex.lock().await.unwrap(), calm.lock().await.unwrap());
+        Self { mutex, calm, guards }
+    }
+
+    async fn check(&mut self) {
+        let is_lost = |guard: &MutexGuard| matches!(guard.state(), HoldState::Lost(_));
+        if is_lost(&self.guards.0) {
+            assert!(is_lost(&self.guards.1), "{:?}", self.guards);
+            eprintln!("the machine stood still: {:?}", self.guards);
+            self.guards = (self.mutex.lock().await.unwrap(), self.calm.lock().await.unwrap());
+        }
+    }
+}
+
+/// For every lease length, renewal moves to a new connection in time, repeatedly.
+async fn holds_outlive_silent_connections(layout: Layout) {
+    let bed = Bed::new(layout);
+    let other = bed.direct().await;
+    let mut held = Vec::new();
+    for lease in [ms(500), ms(2_000), ms(7_000)] {
+        // Use one keeper per hold, so that no hold profits from another's reconnect.
+        let keeper = bed.behind_proxy().await;
+        let mutex = |keeper, name: &str| {
+            bed.mutex(keeper, &format!("{name}:{lease:?}"))
+                .lease(Lease::renewed(lease))
+        };
+        let calm = mutex(&other, "calm").margin(lease * 2 / 5);
+        held.push(Held::take(mutex(&keeper, "silent"), calm).await);
+    }
+    let started = Instant::now();
+    for round in 1..=3 {
+        // The first new connection hangs too, as after a lost packet.
+        let silent = silence_until(&bed, bed.proxy.connections() + 1);
+        while started.elapsed() < ms(3_000) * round {
+            for held in &mut held {
+                held.check().await;
+            }
+            tokio::time::sleep(ms(20)).await;
+        }
+        silent.fired().await;
+    }
+}
+
+/// No lock was held during the outage, so the keeper has not noticed that its renewal connection is dead.
+async fn the_next_hold_after_an_outage_survives(layout: Layout) {
+    let bed = Bed::new(layout);
+    let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
+    let lease = Lease::renewed(ms(1_500));
+    let (mutex, calm) = (bed.mutex(&keeper, "next"), bed.mutex(&other, "calm"));
+    silence(&bed);
+    wait_until("a lock afterwards", SOON, async || mutex.try_lock().await.map(drop)).await;
+    let mut next = Held::take(mutex.lease(lease), calm.lease(lease).margin(ms(600))).await;
+    let started = Instant::now();
+    while started.elapsed() < ms(4_000) {
+        next.check().await;
+        tokio::time::sleep(ms(20)).await;
+    }
+}
+
+/// Begins an outage in which the keeper's own thread tries to release a lock, and ends it just after an attempt.
+///
+/// The pause before the next attempt has then grown beyond `lease`.
+async fn the_next_hold_survives(bed: &Bed, outage: impl FnOnce(), length: Duration, lease: Duration) {
+    let keeper = Keeper::connect(&format!("{}?connect-limit=30s", bed.proxy.url())).await;
+    let (keeper, other) = (keeper.unwrap(), bed.direct().await);
+    let guard = bed.mutex(&keeper, "before").lock().await.unwrap();
+    outage();
+    drop(guard);
+    tokio::time::sleep(length).await;
+    let hellos = || bed.proxy.requests_of("HELLO");
+    let (attempts, before) = (bed.proxy.connections(), hellos());
+    let has_failed = || hellos() > before || bed.proxy.open_connections() == 0;
+    wait_until("an attempt", SOON, async || {
+        bed.proxy.connections() > attempts && has_failed()
+    })
+    .await;
+    bed.proxy.clear();
+    bed.proxy.set_upstream(bed.server.address());
+
+    let mutex = |keeper, name| bed.mutex(keeper, name).lease(Lease::renewed(lease));
+    let mut next = Held::take(mutex(&keeper, "next"), mutex(&other, "calm").margin(lease * 2 / 5)).await;
+    let started = Instant::now();
+    while started.elapsed() < lease * 3 / 2 {
+        next.check().await;
+        tokio::time::sleep(ms(20)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_does_not_wait_for_an_attempt_from_an_outage() {
+    let bed = Bed::new(Layout::Redisson);
+    let outage = || drop(bed.proxy.on(Matcher::any()).black_hole());
+    the_next_hold_survives(&bed, outage, ms(3_000), ms(1_500)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_does_not_wait_for_the_backoff_from_an_outage() {
+    let bed = Bed::new(Layout::Redisson);
+    let outage = || {
+        bed.proxy.set_upstream(free_address());
+        bed.proxy.reset_all();
+    };
+    the_next_hold_survives(&bed, outage, ms(2_000), ms(500)).await;
+}
+
+/// Black-holes the open connections and asserts that `call` still finishes within the response limit.
+async fn around_the_silence<T>(bed: &Bed, what: &str, call: impl Future<Output = T>) -> T {
+    let silent = silence(bed);
+    let started = Instant::now();
+    let outcome = soon(what, call).await;
+    assert!(started.elapsed() < ms(2_000), "{what}: {:?}", started.elapsed());
+    silent.fired().await;
+    outcome
+}
+
+async fn calls_find_their_way_around_a_silent_connection(layout: Layout) {
+    let bed = Bed::new(layout);
+    let keeper = bed.behind_proxy().await;
+    let mutex = bed.mutex(&keeper, "found");
+    let guard = around_the_silence(&bed, "a try", mutex.try_lock()).await.unwrap();
+    around_the_silence(&bed, "an extension", guard.extend(ms(40_000)))
+        .await
+        .unwrap();
+    let seen = around_the_silence(&bed, "a check", keeper.inspect("found"))
+        .await
+        .unwrap();
+    assert_eq!(seen.holders[0].owner, guard.owner());
+    let freed = around_the_silence(&bed, "an unlock", guard.unlock()).await;
+    assert_eq!(freed, Ok(Unlocked::Freed));
+    let guard = around_the_silence(&bed, "a lock", mutex.lock()).await.unwrap();
+    let freeing = async {
+        drop(guard);
+        wait_until("a free lock", SOON, async || !bed.is_locked("found").await).await;
+    };
+    around_the_silence(&bed, "a drop", freeing).await;
+    // Wait for the earlier release, whose reply may still be in flight.
+    mutex.lock().await.unwrap().unlock().await.unwrap();
+    let short = mutex.wait(ms(500));
+    let guard = around_the_silence(&bed, "a short wait", short.lock()).await.unwrap();
+    guard.unlock().await.unwrap();
+}
+
+/// Very short waits end before they can detect a dead connection. The keeper must replace it anyway, but must keep one
+/// that is only slow.
+async fn a_silent_connection_is_replaced_though_nobody_waits_long(layout: Layout) {
+    let bed = Bed::new(layout);
+    let keeper = bed.behind_proxy().await;
+    let (brief, dropped) = (bed.mutex(&keeper, "brief").wait(ms(5)), bed.mutex(&keeper, "dropped"));
+    silence(&bed);
+    wait_until("an answer on a new connection", SOON, async || {
+        brief.lock().await.map(drop)
+    })
+    .await;
+    silence(&bed);
+    wait_until("an answer on a new connection", SOON, async || {
+        tokio::time::timeout(ms(5), dropped.lock()).await.map(drop)
+    })
+    .await;
+
+    let slow = bed.proxy.on(Matcher::any()).delay_replies(ms(15));
+    let connections = bed.proxy.connections();
+    for _ in 0..60 {
+        drop(brief.lock().await);
+        drop(tokio::time::timeout(ms(5), dropped.lock()).await);
+    }
+    assert!(slow.times_fired() > 0);
+    let made = bed.proxy.connections() - connections;
+    assert!(made < 5, "it is slow, and well: {made}");
+}

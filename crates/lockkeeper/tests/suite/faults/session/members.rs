@@ -1,0 +1,176 @@
+//! What holders and waiters see when members of an ensemble of three fail.
+
+use std::time::Duration;
+
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, MutexGuard};
+use lockkeeper_testkit::{Ensemble, Store, wait_until};
+use tokio::time::timeout;
+use zookeeper_client::{Acls, Client, CreateMode};
+
+use super::{PATIENCE, enqueue};
+
+super::on_both_stores!(
+    a_holder_that_is_cut_off_with_a_follower_stops_before_the_next_starts,
+    #[ignore = "waits for an election"]
+    a_holder_that_is_cut_off_with_the_leader_stops_before_the_next_starts,
+    #[ignore = "takes minutes"]
+    a_hold_and_its_queue_survive_every_fault_of_one_member,
+    #[ignore = "waits for an election"]
+    a_lost_majority_is_an_outage_and_forgets_no_grant,
+);
+
+/// A way in which one member fails.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum MemberFault {
+    Killed,
+    Frozen,
+    /// Cut off from the other members, but not from its clients.
+    Isolated,
+}
+
+impl MemberFault {
+    pub(crate) const ALL: [Self; 3] = [Self::Killed, Self::Frozen, Self::Isolated];
+
+    pub(crate) fn begin(self, ensemble: &Ensemble, member: usize) {
+        match self {
+            Self::Killed => ensemble.kill(member),
+            Self::Frozen => ensemble.freeze(member),
+            Self::Isolated => ensemble.isolate(member),
+        }
+    }
+
+    /// Ends the fault, and waits until the member serves clients again.
+    pub(crate) async fn end(self, ensemble: &Ensemble, member: usize) {
+        match self {
+            Self::Killed => ensemble.restart(member).await,
+            Self::Frozen => ensemble.thaw(member),
+            Self::Isolated => ensemble.heal(),
+        }
+        ensemble.leader().await;
+    }
+}
+
+/// Three members that replace a silent leader within four seconds.
+pub(crate) async fn quick_to_elect(store: Store) -> Ensemble {
+    let builder = Ensemble::builder(store).members(3);
+    match store {
+        Store::Etcd => builder.start().await,
+        Store::ZooKeeper => builder.option("syncLimit", 20).start().await,
+    }
+}
+
+/// The URL of `count` members, beginning with the one that a keeper then uses first.
+pub(crate) fn url_from(ensemble: &Ensemble, first: usize, count: usize) -> String {
+    let mut addresses = ensemble.addresses();
+    addresses.rotate_left(first % 3);
+    ensemble.url_of(&addresses[..count]) + "/locks"
+}
+
+async fn connect(url: &str, session_timeout: Duration) -> Keeper {
+    let keeper = Keeper::builder().session_timeout(session_timeout).connect(url).await;
+    keeper.unwrap()
+}
+
+/// Cuts off the only member that a holder knows, and returns once a waiter on the other side has the lock.
+///
+/// Panics if the holder could still rely on its guard after the servers had ended its session.
+async fn cut_off_holder(ensemble: &Ensemble, member: usize) {
+    let holder = connect(&url_from(ensemble, member, 1), Duration::from_secs(5)).await;
+    let other = connect(&url_from(ensemble, member + 1, 2), PATIENCE).await;
+    let first = holder.mutex("a").wait(PATIENCE).lock().await.unwrap();
+    let waiter = enqueue(&other, "a").await;
+    ensemble.isolate(member);
+
+    let second = waiter.await.unwrap().unwrap();
+    assert!(matches!(first.state(), HoldState::Lost(LossReason::RenewalFailed(_))));
+    assert!(second.token() > first.token());
+}
+
+/// On ZooKeeper this fails if pings or reads prove a session, because the follower goes on answering them.
+async fn a_holder_that_is_cut_off_with_a_follower_stops_before_the_next_starts(store: Store) {
+    if store == Store::Etcd {
+        let ensemble = Ensemble::start(store, 3).await;
+        return cut_off_holder(&ensemble, (ensemble.leader().await + 1) % 3).await;
+    }
+    let ensemble = Ensemble::builder(store).members(3).option("syncLimit", 1_000);
+    let ensemble = ensemble.start().await;
+    let follower = (ensemble.leader().await + 1) % 3;
+    let connector = Client::connector().with_session_timeout(Duration::from_secs(5));
+    let trusting = connector.connect(&ensemble.address(follower).to_string()).await;
+    let (trusting, ephemeral) = (trusting.unwrap(), CreateMode::Ephemeral.with_acls(Acls::anyone_all()));
+    trusting.create("/trusting", &[], &ephemeral).await.unwrap();
+
+    cut_off_holder(&ensemble, follower).await;
+
+    // The danger was real: an ordinary client of the follower still sees a node that the majority has deleted.
+    let connector = Client::connector().with_session_timeout(PATIENCE);
+    let majority = connector
+        .connect(&ensemble.address((follower + 1) % 3).to_string())
+        .await;
+    let majority = majority.unwrap();
+    let exists_for = async |client: &Client| client.check_stat("/trusting").await.unwrap().is_some();
+    wait_until("the session's end", PATIENCE, async || !exists_for(&majority).await).await;
+    assert!(exists_for(&trusting).await);
+}
+
+async fn a_holder_that_is_cut_off_with_the_leader_stops_before_the_next_starts(store: Store) {
+    let ensemble = quick_to_elect(store).await;
+    cut_off_holder(&ensemble, ensemble.leader().await).await;
+}
+
+/// Both keepers use the member that fails, and the fault outlasts their sessions' timeout.
+async fn a_hold_and_its_queue_survive_every_fault_of_one_member(store: Store) {
+    let (ensemble, session_timeout) = (quick_to_elect(store).await, Duration::from_secs(15));
+    let mut last_token = None;
+    for (fault, after_leader) in MemberFault::ALL.into_iter().flat_map(|fault| [(fault, 0), (fault, 1)]) {
+        let member = (ensemble.leader().await + after_leader) % 3;
+        println!("{fault:?}, {}", ["the leader", "a follower"][after_leader]);
+        let url = url_from(&ensemble, member, 3);
+        let (holder, other) = tokio::join!(connect(&url, session_timeout), connect(&url, session_timeout));
+        let first = holder.mutex("a").wait(PATIENCE).lock().await.unwrap();
+        let waiter = enqueue(&other, "a").await;
+        let queued = other.inspect("a").await.unwrap().waiting.remove(0).owner;
+
+        fault.begin(&ensemble, member);
+        let lost = timeout(session_timeout + Duration::from_secs(1), first.lost()).await;
+        assert!(lost.is_err() && !waiter.is_finished(), "{lost:?}");
+        assert!(last_token.replace(first.token()) < last_token);
+        first.unlock().await.unwrap();
+        let second = waiter.await.unwrap().unwrap();
+        assert_eq!(second.owner(), queued);
+        assert!(last_token.replace(second.token()) < last_token);
+        second.unlock().await.unwrap();
+        fault.end(&ensemble, member).await;
+    }
+}
+
+async fn a_lost_majority_is_an_outage_and_forgets_no_grant(store: Store) {
+    let ensemble = quick_to_elect(store).await;
+    let url = url_from(&ensemble, 0, 3);
+    let (holder, other) = tokio::join!(connect(&url, 2 * PATIENCE), connect(&url, 2 * PATIENCE));
+    let first = holder.mutex("a").lease(Lease::renewed(2 * PATIENCE));
+    let first = first.lock().await.unwrap();
+    let is_outage = |result: Result<MutexGuard, Error>| {
+        assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+    };
+
+    // The survivor at first still takes itself for a part of a majority.
+    ensemble.freeze(1);
+    ensemble.kill(2);
+    for name in ["a", "free"] {
+        is_outage(other.mutex(name).try_lock().await);
+        is_outage(other.mutex(name).wait(Duration::from_secs(1)).lock().await);
+    }
+    (0..3).for_each(|member| ensemble.kill(member));
+    for member in 0..3 {
+        ensemble.restart(member).await;
+    }
+
+    let is_busy = async || matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. }));
+    wait_until("an answer", PATIENCE, is_busy).await;
+    let token = first.token();
+    first.unlock().await.unwrap();
+    assert!(other.mutex("a").wait(PATIENCE).lock().await.unwrap().token() > token);
+    // The attempts without an answer have left nothing.
+    drop(holder.mutex("free").wait(PATIENCE).lock().await.unwrap());
+}

@@ -1,0 +1,50 @@
+//! Tests on real etcd and ZooKeeper servers.
+//!
+//! The ignored ones are slow. `.ci/run` runs those in `members`, and `./test --consensus` runs all.
+
+mod crowds;
+mod etcd;
+mod footprint;
+pub(crate) mod members;
+mod moving;
+mod multi;
+mod objects;
+mod operators;
+mod periods;
+mod sessions;
+mod zookeeper;
+
+use std::time::Duration;
+
+use lockkeeper::{Error, Keeper, MutexGuard};
+use lockkeeper_testkit::wait_until;
+use tokio::task::JoinHandle;
+
+/// A generous time limit whose only purpose is to fail a hung test.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Starts to lock a mutex, and returns once its queue has grown.
+async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>> {
+    let waiters = async || keeper.inspect(name).await.unwrap().waiting.len();
+    let (before, mutex) = (waiters().await, keeper.mutex(name).wait(PATIENCE));
+    let waiter = tokio::spawn(async move { mutex.lock().await });
+    wait_until("a new waiter", PATIENCE, async || waiters().await > before).await;
+    waiter
+}
+
+/// Runs each named case on both stores. A case takes a `Store`, and its name may follow attributes such as `#[ignore]`.
+macro_rules! on_both_stores {
+    ($($(#[$attribute:meta])* $case:ident),* $(,)?) => {
+        mod etcd { $(
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            $(#[$attribute])*
+            async fn $case() { super::$case(lockkeeper_testkit::Store::Etcd).await; }
+        )* }
+        mod zookeeper { $(
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            $(#[$attribute])*
+            async fn $case() { super::$case(lockkeeper_testkit::Store::ZooKeeper).await; }
+        )* }
+    };
+}
+pub(crate) use on_both_stores;

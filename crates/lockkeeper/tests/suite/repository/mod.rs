@@ -1,0 +1,4 @@
+//! Checks of the repository's own sources and pages.
+
+mod package;
+mod structure;
