@@ -388,6 +388,7 @@ async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
     soon("the first", waiting).await.unwrap().unwrap();
 }
 
+/// From redisson/redisson#4033.
 async fn a_zero_limit_is_one_attempt(stage: Stage) {
     let barriers = seen_by(&stage, 2, "zero", 2).await;
     let waiting = coming(&barriers[0]);
@@ -402,6 +403,7 @@ async fn a_zero_limit_is_one_attempt(stage: Stage) {
     assert_eq!(barriers[0].is_broken().await, Ok(true));
 }
 
+/// From redisson/redisson#4023.
 async fn another_number_of_participants_is_reported(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     let (two, three) = (keepers[0].barrier("parties", 2), keepers[1].barrier("parties", 3));
@@ -419,6 +421,7 @@ async fn another_number_of_participants_is_reported(stage: Stage) {
     assert_eq!(soon("a refusal", two.wait()).await, Err(differ));
 }
 
+/// From redisson/redisson#4023.
 async fn a_name_of_another_kind_is_reported(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("lock").lock().await.unwrap();
@@ -441,6 +444,7 @@ async fn a_name_of_another_kind_is_reported(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
+/// From redisson/redisson#4023.
 async fn other_kinds_refuse_the_name_of_a_barrier(stage: Stage) {
     let keeper = stage.keeper().await;
     let barrier = keeper.barrier("taken", 1);

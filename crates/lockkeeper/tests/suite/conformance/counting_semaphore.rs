@@ -254,6 +254,7 @@ async fn taken_permits_stay_taken(stage: Stage) {
     assert_eq!(available(&there).await, 1);
 }
 
+/// From hexcowboy/rslock#30.
 async fn dropped_waits_take_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = first.counting_semaphore("dropped");
@@ -282,6 +283,7 @@ async fn dropped_waits_take_nothing(stage: Stage) {
     }
 }
 
+/// From redisson/redisson#4023.
 async fn a_name_of_another_kind_is_refused(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();

@@ -153,6 +153,7 @@ async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
     queued(&first, "dropped", 0).await;
 }
 
+/// From redisson/redisson#3730.
 async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = stage.ms(400);
@@ -213,7 +214,8 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
     drop(soon("the one behind", behind).await.unwrap().unwrap());
 }
 
-/// B14: an entry expires at most one grace period per queue position after the lock does, however many waiters leave.
+/// An entry expires at most one grace period per queue position after the lock does, however many waiters leave.
+/// From redisson/redisson#1104.
 async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let _guard = first.fair_mutex("drift").lock().await.unwrap();

@@ -92,7 +92,7 @@ async fn the_count_is_set_once_and_a_removed_latch_is_none(stage: Stage) {
     assert_eq!(latch.try_set_count(7).await, Ok(true));
 }
 
-/// Five async waiters and two blocking ones, in one process.
+/// Five async waiters and two blocking ones, in one process. From redisson/redisson#5349.
 async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("all"), second.latch("all"));
@@ -161,6 +161,7 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
     assert_eq!(soon("a long wait", long).await.unwrap(), Ok(LatchEnd::Open));
 }
 
+/// From redisson/redisson#4033.
 async fn a_zero_wait_is_one_check(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("zero");
@@ -209,6 +210,7 @@ async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
     }
 }
 
+/// From redisson/redisson#4023.
 async fn a_name_of_another_kind_is_refused(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();

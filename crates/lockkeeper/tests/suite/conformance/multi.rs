@@ -272,6 +272,7 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
     }
 }
 
+/// From redisson/redisson#4033.
 async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mutex = first.multi_mutex(NAMES).wait(Duration::ZERO);

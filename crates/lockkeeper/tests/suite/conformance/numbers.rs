@@ -1,4 +1,6 @@
 //! Semaphores and latches are all stored as numbers. Each kind must refuse another kind's key and leave it unchanged.
+//!
+//! From redisson/redisson#4023.
 
 use std::time::Duration;
 

@@ -109,7 +109,7 @@ async fn a_writer_waits_for_the_last_reader(stage: Stage) {
     writer.unlock().await.unwrap();
 }
 
-/// B19: a dead reader's short lease does not shorten another reader's lease.
+/// A dead reader's short lease does not shorten another reader's lease. From redisson/redisson#2144.
 async fn each_reader_has_a_lease_of_its_own(stage: Stage) {
     let (first, second) = two(&stage, "leases").await;
     let started = Instant::now();
@@ -124,6 +124,7 @@ async fn each_reader_has_a_lease_of_its_own(stage: Stage) {
 }
 
 /// When a reader with a long lease releases, the hash's TTL falls to the remaining dead reader's lease.
+/// From redisson/redisson#2144.
 async fn a_dead_reader_costs_its_own_lease(stage: Stage) {
     let (first, second) = two(&stage, "dead").await;
     let _dead = first.clone().lease(Lease::fixed(stage.ms(600))).read().await.unwrap();
@@ -210,7 +211,7 @@ async fn waits(keeper: &Keeper, name: &str, writers: usize) {
     .await;
 }
 
-/// B20: a downgraded hold is renewed as a read hold.
+/// A downgraded hold is renewed as a read hold. From redisson/redisson#4217.
 async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
     let (first, second) = two(&stage, "down").await;
     let writer = first.lease(Lease::renewed(stage.ms(400))).write().await.unwrap();
@@ -225,7 +226,7 @@ async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
 
-/// B22: a sole reader need not wait for itself.
+/// A sole reader need not wait for itself. From redisson/redisson#4796.
 async fn the_only_reader_becomes_the_writer(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
     let reader = first.lease(Lease::renewed(stage.ms(400))).read().await.unwrap();
@@ -245,6 +246,7 @@ async fn the_only_reader_becomes_the_writer(stage: Stage) {
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
 
+/// From redisson/redisson#4796.
 async fn two_readers_cannot_both_become_writers(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
     let lease = Lease::renewed(stage.ms(400));
@@ -316,7 +318,7 @@ async fn a_converted_hold_keeps_its_max_hold(stage: Stage) {
     assert_eq!(reason, LossReason::MaxHoldReached);
 }
 
-/// B23: a mutex and a read-write lock refuse each other's key and leave it unchanged.
+/// A mutex and a read-write lock refuse each other's key and leave it unchanged. From redisson/redisson#4023.
 async fn other_kinds_are_refused_and_kept(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let guard = keeper.mutex("one").lock().await.unwrap();

@@ -27,7 +27,7 @@ fn is_busy<T>(result: &Result<T, Error>) -> bool {
     matches!(result, Err(Error::Busy { .. }))
 }
 
-/// B22: a writer may also read.
+/// A writer may also read. From redisson/redisson#4796.
 async fn a_scope_that_writes_may_read_and_write(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let lock = keeper.rwlock("inside");
@@ -51,6 +51,7 @@ async fn a_scope_that_writes_may_read_and_write(stage: Stage) {
         .await;
 }
 
+/// From redisson/redisson#4796.
 async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
     let keeper = stage.keeper().await;
     let lock = keeper.rwlock("itself");

@@ -492,6 +492,7 @@ async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
     assert_eq!(keeper.inspect("brief").await.unwrap().kind, None);
 }
 
+/// From hexcowboy/rslock#30.
 async fn a_dropped_wait_leaves_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let semaphore = with_permits(&first, "dropped", 1).await;
@@ -510,6 +511,7 @@ async fn a_dropped_wait_leaves_nothing(stage: Stage) {
     }
 }
 
+/// From redisson/redisson#4023.
 async fn a_name_of_another_kind_is_refused(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();

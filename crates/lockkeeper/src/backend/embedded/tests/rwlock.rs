@@ -421,6 +421,7 @@ fn each_side_is_freed_by_force_alone() {
     assert_eq!(heard.channel().last_message(), Some(1));
 }
 
+/// From redisson/redisson#4023.
 #[test]
 fn keys_of_other_kinds_are_refused_by_every_step() {
     let pair = |field: &str, value: &str| (field.to_owned(), value.to_owned());

@@ -287,6 +287,7 @@ fn a_cancelled_grant_is_returned_once() {
     assert_eq!(stage.counts(), (3, 0));
 }
 
+/// From redisson/redisson#4023.
 #[test]
 fn leased_permits_are_no_plain_number() {
     let stage = Stage::new(&SEMAPHORE);

@@ -51,7 +51,7 @@ fn is_unconfirmed(outcome: &Result<Acquired, StepError>) -> bool {
     )
 }
 
-/// H14: `WAIT` covers only the writes of its own connection. A retry on another connection writes nothing new, so its
+/// `WAIT` covers only the writes of its own connection. A retry on another connection writes nothing new, so its
 /// `WAIT` must not count as a confirmation.
 #[tokio::test]
 async fn a_repeat_on_another_connection_is_no_confirmation() {

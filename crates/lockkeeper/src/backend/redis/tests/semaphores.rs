@@ -444,6 +444,7 @@ async fn a_number_is_reported_by_its_known_kind() {
     );
 }
 
+/// From mike-marcacci/node-redlock#64.
 #[tokio::test]
 async fn names_with_tags_keep_their_keys_together() {
     let stage = Stage::new().await;

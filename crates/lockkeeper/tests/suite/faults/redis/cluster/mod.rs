@@ -78,7 +78,7 @@ async fn every_name_is_locked_on_its_own_shard() {
     }
 }
 
-/// B33: helper keys share the slot of the name.
+/// Helper keys share the slot of the name. From mike-marcacci/node-redlock#64.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
     let cluster = RedisCluster::start(3, false).await;
@@ -156,9 +156,9 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
     }
 }
 
-/// B33: the helper keys of semaphores and latches share the name's slot, and messages wake waiters on every shard.
+/// The helper keys of semaphores and latches share the name's slot, and messages wake waiters on every shard.
 ///
-/// Redisson's layout has one exception: a latch whose name contains a hash tag.
+/// Redisson's layout has one exception: a latch whose name contains a hash tag. From mike-marcacci/node-redlock#64.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
     let cluster = RedisCluster::start(3, false).await;

@@ -34,6 +34,7 @@ async fn all_become_free(cluster: &RedisCluster, names: &[String; 3]) {
     .await;
 }
 
+/// From mike-marcacci/node-redlock#64.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     let cluster = RedisCluster::start(3, false).await;
@@ -63,7 +64,7 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     all_become_free(&cluster, &names).await;
 }
 
-/// Names in the same slot are acquired by one request.
+/// Names in the same slot are acquired by one request. From mike-marcacci/node-redlock#64.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_that_share_a_slot_are_taken_by_one_script() {
     let cluster = RedisCluster::start(3, false).await;
@@ -84,6 +85,7 @@ async fn names_that_share_a_slot_are_taken_by_one_script() {
     }
 }
 
+/// From mike-marcacci/node-redlock#64.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_busy_name_on_any_shard_leaves_the_others_free() {
     let cluster = RedisCluster::start(3, false).await;
@@ -114,6 +116,7 @@ async fn one_busy_name_on_any_shard_leaves_the_others_free() {
     }
 }
 
+/// From mike-marcacci/node-redlock#64.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_kind_on_any_shard_is_reported_by_its_name() {
     let cluster = RedisCluster::start(3, false).await;
@@ -193,7 +196,8 @@ async fn waits_for(keeper: &Keeper, name: &str, waiting: u32) {
     .await;
 }
 
-/// B33: a barrier's keys share the name's slot, and its messages wake participants on every shard.
+/// A barrier's keys share the name's slot, and its messages wake participants on every shard.
+/// From mike-marcacci/node-redlock#64.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn barriers_live_on_the_shards_of_their_names() {
     let cluster = RedisCluster::start(3, false).await;

@@ -31,6 +31,7 @@ async fn is_free_soon(other: &Mutex, what: &str) {
     guard.unlock().await.unwrap();
 }
 
+/// From hexcowboy/rslock#30.
 async fn a_task_that_ends_early_frees_at_once(layout: Layout) {
     let stage = Stage::new(layout);
     let keeper = stage.keeper().await;
@@ -39,6 +40,7 @@ async fn a_task_that_ends_early_frees_at_once(layout: Layout) {
     stage.nothing_left().await;
 }
 
+/// From hexcowboy/rslock#30.
 #[tokio::test]
 async fn a_task_that_ends_early_frees_the_embedded_lock() {
     let keeper = Keeper::embedded();
@@ -112,6 +114,7 @@ fn ends_of_runtimes() -> [(&'static str, End); 3] {
     ]
 }
 
+/// From hexcowboy/rslock#30.
 #[test]
 fn the_end_of_a_runtime_frees_without_panic_or_hang() {
     let server = RedisServer::start();
@@ -147,6 +150,7 @@ async fn hold_in_a_task(url: &str, layout: Layout) -> tokio::task::JoinHandle<()
     task
 }
 
+/// From hexcowboy/rslock#30.
 #[test]
 fn the_end_of_a_runtime_frees_the_embedded_lock() {
     for (how, end) in ends_of_runtimes() {

@@ -136,6 +136,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
     }
 }
 
+/// From lukas-krecan/ShedLock#231.
 async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
     let stage = Stage::new(layout);
     let (early, late) = (SteeredClock::running(), SteeredClock::running());
@@ -162,7 +163,7 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
 }
 
 /// No lock decision reads a wall clock. The embedded engine acts as the server and reads it once, so that tokens rise
-/// across restarts.
+/// across restarts. From lukas-krecan/ShedLock#231.
 #[test]
 fn the_library_reads_no_wall_clock() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");

@@ -1,4 +1,6 @@
 //! A grant that arrives after its lease expired is never returned to a caller.
+//!
+//! From etcd-io/etcd#11456.
 
 use std::time::{Duration, Instant};
 

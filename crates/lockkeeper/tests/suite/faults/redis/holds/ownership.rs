@@ -13,7 +13,7 @@ in_both_layouts!(
     a_wait_may_be_longer_than_its_lease
 );
 
-/// Two tasks on one thread are two callers.
+/// Two tasks on one thread are two callers. From redisson/redisson#4467.
 #[tokio::test(flavor = "current_thread")]
 async fn tasks_of_one_thread_exclude_each_other() {
     for layout in [Layout::Redisson, Layout::Plain] {
@@ -42,6 +42,7 @@ async fn tasks_of_one_thread_exclude_each_other() {
     }
 }
 
+/// From redisson/redisson#4467.
 async fn a_guard_is_given_up_in_another_thread(layout: Layout) {
     let stage = Stage::new(layout);
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
@@ -76,6 +77,7 @@ async fn a_guard_is_given_up_in_another_thread(layout: Layout) {
     assert_eq!(soon("the other task", unlocked).await.unwrap(), Ok(Unlocked::Freed));
 }
 
+/// From bsm/redislock#74.
 async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
     let stage = Stage::new(layout);
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
@@ -97,7 +99,7 @@ async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
     drop(next);
 }
 
-/// After waiting for 20 s, the waiter still gets its full lease of 12 s.
+/// After waiting for 20 s, the waiter still gets its full lease of 12 s. From bsm/redislock#74.
 #[tokio::test(start_paused = true)]
 async fn a_patient_waiter_gets_its_whole_lease() {
     let keeper = Keeper::embedded();

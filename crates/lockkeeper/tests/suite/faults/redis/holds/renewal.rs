@@ -43,6 +43,7 @@ async fn stays_held(guard: &MutexGuard, other: &Mutex, span: Duration) {
     }
 }
 
+/// From redisson/redisson#775.
 async fn a_stalled_renewal_is_repeated_within_the_lease(layout: Layout) {
     let stage = Stage::new(layout);
     let other = stage.mutex(&stage.keeper().await, "stalled");
@@ -63,6 +64,7 @@ async fn a_stalled_renewal_is_repeated_within_the_lease(layout: Layout) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
+/// From redisson/redisson#775.
 async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
     let stage = Stage::new(layout);
     let other = stage.mutex(&stage.keeper().await, "hole");
@@ -84,6 +86,7 @@ async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
+/// From redisson/redisson#7272.
 async fn a_released_lock_is_never_renewed(layout: Layout) {
     let stage = Stage::new(layout);
     let keeper = stage.far_keeper(ms(2000)).await;
@@ -186,6 +189,7 @@ fn key_ttls_follow_their_holds(stage: &Stage) {
     assert!(grants >= 1200, "{grants}");
 }
 
+/// From redisson/redisson#6883.
 async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
     let stage = Stage::new(layout);
     let keeper = stage.far_keeper(ms(2000)).await;
@@ -238,6 +242,7 @@ async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
     .await;
 }
 
+/// From redisson/redisson#6883.
 async fn a_lost_reply_of_a_batch_hurts_nobody(layout: Layout) {
     let stage = Stage::new(layout);
     let keeper = stage.far_keeper(ms(300)).await;
@@ -341,6 +346,7 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
     assert!(freed.elapsed() < Duration::from_secs(3), "{:?}", freed.elapsed());
 }
 
+/// From hashicorp/consul#18271.
 async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: Layout) {
     let stage = Stage::new(layout);
     let other = stage.mutex(&stage.keeper().await, "cut");
@@ -372,6 +378,7 @@ async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: La
     assert_eq!(again.state(), HoldState::Held);
 }
 
+/// From mike-marcacci/node-redlock#103.
 async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
     let stage = Stage::new(layout);
     let keeper = stage.far_keeper(ms(2000)).await;
@@ -396,7 +403,7 @@ async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-/// Two extensions let nine seconds of work finish under a five-second lease.
+/// Two extensions let nine seconds of work finish under a five-second lease. From mike-marcacci/node-redlock#103.
 #[tokio::test(start_paused = true)]
 async fn work_and_extend_in_turn_outlast_the_lease() {
     let keeper = Keeper::embedded();

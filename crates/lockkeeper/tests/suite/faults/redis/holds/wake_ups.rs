@@ -19,7 +19,7 @@ in_both_layouts!(
     a_release_before_hundreds_of_waiters_is_no_herd,
 );
 
-/// B13: a waiter that loses a race waits for the next signal instead of sleeping.
+/// A waiter that loses a race waits for the next signal instead of sleeping. From hashicorp/consul#1006.
 async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
     const KEEPERS: usize = 8;
     const ROUNDS: usize = 6;
@@ -89,7 +89,7 @@ async fn owns_when_the_lease_ends(bed: &Bed, name: &str) {
     bed.nothing_is_left_of(name).await;
 }
 
-/// H48: a dead holder neither signals nor renews. The waiter needs no keyspace notification.
+/// A dead holder neither signals nor renews. The waiter needs no keyspace notification.
 async fn a_dead_holder_costs_its_lease_and_no_more(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -103,7 +103,7 @@ async fn a_dead_holder_costs_its_lease_and_no_more(layout: Layout) {
     drop(guard);
 }
 
-/// H48 with a holder from another library, which neither renews nor signals.
+/// The holder is another library, which neither renews nor signals.
 async fn a_foreign_holder_that_died_costs_its_lease_and_no_more(layout: Layout) {
     let bed = Bed::new(layout);
     if layout == Layout::Plain {
@@ -117,7 +117,7 @@ async fn a_foreign_holder_that_died_costs_its_lease_and_no_more(layout: Layout) 
     owns_when_the_lease_ends(&bed, "foreign").await;
 }
 
-/// H50: only one of a process's 500 waiters sends requests after a signal.
+/// Only one of a process's 500 waiters sends requests after a signal.
 async fn a_release_before_hundreds_of_waiters_is_no_herd(layout: Layout) {
     const WAITERS: usize = 500;
     let bed = Bed::new(layout);

@@ -115,7 +115,8 @@ async fn soon<F: Future>(what: &str, future: F) -> F::Output {
     }
 }
 
-/// B14, B16: a dead head delays the queue by one grace period, regardless of its entry's expiry.
+/// A dead head delays the queue by one grace period, regardless of its entry's expiry.
+/// From redisson/redisson#1104 and redisson/redisson#3730.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_head_costs_one_grace() {
     let stage = Stage::new();
@@ -165,7 +166,8 @@ async fn each_dead_waiter_costs_one_grace() {
     assert!(since - freed < GRACE * 2 + SLACK, "{:?}", since - freed);
 }
 
-/// B16: the holder and all waiters died. A new caller gets the lock within a lease plus a grace period.
+/// The holder and all waiters died. A new caller gets the lock within a lease plus a grace period.
+/// From redisson/redisson#3730.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
     let stage = Stage::new();
@@ -219,7 +221,7 @@ async fn an_entry_behind_a_peer_survives_the_peers_grant() {
     .await;
 }
 
-/// B17: a waiter times out while the server is slow, and its first request to leave is lost.
+/// A waiter times out while the server is slow, and its first request to leave is lost. From redisson/redisson#7223.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
     let stage = Stage::new();
@@ -237,7 +239,7 @@ async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
     stage.no_queue_is_left().await;
 }
 
-/// The caller gives up before its enqueue request is answered. Its entry must be removed.
+/// The caller gives up before its enqueue request is answered. Its entry must be removed. From redisson/redisson#7223.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_whose_reply_was_lost_is_removed() {
     let stage = Stage::new();

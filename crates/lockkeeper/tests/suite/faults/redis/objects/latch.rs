@@ -89,7 +89,7 @@ async fn a_latch_that_expires_is_noticed_at_once() {
     assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
 }
 
-/// H47: a waiter that was disconnected when the latch opened checks again after it resubscribes.
+/// A waiter that was disconnected when the latch opened checks again after it resubscribes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_latch_that_opened_while_disconnected_is_seen_after_reconnecting() {
     let bed = Bed::new(Layout::Redisson);

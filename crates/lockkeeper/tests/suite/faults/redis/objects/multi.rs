@@ -35,7 +35,7 @@ async fn nothing_is_left(bed: &Bed) {
     }
 }
 
-/// B26: a zero wait makes one full attempt, however long that takes.
+/// A zero wait makes one full attempt, however long that takes. From redisson/redisson#4033.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_zero_wait_takes_free_names_on_a_slow_network() {
     let bed = Bed::new(Layout::Redisson);
@@ -51,7 +51,7 @@ async fn a_zero_wait_takes_free_names_on_a_slow_network() {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-/// B42: the retry finds the first request's grant, so each name uses only one token.
+/// The retry finds the first request's grant, so each name uses only one token. From redisson/redisson#7367.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_reply_costs_no_token_of_any_name() {
     let bed = Bed::recorded(Layout::Redisson);
@@ -68,7 +68,8 @@ async fn a_lost_reply_costs_no_token_of_any_name() {
     nothing_is_left(&bed).await;
 }
 
-/// B40: a grant to a cancelled caller is released for every name, long before the lease expires.
+/// A grant to a cancelled caller is released for every name, long before the lease expires.
+/// From redisson/redisson#2714.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancelled_acquire_releases_every_name() {
     let bed = Bed::new(Layout::Redisson);
@@ -89,7 +90,7 @@ async fn a_cancelled_acquire_releases_every_name() {
     nothing_is_left(&bed).await;
 }
 
-/// B60: each operation is one request, so a client that dies holds all names or none.
+/// Each operation is one request, so a client that dies holds all names or none. From redis/redis-py#818.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn taking_and_freeing_are_one_request_each() {
     let bed = Bed::new(Layout::Redisson);

@@ -40,7 +40,8 @@ fn conversions(predicate: fn(&lockkeeper_testkit::proxy::Request) -> bool) -> Ma
     Matcher::command("EVALSHA").when(predicate)
 }
 
-/// B01: the release overtakes the subscription. The waiter must not sleep through the 30 s lease.
+/// The release overtakes the subscription. The waiter must not sleep through the 30 s lease.
+/// From redisson/redisson#1763.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_before_the_subscription_is_seen() {
     let bed = bed();
@@ -211,7 +212,7 @@ async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
     free(&bed, "crossing").await;
 }
 
-/// B36: the last release stops the renewal, however often the caller re-entered.
+/// The last release stops the renewal, however often the caller re-entered. From redisson/redisson#7272.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_renewed_after_the_last_release() {
     let bed = bed();

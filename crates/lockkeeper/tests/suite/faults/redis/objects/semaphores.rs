@@ -26,7 +26,7 @@ fn bed() -> Bed {
     Bed::new(Layout::Redisson)
 }
 
-/// B02: many names under load, of both kinds.
+/// Many names under load, of both kinds. From redisson/redisson#3573.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acquire_waits_out_its_limit_while_permits_are_free() {
     const NAMES: usize = 100;
@@ -79,7 +79,7 @@ async fn no_acquire_waits_out_its_limit_while_permits_are_free() {
     bed.nobody_listens().await;
 }
 
-/// B02: a release message arrives long after the waiter went back to sleep.
+/// A release message arrives long after the waiter went back to sleep. From redisson/redisson#3573.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_message_still_wakes_the_waiter() {
     let bed = bed();
@@ -106,7 +106,7 @@ async fn a_late_message_still_wakes_the_waiter() {
     slow.remove();
 }
 
-/// B26: a zero wait is one full attempt, however slow the network is.
+/// A zero wait is one full attempt, however slow the network is. From redisson/redisson#4033.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_zero_wait_succeeds_on_a_slow_network() {
     let bed = bed();
@@ -127,7 +127,7 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
     assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
 }
 
-/// B68: the connection breaks after the server stored the permit, but before the reply.
+/// The connection breaks after the server stored the permit, but before the reply. From apache/curator#855.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_reply_costs_no_permit() {
     let bed = bed();
@@ -154,7 +154,7 @@ async fn a_lost_reply_costs_no_permit() {
     }
 }
 
-/// B68: the caller is cancelled after the server granted the permits.
+/// The caller is cancelled after the server granted the permits. From apache/curator#855.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancelled_acquire_releases_its_permits() {
     let bed = bed();
@@ -192,7 +192,7 @@ async fn a_cancelled_acquire_releases_its_permits() {
     drop(soon("both", leased.acquire_many(2)).await.unwrap());
 }
 
-/// H30: every script runs twice but takes effect once.
+/// Every script runs twice but takes effect once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_request_has_one_effect() {
     let bed = bed();
@@ -234,7 +234,7 @@ async fn a_lost_reply_counts_down_once() {
     }
 }
 
-/// B70: the permits of dead holders become available when their leases expire.
+/// The permits of dead holders become available when their leases expire. From redisson/redisson#4462.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn permits_of_dead_holders_return_within_a_lease() {
     let bed = bed();
@@ -280,7 +280,7 @@ async fn permits_of_dead_holders_return_within_a_lease() {
     assert_eq!(counts(&semaphore).await, (3, 0));
 }
 
-/// A release whose reply is lost is retried, and returns the permits only once.
+/// A release whose reply is lost is retried, and returns the permits only once. From apache/curator#855.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_release_takes_effect_once() {
     let bed = bed();
@@ -305,7 +305,7 @@ async fn a_lost_release_takes_effect_once() {
     }
 }
 
-/// B72: objects that are used once with a TTL leave no permanent keys.
+/// Objects that are used once with a TTL leave no permanent keys. From redisson/redisson#4100.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_used_once_leave_only_keys_that_end() {
     let bed = bed();

@@ -31,6 +31,7 @@ fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
     makers
 }
 
+/// From redisson/redisson#4023.
 async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
     let stage = Stage::new(layout);
     let keeper = stage.keeper().await;
@@ -63,6 +64,7 @@ async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
     }
 }
 
+/// From redisson/redisson#4023.
 async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
     let stage = Stage::new(layout);
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
@@ -93,6 +95,7 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
     assert_eq!(stage.ask::<Vec<String>>(&["LRANGE", "K", "0", "-1"]).await, ["a"]);
 }
 
+/// From redisson/redisson#4023.
 async fn the_other_layout_is_refused_and_kept(layout: Layout) {
     let stage = Stage::new(layout);
     let keeper = stage.keeper().await;

@@ -11,6 +11,7 @@ use crate::in_both_layouts;
 
 in_both_layouts!(a_frozen_holder_finds_its_hold_lost_and_its_write_refused);
 
+/// From swarthy/redis-semaphore#24.
 async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layout) {
     let stage = Stage::new(layout);
     let register = RegisterServer::start();

@@ -60,6 +60,7 @@ async fn a_release_that_depends_on_a_dead_node_holds_up_nobody(bed: Bed) {
 }
 
 /// A wait too short for any reply times out. After a longer silence, even short waits report the outage.
+/// From leandromoreira/redlock-rb#108.
 async fn a_short_wait_on_slow_nodes_is_no_outage(bed: Bed) {
     let keeper = bed.keeper().await;
     let mutex = bed.mutex(&keeper, "a").wait(ms(10));

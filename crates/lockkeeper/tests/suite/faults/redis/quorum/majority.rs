@@ -120,7 +120,7 @@ async fn a_refused_attempt_leaves_nothing_behind(bed: Bed) {
     guard.unlock().await.unwrap();
 }
 
-/// B24
+/// From redisson/redisson#1175.
 async fn busy_members_do_not_matter_while_a_majority_is_free(bed: Bed) {
     let keeper = bed.keeper().await;
     let nodes = bed.servers.len();
@@ -154,7 +154,7 @@ async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(bed: Be
     assert!(left <= ms(expected) && left > ms(expected - 5_000), "{left:?}");
 }
 
-/// B58: held, all down, majority down.
+/// Held, all down, majority down. From leandromoreira/redlock-rb#108.
 async fn too_few_nodes_are_an_outage_and_not_a_holder(bed: Bed) {
     let builder = Keeper::builder().response_limit(ms(300)).unreachable_after(ms(600));
     let keeper = bed.keeper_with(builder).await;
@@ -211,7 +211,8 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(bed: Bed) {
     drop(held);
 }
 
-/// B32, B30: a guard knows its own deadline, and the release of an expired hold is not retried.
+/// A guard knows its own deadline, and the release of an expired hold is not retried.
+/// From go-redsync/redsync#72 and mike-marcacci/node-redlock#313.
 async fn a_release_of_an_expired_hold_reports_it_at_once(bed: Bed) {
     let (first, second) = (bed.keeper().await, bed.keeper().await);
     let mutex = bed.mutex(&first, "a").lease(Lease::fixed(ms(300)));

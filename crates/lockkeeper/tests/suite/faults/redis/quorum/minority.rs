@@ -31,7 +31,7 @@ fn majority(bed: &Bed) -> usize {
     bed.servers.len() / 2 + 1
 }
 
-/// B28: the calls finish while the proxies still hold the minority's traffic.
+/// The calls finish while the proxies still hold the minority's traffic. From leandromoreira/redlock-rb#134.
 async fn a_silent_minority_costs_nothing(bed: Bed) {
     let keeper = bed.keeper().await;
     let held: Vec<Rule> = bed.proxies[..minority(&bed)]
@@ -52,7 +52,7 @@ async fn a_silent_minority_costs_nothing(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
-/// B28
+/// From leandromoreira/redlock-rb#134.
 async fn a_dead_minority_costs_nothing(bed: Bed) {
     let keeper = bed.keeper().await;
     bed.servers[..minority(&bed)].iter().for_each(RedisServer::kill);
@@ -111,7 +111,7 @@ async fn a_grant_that_comes_after_the_release_is_revoked(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
-/// B40, B44, H26
+/// From redisson/redisson#2714 and leandromoreira/redlock-rb#76.
 async fn lost_answers_are_no_second_hold(bed: Bed) {
     let keepers = [bed.keeper().await, bed.keeper().await];
     for proxy in &bed.proxies[..majority(&bed)] {
@@ -267,7 +267,7 @@ async fn no_record_is_given_again_after_the_release(bed: Bed) {
     bed.everywhere("a", 0).await;
 }
 
-/// B30
+/// From go-redsync/redsync#72.
 async fn an_answer_that_took_longer_than_the_lease_is_worth_nothing(bed: Bed) {
     let keeper = bed.keeper().await;
     let guard = bed

@@ -1,4 +1,4 @@
-//! H22: nodes that restart without data. The uptime rule keeps them from granting a lock that may still be held.
+//! Nodes that restart without data. The uptime rule keeps them from granting a lock that may still be held.
 
 use std::time::Duration;
 
@@ -97,7 +97,7 @@ async fn one_of_five_that_forgets_does_no_harm_to_a_holder_of_four() {
     assert_eq!((guard.state(), next.state()), (HoldState::Held, HoldState::Held));
 }
 
-/// H22: the hold survives while each node in turn restarts without data.
+/// The hold survives while each node in turn restarts without data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_hold_outlives_a_rolling_restart() {
     let bed = Bed::new(3, lockkeeper::Layout::Plain);

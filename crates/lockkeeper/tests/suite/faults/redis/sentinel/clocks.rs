@@ -12,7 +12,7 @@ use crate::fixture::group::{SOON, is_copied, keeper, ms, soon};
 
 const MINUTE: i64 = 60_000;
 
-/// H04: all leases expire at once and another client gets the lock. The holder notices at its next renewal.
+/// All leases expire at once and another client gets the lock. The holder notices at its next renewal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
     let server = RedisServer::builder().own_clock().start();
@@ -37,7 +37,7 @@ async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
     next.unlock().await.unwrap();
 }
 
-/// H05: holds survive without getting longer, and tokens rise although the clock went back.
+/// Holds survive without getting longer, and tokens rise although the clock went back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_that_is_put_back_lengthens_nothing_that_is_held() {
     let server = RedisServer::builder().own_clock().start();
@@ -82,7 +82,7 @@ async fn follows_its_clock(group: &ReplicatedGroup) {
     .await;
 }
 
-/// H19. The replica that takes over is ahead by more than a lease, or behind.
+/// The replica that takes over is ahead by more than a lease, or behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_master_with_another_clock_is_no_silent_loss() {
     for ahead in [45_000, -45_000] {
@@ -110,7 +110,7 @@ async fn a_new_master_with_another_clock_is_no_silent_loss() {
     }
 }
 
-/// H23: a master restarts without data before sentinels notice, and empties its replicas too.
+/// A master restarts without data before sentinels notice, and empties its replicas too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_master_that_is_back_at_once_without_its_data_is_reported_as_a_loss() {
     let group = ReplicatedGroup::builder().down_after(SOON).start().await;

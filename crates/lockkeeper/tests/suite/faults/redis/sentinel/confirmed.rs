@@ -46,8 +46,8 @@ async fn the_first_call_reports_missing_replicas_too() {
     assert!(is_unconfirmed(&error, (0, 2)), "{error:?}");
 }
 
-/// H14, H15, H16, B62, B63: one of two replicas is cut off. The grant is refused and undone, so it blocks no later
-/// caller.
+/// One of two replicas is cut off. The grant is refused and undone, so it blocks no later
+/// caller. From redisson/redisson#4706 and redisson/redisson#3994.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn too_few_confirmations_undo_the_grant() {
     let group = cuttable().await;
@@ -145,7 +145,7 @@ async fn several_names_are_confirmed_or_undone_together() {
     guard.unlock().await.unwrap();
 }
 
-/// B63: disconnected replicas do not lower the configured number of confirmations.
+/// Disconnected replicas do not lower the configured number of confirmations. From redisson/redisson#3994.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disconnected_replicas_count_as_missing() {
     let group = cuttable().await;
@@ -163,7 +163,7 @@ async fn disconnected_replicas_count_as_missing() {
     }
 }
 
-/// H15: unless all replicas must confirm, one that lacks the lock may be promoted.
+/// Unless all replicas must confirm, one that lacks the lock may be promoted. From redisson/redisson#3994.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_did_not_confirm_may_be_promoted() {
     let group = cuttable().await;
@@ -226,7 +226,7 @@ async fn a_renewal_without_confirmation_does_not_count() {
     wait_until("the release", SOON, async || !has(&group, 0, "name").await).await;
 }
 
-/// H16, H31: `WAIT` delays neither the keeper's other calls nor its renewals.
+/// `WAIT` delays neither the keeper's other calls nor its renewals.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_for_replicas_blocks_no_other_traffic() {
     let group = cuttable().await;
@@ -257,7 +257,7 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
     assert!(is_unconfirmed(&second.unwrap_err(), (1, 2)));
 }
 
-/// H13: a grant that reached no replica is lost with its master. Without confirmation, the holder notices right after
+/// A grant that reached no replica is lost with its master. Without confirmation, the holder notices right after
 /// the failover. With confirmation, it never got the lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
@@ -306,7 +306,7 @@ async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
     drop(kept);
 }
 
-/// H24: inspection never reads from a replica.
+/// Inspection never reads from a replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspection_reads_from_the_master() {
     let group = ReplicatedGroup::builder().replicas(1).proxied_links().start().await;

@@ -10,6 +10,7 @@ use redis::cmd;
 use crate::fixture::group::{SOON, has, is_copied, keeper, ms, soon};
 
 /// The master dies. A replicated hold is doubtful until the new master confirms it. Other holds are reported lost.
+/// From redisson/redisson#775.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
     let group = ReplicatedGroup::builder().start().await;
@@ -103,7 +104,7 @@ async fn waiters_retry_on_the_new_master() {
     taken.unlock().await.unwrap();
 }
 
-/// H17: a frozen master is replaced, resumes, and acts as a master for a while. Neither existing nor new keepers may
+/// A frozen master is replaced, resumes, and acts as a master for a while. Neither existing nor new keepers may
 /// get a lock from it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_master_that_comes_back_grants_nothing() {
@@ -159,7 +160,7 @@ async fn granted(group: &ReplicatedGroup, node: usize) -> u64 {
     calls.map_or(0, |calls| calls.parse().expect("a number"))
 }
 
-/// H35: the master is demoted by hand, so open connections get READONLY while sentinels still name it. The keeper
+/// The master is demoted by hand, so open connections get READONLY while sentinels still name it. The keeper
 /// avoids it until it is a master again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_demotion_by_hand_is_noticed_on_open_connections() {
@@ -194,7 +195,7 @@ async fn a_demotion_by_hand_is_noticed_on_open_connections() {
     guard.unlock().await.unwrap();
 }
 
-/// H35: the same without sentinels, behind an address that moves to the new master. A reconnect finds it.
+/// The same without sentinels, behind an address that moves to the new master. A reconnect finds it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_address_that_moves_to_the_new_master_is_followed() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
@@ -246,7 +247,7 @@ async fn make_replica(group: &ReplicatedGroup, node: usize, of: SocketAddr) {
     group.nodes()[node].query::<()>(&command).await;
 }
 
-/// H17, H18: a master that lost its replicas may have been replaced. These settings make it stop granting.
+/// A master that lost its replicas may have been replaced. These settings make it stop granting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_master_without_its_replicas_stops_granting() {
     let group = ReplicatedGroup::builder()

@@ -88,7 +88,7 @@ async fn a_lease_that_is_too_long_is_refused() {
     guard.unlock().await.unwrap();
 }
 
-/// H21: after a flush or an empty restart, no lock is granted before the old holder's deadline.
+/// After a flush or an empty restart, no lock is granted before the old holder's deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_without_its_data_grants_nothing_until_old_holds_expire() {
     let server = RedisServer::start();
@@ -123,7 +123,7 @@ async fn a_server_without_its_data_grants_nothing_until_old_holds_expire() {
     }
 }
 
-/// H13, H17, H23: the master dies before replicating a grant, and the holder misses the failover. The new master grants
+/// The master dies before replicating a grant, and the holder misses the failover. The new master grants
 /// nothing until that hold has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_failover_nothing_is_granted_until_old_holds_expire() {

@@ -16,7 +16,6 @@ in_both_layouts!(
     a_record_that_is_no_token_is_refused,
 );
 
-/// H36.
 async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -44,7 +43,7 @@ async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
     bed.nothing_is_left_of("flushed").await;
 }
 
-/// H37: a list, a sorted set, a lock of the other layout, a read-write lock, a hash that is no lock.
+/// A list, a sorted set, a lock of the other layout, a read-write lock, a hash that is no lock.
 async fn a_name_of_another_kind_is_refused_and_untouched(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.direct().await;
@@ -95,7 +94,8 @@ async fn a_name_of_another_kind_is_refused_and_untouched(layout: Layout) {
     );
 }
 
-/// B32: a release with a definite reply is not retried, and the new holder keeps the lock.
+/// A release with a definite reply is not retried, and the new holder keeps the lock.
+/// From mike-marcacci/node-redlock#313.
 async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);

@@ -20,6 +20,7 @@ in_both_layouts!(
     strange_names_work_or_are_refused,
 );
 
+/// From redis/redis-py#4279.
 async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout: Layout) {
     let stage = Stage::new(layout);
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);

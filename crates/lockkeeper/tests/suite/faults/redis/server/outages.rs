@@ -68,8 +68,8 @@ impl Fault {
     }
 }
 
-/// B09, B46b: covers a new call, a call that is already waiting, a try and a polling call. None reports contention or
-/// returns late, and the keeper recovers.
+/// Covers a new call, a call that is already waiting, a try and a polling call. None reports contention or
+/// returns late, and the keeper recovers. From redisson/redisson#2790 and etcd-io/etcd#10111.
 async fn waits_end_on_time(layout: Layout, fault: Fault) {
     let budget = Duration::from_millis(900);
     let limit = Duration::from_millis(300);
@@ -116,27 +116,32 @@ async fn waits_end_on_time(layout: Layout, fault: Fault) {
     }
 }
 
+/// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
 async fn waits_end_on_time_with_a_dead_server(layout: Layout) {
     waits_end_on_time(layout, Fault::Killed).await;
 }
 
+/// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
 async fn waits_end_on_time_with_a_frozen_server(layout: Layout) {
     waits_end_on_time(layout, Fault::Frozen).await;
 }
 
+/// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
 async fn waits_end_on_time_in_a_black_hole(layout: Layout) {
     waits_end_on_time(layout, Fault::BlackHole).await;
 }
 
+/// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
 async fn waits_end_on_time_when_refused(layout: Layout) {
     waits_end_on_time(layout, Fault::Refusing).await;
 }
 
+/// From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
 async fn waits_end_on_time_while_writes_are_paused(layout: Layout) {
     waits_end_on_time(layout, Fault::Paused).await;
 }
 
-/// B09 for the blocking API, where the caller has no runtime to provide timers.
+/// A blocking caller has no runtime to provide timers. From redisson/redisson#2790.
 #[test]
 fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     let server = lockkeeper_testkit::RedisServer::start();
@@ -159,7 +164,7 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     );
 }
 
-/// H44c: all connections are half-open. The keeper replaces them by itself.
+/// All connections are half-open. The keeper replaces them by itself.
 async fn a_black_hole_without_a_reset_is_found_out(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(250);
@@ -196,7 +201,7 @@ async fn a_black_hole_without_a_reset_is_found_out(layout: Layout) {
     guard.unlock().await.unwrap();
 }
 
-/// B10: pauses and slow answers are both charged to the budget.
+/// Pauses and slow answers are both charged to the budget. From redisson/redisson#5002.
 async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -215,7 +220,7 @@ async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
     assert!(slow.times_fired() >= 3 && traffic(&bed.proxy, "polled").acquires < 10);
 }
 
-/// B46a: a cancelled wait returns no guard and does not disturb the holder.
+/// A cancelled wait returns no guard and does not disturb the holder. From etcd-io/etcd#10111.
 async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -244,7 +249,7 @@ async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
     assert_eq!(traffic(&bed.proxy, "left").acquires, before);
 }
 
-/// B46b: `close` has its own time limit and reports what it could not release.
+/// `close` has its own time limit and reports what it could not release. From etcd-io/etcd#10111.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
     let bed = Bed::new(Layout::Redisson);
@@ -262,7 +267,7 @@ async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
     assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
 }
 
-/// B58: each call distinguishes busy, unreachable, lost and not held.
+/// Each call distinguishes busy, unreachable, lost and not held. From leandromoreira/redlock-rb#108.
 async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(200);
@@ -316,7 +321,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
         .unwrap();
 }
 
-/// H09: no renewal succeeds, so the hold is lost at its deadline. A late reply does not revive it.
+/// No renewal succeeds, so the hold is lost at its deadline. A late reply does not revive it.
 async fn a_paused_server_costs_the_hold_and_reports_it(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -354,7 +359,7 @@ async fn a_paused_server_costs_the_hold_and_reports_it(layout: Layout) {
     bed.nothing_is_left_of("paused").await;
 }
 
-/// H09, with a server that does nothing at all for a while.
+/// The server does nothing at all for a while.
 async fn a_sleeping_server_costs_the_hold_and_reports_it(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -387,7 +392,7 @@ async fn a_sleeping_server_costs_the_hold_and_reports_it(layout: Layout) {
     asleep.await.unwrap().unwrap();
 }
 
-/// H44b: many clients back off while the server is down, and all of them reconnect.
+/// Many clients back off while the server is down, and all of them reconnect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_is_no_storm_of_connections() {
     const KEEPERS: u64 = 20;

@@ -54,7 +54,6 @@ async fn configure(bed: &Bed, name: &str, value: &str) {
     let () = bed.ask(cmd("CONFIG").arg("SET").arg(name).arg(value)).await;
 }
 
-/// H34.
 async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -120,7 +119,7 @@ async fn passes_by_itself(bed: &Bed, keeper: &Keeper, held: MutexGuard, refusal:
     }
 }
 
-/// H35: READONLY. A demotion may be about to be undone, so the call is repeated within its wait.
+/// READONLY. A demotion may be about to be undone, so the call is repeated within its wait.
 async fn a_replica_is_read_only_until_it_is_not(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -136,7 +135,7 @@ async fn a_replica_is_read_only_until_it_is_not(layout: Layout) {
     .await;
 }
 
-/// H35: MASTERDOWN.
+/// MASTERDOWN.
 async fn a_server_without_its_master_is_not_ready(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -153,7 +152,7 @@ async fn a_server_without_its_master_is_not_ready(layout: Layout) {
     .await;
 }
 
-/// H35: LOADING, while the server slowly reads its data set.
+/// LOADING, while the server slowly reads its data set.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_loading_server_is_waited_for() {
     let bed = Bed::new(Layout::Redisson);
@@ -185,7 +184,7 @@ async fn a_loading_server_is_waited_for() {
     soon("the end of the reload", reload).await.unwrap().unwrap();
 }
 
-/// H35: NOREPLICAS, until a replica is back. `try_lock` reports it at once.
+/// NOREPLICAS, until a replica is back. `try_lock` reports it at once.
 async fn too_few_replicas_are_waited_for(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -201,7 +200,7 @@ async fn too_few_replicas_are_waited_for(layout: Layout) {
     assert!(traffic(&bed.proxy, "short").acquires < 12, "no storm");
 }
 
-/// H35: MISCONF, until a snapshot succeeds. A folder blocks the snapshot's path.
+/// MISCONF, until a snapshot succeeds. A folder blocks the snapshot's path.
 async fn a_server_that_cannot_persist_is_waited_for(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -251,7 +250,7 @@ async fn a_release_that_was_refused_is_repeated(layout: Layout) {
     }
 }
 
-/// H35: NOPERM, for the whole call and inside of a script. It is never repeated.
+/// NOPERM, for the whole call and inside of a script. It is never repeated.
 async fn a_missing_permission_is_reported_at_once(layout: Layout) {
     let write = if layout == Layout::Plain { "-set" } else { "-hset" };
     let server = RedisServer::builder()
@@ -289,7 +288,7 @@ async fn a_missing_permission_is_reported_at_once(layout: Layout) {
     }
 }
 
-/// H35: connecting reports NOAUTH and WRONGPASS without showing the password.
+/// Connecting reports NOAUTH and WRONGPASS without showing the password.
 #[tokio::test]
 async fn wrong_credentials_are_reported_at_once_and_not_shown() {
     let server = RedisServer::builder().password("the-right-one").start();
@@ -314,7 +313,7 @@ async fn wrong_credentials_are_reported_at_once_and_not_shown() {
     drop(keeper.mutex("open").lock().await.unwrap());
 }
 
-/// H35, H65: the keeper's user is disabled at run time. The next reconnect reports the refusal.
+/// The keeper's user is disabled at run time. The next reconnect reports the refusal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_that_was_disabled_is_reported_at_once() {
     let server = RedisServer::builder()
@@ -335,7 +334,7 @@ async fn a_user_that_was_disabled_is_reported_at_once() {
     drop(soon("the lock afterwards", mutex.lock()).await.unwrap());
 }
 
-/// H35: `maxclients` is reached. This may be transient, so calls retry within their wait.
+/// `maxclients` is reached. This may be transient, so calls retry within their wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_server_is_reported_and_waited_for() {
     let bed = Bed::new(Layout::Redisson);

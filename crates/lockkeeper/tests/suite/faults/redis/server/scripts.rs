@@ -19,7 +19,8 @@ in_both_layouts!(
     every_prefix_of_requests_leaves_only_keys_that_end,
 );
 
-/// B66: each operation is one `EVALSHA`, or a native release with its signal. The script source is not sent again.
+/// Each operation is one `EVALSHA`, or a native release with its signal. The script source is not sent again.
+/// From mike-marcacci/node-redlock#77.
 async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -43,7 +44,7 @@ async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     }
 }
 
-/// B66: renewal and release reload flushed scripts.
+/// Renewal and release reload flushed scripts. From mike-marcacci/node-redlock#77.
 async fn a_flush_while_held_is_not_noticed(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -63,7 +64,6 @@ async fn a_flush_while_held_is_not_noticed(layout: Layout) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-/// H32.
 async fn flushes_all_the_time_are_not_noticed(layout: Layout) {
     let bed = Bed::new(layout);
     let keepers = [bed.direct().await, bed.direct().await];
@@ -105,7 +105,7 @@ async fn flushes_all_the_time_are_not_noticed(layout: Layout) {
     assert!(flushes > 0);
 }
 
-/// H32 at its worst: whenever the script was loaded, it is flushed before the call that needs it.
+/// Whenever the script was loaded, it is flushed before the call that needs it.
 async fn a_flush_right_before_the_call_every_time_is_not_noticed(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -140,7 +140,7 @@ async fn a_flush_right_before_the_call_every_time_is_not_noticed(layout: Layout)
     guard.unlock().await.unwrap();
 }
 
-/// H33: another client runs an endless script. The keeper must not kill it.
+/// Another client runs an endless script. The keeper must not kill it.
 async fn a_busy_server_is_waited_for(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
@@ -189,7 +189,8 @@ async fn a_busy_server_is_waited_for(layout: Layout) {
     assert!(endless.await.unwrap().is_err());
 }
 
-/// B60: the client dies after each of its requests in turn. Each step is one command, so none is left half done.
+/// The client dies after each of its requests in turn. Each step is one command, so none is left half done.
+/// From redis/redis-py#818.
 async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
     let bed = Bed::new(layout);
     let mut seen = BTreeSet::new();

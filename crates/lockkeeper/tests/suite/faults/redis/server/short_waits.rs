@@ -32,6 +32,7 @@ fn calls(keeper: &Keeper, wait: Duration) -> Vec<(&'static str, Call)> {
     ]
 }
 
+/// From leandromoreira/redlock-rb#108.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wait_without_time_for_an_answer_is_no_outage() {
     let bed = Bed::new(Layout::Redisson);

@@ -30,8 +30,8 @@ in_both_layouts!(
 
 const MOMENT: Duration = Duration::from_millis(900);
 
-/// B01, H46: the release overtakes the subscription. The waiter must retry once subscribed, or it would wait for a
-/// signal that it has missed.
+/// The release overtakes the subscription. The waiter must retry once subscribed, or it would wait for a
+/// signal that it has missed. From redisson/redisson#1763.
 async fn a_release_before_the_subscription_is_seen_at_once(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -48,7 +48,7 @@ async fn a_release_before_the_subscription_is_seen_at_once(layout: Layout) {
     bed.nothing_is_left_of("early").await;
 }
 
-/// B01 under load: every one of many names is released in the gap.
+/// Every one of many names is released in the gap. From redisson/redisson#1763.
 async fn releases_before_many_subscriptions_are_all_seen(layout: Layout) {
     const NAMES: usize = 200;
     let bed = Bed::new(layout);
@@ -86,7 +86,7 @@ async fn releases_before_many_subscriptions_are_all_seen(layout: Layout) {
     bed.nobody_listens().await;
 }
 
-/// B06: a failed subscription affects only the call that made it.
+/// A failed subscription affects only the call that made it. From redisson/redisson#4064.
 async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
     let bed = Bed::new(layout);
     let holder = bed.direct().await;
@@ -110,7 +110,7 @@ async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
     bed.nothing_is_left_of("poison").await;
 }
 
-/// H49: a user without channel permissions waits by timer, and subscribes once it is allowed to.
+/// A user without channel permissions waits by timer, and subscribes once it is allowed to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_subscription_only_costs_speed() {
     let server = RedisServer::builder()
@@ -154,7 +154,8 @@ async fn a_refused_subscription_only_costs_speed() {
     drop(soon("the freed lock", waiting).await.unwrap().unwrap());
 }
 
-/// B07: channels are multiplexed on one connection, and one wait that ends does not disturb the others.
+/// Channels are multiplexed on one connection, and one wait that ends does not disturb the others.
+/// From redisson/redisson#3577.
 async fn many_contended_names_share_one_connection(layout: Layout) {
     const NAMES: usize = 300;
     // The lock's channel, its queue's channel, and the process channel for hand-offs.
@@ -215,7 +216,8 @@ async fn many_contended_names_share_one_connection(layout: Layout) {
     bed.every_key_ends().await;
 }
 
-/// B11: no stale signal wakes a later waiter. Requests are not counted in the plain layout, where waiters also poll.
+/// No stale signal wakes a later waiter. Requests are not counted in the plain layout, where waiters also poll.
+/// From ionelmc/python-redis-lock#14.
 async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
@@ -319,7 +321,7 @@ impl Listening {
     }
 }
 
-/// B65a, H44c: the connection delivers neither messages nor errors. Only the heartbeat detects that.
+/// The connection delivers neither messages nor errors. Only the heartbeat detects that. From redis-rs/redis-rs#404.
 async fn a_silent_signal_connection_is_found_out(layout: Layout) {
     let bed = Bed::new(layout);
     let listening = Listening::on(&bed, "silent").await;
@@ -332,7 +334,7 @@ async fn a_silent_signal_connection_is_found_out(layout: Layout) {
     listening.recovers(&bed, "silent").await;
 }
 
-/// B65a, worst case: the release message itself is lost in the black hole.
+/// The release message itself is lost in the black hole. From redis-rs/redis-rs#404.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_during_a_black_hole_is_found_within_two_probes() {
     let bed = Bed::new(Layout::Redisson);
@@ -345,7 +347,7 @@ async fn a_release_during_a_black_hole_is_found_within_two_probes() {
     listening.recovers(&bed, "dark").await;
 }
 
-/// B65b: the server closes a subscriber whose output is larger than its limit.
+/// The server closes a subscriber whose output is larger than its limit. From redis-rs/redis-rs#404.
 async fn a_signal_connection_closed_by_its_output_limit_is_replaced(layout: Layout) {
     let bed = Bed::new(layout);
     let listening = Listening::on(&bed, "output").await;
@@ -360,7 +362,7 @@ async fn a_signal_connection_closed_by_its_output_limit_is_replaced(layout: Layo
     listening.recovers(&bed, "output").await;
 }
 
-/// B65c.
+/// From redis-rs/redis-rs#404.
 async fn a_reset_signal_connection_is_replaced(layout: Layout) {
     let bed = Bed::new(layout);
     let listening = Listening::on(&bed, "reset").await;
@@ -369,7 +371,7 @@ async fn a_reset_signal_connection_is_replaced(layout: Layout) {
     listening.recovers(&bed, "reset").await;
 }
 
-/// H47: subscriptions that are cut all the time cost speed at most.
+/// Subscriptions that are cut all the time cost speed at most.
 async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
     let bed = Bed::new(layout);
     let keepers = [bed.direct().await, bed.direct().await];
@@ -405,7 +407,7 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
     bed.nothing_is_left_of("killed").await;
 }
 
-/// B67: a polling waiter does not subscribe.
+/// A polling waiter does not subscribe. From redisson/redisson#3349.
 async fn polling_makes_no_signal_traffic(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);

@@ -29,7 +29,7 @@ in_both_layouts!(
     a_renewal_without_answer_is_repeated_and_never_takes_again,
 );
 
-/// B40: the grant arrives after its caller was cancelled.
+/// The grant arrives after its caller was cancelled. From redisson/redisson#2714.
 async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -59,7 +59,7 @@ async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
     bed.nothing_is_left_of("cancelled").await;
 }
 
-/// B42: the retry finds the hold that the first request created.
+/// The retry finds the hold that the first request created. From redisson/redisson#7367.
 async fn a_slow_reply_leaves_one_hold(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(250);
@@ -83,7 +83,7 @@ async fn a_slow_reply_leaves_one_hold(layout: Layout) {
     );
 }
 
-/// B44: the grant arrives after the call has already failed at its response limit.
+/// The grant arrives after the call has already failed at its response limit. From leandromoreira/redlock-rb#76.
 async fn an_acquire_answered_too_late_is_released(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(100);
@@ -101,7 +101,7 @@ async fn an_acquire_answered_too_late_is_released(layout: Layout) {
     bed.nothing_is_left_of("late").await;
 }
 
-/// H08: a thawed server runs its backlog after the callers have given up.
+/// A thawed server runs its backlog after the callers have given up.
 async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(200);
@@ -121,7 +121,7 @@ async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
     assert_eq!(guard.unwrap().unlock().await, Ok(Unlocked::Freed));
 }
 
-/// H08 with a dead client. No clean-up runs, so the script itself must reject the stale request.
+/// The client is dead and no clean-up runs, so the script itself must reject the stale request.
 async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(200);
@@ -141,7 +141,7 @@ async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     assert!(!bed.is_locked("dead").await);
 }
 
-/// H26: the reply is lost with its connection. The retry uses the same owner id and gets the same grant.
+/// The reply is lost with its connection. The retry uses the same owner id and gets the same grant.
 async fn a_lost_reply_costs_no_token(layout: Layout) {
     let bed = Bed::recorded(layout);
     let keeper = bed.behind_proxy().await;
@@ -162,7 +162,7 @@ async fn a_lost_reply_costs_no_token(layout: Layout) {
     bed.nothing_is_left_of("lost").await;
 }
 
-/// H26b: the first request is stuck on an old connection until after its use-by time.
+/// The first request is stuck on an old connection until after its use-by time.
 async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(150);
@@ -184,7 +184,7 @@ async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
     assert!(!bed.is_locked("stuck").await);
 }
 
-/// H26b: the first request arrives before its use-by time, but after its retry was granted and released. The revocation
+/// The first request arrives before its use-by time, but after its retry was granted and released. The revocation
 /// of the owner id must still be running then.
 async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout) {
     let bed = Bed::recorded(layout);
@@ -211,7 +211,7 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout)
     soon("all clean-up", keeper.close()).await;
 }
 
-/// H27: the first release freed the lock, so the retry finds nothing. The result is that the hold ended, not that it
+/// The first release freed the lock, so the retry finds nothing. The result is that the hold ended, not that it
 /// was lost.
 async fn a_lost_reply_of_a_release_is_no_theft(layout: Layout) {
     let bed = Bed::new(layout);
@@ -235,7 +235,7 @@ async fn a_lost_reply_of_a_release_is_no_theft(layout: Layout) {
     bed.nothing_is_left_of("theft").await;
 }
 
-/// H27: the first release never arrived, so the retry frees the lock and reports that.
+/// The first release never arrived, so the retry frees the lock and reports that.
 async fn a_lost_release_is_repeated(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(200);
@@ -248,7 +248,7 @@ async fn a_lost_release_is_repeated(layout: Layout) {
     bed.nothing_is_left_of("swallowed").await;
 }
 
-/// H30: the network duplicates requests.
+/// The network duplicates requests.
 async fn a_repeated_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
@@ -274,7 +274,7 @@ async fn a_repeated_request_has_one_effect(layout: Layout) {
     drop(soon("the lock", bed.mutex(&other, "twice").try_lock()).await.unwrap());
 }
 
-/// H28: the connection breaks right after each request, but the server still receives it.
+/// The connection breaks right after each request, but the server still receives it.
 async fn a_cut_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let keeper = bed.behind_proxy().await;
@@ -312,7 +312,7 @@ async fn polled<F: Future + Unpin>(mut future: F, polls: u32) -> Option<F::Outpu
     None
 }
 
-/// H29: dropped calls must not shift replies to other callers. Each reply is checked for data unique to its request.
+/// Dropped calls must not shift replies to other callers. Each reply is checked for data unique to its request.
 async fn dropped_calls_never_mix_replies_up(layout: Layout) {
     const TASKS: u64 = 8;
     const ROUNDS: u32 = 60;
@@ -383,7 +383,7 @@ fn seed_of_this_run() -> u64 {
         .unwrap_or_else(lockkeeper_testkit::boot_time_ns)
 }
 
-/// H31: the driver's default timeout of 500 ms does not apply. A uniformly slow connection is not replaced.
+/// The driver's default timeout of 500 ms does not apply. A uniformly slow connection is not replaced.
 async fn a_reply_slower_than_the_drivers_default_is_awaited(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
