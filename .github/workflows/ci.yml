@@ -60,4 +60,4 @@ jobs:
       - uses: actions/checkout@v5
       - run: .ci/package
       - if: runner.os != 'Windows'
-        run: cargo package --locked -p lockkeeper -p lockkeeper-http -p lockkeeper-cli
+        run: cargo package --locked -p lockkeeper -p lockkeeper-cli

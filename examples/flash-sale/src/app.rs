@@ -1,14 +1,13 @@
 //! The routes, their middleware and the OpenAPI description.
 
 use crate::api::{coupon, health, page, run, stock, ticket};
-use crate::layers;
+use crate::layers::{self, Hosts};
 use crate::problem::{Kind, Problem};
 use crate::run::Runs;
 use crate::sale::Shop;
 use axum::extract::DefaultBodyLimit;
 use axum::routing::get;
 use axum::{Router, middleware};
-use lockkeeper_http::Hosts;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,12 +6,17 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderName, HeaderValue, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use lockkeeper_http::Hosts;
+use axum::http::uri::Authority;
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Allows only this service's own scripts and assets, and forbids framing the page.
 const CONTENT_SECURITY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                                 form-action 'none'; base-uri 'none'; frame-ancestors 'none'";
+
+/// The names that `--host` allows.
+pub(crate) type Hosts = Arc<[String]>;
 
 /// Counts and times requests.
 pub(crate) async fn observe(request: Request, next: Next) -> Response {
@@ -40,7 +45,15 @@ pub(crate) async fn limit_time(State(limit): State<Duration>, request: Request, 
 
 /// Rejects unknown host names to prevent DNS rebinding, by which another site's page could pass as this service's.
 pub(crate) async fn check_host(State(hosts): State<Hosts>, request: Request, next: Next) -> Response {
-    if hosts.check(request.headers()).is_some() {
+    let is_allowed = |host: &str| {
+        // An IP address cannot be rebound.
+        host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || host.eq_ignore_ascii_case("localhost")
+            || hosts.iter().any(|name| name.eq_ignore_ascii_case(host))
+    };
+    let host = request.headers().get(header::HOST);
+    let authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    if authority.is_some_and(|authority| is_allowed(authority.host())) {
         return next.run(request).await;
     }
     Problem::new(

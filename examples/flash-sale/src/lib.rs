@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! main        the program                  arguments   its command line and environment
-//! service     startup and shutdown
+//! service     startup and shutdown         connections limits on clients
 //! app         the routes and their layers  layers      time limit, headers, cross-site, metrics
 //! api/        the handlers                 problem     errors as RFC 9457 JSON
 //! sale/       how a ticket is sold: one file per strategy
@@ -23,6 +23,7 @@ pub mod service;
 pub mod stock;
 
 mod api;
+mod connections;
 mod layers;
 mod meters;
 mod problem;

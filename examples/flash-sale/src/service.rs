@@ -3,12 +3,14 @@
 use crate::app::{self, State};
 use crate::arguments::ServeArguments;
 use crate::deployment::Deployment;
+use crate::connections;
+use crate::layers::Hosts;
 use crate::meters;
 use crate::run::Runs;
 use crate::sale::{Rules, Shop};
 use crate::stock::{Stock, StockError};
 use lockkeeper::{CloseReport, Keeper, Lease};
-use lockkeeper_http::{GracefulShutdown, Hosts, Limits};
+use hyper_util::server::graceful::GracefulShutdown;
 use std::fmt;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -25,8 +27,8 @@ pub const LISTENS: &str = "flash-sale listens on ";
 const PASSWORD: &str = "LOCKKEEPER_PASSWORD";
 /// The time limit for each step after the grace period: sending the last responses and closing the database.
 const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a keep-alive connection may be idle.
-const IDLE_LIMIT: Duration = Duration::from_secs(30);
+/// Limit on concurrent connections to the metrics port.
+const MAX_METRICS_CONNECTIONS: usize = 16;
 /// How often the metrics recorder drains its histogram samples.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 
@@ -99,15 +101,16 @@ impl Service {
         let stop = CancellationToken::new();
         let kept = shop.clone();
         let runs = Runs::new(shop.clone(), address, arguments.allows_runs(), stop.clone());
+        let hosts = Hosts::from(arguments.hosts.as_slice());
         let router = app::router(
             State::new(shop.clone(), runs.clone(), stop.clone()),
-            Hosts::new(address, &arguments.hosts),
+            hosts.clone(),
             arguments.time_limit,
         );
-        let metrics = lockkeeper_http::serve(
+        let metrics = connections::serve(
             metrics_listener,
-            app::metrics_router(recorder.clone(), Hosts::new(metrics_address, &arguments.hosts)),
-            Limits::new(16),
+            app::metrics_router(recorder.clone(), hosts),
+            MAX_METRICS_CONNECTIONS,
             stop.clone(),
         );
         let upkeep = stop.clone();
@@ -117,11 +120,7 @@ impl Service {
                 recorder.run_upkeep();
             }
         });
-        let limits = Limits {
-            reading: IDLE_LIMIT,
-            ..Limits::new(arguments.max_connections as usize)
-        };
-        let serving = lockkeeper_http::serve(listener, router, limits, stop.clone());
+        let serving = connections::serve(listener, router, arguments.max_connections as usize, stop.clone());
         let serving = tokio::spawn(async move {
             let (connections, _) = tokio::join!(serving, metrics);
             shut_down(connections, &shop, &runs, arguments.grace).await

@@ -1,5 +1,6 @@
 //! Access control: checks the host, the origin and the password, and sets the security headers.
 
+use super::http::{Hosts, Peer};
 use super::problem::Problem;
 use super::throttle::Throttle;
 use crate::arguments::Secret;
@@ -9,7 +10,6 @@ use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusC
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use lockkeeper_http::{Hosts, Peer};
 use std::net::SocketAddr;
 
 /// The content security policy: load and run only the console's own files, and forbid framing.

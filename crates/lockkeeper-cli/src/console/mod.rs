@@ -6,6 +6,7 @@
 //! - `cache`: one result for many probes or scrapes
 //! - `csrf`: protection against cross-site request forgery
 //! - `health`: the endpoints for probes
+//! - `http`: connections and their limits
 //! - `metrics`: the endpoint for Prometheus
 //! - `pollers`: one poller per pattern, shared by all open pages
 //! - `problem`: error responses
@@ -19,6 +20,7 @@ mod assets;
 mod cache;
 mod csrf;
 mod health;
+mod http;
 mod metrics;
 mod pollers;
 mod problem;
@@ -30,6 +32,7 @@ mod unlock;
 use self::access::Access;
 use self::csrf::CsrfToken;
 use self::health::Health;
+use self::http::{Handshake, Hosts, Limits, serve};
 use self::metrics::Metrics;
 use self::pollers::Pollers;
 use self::unlock::Unlocker;
@@ -37,7 +40,6 @@ use crate::arguments::{CONSOLE_TOKEN_VARIABLE, ConsoleArguments, ServerError};
 use crate::exit::Exit;
 use crate::runtime::spawn;
 use lockkeeper::Keeper;
-use lockkeeper_http::{Handshake, Hosts, Limits, serve, serve_over};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -183,10 +185,7 @@ impl Console {
             stop: stop.clone(),
         };
         let (router, limits) = (api::router(Arc::new(state)), Limits::new(MAX_CONNECTIONS));
-        let accepting = match handshake {
-            Some(handshake) => serve_over(handshake, listener, router, limits, stop.clone()),
-            None => serve(listener, router, limits, stop.clone()),
-        };
+let accepting = serve(handshake, listener, router, limits, stop.clone());
         let serving = spawn(async {
             let connections = accepting.await;
             // Connections that are still open after the timeout are closed when the process exits.

@@ -1,9 +1,9 @@
 //! Limits how fast clients can guess a secret.
 
+use super::http::network;
 use super::csrf::constant_time_eq;
 use super::problem::Problem;
 use axum::http::StatusCode;
-use lockkeeper_http::network;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -10,15 +10,14 @@ use std::net::{IpAddr, SocketAddr};
 /// site. So a name must be on the list. An IP address cannot be rebound. The port is ignored, because the browser may
 /// connect through a tunnel.
 #[derive(Clone, Debug)]
-pub struct Hosts {
+pub(crate) struct Hosts {
     listen_address: IpAddr,
     names: Vec<String>,
 }
 
 impl Hosts {
     /// Accepts the listening address, the loopback names and `names`.
-    #[must_use]
-    pub fn new(listen_address: SocketAddr, names: &[String]) -> Self {
+    pub(crate) fn new(listen_address: SocketAddr, names: &[String]) -> Self {
         Self {
             listen_address: listen_address.ip(),
             names: names.iter().map(|name| name.to_ascii_lowercase()).collect(),
@@ -26,8 +25,7 @@ impl Hosts {
     }
 
     /// Returns the request's `Host` header, if there is exactly one and it is accepted.
-    #[must_use]
-    pub fn check(&self, headers: &HeaderMap) -> Option<Authority> {
+    pub(crate) fn check(&self, headers: &HeaderMap) -> Option<Authority> {
         let mut hosts = headers.get_all(header::HOST).iter();
         let host = hosts.next().filter(|_| hosts.next().is_none())?;
         let authority: Authority = host.to_str().ok()?.parse().ok()?;

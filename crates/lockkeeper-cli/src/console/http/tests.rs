@@ -2,7 +2,7 @@
 
 use axum::Router;
 use axum::routing::get;
-use lockkeeper_http::{Limits, serve};
+use super::{Limits, serve};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,7 +19,7 @@ async fn start(limits: Limits) -> SocketAddr {
     let router = Router::new()
         .route("/", get("hello"))
         .route("/large", get(async || "x".repeat(64 * 1024 * 1024)));
-    tokio::spawn(serve(listener, router, limits, CancellationToken::new()));
+    tokio::spawn(serve(None, listener, router, limits, CancellationToken::new()));
     address
 }
 

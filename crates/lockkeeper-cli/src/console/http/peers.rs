@@ -6,18 +6,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The number of open connections by peer.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Peers(Arc<Mutex<HashMap<IpAddr, usize>>>);
+pub(super) struct Peers(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
 /// One counted connection. Dropping it lowers the count.
 #[derive(Debug)]
-pub(crate) struct PeerConnection {
+pub(super) struct PeerConnection {
     peers: Peers,
     peer: IpAddr,
 }
 
 impl Peers {
     /// Counts one more connection, unless this peer already has `max`.
-    pub(crate) fn count(&self, address: IpAddr, max: usize) -> Option<PeerConnection> {
+    pub(super) fn count(&self, address: IpAddr, max: usize) -> Option<PeerConnection> {
         let peer = network(address);
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(peer).or_default();
@@ -45,8 +45,7 @@ impl Drop for PeerConnection {
 }
 
 /// The address under which a client is counted. For IPv6 that is the /64 prefix, because a client can choose the rest.
-#[must_use]
-pub fn network(address: IpAddr) -> IpAddr {
+pub(crate) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address => address,

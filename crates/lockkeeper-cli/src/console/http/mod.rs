@@ -1,23 +1,31 @@
-//! Accepts and serves connections within limits.
+//! The HTTP/1 server, with limits on the number of connections and on slow clients.
 
-use crate::peers::Peers;
-use crate::stream::Stream;
+mod hosts;
+mod peers;
+#[cfg(test)]
+mod tests;
+
+pub(super) use hosts::Hosts;
+pub(super) use peers::network;
+
+use self::peers::Peers;
+use crate::runtime::spawn;
 use axum::Router;
+use futures_util::future::BoxFuture;
 use hyper::Request;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
-use std::future::ready;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use tokio_io_timeout::TimeoutWriter;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum size in bytes of a request's head, and of the read buffer for its body.
@@ -28,21 +36,20 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Limits on the resources that clients can use.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub(super) struct Limits {
     /// Maximum number of open connections. Further clients wait until a connection closes.
-    pub connections: usize,
+    pub(super) connections: usize,
     /// Maximum number of open connections per client address, loopback included. Further connections are closed.
-    pub connections_of_one_peer: usize,
+    pub(super) connections_of_one_peer: usize,
     /// Timeout for receiving the head of a request. It also limits how long a connection may be idle.
-    pub reading: Duration,
+    pub(super) reading: Duration,
     /// Timeout for a write that makes no progress because the client does not read.
-    pub writing: Duration,
+    pub(super) writing: Duration,
 }
 
 impl Limits {
     /// Allows `connections` in total and half of them per peer, with timeouts of 10 seconds.
-    #[must_use]
-    pub const fn new(connections: usize) -> Self {
+    pub(super) const fn new(connections: usize) -> Self {
         Self {
             connections,
             connections_of_one_peer: connections.div_ceil(2),
@@ -54,48 +61,22 @@ impl Limits {
 
 /// The address from which a request came, as an extension of the request.
 #[derive(Clone, Copy, Debug)]
-pub struct Peer(pub SocketAddr);
-
-// The public functions take and return trait objects, so that hyper is compiled once, here, and not in each caller.
-type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub(super) struct Peer(pub(super) SocketAddr);
 
 /// A byte stream that can carry HTTP, such as TCP or TLS.
-pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
+pub(super) trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Transport for T {}
 
 /// Wraps an accepted connection, for example in TLS. Returning `None` closes the connection.
-pub type Handshake = Box<dyn Fn(Stream) -> BoxFuture<Option<Box<dyn Transport>>> + Send>;
+pub(super) type Handshake = Box<dyn Fn(Box<dyn Transport>) -> BoxFuture<'static, Option<Box<dyn Transport>>> + Send>;
 
 /// Accepts and serves connections until `stop` is cancelled.
 ///
 /// Use the returned [`GracefulShutdown`] to close the remaining connections, each after its current request. When a
 /// client disconnects, the future of its handler is dropped.
-#[must_use = "nothing is served until the future is polled"]
-pub fn serve(
-    listener: TcpListener,
-    router: Router,
-    limits: Limits,
-    stop: CancellationToken,
-) -> BoxFuture<GracefulShutdown> {
-    let plain: Handshake = Box::new(|stream| Box::pin(ready(Some(Box::new(stream) as Box<dyn Transport>))));
-    serve_over(plain, listener, router, limits, stop)
-}
-
-/// Like [`serve`], but passes each connection through `handshake` first.
-#[must_use = "nothing is served until the future is polled"]
-pub fn serve_over(
-    handshake: Handshake,
-    listener: TcpListener,
-    router: Router,
-    limits: Limits,
-    stop: CancellationToken,
-) -> BoxFuture<GracefulShutdown> {
-    Box::pin(accept_connections(handshake, listener, router, limits, stop))
-}
-
-async fn accept_connections(
-    handshake: Handshake,
+pub(super) async fn serve(
+    handshake: Option<Handshake>,
     listener: TcpListener,
     router: Router,
     limits: Limits,
@@ -117,8 +98,7 @@ async fn accept_connections(
             let slot = Arc::clone(&slots).acquire_owned().await.ok()?;
             match listener.accept().await {
                 Ok((stream, peer)) => Some((slot, stream, peer)),
-                Err(error) => {
-                    tracing::warn!(%error, "a connection could not be accepted");
+                Err(_) => {
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     None
                 }
@@ -130,24 +110,28 @@ async fn accept_connections(
         };
         let Some((slot, stream, peer)) = accepted else { continue };
         let Some(counted) = peers.count(peer.ip(), limits.connections_of_one_peer) else {
-            tracing::debug!(%peer, "too many connections of one peer");
             continue;
         };
         // Responses are small, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
-        let stream = handshake(Stream::new(stream, limits.writing));
+        let mut stream = TimeoutWriter::new(stream);
+        stream.set_timeout(Some(limits.writing));
+        let stream: Box<dyn Transport> = Box::new(Box::pin(stream));
+        let stream = match &handshake {
+            Some(handshake) => handshake(stream),
+            None => Box::pin(async { Some(stream) }),
+        };
         let service = service.clone();
         let service = service_fn(move |mut request: Request<_>| {
             request.extensions_mut().insert(Peer(peer));
             service.call(request)
         });
         let (builder, watcher) = (builder.clone(), graceful.watcher());
-        tokio::spawn(async move {
+        spawn(async move {
             if let Ok(Some(stream)) = timeout(limits.reading, stream).await {
                 let connection = builder.serve_connection(TokioIo::new(stream), service);
-                if let Err(error) = watcher.watch(connection).await {
-                    tracing::debug!(%error, "a connection ended");
-                }
+// An error concerns only this client.
+let _ = watcher.watch(connection).await;
             }
             drop((counted, slot));
         });
