@@ -5,6 +5,7 @@
 //! - [`observation`]: polls the locks that match a pattern
 //! - `console`: the web page for operators
 //! - [`supervisor`]: runs a command while a lock is held
+//! - [`report`]: a lock as the output and the console show it
 //! - [`output`]: tables and JSON
 //! - `runtime`: runs futures on tokio
 //! - [`executable`]: re-executes the program
@@ -22,6 +23,7 @@ pub mod executable;
 pub mod exit;
 pub mod observation;
 pub mod output;
+pub mod report;
 mod runtime;
 #[cfg(target_os = "linux")]
 pub mod supervisor;
@@ -38,7 +40,7 @@ pub fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
     if let Some(hidden) = arguments::hide_passwords(&words) {
         let problem = executable::re_execute(&hidden);
-        commands::print_error(format_args!("cannot re-execute to hide the password: {problem}"));
+        output::print_error(format_args!("cannot re-execute to hide the password: {problem}"));
         return exit::Exit::Failure.into();
     }
     match arguments::parse(words) {

@@ -7,8 +7,7 @@ use futures_util::future::join_all;
 use lockkeeper::{Error, Inspection, Keeper};
 use tokio::time::Instant;
 
-use crate::commands::show::report;
-use crate::output::{LockReport, LockState};
+use crate::report::{LockReport, LockState, report};
 
 /// Full scans start at least this many scan durations apart, to limit the load on the server.
 const SCAN_INTERVAL_FACTOR: u32 = 5;

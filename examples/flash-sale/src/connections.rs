@@ -29,7 +29,9 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) -> GracefulShutdown {
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
+    http.timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(MAX_HEAD_BYTES);
     let (slots, open) = (Arc::new(Semaphore::new(max)), GracefulShutdown::new());
     let accepting = async {
         // The slot comes first, so that further clients wait in the kernel's backlog.

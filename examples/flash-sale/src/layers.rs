@@ -3,10 +3,10 @@
 use crate::meters;
 use crate::problem::{Kind, Problem};
 use axum::extract::{MatchedPath, Request, State};
+use axum::http::uri::Authority;
 use axum::http::{HeaderName, HeaderValue, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use axum::http::uri::Authority;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -2,15 +2,15 @@
 
 use crate::app::{self, State};
 use crate::arguments::ServeArguments;
-use crate::deployment::Deployment;
 use crate::connections;
+use crate::deployment::Deployment;
 use crate::layers::Hosts;
 use crate::meters;
 use crate::run::Runs;
 use crate::sale::{Rules, Shop};
 use crate::stock::{Stock, StockError};
-use lockkeeper::{CloseReport, Keeper, Lease};
 use hyper_util::server::graceful::GracefulShutdown;
+use lockkeeper::{CloseReport, Keeper, Lease};
 use std::fmt;
 use std::net::SocketAddr;
 use std::pin::pin;

@@ -1,7 +1,8 @@
 //! `lockkeeper console`.
 
 use super::listing::parse_interval;
-use super::server::{Secret, ServerArguments, ServerError, read_password};
+use super::secret::Secret;
+use super::server::{ServerArguments, ServerError, read_password};
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::PathBuf;

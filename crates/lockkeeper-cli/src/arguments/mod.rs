@@ -11,6 +11,7 @@ mod listing;
 mod lock;
 mod run;
 mod scripts;
+mod secret;
 mod server;
 mod usage;
 mod work;
@@ -25,8 +26,9 @@ pub use listing::{FilterArguments, LISTING_NOTES, ListArguments, WatchArguments}
 pub use lock::{ShowArguments, UnlockArguments};
 pub use run::{Kind, Layout, RUN_NOTES, RunArguments};
 pub use scripts::{ScriptsArguments, ScriptsTask};
+pub use secret::Secret;
 pub use server::{
-    CleanCommandLine, PASSWORD_VARIABLE, Secret, Server, ServerArguments, ServerError, URL_VARIABLE, hide_passwords,
+    CleanCommandLine, PASSWORD_VARIABLE, Server, ServerArguments, ServerError, URL_VARIABLE, hide_passwords,
     inheritable,
 };
 pub use usage::{UsageError, command, parse};

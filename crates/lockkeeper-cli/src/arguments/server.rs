@@ -1,9 +1,10 @@
 //! The server's URL and password. The password must never appear in `ps`, logs or errors.
 
 use super::address::{Address, has_parameter};
+use super::secret::Secret;
 use clap::Args;
 use lockkeeper::{Credentials, CredentialsResult};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fmt;
 use std::future::{Ready, ready};
 use std::path::{Path, PathBuf};
@@ -51,34 +52,6 @@ impl ServerArguments {
     /// The file cannot be read or is empty, or the URL is invalid. The error never contains the URL.
     pub fn resolve(&self) -> Result<Server, ServerError> {
         Server::resolve(&self.url, self.password_file.as_deref())
-    }
-}
-
-/// A password. Prints as dots.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Secret(String);
-
-impl Secret {
-    pub(super) const fn new(text: String) -> Self {
-        Self(text)
-    }
-
-    /// Reads an environment variable. Returns `None` if it is unset or empty.
-    pub(super) fn from_environment(variable: &str) -> Option<Self> {
-        let text = std::env::var(variable).ok();
-        text.filter(|text| !text.is_empty()).map(Self)
-    }
-
-    /// The password in plain text. Use it for authentication only.
-    #[must_use]
-    pub fn reveal(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("...")
     }
 }
 
@@ -173,7 +146,7 @@ pub(super) fn read_password(path: &Path) -> Result<Secret, ServerError> {
     };
     let text = std::fs::read_to_string(path).map_err(refused)?;
     match text.lines().next() {
-        Some(line) if !line.is_empty() => Ok(Secret(line.to_owned())),
+        Some(line) if !line.is_empty() => Ok(Secret::new(line.to_owned())),
         _ => Err(refused(std::io::Error::new(
             std::io::ErrorKind::InvalidData,
             "its first line is empty",
@@ -234,12 +207,6 @@ pub fn inheritable() -> [(&'static str, Option<String>); 2] {
     let url = std::env::var(URL_VARIABLE).ok();
     let redacted = url.and_then(|url| Address::read(&url)).map(|address| address.redacted);
     [(PASSWORD_VARIABLE, None), (URL_VARIABLE, redacted)]
-}
-
-impl AsRef<OsStr> for Secret {
-    fn as_ref(&self) -> &OsStr {
-        self.0.as_ref()
-    }
 }
 
 #[cfg(test)]

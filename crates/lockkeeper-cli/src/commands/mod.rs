@@ -19,8 +19,8 @@ mod request;
 #[cfg(target_os = "linux")]
 mod run;
 mod scripts;
-pub(crate) mod server;
-pub(crate) mod show;
+mod server;
+mod show;
 #[cfg(target_os = "linux")]
 mod timeouts;
 mod unlock;
@@ -28,7 +28,7 @@ mod watch;
 
 use crate::arguments::{Command, Verbosity};
 use crate::exit::Exit;
-use crate::output::sanitized;
+use crate::output::print_error;
 
 /// Runs a subcommand.
 #[must_use]
@@ -54,13 +54,6 @@ pub fn dispatch(command: &Command) -> Exit {
         Command::Console(arguments) => console::console(arguments),
         Command::Unlock(arguments) => unlock::unlock(arguments),
     }
-}
-
-/// Prints an error or a warning to standard error.
-pub(crate) fn print_error(problem: impl std::fmt::Display) {
-    use std::io::Write;
-    // A closed standard error must not turn one failure into another.
-    let _ = writeln!(std::io::stderr(), "lockkeeper: {}", sanitized(problem));
 }
 
 /// Prints a message to standard error if `--verbose` is set.

@@ -131,12 +131,3 @@ impl From<Layout> for lockkeeper::Layout {
         }
     }
 }
-
-/// The name of a layout on the command line and in the output.
-pub(super) fn layout_name(layout: lockkeeper::Layout) -> &'static str {
-    match layout {
-        lockkeeper::Layout::Redisson => "redisson",
-        lockkeeper::Layout::Plain => "plain",
-        _ => "unknown",
-    }
-}

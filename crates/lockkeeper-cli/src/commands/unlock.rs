@@ -5,11 +5,12 @@ use std::io;
 use lockkeeper::{Inspection, ObjectKind};
 
 use super::server::{resolve, run_request, with_keeper};
-use super::show::{inspect, report, warn_of_another_kind};
+use super::show::{inspect, warn_of_another_kind};
 use super::{exit_for_output, print_error};
 use crate::arguments::UnlockArguments;
 use crate::exit::Exit;
-use crate::output::{LockState, Paint, UnlockReport, write_unlock};
+use crate::output::{Paint, UnlockReport, write_unlock};
+use crate::report::{LockState, report};
 
 pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
     let server = match resolve(&arguments.server) {

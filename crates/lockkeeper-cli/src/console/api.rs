@@ -4,7 +4,8 @@ use super::pollers::PollResult;
 use super::problem::Problem;
 use super::unlock::UnlockRequest;
 use super::{ConsoleState, access, assets};
-use crate::output::{LockReport, abbreviation_for, sanitized, to_json};
+use crate::output::{to_json, with_abbreviated_owners};
+use crate::report::LockReport;
 use crate::runtime::spawn;
 use axum::extract::{DefaultBodyLimit, FromRequest, Query, Request};
 use axum::http::{Method, StatusCode, Uri, header};
@@ -183,19 +184,6 @@ impl LockList {
             error: latest.error.clone(),
         }
     }
-}
-
-/// Abbreviates the owner ids, so that the page's data cannot be used to release a lock.
-pub(super) fn with_abbreviated_owners(mut lock: LockReport) -> LockReport {
-    let abbreviated = abbreviation_for(&lock);
-    for holder in &mut lock.holders {
-        holder.owner = abbreviated(&holder.owner);
-        holder.candidate = holder.candidate.as_ref().map(sanitized);
-    }
-    for waiter in &mut lock.waiters {
-        waiter.owner = abbreviated(&waiter.owner);
-    }
-    lock
 }
 
 /// `GET /api/locks`: the current locks.

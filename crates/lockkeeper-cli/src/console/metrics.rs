@@ -4,8 +4,8 @@
 
 use super::cache::Cache;
 use crate::arguments::ConsoleArguments;
-use crate::commands::print_error;
 use crate::observation::{pause_after_scan, scan};
+use crate::output::print_error;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use lockkeeper::{Error, Inspection, Keeper};

@@ -185,7 +185,7 @@ impl Console {
             stop: stop.clone(),
         };
         let (router, limits) = (api::router(Arc::new(state)), Limits::new(MAX_CONNECTIONS));
-let accepting = serve(handshake, listener, router, limits, stop.clone());
+        let accepting = serve(handshake, listener, router, limits, stop.clone());
         let serving = spawn(async {
             let connections = accepting.await;
             // Connections that are still open after the timeout are closed when the process exits.

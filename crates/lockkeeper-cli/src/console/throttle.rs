@@ -1,7 +1,7 @@
 //! Limits how fast clients can guess a secret.
 
-use super::http::network;
 use super::csrf::constant_time_eq;
+use super::http::network;
 use super::problem::Problem;
 use axum::http::StatusCode;
 use std::net::IpAddr;

@@ -1,7 +1,7 @@
 //! TLS for the console.
 
-use super::http::{Handshake, Transport};
 use super::ConsoleError;
+use super::http::{Handshake, Transport};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::path::Path;

@@ -3,11 +3,10 @@
 //! A request needs the token and a reason. The lock must still have the holders that the operator saw.
 
 use super::ConsoleState;
-use super::api::with_abbreviated_owners;
 use super::problem::Problem;
 use super::throttle::Throttle;
-use crate::commands::show::report;
-use crate::output::{LockReport, write_json};
+use crate::output::{with_abbreviated_owners, write_json};
+use crate::report::{LockReport, report};
 use axum::http::StatusCode;
 use lockkeeper::{Error, Inspection, Keeper, ObjectKind};
 use serde::{Deserialize, Serialize};

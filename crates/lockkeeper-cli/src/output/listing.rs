@@ -1,9 +1,9 @@
 //! The output of `ls` and `watch`.
 
 use super::colour::Paint;
-use super::locks::{LockReport, LockState};
 use super::text::{sanitized, sanitized_within, write_json};
 use crate::observation::{Change, Snapshot};
+use crate::report::{LockReport, LockState};
 use comfy_table::{Attribute, Cell, CellAlignment, Color, ContentArrangement, Table, presets};
 use serde::Serialize;
 use std::io::{self, Write};
@@ -95,6 +95,20 @@ pub fn write_changes(out: &mut dyn Write, changes: &[(Change, &LockReport)]) -> 
     Ok(())
 }
 
+/// Abbreviates the owner ids, so that the console's data cannot be used to release a lock.
+#[must_use]
+pub fn with_abbreviated_owners(mut lock: LockReport) -> LockReport {
+    let abbreviated = abbreviation_for(&lock);
+    for holder in &mut lock.holders {
+        holder.owner = abbreviated(&holder.owner);
+        holder.candidate = holder.candidate.as_ref().map(sanitized);
+    }
+    for waiter in &mut lock.waiters {
+        waiter.owner = abbreviated(&waiter.owner);
+    }
+    lock
+}
+
 fn row(lock: &LockReport) -> Vec<Cell> {
     let (state, colour) = match lock.state {
         LockState::Held => ("held", Color::Yellow),
@@ -124,7 +138,7 @@ fn row(lock: &LockReport) -> Vec<Cell> {
             text.push_str(&format!(" ({} holds)", holder.holds));
         }
         if let Some(mode) = holder.mode {
-            text.push_str(&format!(" {mode}s"));
+            text.push_str(&format!(", {mode}s"));
         }
         format!("{text} [{}]", holder.owner_hash)
     });
@@ -178,8 +192,7 @@ fn left(milliseconds: Option<u64>) -> String {
 }
 
 /// Returns the function that abbreviates the owner ids of a lock.
-#[must_use]
-pub fn abbreviation_for(lock: &LockReport) -> fn(&str) -> String {
+fn abbreviation_for(lock: &LockReport) -> fn(&str) -> String {
     if lock.holders.iter().all(|holder| holder.session.is_none()) {
         return abbreviated;
     }
@@ -216,7 +229,8 @@ fn first_digits(number: &str) -> String {
 mod tests {
     use super::{abbreviated, write_list};
     use crate::observation::Snapshot;
-    use crate::output::{HolderReport, LockReport, LockState, Paint, WaiterReport};
+    use crate::output::Paint;
+    use crate::report::{HolderReport, LockReport, LockState, WaiterReport};
     use std::collections::BTreeMap;
 
     #[test]

@@ -9,9 +9,8 @@ mod text;
 
 pub use colour::{Paint, colour_wanted};
 pub use diagnosis::{DiagnosisReport, FindingReport, GuaranteeReport, TrialReport, write_diagnoses};
-pub use listing::{abbreviation_for, write_changes, write_list};
-pub use locks::{
-    HolderReport, LockReport, LockState, ProcessReport, UnlockReport, WaiterReport, write_lock, write_unlock,
-};
+pub use listing::{with_abbreviated_owners, write_changes, write_list};
+pub use locks::{UnlockReport, write_lock, write_unlock};
 pub use terminal::screen;
+pub(crate) use text::print_error;
 pub use text::{sanitized, to_json, write_json};

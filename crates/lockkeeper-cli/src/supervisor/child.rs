@@ -1,8 +1,8 @@
 //! The helper process that prepares itself and then executes the command.
 
 use super::inherited;
-use crate::commands::print_error;
 use crate::exit::Exit;
+use crate::output::print_error;
 use nix::sys::signal::{SigSet, Signal};
 use rustix::process::{Signal as RawSignal, getppid, set_parent_process_death_signal};
 use std::ffi::{OsStr, OsString};

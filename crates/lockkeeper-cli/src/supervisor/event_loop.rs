@@ -11,7 +11,7 @@ use super::permission::unsignallable;
 use super::signals::Signals;
 use super::terminal::Terminal;
 use super::waker::Waker;
-use crate::commands::print_error;
+use crate::output::print_error;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use rustix::io::Errno;

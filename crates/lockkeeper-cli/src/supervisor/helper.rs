@@ -1,10 +1,8 @@
 //! Re-executes this program as a helper process.
 
-use super::{child, guardian};
 use crate::arguments::inheritable;
 use crate::executable::current_program;
-use std::ffi::{OsStr, OsString};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
 pub(super) const CHILD: &str = "__child";
 pub(super) const GUARDIAN: &str = "__guardian";
@@ -20,19 +18,4 @@ pub(super) fn command(name: &str) -> Command {
         };
     }
     command
-}
-
-/// Runs as a helper process if the command line asks for it. Call this first in `main`.
-#[must_use]
-pub fn helper() -> Option<ExitCode> {
-    let mut words = std::env::args_os().skip(1);
-    let part = words.next()?;
-    let words: Vec<OsString> = words.collect();
-    if part == OsStr::new(CHILD) {
-        Some(child::become_command(&words))
-    } else if part == OsStr::new(GUARDIAN) {
-        Some(guardian::main(&words))
-    } else {
-        None
-    }
 }

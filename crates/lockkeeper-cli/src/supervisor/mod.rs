@@ -17,7 +17,7 @@
 //! 3. [`Supervisor::run`].
 //! 4. [`Supervisor::pause_until`], if another run follows.
 //!
-//! Running code between fork and exec would need `unsafe`. Instead, the child is this program in a [`helper`] mode,
+//! Running code between fork and exec would need `unsafe`. Instead, the child is this program in a [`helper()`] mode,
 //! which does the preparation and then executes the command.
 
 mod alarm;
@@ -41,7 +41,6 @@ mod waker;
 
 pub use ended::{CommandEnd, Termination};
 pub use environment::{HeldName, HoldEnvironment};
-pub use helper::helper;
 pub use hold::{Hold, HoldStatus};
 pub use moment::Moment;
 pub use promise::{Promise, Promised, Waited};
@@ -54,7 +53,23 @@ use signals::Signals;
 use standby::Standby;
 use std::ffi::OsString;
 use std::io;
+use std::process::ExitCode;
 use terminal::Terminal;
+
+/// Runs as a helper process if the command line asks for it. Call this first in `main`.
+#[must_use]
+pub fn helper() -> Option<ExitCode> {
+    let mut words = std::env::args_os().skip(1);
+    let part = words.next()?;
+    let words: Vec<OsString> = words.collect();
+    if part == helper::CHILD {
+        Some(child::become_command(&words))
+    } else if part == helper::GUARDIAN {
+        Some(guardian::main(&words))
+    } else {
+        None
+    }
+}
 
 /// Supervises one command at a time.
 ///

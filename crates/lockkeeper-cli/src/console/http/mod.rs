@@ -130,8 +130,8 @@ pub(super) async fn serve(
         spawn(async move {
             if let Ok(Some(stream)) = timeout(limits.reading, stream).await {
                 let connection = builder.serve_connection(TokioIo::new(stream), service);
-// An error concerns only this client.
-let _ = watcher.watch(connection).await;
+                // An error concerns only this client.
+                let _ = watcher.watch(connection).await;
             }
             drop((counted, slot));
         });

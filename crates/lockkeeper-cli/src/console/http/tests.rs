@@ -1,8 +1,8 @@
 //! Tests the limits with clients that try to exhaust the server.
 
+use super::{Limits, serve};
 use axum::Router;
 use axum::routing::get;
-use super::{Limits, serve};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::{Matcher, Proxy, RedisServer};
 use nix::sys::signal::Signal;
 
-use super::stage::{Background, code, lockkeeper, preloadable, run, until};
+use super::stage::{Background, code, lockkeeper, preloadable, until};
 
 /// The delay that a busy machine may add to a timeout. The faults under test add at least five seconds.
 const LEEWAY: Duration = Duration::from_millis(2_500);

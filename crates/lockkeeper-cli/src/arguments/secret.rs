@@ -1,0 +1,38 @@
+//! A password that cannot be printed by accident.
+
+use std::ffi::OsStr;
+use std::fmt;
+
+/// A password. Prints as dots.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secret(String);
+
+impl Secret {
+    pub(super) const fn new(text: String) -> Self {
+        Self(text)
+    }
+
+    /// Reads an environment variable. Returns `None` if it is unset or empty.
+    pub(super) fn from_environment(variable: &str) -> Option<Self> {
+        let text = std::env::var(variable).ok();
+        text.filter(|text| !text.is_empty()).map(Self)
+    }
+
+    /// The password in plain text. Use it for authentication only.
+    #[must_use]
+    pub fn reveal(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("...")
+    }
+}
+
+impl AsRef<OsStr> for Secret {
+    fn as_ref(&self) -> &OsStr {
+        self.0.as_ref()
+    }
+}

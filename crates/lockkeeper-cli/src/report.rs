@@ -1,0 +1,171 @@
+//! A lock as the output and the console show it.
+
+use lockkeeper::{Holder, Inspection, ObjectKind};
+use serde::{Serialize, Serializer};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// The state of a lock or synchronizer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LockState {
+    /// At least one holder.
+    Held,
+    /// No holder.
+    Free,
+    /// No holder, but a job lock reserves the name until its period ends.
+    Cooldown,
+    /// The key exists, but its kind has no holders. A latch is an example.
+    Set,
+}
+
+/// One holder.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct HolderReport {
+    /// The owner id on the server.
+    pub owner: String,
+    /// The hold count. It exceeds 1 if the client counts re-entry on the server, as Redisson does.
+    pub holds: u64,
+    /// The time left in milliseconds, or `None` if the key has no expiry or the time of its session is unknown.
+    pub ttl_ms: Option<u64>,
+    /// The hash of the owner id, as in the holder's log.
+    pub owner_hash: String,
+    /// The holder's process, if it is known.
+    pub process: Option<ProcessReport>,
+    /// The age of the hold in milliseconds, if it is known.
+    pub held_ms: Option<u64>,
+    /// Whether the process is connected, or `None` if that is unknown.
+    pub connected: Option<bool>,
+    /// The process, the age and the connection in words.
+    #[serde(skip)]
+    pub description: String,
+    /// The etcd lease or ZooKeeper session with which the hold ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<String>,
+    /// The address that a holder of another library has stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<IpAddr>,
+    /// `read` or `write`, for a read-write lock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mode: Option<&'static str>,
+    /// The leader's candidate name, for an election.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub candidate: Option<String>,
+}
+
+/// The process of a holder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ProcessReport {
+    /// The host name.
+    pub host: String,
+    /// The process id.
+    pub pid: u32,
+    /// The client name, or the name of the executable.
+    pub program: String,
+}
+
+/// One waiter that is recorded on the server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct WaiterReport {
+    /// The waiter's owner id.
+    pub owner: String,
+    /// Milliseconds until the waiter's entry expires, unless the waiter refreshes it.
+    pub ttl_ms: Option<u64>,
+}
+
+/// A lock as found on the server. The order of the fields is the order in JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct LockReport {
+    /// The lock's name.
+    pub name: String,
+    /// The kind of object, or `None` if the key does not exist.
+    #[serde(serialize_with = "as_text")]
+    pub kind: Option<ObjectKind>,
+    /// `redisson` or `plain`. `None` for a free lock, and on etcd and ZooKeeper.
+    pub layout: Option<String>,
+    /// The lock's state.
+    pub state: LockState,
+    /// The current holders.
+    pub holders: Vec<HolderReport>,
+    /// The waiters that are recorded on the server.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub waiters: Vec<WaiterReport>,
+    /// Counters specific to the kind, such as `available` permits.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub counts: BTreeMap<&'static str, i64>,
+    /// The remaining cooldown, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cooldown_ms: Option<u64>,
+    /// The last fencing token given out, if it is still known.
+    pub token: Option<u64>,
+}
+
+#[expect(clippy::ref_option, reason = "serde passes it like that")]
+fn as_text<S: Serializer>(kind: &Option<ObjectKind>, serializer: S) -> Result<S::Ok, S::Error> {
+    kind.map(|kind| kind.to_string()).serialize(serializer)
+}
+
+fn is_connected(holder: &Holder) -> Option<bool> {
+    holder.process.as_ref()?.connected
+}
+
+/// Converts an inspection into the report that is printed.
+pub(crate) fn report(found: &Inspection) -> LockReport {
+    let milliseconds = |left: Duration| u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+    let is_rwlock = found.kind == Some(ObjectKind::RwLock);
+    let holders: Vec<_> = found
+        .holders
+        .iter()
+        .map(|holder| HolderReport {
+            owner: holder.owner.clone(),
+            holds: holder.holds,
+            ttl_ms: holder.time_left.map(milliseconds),
+            owner_hash: holder.owner_hash(),
+            process: holder.process.clone().map(|process| ProcessReport {
+                host: process.host,
+                pid: process.pid,
+                program: process.program,
+            }),
+            held_ms: holder.held_for.map(milliseconds),
+            connected: is_connected(holder),
+            description: match is_connected(holder) {
+                None if holder.session.is_none() => format!("{holder}, connection unknown"),
+                _ => holder.to_string(),
+            },
+            session: holder.session.clone(),
+            address: holder.address,
+            mode: is_rwlock.then_some(if holder.writes { "write" } else { "read" }),
+            candidate: found.candidate.clone(),
+        })
+        .collect();
+    let waiters = found.waiting.iter().map(|waiter| WaiterReport {
+        owner: waiter.owner.clone(),
+        ttl_ms: waiter.time_left.map(milliseconds),
+    });
+    LockReport {
+        name: found.name.clone(),
+        kind: found.kind,
+        layout: found.layout.map(|layout| layout_name(layout).to_owned()),
+        state: match found.cooldown {
+            Some(_) => LockState::Cooldown,
+            None if !holders.is_empty() => LockState::Held,
+            None if found.kind.is_none_or(ObjectKind::has_holders) => LockState::Free,
+            None => LockState::Set,
+        },
+        holders,
+        waiters: waiters.collect(),
+        counts: found.counts.clone(),
+        cooldown_ms: found.cooldown.map(milliseconds),
+        token: found.token.map(lockkeeper::Token::get),
+    }
+}
+
+/// The name of a layout on the command line and in the output.
+fn layout_name(layout: lockkeeper::Layout) -> &'static str {
+    match layout {
+        lockkeeper::Layout::Redisson => "redisson",
+        lockkeeper::Layout::Plain => "plain",
+        _ => "unknown",
+    }
+}
