@@ -1,4 +1,5 @@
-//! Checks the library's sources for duplicate type names, import cycles and retired words.
+//! Checks the library's sources for duplicate type names, import cycles and retired words, and the
+//! programs' sources for import cycles.
 //!
 //! The sources are read as text and must be formatted by `rustfmt`. Tests and the simulation are not checked.
 
@@ -32,8 +33,17 @@ const RETIRED_WORDS: &[(&str, &str)] = &[
 /// A module's path below the crate root.
 type Module = Vec<String>;
 
-fn source_folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
+const LIBRARY: &str = "crates/lockkeeper";
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .canonicalize()
+        .unwrap()
+}
+
+fn source_folder(package: &str) -> PathBuf {
+    repository().join(package).join("src")
 }
 
 /// Lists the Rust, Lua and Markdown files below `folder`, except test code.
@@ -62,9 +72,9 @@ fn read_without_tests(file: &Path) -> String {
 }
 
 /// Returns the code of each module, without comments and one-line strings.
-fn modules() -> BTreeMap<Module, String> {
-    let root = source_folder();
-    let mut modules = BTreeMap::new();
+fn modules(package: &str) -> BTreeMap<Module, String> {
+    let root = source_folder(package);
+    let mut modules = BTreeMap::<Module, String>::new();
     for file in files(&root) {
         let Some(path) = file.strip_prefix(&root).unwrap().to_str().unwrap().strip_suffix(".rs") else {
             continue;
@@ -74,8 +84,9 @@ fn modules() -> BTreeMap<Module, String> {
             let unquoted: String = line.split('"').step_by(2).collect();
             code.extend([unquoted.split("//").next().unwrap(), "\n"]);
         }
-        let module = path.split('/').filter(|part| !matches!(*part, "mod" | "lib"));
-        modules.insert(module.map(String::from).collect(), code);
+        let module = path.split('/').filter(|part| !matches!(*part, "mod" | "lib" | "main"));
+        let module: Module = module.map(String::from).collect();
+        modules.entry(module).or_default().push_str(&code);
     }
     modules
 }
@@ -156,7 +167,7 @@ fn reaches(edges: &BTreeMap<(String, String), &String>, start: &str, goal: &str)
 #[test]
 fn each_type_name_is_defined_once() {
     let mut definitions = BTreeMap::<String, Vec<String>>::new();
-    for (module, code) in modules() {
+    for (module, code) in modules(LIBRARY) {
         // The blocking API repeats the names of the async API on purpose.
         if module.first().is_none_or(|top| top != "blocking") {
             for name in code.lines().filter_map(defined_type) {
@@ -175,11 +186,11 @@ fn each_type_name_is_defined_once() {
     );
 }
 
-/// A module and its own children may import each other. So may `base` and `error`, which form the lowest layer.
-#[test]
-fn sibling_modules_have_no_import_cycle() {
+/// A module and its own children may import each other. So may `base` and `error`, the library's lowest layer.
+fn assert_no_import_cycle(package: &str) {
     const MAX_REEXPORT_HOPS: u8 = 5;
-    let imports: BTreeMap<_, _> = modules()
+    const MIN_EDGES: usize = 10;
+    let imports: BTreeMap<_, _> = modules(package)
         .into_iter()
         .map(|(module, code)| (module, paths(&code)))
         .collect();
@@ -194,14 +205,37 @@ fn sibling_modules_have_no_import_cycle() {
             }
         }
     }
-    assert!(reaches(&edges, "object", "engine"), "imports were not recognised");
+    assert!(edges.len() >= MIN_EDGES, "the imports of {package} were not recognised");
     let cycles: Vec<_> = edges
         .iter()
         .filter(|((from, to), _)| !matches!((from.as_str(), to.as_str()), ("base", "error") | ("error", "base")))
         .filter(|((from, to), _)| reaches(&edges, to, from))
         .map(|((from, to), path)| format!("{from} -> {to} ({path})"))
         .collect();
-    assert!(cycles.is_empty(), "these imports are part of a cycle: {cycles:#?}");
+    assert!(
+        cycles.is_empty(),
+        "these imports of {package} are part of a cycle: {cycles:#?}"
+    );
+}
+
+#[test]
+fn the_library_has_no_import_cycle() {
+    assert_no_import_cycle(LIBRARY);
+}
+
+#[test]
+fn the_program_has_no_import_cycle() {
+    assert_no_import_cycle("crates/lockkeeper-cli");
+}
+
+#[test]
+fn the_ticket_sale_has_no_import_cycle() {
+    assert_no_import_cycle("examples/ticket-sale");
+}
+
+#[test]
+fn the_benchmark_has_no_import_cycle() {
+    assert_no_import_cycle("dev/bench");
 }
 
 /// Splits prose and identifiers into lower-case words, with a space on both sides of each.
@@ -220,7 +254,6 @@ fn words(line: &str) -> String {
 
 #[test]
 fn retired_words_are_not_used() {
-    let repository = source_folder().join("../../..").canonicalize().unwrap();
     let documents = [
         "README.md",
         "ARCHITECTURE.md",
@@ -228,9 +261,9 @@ fn retired_words_are_not_used() {
         "crates/lockkeeper/tests/README.md",
     ];
     let mut found = Vec::new();
-    for file in files(&source_folder())
+    for file in files(&source_folder(LIBRARY))
         .into_iter()
-        .chain(documents.map(|name| repository.join(name)))
+        .chain(documents.map(|name| repository().join(name)))
     {
         let lines: Vec<_> = read_without_tests(&file).lines().map(words).collect();
         for (retired, replacement) in RETIRED_WORDS {
