@@ -75,7 +75,7 @@ impl Observation {
     ///
     /// # Errors
     ///
-    /// [`Error::Name`] if the pattern is invalid.
+    /// [`Error::Invalid`] if the pattern is invalid.
     pub fn new(keeper: Keeper, pattern: &str, limit: u32, every: Duration) -> Result<Self, Error> {
         keeper.scan(pattern)?;
         Ok(Self {

@@ -130,10 +130,7 @@ pub use engine::diagnosis::{Diagnosis, Finding, Guarantee, Severity, Trial, Verd
 pub use engine::{
     BarrierState, Credentials, CredentialsResult, Holder, Inspection, Layout, NodeInspection, QueuedWaiter,
 };
-pub use error::{
-    CandidateError, Effect, Error, LeaseError, LossReason, NameError, NodeOutcome, NodeReport, PartiesError,
-    PermitsError, Refusal, TlsFault, UrlError,
-};
+pub use error::{Effect, Error, LossReason, NodeOutcome, Refusal};
 pub use keeper::{CloseReport, Keeper, KeeperBuilder, Scan, Stats};
 pub use object::*;
 pub use service::hold::{HoldState, Unlocked};

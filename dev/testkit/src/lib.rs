@@ -45,6 +45,7 @@ pub mod replicated;
 pub mod server;
 pub mod wait;
 
+mod invalid;
 mod resp;
 mod signal;
 mod watchdog;
@@ -54,6 +55,7 @@ pub use clock::boot_time_ns;
 pub use cluster::RedisCluster;
 pub use ensemble::{Ensemble, EnsembleBuilder, LossyRelay, Store};
 pub use independent::independent_masters;
+pub use invalid::assert_invalid;
 pub use managed::{ManagedRedis, Restriction};
 pub use port::free_address;
 pub use process::Process;

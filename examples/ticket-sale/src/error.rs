@@ -64,7 +64,7 @@ impl From<lockkeeper::Error> for SaleError {
     fn from(error: lockkeeper::Error) -> Self {
         use lockkeeper::Error;
         match error {
-            Error::Lost(_) | Error::NotHeld | Error::OutcomeUnknown { .. } => Self::Unreachable(error.to_string()),
+            Error::Lost(_) | Error::OutcomeUnknown { .. } => Self::Unreachable(error.to_string()),
             error if error.is_unreachable() || error.is_retryable() => Self::Unreachable(error.to_string()),
             error => Self::Refused(error.to_string()),
         }

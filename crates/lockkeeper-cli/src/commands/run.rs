@@ -45,8 +45,14 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
     };
     match holder.finish(ran) {
         Some(Err(error)) if error.is_lost() && exit != Exit::Lost => {
+            let cause = match error {
+                lockkeeper::Error::Lost(lockkeeper::LossReason::GoneOnServer) => {
+                    "the lock is no longer held on the server".to_owned()
+                }
+                error => error.to_string(),
+            };
             print_error(format_args!(
-                "the lock was lost before its release, so the command may have overlapped with another holder: {error}"
+                "the lock was lost before its release, so the command may have overlapped with another holder: {cause}"
             ));
             Exit::Lost
         }

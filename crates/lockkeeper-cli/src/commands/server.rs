@@ -112,13 +112,12 @@ pub(crate) fn run_request<T>(request: impl Future<Output = Result<T, Error>>) ->
 pub(crate) fn exit_for(error: &Error) -> Exit {
     match error {
         Error::Busy { .. } | Error::TimedOut { .. } | Error::AttemptsExhausted { .. } => Exit::NotAcquired,
-        Error::Lost(_) | Error::NotHeld => Exit::Lost,
+        Error::Lost(_) => Exit::Lost,
         Error::Unreachable { .. } | Error::Tls { .. } => Exit::Unreachable,
         Error::Unconfirmed { .. } | Error::Quarantined { .. } => Exit::Unreachable,
         Error::Refused { refusal, .. } if refusal.is_transient() => Exit::Unreachable,
         Error::NoQuorum { .. } if error.is_unreachable() || error.is_retryable() => Exit::Unreachable,
-        Error::Unsupported { .. } => Exit::Usage,
-        Error::Name(_) | Error::Lease(_) | Error::Candidate(_) | Error::Permits(_) | Error::Url(_) => Exit::Usage,
+        Error::Unsupported { .. } | Error::Invalid { .. } => Exit::Usage,
         _ => Exit::Failure,
     }
 }

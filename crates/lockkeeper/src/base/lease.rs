@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::error::LeaseError;
+use crate::error::Error;
 
 /// The shortest lease accepted, before the rule on drift and margin is applied.
 const MIN_LEASE: Duration = Duration::from_millis(10);
@@ -30,7 +30,7 @@ const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 /// ```
 ///
 /// A lease must be between 10 milliseconds and 24 hours. It must also be more than twice the time reserved for clock
-/// drift and the [margin](crate::Mutex::margin). Otherwise the call fails with a [`LeaseError`] before any request is
+/// drift and the [margin](crate::Mutex::margin). Otherwise the call fails with [`Error::Invalid`] before any request is
 /// sent. The key's expiry is rounded up to whole milliseconds, but the holder's deadline is not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease {
@@ -70,25 +70,22 @@ impl Lease {
     }
 
     /// Validates the lease and computes its time limits.
-    pub(crate) fn terms(self, margin: Option<Duration>) -> Result<Terms, LeaseError> {
+    pub(crate) fn terms(self, margin: Option<Duration>) -> Result<Terms, Error> {
         if self.duration < MIN_LEASE {
-            return Err(LeaseError::TooShort {
-                lease: self.duration,
-                min: MIN_LEASE,
-            });
+            let detail = format!("{:?} is too short, the minimum is {MIN_LEASE:?}", self.duration);
+            return Err(Error::invalid("lease", detail));
         }
         if self.duration > MAX_LEASE {
-            return Err(LeaseError::TooLong {
-                lease: self.duration,
-                max: MAX_LEASE,
-            });
+            return Err(too_long(self.duration, MAX_LEASE));
         }
         let reserved = drift(self.duration).saturating_add(margin.unwrap_or_else(|| default_margin(self.duration)));
         if self.duration <= reserved.saturating_mul(2) {
-            return Err(LeaseError::ConsumedByMargin {
-                lease: self.duration,
-                reserved,
-            });
+            let detail = format!(
+                "drift and margin reserve {reserved:?} of {:?}, which is half or more; set a longer lease or a \
+                 smaller margin",
+                self.duration
+            );
+            return Err(Error::invalid("lease", detail));
         }
         Ok(Terms {
             lease: self,
@@ -134,6 +131,11 @@ impl Terms {
     }
 }
 
+/// The error for a lease or period above its limit.
+pub(crate) fn too_long(lease: Duration, max: Duration) -> Error {
+    Error::invalid("lease", format!("{lease:?} is too long, the maximum is {max:?}"))
+}
+
 /// The drift allowance: 1% for different clock rates, plus 2 ms for the server's rounding.
 fn drift(lease: Duration) -> Duration {
     lease / 100 + Duration::from_millis(2)
@@ -151,25 +153,18 @@ pub(crate) fn whole_milliseconds(duration: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lockkeeper_testkit::assert_invalid;
     use proptest::prelude::*;
 
     #[test]
     fn edges_are_refused_with_their_reason() {
-        let refused = |duration| Lease::fixed(duration).terms(None).unwrap_err();
-        assert!(matches!(refused(Duration::ZERO), LeaseError::TooShort { .. }));
-        assert!(matches!(
-            refused(Duration::from_micros(400)),
-            LeaseError::TooShort { .. }
-        ));
-        assert!(matches!(
-            refused(Duration::from_millis(20)),
-            LeaseError::ConsumedByMargin { .. }
-        ));
-        assert!(matches!(refused(Duration::MAX), LeaseError::TooLong { .. }));
-        assert!(matches!(
-            Lease::fixed(Duration::from_secs(1)).terms(Some(Duration::MAX)),
-            Err(LeaseError::ConsumedByMargin { .. })
-        ));
+        let terms = |duration| Lease::fixed(duration).terms(None);
+        assert_invalid(terms(Duration::ZERO), "lease: 0ns is too short");
+        assert_invalid(terms(Duration::from_micros(400)), "lease: 400µs is too short");
+        assert_invalid(terms(Duration::from_millis(20)), "lease: drift and margin");
+        assert_invalid(terms(Duration::MAX), "is too long");
+        let second = Lease::fixed(Duration::from_secs(1));
+        assert_invalid(second.terms(Some(Duration::MAX)), "lease: drift and margin");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::error::NameError;
+use crate::error::Error;
 
 /// The longest name accepted, in bytes.
 pub(crate) const MAX_NAME_BYTES: usize = 512;
@@ -16,18 +16,17 @@ pub(crate) const MAX_NAME_BYTES: usize = 512;
 pub(crate) struct Name(Arc<str>);
 
 impl Name {
-    pub(crate) fn new(text: &str) -> Result<Self, NameError> {
+    pub(crate) fn new(text: &str) -> Result<Self, Error> {
         if text.is_empty() {
-            return Err(NameError::Empty);
+            return Err(Error::invalid("name", "it is empty"));
         }
-        if text.len() > MAX_NAME_BYTES {
-            return Err(NameError::TooLong {
-                length: text.len(),
-                max: MAX_NAME_BYTES,
-            });
-        }
+        Error::check_length("name", text, MAX_NAME_BYTES)?;
         if !braces_keep_one_slot(text) {
-            return Err(NameError::Braces);
+            return Err(Error::invalid(
+                "name",
+                "its braces are not a valid hash tag, so a cluster would put its helper keys in another slot; omit \
+                 them, or write one non-empty pair as in {orders}:42",
+            ));
         }
         Ok(Self(text.into()))
     }
@@ -105,6 +104,7 @@ impl fmt::Debug for Name {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lockkeeper_testkit::assert_invalid;
     use proptest::prelude::*;
 
     /// The hashed part of a key: the text between the first `{` and the next `}` if not empty, else the whole key.
@@ -133,13 +133,10 @@ mod tests {
     #[test]
     fn names_that_would_split_are_refused() {
         for bad in ["a{b", "a}b", "}x", "{}", "{}a{b}", "x{"] {
-            assert_eq!(Name::new(bad), Err(NameError::Braces), "{bad}");
+            assert_invalid(Name::new(bad), "name: its braces");
         }
-        assert_eq!(Name::new(""), Err(NameError::Empty));
-        assert!(matches!(
-            Name::new(&"x".repeat(513)),
-            Err(NameError::TooLong { length: 513, .. })
-        ));
+        assert_invalid(Name::new(""), "name: it is empty");
+        assert_invalid(Name::new(&"x".repeat(513)), "name: it has 513 bytes");
         assert!(Name::new(&"x".repeat(512)).is_ok());
     }
 

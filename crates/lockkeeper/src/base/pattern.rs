@@ -1,6 +1,6 @@
 //! Glob matching that agrees with Redis' `SCAN MATCH`.
 
-use crate::error::NameError;
+use crate::error::Error;
 
 use super::name::MAX_NAME_BYTES;
 
@@ -9,16 +9,13 @@ use super::name::MAX_NAME_BYTES;
 pub(crate) struct Pattern(String);
 
 impl Pattern {
-    pub(crate) fn new(text: &str) -> Result<Self, NameError> {
-        match text.len() {
-            0 => Err(NameError::Empty),
-            // Each byte of a name may be escaped.
-            length if length > 2 * MAX_NAME_BYTES => Err(NameError::TooLong {
-                length,
-                max: 2 * MAX_NAME_BYTES,
-            }),
-            _ => Ok(Self(text.to_owned())),
+    pub(crate) fn new(text: &str) -> Result<Self, Error> {
+        if text.is_empty() {
+            return Err(Error::invalid("name", "it is empty"));
         }
+        // Each byte of a name may be escaped.
+        Error::check_length("name", text, 2 * MAX_NAME_BYTES)?;
+        Ok(Self(text.to_owned()))
     }
 
     pub(crate) fn as_str(&self) -> &str {

@@ -106,7 +106,7 @@ macro_rules! guards {
             /// Extends the lease. See [`lockkeeper::MutexGuard::extend`](crate::MutexGuard::extend).
             ///
             /// # Errors
-            /// The errors of the async method, and [`Error::BlockingInAsync`].
+            /// The errors of the async method, and [`Error::Invalid`] inside async code.
             pub fn extend(&self, duration: Duration) -> Result<(), Error> {
                 block_on(self.guard.0.core(), self.guard.extend(duration))?
             }
@@ -114,7 +114,7 @@ macro_rules! guards {
             /// Releases the lock. See [`lockkeeper::MutexGuard::unlock`](crate::MutexGuard::unlock).
             ///
             /// # Errors
-            /// The errors of the async method. Inside async code it returns [`Error::BlockingInAsync`] and releases the
+            /// The errors of the async method. Inside async code it returns [`Error::Invalid`] and releases the
             /// lock in the background.
             pub fn unlock(self) -> Result<Unlocked, Error> {
                 let core = Arc::clone(self.guard.0.core());
@@ -167,7 +167,7 @@ impl RwLockReadGuard {
     /// [`lockkeeper::RwLockReadGuard::try_upgrade`](crate::RwLockReadGuard::try_upgrade).
     ///
     /// # Errors
-    /// The errors of the async method. Inside async code it returns [`Error::BlockingInAsync`] and keeps the read lock.
+    /// The errors of the async method. Inside async code it returns [`Error::Invalid`] and keeps the read lock.
     pub fn try_upgrade(self) -> Result<RwLockWriteGuard, (Self, Error)> {
         let core = Arc::clone(self.guard.0.core());
         match block_on_with(&core, self.guard, crate::RwLockReadGuard::try_upgrade) {
@@ -187,7 +187,7 @@ impl RwLockWriteGuard {
     /// Downgrades to a read lock. See [`lockkeeper::RwLockWriteGuard::downgrade`](crate::RwLockWriteGuard::downgrade).
     ///
     /// # Errors
-    /// The errors of the async method. Inside async code it returns [`Error::BlockingInAsync`] and releases the lock in
+    /// The errors of the async method. Inside async code it returns [`Error::Invalid`] and releases the lock in
     /// the background.
     pub fn downgrade(self) -> Result<RwLockReadGuard, Error> {
         let core = Arc::clone(self.guard.0.core());

@@ -24,7 +24,7 @@ impl Keeper {
     /// Connects to the deployment at `url`. See [`lockkeeper::Keeper::connect`](crate::Keeper::connect).
     ///
     /// # Errors
-    /// The errors of the async method, and [`Error::BlockingInAsync`].
+    /// The errors of the async method, and [`Error::Invalid`] inside async code.
     pub fn connect(url: &str) -> Result<Self, Error> {
         Self::connect_with(crate::Keeper::builder(), url)
     }
@@ -81,7 +81,7 @@ impl Keeper {
     /// Releases all holds within `limit`. See [`lockkeeper::Keeper::close_within`](crate::Keeper::close_within).
     ///
     /// # Errors
-    /// [`Error::BlockingInAsync`].
+    /// [`Error::Invalid`].
     pub fn close_within(&self, limit: Duration) -> Result<CloseReport, Error> {
         block_on(&self.inner.core, self.inner.close_within(limit))
     }

@@ -26,7 +26,7 @@
 //! # drop(permit); Ok::<(), lockkeeper::Error>(())
 //! ```
 //!
-//! On a thread that runs async tasks, these calls return [`Error::BlockingInAsync`](crate::Error::BlockingInAsync).
+//! On a thread that runs async tasks, these calls return [`Error::Invalid`](crate::Error::Invalid).
 //! Move them into tokio's `spawn_blocking`.
 
 mod guard;

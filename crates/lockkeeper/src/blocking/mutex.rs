@@ -24,9 +24,9 @@ impl Mutex {
     /// Waits for the lock and acquires it, or re-enters it if this thread holds it.
     ///
     /// # Errors
-    /// - The errors of [`lockkeeper::Mutex::lock`](crate::Mutex::lock), and [`Error::BlockingInAsync`].
+    /// - The errors of [`lockkeeper::Mutex::lock`](crate::Mutex::lock), and [`Error::Invalid`] inside async code.
     /// - [`Error::Lost`] on re-entry if the outer hold is lost. It is never acquired again implicitly.
-    /// - [`Error::InnerLease`] on re-entry if the requested lease could outlast the outer one.
+    /// - [`Error::Invalid`] on re-entry if the requested lease could outlast the outer one.
     pub fn lock(&self) -> Result<MutexGuard, Error> {
         let existing = reentry::lock(&self.0, &held_by_this_thread)?;
         MutexGuard::enter(existing, self.0.queue.get()?, self.0.lock())

@@ -18,7 +18,7 @@ use crate::object::reentry;
 /// drop((inner, writer));
 ///
 /// let reader = prices.read()?;
-/// assert!(matches!(prices.write(), Err(Error::WouldDeadlock { .. })));
+/// assert!(matches!(prices.write(), Err(Error::Invalid { what: "call", .. })));
 /// let writer = reader.try_upgrade().map_err(|(_, error)| error)?;
 /// # drop(writer); Ok::<(), Error>(())
 /// ```
@@ -36,9 +36,9 @@ impl RwLock {
     /// A read guard that re-enters a write lock keeps that write lock held for as long as it lives.
     ///
     /// # Errors
-    /// - The errors of [`lockkeeper::RwLock::read`](crate::RwLock::read), and [`Error::BlockingInAsync`].
+    /// - The errors of [`lockkeeper::RwLock::read`](crate::RwLock::read), and [`Error::Invalid`] inside async code.
     /// - [`Error::Lost`] on re-entry if the outer hold is lost. It is never acquired again implicitly.
-    /// - [`Error::InnerLease`] on re-entry if the requested lease could outlast the outer one.
+    /// - [`Error::Invalid`] on re-entry if the requested lease could outlast the outer one.
     pub fn read(&self) -> Result<RwLockReadGuard, Error> {
         let existing = reentry::read(&self.0, &held_by_this_thread)?;
         RwLockReadGuard::enter(existing, self.0.readers.get()?, self.0.read())
@@ -57,7 +57,7 @@ impl RwLock {
     ///
     /// # Errors
     /// - The errors of [`lockkeeper::RwLock::write`](crate::RwLock::write), and of [`read`](Self::read) on re-entry.
-    /// - [`Error::WouldDeadlock`] at once if this thread holds the read lock. Use [`RwLockReadGuard::try_upgrade`].
+    /// - [`Error::Invalid`] at once if this thread holds the read lock. Use [`RwLockReadGuard::try_upgrade`].
     pub fn write(&self) -> Result<RwLockWriteGuard, Error> {
         let existing = reentry::write(&self.0, &held_by_this_thread)?;
         RwLockWriteGuard::enter(existing, self.0.writers.get()?, self.0.write())

@@ -11,7 +11,7 @@ use std::time::Duration;
 use lockkeeper_testkit::{Authority, Ensemble, RedisServer, Relay, Store, wait_until};
 use tokio::time::timeout;
 
-use crate::{Error, Keeper, TlsFault};
+use crate::{Error, Keeper};
 
 /// A generous time limit whose only purpose is to fail a hung test.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -68,7 +68,7 @@ async fn any_address_will_do_with_tls(scheme: &str, host: &str, server: SocketAd
     publish(&alias, &[&relay]);
     let error = Keeper::connect(&url(&alias)).await.unwrap_err();
     assert!(
-        matches!(error, Error::Tls { fault, .. } if fault == TlsFault::WrongName),
+        matches!(error, Error::Tls { fault, .. } if fault == "wrong name"),
         "{error:?}"
     );
     let named = format!("{}&tls-server-name={host}", url(&alias));

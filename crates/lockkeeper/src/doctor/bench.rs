@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use crate::backend::redis::TrialLog;
 use crate::base::lease::Lease;
 use crate::engine::diagnosis::{Trial, Verdict};
-use crate::error::{Error, NodeOutcome, NodeReport, Refusal};
+use crate::error::{Error, NodeOutcome, Refusal};
 use crate::keeper::{Keeper, KeeperBuilder};
 
 /// The time limit of one call.
@@ -91,7 +91,7 @@ pub(super) fn failed(doing: &'static str) -> impl Fn(Error) -> Shortfall {
 }
 
 pub(super) fn is_forbidden(error: &Error) -> bool {
-    let forbids = |node: &NodeReport| matches!(node.outcome, NodeOutcome::Refused(Refusal::Permission, _));
+    let forbids = |(_, outcome): &_| matches!(outcome, NodeOutcome::Refused(Refusal::Permission, _));
     match error {
         Error::Refused { refusal, .. } => *refusal == Refusal::Permission,
         Error::NoQuorum { nodes, .. } => nodes.iter().any(forbids),

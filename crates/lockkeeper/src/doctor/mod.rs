@@ -31,7 +31,7 @@ impl KeeperBuilder {
     /// stored, and they neither start a [quarantine](Self::quarantine) nor wait for one.
     ///
     /// # Errors
-    /// [`Error::Name`], and those of [`connect`](Self::connect). If the URL names several servers, an unreachable one
+    /// [`Error::Invalid`], and those of [`connect`](Self::connect). If the URL names several servers, an unreachable one
     /// is a finding, not an error.
     ///
     /// # Cancelling

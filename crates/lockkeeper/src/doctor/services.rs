@@ -56,7 +56,7 @@ async fn release_once_prolonged(guard: MutexGuard) -> Result<(), Shortfall> {
         (_, now) => (std::mem::replace(&mut left, now) < now).then_some(Ok(())),
     };
     let prolonged = within(LONG_LEASE, has_risen).await;
-    prolonged.unwrap_or(Err(Error::NotHeld)).map_err(failed("holding"))?;
+    prolonged.unwrap_or(Err(Error::GONE)).map_err(failed("holding"))?;
     guard.unlock().await.map(drop).map_err(failed("releasing"))
 }
 

@@ -31,7 +31,7 @@ use tokio::sync::watch;
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
-use crate::error::{Effect, Error, LeaseError, NodeOutcome, NodeReport, Refusal, TlsFault, may_find_a_quorum, rounded};
+use crate::error::{Effect, Error, NodeOutcome, Refusal, TlsFault, may_find_a_quorum, rounded};
 
 pub use crate::backend::recipes::BarrierState;
 pub(crate) use crate::backend::recipes::{
@@ -237,7 +237,7 @@ pub(crate) enum Cause {
     /// The server lost its data or was replaced. Grants resume after `left`.
     Quarantined { left: Duration },
     /// The lease could outlive a quarantine, or its margin would use up the session timeout.
-    Lease(LeaseError),
+    Lease(Box<Error>),
     /// The hold that the step should convert does not exist.
     NotHeld,
     /// Too few nodes of a quorum gave a usable reply.
@@ -248,7 +248,7 @@ pub(crate) enum Cause {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NoQuorum {
     pub(crate) needed: usize,
-    pub(crate) nodes: Vec<NodeReport>,
+    pub(crate) nodes: Vec<(String, NodeOutcome)>,
 }
 
 impl StepError {
@@ -292,8 +292,8 @@ impl StepError {
             Cause::NoReply(_, silence) => *silence < NO_REPLY_AFTER,
             Cause::NoQuorum(NoQuorum { needed, nodes }) => {
                 let is_lost =
-                    |node: &&NodeReport| matches!(node.outcome, NodeOutcome::Unreachable(_) | NodeOutcome::Refused(..));
-                let is_pending = |node: &NodeReport| node.outcome == NodeOutcome::Pending;
+                    |(_, outcome): &&_| matches!(outcome, NodeOutcome::Unreachable(_) | NodeOutcome::Refused(..));
+                let is_pending = |(_, outcome): &_| matches!(outcome, NodeOutcome::Pending);
                 nodes.len() - nodes.iter().filter(is_lost).count() >= *needed && nodes.iter().any(is_pending)
             }
             _ => false,
@@ -344,7 +344,10 @@ impl StepError {
             }
             Cause::NoReply(missing, silence) => unreachable(no_reply(missing, silence)),
             Cause::Late => unreachable("too slow: every request arrived after its use-by time".to_owned()),
-            Cause::Tls(fault, detail) => Error::Tls { fault, detail },
+            Cause::Tls(fault, detail) => Error::Tls {
+                fault: fault.as_str(),
+                detail,
+            },
             Cause::Refused(refusal, detail) => Error::Refused {
                 refusal,
                 detail,
@@ -358,8 +361,8 @@ impl StepError {
             },
             Cause::Unconfirmed { confirmed, wanted } => Error::Unconfirmed { confirmed, wanted },
             Cause::Quarantined { left } => Error::Quarantined { left, effect },
-            Cause::Lease(error) => Error::Lease(error),
-            Cause::NotHeld => Error::NotHeld,
+            Cause::Lease(error) => *error,
+            Cause::NotHeld => Error::GONE,
         }
     }
 }

@@ -26,20 +26,29 @@ pub enum LossReason {
     KeeperClosed,
 }
 
-impl LossReason {
-    /// All values of [`as_str`](Self::as_str).
-    pub(crate) const LABELS: [&str; 6] = ["deadline", "renewal_failed", "gone", "max_hold", "forked", "closed"];
+/// Defines each reason's label, and the list of all labels.
+macro_rules! labels {
+    ($($reason:ident => $label:literal,)*) => {
+        impl LossReason {
+            /// All values of [`as_str`](Self::as_str).
+            pub(crate) const LABELS: &[&str] = &[$($label),*];
 
-    /// A short label for metrics and logs.
-    #[must_use]
-    pub const fn as_str(&self) -> &'static str {
-        Self::LABELS[match self {
-            Self::DeadlinePassed => 0,
-            Self::RenewalFailed(_) => 1,
-            Self::GoneOnServer => 2,
-            Self::MaxHoldReached => 3,
-            Self::Forked => 4,
-            Self::KeeperClosed => 5,
-        }]
-    }
+            /// A short label for metrics and logs.
+            #[must_use]
+            pub const fn as_str(&self) -> &'static str {
+                match self {
+                    $(Self::$reason { .. } => $label,)*
+                }
+            }
+        }
+    };
+}
+
+labels! {
+    DeadlinePassed => "deadline",
+    RenewalFailed => "renewal_failed",
+    GoneOnServer => "gone",
+    MaxHoldReached => "max_hold",
+    Forked => "forked",
+    KeeperClosed => "closed",
 }

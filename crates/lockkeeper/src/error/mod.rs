@@ -9,21 +9,21 @@ mod tls;
 
 use std::time::Duration;
 
-pub use argument::{CandidateError, LeaseError, NameError, PartiesError, PermitsError, UrlError};
+pub(crate) use argument::UrlError;
 pub(crate) use format::rounded;
 use format::{holder_suffix, with_article};
 pub use loss::LossReason;
+pub use node::NodeOutcome;
 pub(crate) use node::may_find_a_quorum;
-pub use node::{NodeOutcome, NodeReport};
 use node::{is_quorum_unreachable, joined};
 pub use refusal::Refusal;
-pub use tls::TlsFault;
+pub(crate) use tls::TlsFault;
 
 use crate::base::kind::ObjectKind;
 
 /// Why a call failed.
 ///
-/// *Busy*, *unreachable*, *refused*, *lost* and *not held* are separate errors, so a held lock is never mistaken for a
+/// *Busy*, *unreachable*, *refused*, *lost* and *invalid* are separate errors, so a held lock is never mistaken for a
 /// server outage. [`effect`](Self::effect) returns whether the call may have taken effect anyway.
 ///
 /// The message includes the cause, so the error has no [`source`](std::error::Error::source).
@@ -62,7 +62,7 @@ pub enum Error {
         held_by: Option<String>,
     },
 
-    /// A polling wait used all its attempts, and the lock was still held.
+    /// A polling wait or an optimistic update used all its attempts, and lost to another client each time.
     #[error("\"{name}\" is still busy after {attempts} attempts")]
     AttemptsExhausted {
         /// The object's name, with control characters escaped.
@@ -87,8 +87,9 @@ pub enum Error {
     /// The TLS handshake failed. No request was sent.
     #[error("TLS connection failed ({fault}): {detail}")]
     Tls {
-        /// The class of the failure.
-        fault: TlsFault,
+        /// The class of the failure: `unknown issuer`, `wrong name` or `out of date` for the server's certificate,
+        /// `client certificate` for this client's, `not TLS` for a plain-text port, or else `error`.
+        fault: &'static str,
         /// The details, and how to fix the problem.
         detail: String,
     },
@@ -116,8 +117,8 @@ pub enum Error {
         doing: &'static str,
         /// The number of nodes that form a majority.
         needed: usize,
-        /// The outcome on each node.
-        nodes: Vec<NodeReport>,
+        /// The host and port of each node, with its outcome.
+        nodes: Vec<(String, NodeOutcome)>,
         /// Whether the request may have taken effect on some nodes. Partial grants are released in the background.
         effect: Effect,
     },
@@ -174,10 +175,6 @@ pub enum Error {
     #[error("the hold was lost: {0}")]
     Lost(LossReason),
 
-    /// There was nothing to release: the server has no record of this guard's hold.
-    #[error("the lock is no longer held on the server")]
-    NotHeld,
-
     /// The release was sent but not confirmed.
     ///
     /// A guard's release is retried in the background until it is confirmed or the lease expires.
@@ -186,22 +183,6 @@ pub enum Error {
         /// What went wrong.
         detail: String,
     },
-
-    /// The name is invalid.
-    #[error("invalid name: {0}")]
-    Name(NameError),
-
-    /// The candidate string of an election is invalid.
-    #[error("invalid candidate: {0}")]
-    Candidate(CandidateError),
-
-    /// The lease is invalid.
-    #[error("invalid lease: {0}")]
-    Lease(LeaseError),
-
-    /// The number of participants of a barrier is invalid.
-    #[error("invalid number of parties: {0}")]
-    Parties(PartiesError),
 
     /// The barrier is broken, and stays so until it is reset.
     ///
@@ -212,99 +193,35 @@ pub enum Error {
         name: String,
     },
 
-    /// An argument of a semaphore method is invalid.
-    #[error("invalid semaphore argument: {0}")]
-    Permits(PermitsError),
-
-    /// The URL or another part of the configuration is invalid.
-    #[error("invalid configuration: {0}")]
-    Url(UrlError),
-
-    /// This kind of mutex supports only Redisson's layout. No request was sent.
-    #[error(
-        "{} supports only Redisson's layout; keep the default layout or use an ordinary mutex",
-        with_article(*kind)
-    )]
-    NoSuchLayout {
-        /// The requested kind of object.
-        kind: ObjectKind,
+    /// An argument, the configuration or the call itself is invalid. Nothing was changed, and a retry fails again.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let error = lockkeeper::Keeper::embedded().mutex("").lock().await.unwrap_err();
+    /// assert!(matches!(error, lockkeeper::Error::Invalid { what: "name", .. }));
+    /// assert_eq!(error.to_string(), "invalid name: it is empty");
+    /// # });
+    /// ```
+    #[error("invalid {what}: {detail}")]
+    Invalid {
+        /// What is invalid: `name`, `lease`, `layout`, `candidate`, `number of parties`, `semaphore argument` or
+        /// `configuration`. It is `call` for a call that cannot succeed where it was made, such as one that would
+        /// deadlock.
+        what: &'static str,
+        /// What is wrong, and what to do. It never contains a password.
+        detail: String,
     },
-
-    /// The upgrade failed because the lock has other readers. The read lock is still held.
-    #[error(
-        "cannot upgrade \"{name}\": it has other readers; release the read lock, acquire the write lock and read \
-         again"
-    )]
-    OtherReaders {
-        /// The object's name, with control characters escaped.
-        name: String,
-    },
-
-    /// The upgrade or downgrade failed because re-entrant guards share the hold.
-    #[error("cannot upgrade or downgrade \"{name}\": other guards share the hold; release them first")]
-    SharedHold {
-        /// The object's name, with control characters escaped.
-        name: String,
-    },
-
-    /// The caller requested the write lock while holding the read lock. No request was sent.
-    #[error(
-        "write-locking \"{name}\" would deadlock: the caller holds its read lock; call try_upgrade or release the \
-         read lock first"
-    )]
-    WouldDeadlock {
-        /// The object's name, with control characters escaped.
-        name: String,
-    },
-
-    /// A re-entrant call requested a lease that could outlast the outer hold's fixed lease.
-    #[error(
-        "cannot re-enter the lock: the inner lease ({:?}) could outlast the fixed outer lease ({:?}); \
-         request a shorter fixed lease",
-        rounded(*inner), rounded(*outer)
-    )]
-    InnerLease {
-        /// The lease requested by the inner call.
-        inner: Duration,
-        /// The lease of the outer hold.
-        outer: Duration,
-    },
-
-    /// Every attempt of an optimistic update conflicted with another client's write. Nothing was written.
-    #[error("optimistic update failed: another client changed the keys during each of {attempts} attempts")]
-    Conflict {
-        /// How many attempts were made.
-        attempts: u32,
-    },
-
-    /// A blocking call was made on a thread that runs async tasks. It would have stalled them all.
-    #[error("blocking call inside async code: await the async method, or move the call into tokio's spawn_blocking")]
-    BlockingInAsync,
 
     /// The keeper was closed.
     #[error("the keeper is closed")]
     Closed,
 }
 
-/// Implements `From` without `#[from]`, which would also return the error that the message shows as its source.
-macro_rules! from_argument_errors {
-    ($($variant:ident($error:ty)),*) => {$(
-        impl From<$error> for Error {
-            fn from(error: $error) -> Self {
-                Self::$variant(error)
-            }
-        }
-    )*};
+impl From<UrlError> for Error {
+    fn from(error: UrlError) -> Self {
+        Self::invalid("configuration", error.to_string())
+    }
 }
-
-from_argument_errors!(
-    Name(NameError),
-    Candidate(CandidateError),
-    Lease(LeaseError),
-    Parties(PartiesError),
-    Permits(PermitsError),
-    Url(UrlError)
-);
 
 /// Whether a failed call may have taken effect on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -317,11 +234,30 @@ pub enum Effect {
 }
 
 impl Error {
+    /// The server has no record of a hold that its holder still relied on.
+    pub(crate) const GONE: Self = Self::Lost(LossReason::GoneOnServer);
+
+    pub(crate) fn invalid(what: &'static str, detail: impl Into<String>) -> Self {
+        let detail = detail.into();
+        Self::Invalid { what, detail }
+    }
+
+    /// Rejects a text of more than `max` bytes.
+    pub(crate) fn check_length(what: &'static str, text: &str, max: usize) -> Result<(), Self> {
+        match text.len() {
+            length if length > max => Err(Self::invalid(
+                what,
+                format!("it has {length} bytes, and at most {max} are allowed"),
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether the failed call may have taken effect on the server.
     ///
     /// ```
     /// use lockkeeper::{Effect, Error};
-    /// assert_eq!(Error::NotHeld.effect(), Effect::None);
+    /// assert_eq!(Error::Closed.effect(), Effect::None);
     /// ```
     #[must_use]
     pub const fn effect(&self) -> Effect {
@@ -340,20 +276,16 @@ impl Error {
     pub const fn is_contention(&self) -> bool {
         matches!(
             self,
-            Self::Busy { .. }
-                | Self::TimedOut { .. }
-                | Self::AttemptsExhausted { .. }
-                | Self::OtherReaders { .. }
-                | Self::Conflict { .. }
+            Self::Busy { .. } | Self::TimedOut { .. } | Self::AttemptsExhausted { .. }
         )
     }
 
     /// Whether the call failed because the server or the network is down.
     #[must_use]
-    pub const fn is_unreachable(&self) -> bool {
+    pub fn is_unreachable(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
-            Self::NoQuorum { needed, nodes, .. } => is_quorum_unreachable(nodes.as_slice(), *needed),
+            Self::NoQuorum { needed, nodes, .. } => is_quorum_unreachable(nodes, *needed),
             _ => false,
         }
     }
@@ -362,20 +294,20 @@ impl Error {
     ///
     /// ```
     /// use lockkeeper::{Error, LossReason};
-    /// assert!(Error::Lost(LossReason::DeadlinePassed).is_lost() && Error::NotHeld.is_lost());
+    /// assert!(Error::Lost(LossReason::DeadlinePassed).is_lost());
     /// assert!(!Error::Closed.is_lost());
     /// ```
     #[must_use]
     pub const fn is_lost(&self) -> bool {
-        matches!(self, Self::Lost(_) | Self::NotHeld)
+        matches!(self, Self::Lost(_))
     }
 
     /// Whether a retry may succeed without a change to the program or the deployment.
     #[must_use]
-    pub const fn is_retryable(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         match self {
             Self::Refused { refusal, .. } => refusal.is_transient(),
-            Self::NoQuorum { needed, nodes, .. } => may_find_a_quorum(nodes.as_slice(), *needed),
+            Self::NoQuorum { needed, nodes, .. } => may_find_a_quorum(nodes, *needed),
             Self::Unconfirmed { .. } | Self::Quarantined { .. } => true,
             _ => self.is_contention() || self.is_unreachable(),
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Refusal;
 use crate::base::kind::ObjectKind;
 
-/// The outcome on one node of a request that reached no quorum.
+/// The outcome on one node of a request that reached no quorum: its reply, or why there is none.
 ///
 /// ```
 /// use lockkeeper::{Error, NodeOutcome};
@@ -14,21 +14,11 @@ use crate::base::kind::ObjectKind;
 /// /// The nodes that an operator should look at.
 /// fn unreachable(error: &Error) -> Vec<&str> {
 ///     let Error::NoQuorum { nodes, .. } = error else { return Vec::new() };
-///     let unreachable = nodes.iter().filter(|node| matches!(node.outcome, NodeOutcome::Unreachable(_)));
-///     unreachable.map(|node| node.node.as_str()).collect()
+///     let unreachable = nodes.iter().filter(|(_, outcome)| matches!(outcome, NodeOutcome::Unreachable(_)));
+///     unreachable.map(|(node, _)| node.as_str()).collect()
 /// }
 /// # assert!(unreachable(&Error::Closed).is_empty());
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct NodeReport {
-    /// The node's host and port, without credentials.
-    pub node: String,
-    /// The outcome of the request on this node.
-    pub outcome: NodeOutcome,
-}
-
-/// A node's reply, or the reason why there is none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeOutcome {
@@ -62,7 +52,7 @@ pub enum NodeOutcome {
 
 impl NodeOutcome {
     /// Whether a retry may have another outcome without a change to the deployment.
-    pub(super) const fn is_transient(&self) -> bool {
+    const fn is_transient(&self) -> bool {
         match self {
             Self::Refused(refusal, _) => refusal.is_transient(),
             Self::WrongKind(_) => false,
@@ -71,72 +61,56 @@ impl NodeOutcome {
     }
 
     /// Whether the node gave no usable reply.
-    pub(super) const fn is_silent(&self) -> bool {
+    const fn is_silent(&self) -> bool {
         matches!(self, Self::Pending | Self::Unreachable(_) | Self::Restarted { .. })
     }
 }
 
-impl fmt::Display for NodeReport {
+impl fmt::Display for NodeOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ", self.node)?;
-        match &self.outcome {
-            NodeOutcome::Done => f.write_str("agreed"),
-            NodeOutcome::Busy => f.write_str("is held by another owner"),
-            NodeOutcome::NotThere => f.write_str("has no record of the hold"),
-            NodeOutcome::Pending => f.write_str("had not replied yet"),
-            NodeOutcome::Unreachable(detail) => write!(f, "is unreachable ({detail})"),
-            NodeOutcome::Refused(refusal, detail) => write!(f, "refused ({refusal}: {detail})"),
-            NodeOutcome::WrongKind(found) => write!(f, "has {} under this name", super::with_article(*found)),
-            NodeOutcome::Restarted { counts_in } => {
+        match self {
+            Self::Done => f.write_str("agreed"),
+            Self::Busy => f.write_str("is held by another owner"),
+            Self::NotThere => f.write_str("has no record of the hold"),
+            Self::Pending => f.write_str("had not replied yet"),
+            Self::Unreachable(detail) => write!(f, "is unreachable ({detail})"),
+            Self::Refused(refusal, detail) => write!(f, "refused ({refusal}: {detail})"),
+            Self::WrongKind(found) => write!(f, "has {} under this name", super::with_article(*found)),
+            Self::Restarted { counts_in } => {
                 write!(f, "restarted, and counts again in {:?}", super::rounded(*counts_in))
             }
-            NodeOutcome::Unconfirmed { confirmed, wanted } => {
+            Self::Unconfirmed { confirmed, wanted } => {
                 write!(f, "got confirmation from only {confirmed} of {wanted} replicas")
             }
         }
     }
 }
 
-/// All reports in one line.
-pub(super) fn joined(nodes: &[NodeReport]) -> String {
-    let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+/// The outcomes on all nodes in one line.
+pub(super) fn joined(nodes: &[(String, NodeOutcome)]) -> String {
+    let nodes: Vec<_> = nodes
+        .iter()
+        .map(|(node, outcome)| format!("{node} {outcome}"))
+        .collect();
     nodes.join("; ")
 }
 
 /// Whether `needed` nodes may agree on a retry.
-pub(crate) const fn may_find_a_quorum(nodes: &[NodeReport], needed: usize) -> bool {
-    let (mut usable, mut at) = (0, 0);
-    while at < nodes.len() {
-        if nodes[at].outcome.is_transient() {
-            usable += 1;
-        }
-        at += 1;
-    }
-    usable >= needed
+pub(crate) fn may_find_a_quorum(nodes: &[(String, NodeOutcome)], needed: usize) -> bool {
+    nodes.iter().filter(|(_, outcome)| outcome.is_transient()).count() >= needed
 }
 
 /// Whether the silent nodes alone prevent a majority.
-pub(super) const fn is_quorum_unreachable(nodes: &[NodeReport], needed: usize) -> bool {
-    let (mut silent, mut at) = (0, 0);
-    while at < nodes.len() {
-        if nodes[at].outcome.is_silent() {
-            silent += 1;
-        }
-        at += 1;
-    }
-    nodes.len() - silent < needed
+pub(super) fn is_quorum_unreachable(nodes: &[(String, NodeOutcome)], needed: usize) -> bool {
+    nodes.iter().filter(|(_, outcome)| !outcome.is_silent()).count() < needed
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn reports(outcome: [NodeOutcome; 3]) -> Vec<NodeReport> {
-        let report = |outcome| NodeReport {
-            node: "host:1".to_owned(),
-            outcome,
-        };
-        outcome.into_iter().map(report).collect()
+    fn reports(outcome: [NodeOutcome; 3]) -> [(String, NodeOutcome); 3] {
+        outcome.map(|outcome| ("host:1".to_owned(), outcome))
     }
 
     fn unreachable() -> NodeOutcome {

@@ -1,11 +1,12 @@
 //! Classes of TLS failures.
 
-use std::fmt;
-
 /// Why a TLS handshake failed. No password or lock name was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum TlsFault {
+#[cfg_attr(
+    not(feature = "tls-no-provider"),
+    allow(dead_code, reason = "only a handshake finds most of them")
+)]
+pub(crate) enum TlsFault {
     /// The server's certificate has no trusted issuer: it is self-signed, or from a private authority.
     UnknownIssuer,
     /// The server's certificate is for a different host name.
@@ -20,15 +21,16 @@ pub enum TlsFault {
     Other,
 }
 
-impl fmt::Display for TlsFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
+impl TlsFault {
+    /// The `fault` of [`Error::Tls`](super::Error::Tls).
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
             Self::UnknownIssuer => "unknown issuer",
             Self::WrongName => "wrong name",
             Self::OutOfDate => "out of date",
             Self::NotTls => "not TLS",
             Self::ClientCertificate => "client certificate",
             Self::Other => "error",
-        })
+        }
     }
 }

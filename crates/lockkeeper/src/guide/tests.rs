@@ -57,10 +57,7 @@ fn the_table_of_reasons_matches_the_code() {
         .into_iter()
         .map(|row| row[0].clone())
         .collect();
-    assert_eq!(table, LossReason::LABELS.map(str::to_owned).into());
-    for index in 0..LossReason::LABELS.len() {
-        assert!(METERS.contains(&format!("LABELS[{index}]")), "{index} is not counted");
-    }
+    assert_eq!(table, LossReason::LABELS.iter().map(ToString::to_string).collect());
 }
 
 fn sources(folder: &Path, found: &mut Vec<PathBuf>) {

@@ -176,7 +176,16 @@ mod tests {
         assert!(names.iter().any(|name| name.starts_with("from_url@")), "{names:?}");
         drop(keeper);
         let too_long = Keeper::builder().response_limit(ms(2_001)).connect(&url).await;
-        assert!(matches!(too_long, Err(Error::Url(UrlError::Limit(_)))), "{too_long:?}");
+        assert!(
+            matches!(
+                too_long,
+                Err(Error::Invalid {
+                    what: "configuration",
+                    ..
+                })
+            ),
+            "{too_long:?}"
+        );
     }
 
     #[tokio::test]
@@ -187,6 +196,15 @@ mod tests {
             .unwrap();
         assert_eq!(keeper.core.settings.response_limit, ms(700));
         let refused = Keeper::connect(&format!("{}?quarantine=1m", cluster.url())).await;
-        assert!(matches!(refused, Err(Error::Url(UrlError::Limit(_)))), "{refused:?}");
+        assert!(
+            matches!(
+                refused,
+                Err(Error::Invalid {
+                    what: "configuration",
+                    ..
+                })
+            ),
+            "{refused:?}"
+        );
     }
 }

@@ -210,7 +210,7 @@ impl KeeperBuilder {
     /// Connects to the deployment at `url`. See [`Keeper::connect`].
     ///
     /// # Errors
-    /// The errors of [`Keeper::connect`], and [`Error::Url`] for a limit that is zero or too long.
+    /// The errors of [`Keeper::connect`], and [`Error::Invalid`] for a limit that is zero or too long.
     ///
     /// # Cancelling
     /// Nothing is left behind.
@@ -253,7 +253,7 @@ impl KeeperBuilder {
     ///
     /// # Errors
     /// - [`Error::NoQuorum`] if no majority of the nodes is reachable.
-    /// - [`Error::Url`] for an even number of nodes, fewer than three, or the same server twice.
+    /// - [`Error::Invalid`] for an even number of nodes, fewer than three, or the same server twice.
     ///
     /// # Cancelling
     /// Nothing is left behind.

@@ -16,7 +16,7 @@ impl Keeper {
     /// [known](crate::guide::observing#who-holds-it).
     ///
     /// # Errors
-    /// [`Error::Name`], [`Error::Unreachable`], [`Error::Refused`].
+    /// [`Error::Invalid`], [`Error::Unreachable`], [`Error::Refused`].
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {

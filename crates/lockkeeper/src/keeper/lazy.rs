@@ -20,7 +20,7 @@ impl Keeper {
     /// untrusted certificate is also reported by the calls. The keeper logs a warning if its first attempt fails.
     ///
     /// # Errors
-    /// - [`Error::Url`] if the URL or a TLS file is invalid.
+    /// - [`Error::Invalid`] if the URL or a TLS file is invalid.
     /// - [`Error::Unreachable`] if the system cannot start the keeper's thread.
     ///
     /// ```
@@ -41,7 +41,7 @@ impl KeeperBuilder {
     /// Creates a keeper at once, and connects in the background. See [`Keeper::connect_lazy`].
     ///
     /// # Errors
-    /// The errors of [`Keeper::connect_lazy`], and [`Error::Url`] for a limit that is zero or too long.
+    /// The errors of [`Keeper::connect_lazy`], and [`Error::Invalid`] for a limit that is zero or too long.
     pub fn connect_lazy(self, url: &str) -> Result<Keeper, Error> {
         self.open_lazily(ServerConfigs::from_url(url)?)
     }

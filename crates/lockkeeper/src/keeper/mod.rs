@@ -88,7 +88,7 @@ impl Keeper {
     /// A service that may start before its server uses [`connect_lazy`](Self::connect_lazy).
     ///
     /// # Errors
-    /// - [`Error::Url`] if the URL is invalid.
+    /// - [`Error::Invalid`] if the URL is invalid.
     /// - [`Error::Unreachable`] if no server replies.
     /// - [`Error::Tls`] if the TLS handshake fails.
     /// - [`Error::Refused`] if the credentials are wrong or the server is too old.
@@ -165,7 +165,7 @@ impl Keeper {
     /// ```
     ///
     /// # Errors
-    /// The errors of the future, and [`Error::BlockingInAsync`] on a thread that runs async tasks. Use `.await` there.
+    /// The errors of the future, and [`Error::Invalid`] inside async code on a thread that runs async tasks. Use `.await` there.
     pub fn block_on<T, E: From<Error>>(&self, future: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         block_on(&self.core, future)?
     }

@@ -72,7 +72,7 @@ impl Keeper {
     /// Keys that start with `lockkeeper_` and contain a colon count as helper keys.
     ///
     /// # Errors
-    /// [`Error::Name`] for a pattern that is empty or too long.
+    /// [`Error::Invalid`] for a pattern that is empty or too long.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {

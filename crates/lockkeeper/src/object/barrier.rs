@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use crate::base::lease::Lease;
 use crate::base::name::Name;
 use crate::engine::{Action, BARRIER, BarrierAction, BarrierSeat, BarrierState, Outcome, Target};
-use crate::error::{Error, PartiesError};
+use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::service::Core;
 use crate::service::barrier::{BarrierEvent, BarrierParticipant};
@@ -134,12 +134,12 @@ impl Barrier {
     /// # Errors
     /// - [`Error::BarrierBroken`] if the barrier is or becomes broken.
     /// - [`Error::TimedOut`] if the [limit](Self::limit) is reached. This breaks the barrier.
-    /// - [`Error::Parties`] if the number of participants is invalid, or differs from that of the current round.
+    /// - [`Error::Invalid`] for the name, the lease or the number of participants, also if that number differs from
+    ///   the current round's.
     /// - [`Error::Unreachable`] if the server does not reply within the limit, or without a limit within
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default). This breaks the
     ///   barrier.
     /// - [`Error::WrongKind`], [`Error::Refused`] or [`Error::Closed`].
-    /// - [`Error::Name`] or [`Error::Lease`] before any request is sent.
     ///
     /// # Cancelling
     /// The participant leaves. This breaks the barrier unless all had arrived.
@@ -216,7 +216,7 @@ impl Barrier {
     /// Waiting participants get [`Error::BarrierBroken`].
     ///
     /// # Errors
-    /// [`Error::Parties`], [`Error::WrongKind`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Name`].
+    /// [`Error::WrongKind`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Invalid`].
     ///
     /// # Cancelling
     /// The barrier may or may not have been reset.
@@ -246,7 +246,7 @@ impl Barrier {
     /// Reads the barrier's state in one request.
     ///
     /// # Errors
-    /// [`Error::WrongKind`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Name`], [`Error::Parties`].
+    /// [`Error::WrongKind`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Invalid`].
     ///
     /// # Cancelling
     /// Nothing changes.
@@ -304,14 +304,12 @@ impl Barrier {
 /// Validates the arguments. The handle stores an error and returns it from each call.
 fn target(name: &str, parties: u32) -> Result<Arc<Target>, Error> {
     let name = Name::new(name)?;
-    match parties {
-        0 => Err(PartiesError::None.into()),
-        1..=MAX_PARTIES => Ok(Arc::new(Target::new(&BARRIER, name))),
-        wanted => {
-            let max = MAX_PARTIES;
-            Err(PartiesError::TooMany { wanted, max }.into())
-        }
-    }
+    let detail = match parties {
+        0 => "a barrier needs at least one participant".to_owned(),
+        1..=MAX_PARTIES => return Ok(Arc::new(Target::new(&BARRIER, name))),
+        _ => format!("a barrier takes at most {MAX_PARTIES} participants, not {parties}"),
+    };
+    Err(Error::invalid("number of parties", detail))
 }
 
 impl fmt::Debug for Barrier {

@@ -38,7 +38,7 @@ where
     let held = spawn(inner, work.boxed()).await;
     match result.try_recv() {
         Ok(result) => result.and_then(|value| Ok(held.map(|()| value)?)),
-        Err(_) => Err(held.err().unwrap_or(Error::NotHeld).into()),
+        Err(_) => Err(held.err().unwrap_or(Error::GONE).into()),
     }
 }
 

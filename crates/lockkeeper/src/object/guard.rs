@@ -82,7 +82,7 @@ impl<T> RunOutcome<T> {
     /// ```
     pub fn into_result(self) -> Result<T, Error> {
         check_held(self.lost, self.release.err())?;
-        self.value.ok_or(Error::NotHeld)
+        self.value.ok_or(Error::GONE)
     }
 }
 
@@ -90,7 +90,6 @@ impl<T> RunOutcome<T> {
 pub(super) fn check_held(lost: Option<LossReason>, release: Option<Error>) -> Result<(), Error> {
     match (lost, release) {
         (Some(reason), _) | (None, Some(Error::Lost(reason))) => Err(Error::Lost(reason)),
-        (None, Some(Error::NotHeld)) => Err(Error::Lost(LossReason::GoneOnServer)),
         (None, _) => Ok(()),
     }
 }
@@ -197,7 +196,7 @@ macro_rules! hold_methods {
             /// still applies. [`remaining`](Self::remaining) returns the resulting time.
             ///
             /// # Errors
-            /// - [`Error::Lease`] if `duration` is not a valid lease. No request is sent.
+            /// - [`Error::Invalid`] if `duration` is not a valid lease. No request is sent.
             /// - [`Error::Lost`] if the hold is lost.
             /// - [`Error::Unreachable`] or [`Error::Refused`] if the server did not confirm in time. The previous
             ///   deadline still applies.
@@ -214,8 +213,8 @@ macro_rules! hold_methods {
             /// nothing and the result is [`Unlocked::Ended`].
             ///
             /// # Errors
-            /// - [`Error::Lost`] if the hold was already lost.
-            /// - [`Error::NotHeld`] if the server has no record of it, after a forced unlock or a data loss.
+            /// - [`Error::Lost`] if the hold was already lost, or if the server has no record of it after a forced
+            ///   unlock or a data loss.
             /// - [`Error::OutcomeUnknown`] if the server did not reply while the hold lasted. The release is retried in
             ///   the background until it is confirmed or the lease expires.
             ///

@@ -81,7 +81,7 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn latch(&self, name: impl AsRef<str>) -> CountDownLatch {
-        let name = Name::new(name.as_ref()).map_err(Error::from);
+        let name = Name::new(name.as_ref());
         CountDownLatch {
             core: Arc::clone(&self.core),
             target: name.map(|name| Arc::new(Target::new(&LATCH, name))),
@@ -96,7 +96,7 @@ impl CountDownLatch {
     ///
     /// # Errors
     /// [`Error::WrongKind`] if the key holds another kind of object. Also [`Error::Unreachable`], [`Error::Refused`]
-    /// and [`Error::Name`].
+    /// and [`Error::Invalid`].
     ///
     /// # Cancelling
     /// The count may or may not have been set.
@@ -159,7 +159,7 @@ impl CountDownLatch {
     /// - [`Error::Unreachable`] if the server does not reply within
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
-    /// - [`Error::Refused`], [`Error::Name`] or [`Error::Closed`].
+    /// - [`Error::Refused`], [`Error::Invalid`] or [`Error::Closed`].
     ///
     /// # Cancelling
     /// Nothing is left behind.

@@ -20,7 +20,7 @@ pub(crate) struct QueueRef(pub(super) Result<Arc<WaitQueue>, Error>);
 
 impl QueueRef {
     pub(super) fn new(keeper: &Keeper, spec: &'static ObjectSpec, name: &str) -> Self {
-        let name = Name::new(name).map_err(Error::from);
+        let name = Name::new(name);
         Self(name.map(|name| keeper.core.queue(spec, name)))
     }
 

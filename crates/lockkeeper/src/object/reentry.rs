@@ -28,8 +28,12 @@ pub(crate) fn read(lock: &RwLock, held: &dyn Fn(&WaitQueue) -> ExistingHold) -> 
 pub(crate) fn write(lock: &RwLock, held: &dyn Fn(&WaitQueue) -> ExistingHold) -> Result<ExistingHold, Error> {
     let (readers, writer) = (lock.readers.get()?, held(lock.writers.get()?));
     if writer.is_none() && held(readers).is_some() {
-        let name = readers.target.name.to_string();
-        return Err(Error::WouldDeadlock { name });
+        let detail = format!(
+            "write-locking \"{}\" would deadlock: the caller holds its read lock; call try_upgrade or release the \
+             read lock first",
+            readers.target.name
+        );
+        return Err(Error::invalid("call", detail));
     }
     checked(writer, &lock.options)
 }
@@ -43,10 +47,12 @@ fn checked(existing: ExistingHold, options: &Options) -> Result<ExistingHold, Er
     let (outer, inner) = (guard.hold.spec().terms.lease, options.lease);
     let satisfied = outer.is_renewed() || (!inner.is_renewed() && inner.duration() <= outer.duration());
     if !satisfied {
-        return Err(Error::InnerLease {
-            inner: inner.duration(),
-            outer: outer.duration(),
-        });
+        let detail = format!(
+            "the inner lease ({:?}) could outlast the fixed outer lease ({:?}); re-enter with a shorter fixed lease",
+            inner.duration(),
+            outer.duration()
+        );
+        return Err(Error::invalid("lease", detail));
     }
     Ok(existing)
 }

@@ -55,7 +55,7 @@ impl Scope {
     /// # Errors
     /// - The errors of [`Mutex::lock`].
     /// - [`Error::Lost`] on re-entry if the outer hold is lost. It is never acquired again implicitly.
-    /// - [`Error::InnerLease`] on re-entry if the requested lease could outlast the outer one.
+    /// - [`Error::Invalid`] on re-entry if the requested lease could outlast the outer one.
     ///
     /// # Cancelling
     /// Same as [`Mutex::lock`]. Re-entry never waits.
@@ -99,7 +99,7 @@ impl Scope {
     ///
     /// # Errors
     /// - The errors of [`RwLock::write`], and of [`lock`](Self::lock) on re-entry.
-    /// - [`Error::WouldDeadlock`] at once if this scope holds the read lock. Use [`RwLockReadGuard::try_upgrade`].
+    /// - [`Error::Invalid`] at once if this scope holds the read lock. Use [`RwLockReadGuard::try_upgrade`].
     ///
     /// # Cancelling
     /// Same as [`RwLock::write`]. Re-entry never waits.
@@ -177,7 +177,7 @@ impl<G> ScopedGuard<'_, G> {
         drop(self.guard);
         match inner {
             Some(inner) => unlock(inner).await,
-            None => Err(Error::NotHeld),
+            None => Err(Error::GONE),
         }
     }
 }

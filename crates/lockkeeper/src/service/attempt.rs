@@ -247,7 +247,7 @@ impl Attempt {
                     Ok(terms) => terms,
                     Err(error) => {
                         self.step.requests.undo();
-                        return AttemptOutcome::Failed(StepError::none(Cause::Lease(error)));
+                        return AttemptOutcome::Failed(StepError::none(Cause::Lease(Box::new(error))));
                     }
                 };
                 // These tokens are not times, so they say nothing about the time of the grant.

@@ -14,7 +14,7 @@ use crate::base::lease::Terms;
 use crate::engine::{
     Action, BarrierAction, BarrierSeat, Busy, Cause, Lane, Operation, ParticipantState, StepError, Target,
 };
-use crate::error::{Error, PartiesError};
+use crate::error::Error;
 
 /// How long a timed-out caller waits to learn whether its round opened at the last moment.
 const LEAVE_REPLY_TIMEOUT: Duration = Duration::from_millis(250);
@@ -177,7 +177,7 @@ impl BarrierHeartbeat {
         // After any other error, the participant may still be registered on the server.
         let is_unregistered = matches!(
             result,
-            Ok(_) | Err(Error::BarrierBroken { .. } | Error::Parties(_) | Error::WrongKind { .. })
+            Ok(_) | Err(Error::BarrierBroken { .. } | Error::Invalid { .. } | Error::WrongKind { .. })
         );
         report.send_replace(RoundProgress::Ended(result));
         if !is_unregistered {
@@ -202,8 +202,12 @@ impl BarrierHeartbeat {
                 ParticipantState::Opened(seat) => return Ok(seat),
                 ParticipantState::Broken | ParticipantState::Left => return Err(self.broken()),
                 ParticipantState::OtherParties(stored) => {
-                    let (wanted, stored) = (self.parties, u32::try_from(stored).unwrap_or(u32::MAX));
-                    return Err(Error::Parties(PartiesError::Differ { wanted, stored }));
+                    let detail = format!(
+                        "the barrier expects {stored} participants, not {}; pass the same number everywhere, or \
+                         reset the barrier",
+                        self.parties
+                    );
+                    return Err(Error::invalid("number of parties", detail));
                 }
                 ParticipantState::Waiting { time_left, .. } | ParticipantState::Full { time_left } => {
                     (RoundProgress::Waiting, time_left)

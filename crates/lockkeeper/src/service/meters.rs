@@ -23,20 +23,27 @@ pub(crate) enum Counted {
     Lost(&'static str),
 }
 
-const COUNTED: [Counted; 12] = [
+const WITHOUT_LOSSES: [Counted; 6] = [
     Counted::Acquired,
     Counted::LocalHandoff,
     Counted::Busy,
     Counted::TimedOut,
     Counted::Failed,
     Counted::Revocation,
-    Counted::Lost(LossReason::LABELS[0]),
-    Counted::Lost(LossReason::LABELS[1]),
-    Counted::Lost(LossReason::LABELS[2]),
-    Counted::Lost(LossReason::LABELS[3]),
-    Counted::Lost(LossReason::LABELS[4]),
-    Counted::Lost(LossReason::LABELS[5]),
 ];
+
+/// Every event that has a counter, with one loss for each reason.
+const COUNTED: [Counted; WITHOUT_LOSSES.len() + LossReason::LABELS.len()] = {
+    let (mut all, mut index) = ([Counted::Acquired; WITHOUT_LOSSES.len() + LossReason::LABELS.len()], 0);
+    while index < all.len() {
+        all[index] = match index.checked_sub(WITHOUT_LOSSES.len()) {
+            None => WITHOUT_LOSSES[index],
+            Some(reason) => Counted::Lost(LossReason::LABELS[reason]),
+        };
+        index += 1;
+    }
+    all
+};
 
 /// The handles of one recorder. They are kept, because a lookup costs more than a local hand-off.
 #[derive(Debug)]

@@ -108,5 +108,9 @@ pub(super) fn check_may_block() -> Result<(), Error> {
     let is_task = probes.len() < MAX_PROBES;
     // Dropping a probe restores the budget from before it, so the first must be dropped last.
     probes.into_iter().rev().for_each(drop);
-    if is_task { Err(Error::BlockingInAsync) } else { Ok(()) }
+    if is_task {
+        let detail = "blocking inside async code; await the async method, or move the call into tokio's spawn_blocking";
+        return Err(Error::invalid("call", detail));
+    }
+    Ok(())
 }

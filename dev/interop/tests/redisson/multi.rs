@@ -111,7 +111,10 @@ async fn a_name_that_java_frees_by_force_is_the_loss_of_all() {
     let guard = several(&keeper, &["multi-4-a", "multi-4-b"]).lock().await.unwrap();
     assert!(java.ask::<bool>("mutex forceUnlock multi-4-a").await);
     assert!(java.ask::<bool>("mutex tryLock multi-4-a").await);
-    assert_eq!(guard.unlock().await, Err(Error::NotHeld));
+    assert_eq!(
+        guard.unlock().await,
+        Err(Error::Lost(lockkeeper::LossReason::GoneOnServer))
+    );
     assert!(java.ask::<bool>("mutex tryLock multi-4-b").await, "freed all the same");
     let owner: String = java.ask("client owner -").await;
     let found = keeper.inspect("multi-4-a").await.unwrap();

@@ -136,7 +136,10 @@ async fn java_frees_ours_by_force() {
     stage().listening(&channel("mutex-7"), 1).await;
     assert!(java.ask::<bool>("mutex forceUnlock mutex-7").await);
     let next = soon("a grant by Java's message", waiting).await.unwrap().unwrap();
-    assert!(matches!(guard.unlock().await, Err(Error::NotHeld)));
+    assert!(matches!(
+        guard.unlock().await,
+        Err(Error::Lost(lockkeeper::LossReason::GoneOnServer))
+    ));
     assert!(next.token().get() > 0);
     next.unlock().await.unwrap();
 }

@@ -183,7 +183,7 @@ async fn ids_and_leases_are_known_to_both() {
             .await
     );
     let reported = permit.unlock().await;
-    assert!(matches!(reported, Err(Error::NotHeld | Error::Lost(_))), "{reported:?}");
+    assert!(matches!(reported, Err(Error::Lost(_))), "{reported:?}");
     java.tell(format!("permits release permits-4 {theirs}")).await;
     assert_eq!(semaphore.available_permits().await.unwrap(), 3);
 }

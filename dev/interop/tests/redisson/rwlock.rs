@@ -181,7 +181,7 @@ async fn a_reader_becomes_the_writer_when_java_has_gone() {
     java.tell("read lock rwlock-7 60000").await;
     let guard = handle(&keeper, "rwlock-7").read().await.unwrap();
     let (guard, error) = guard.try_upgrade().await.expect_err("Java reads too");
-    assert!(matches!(error, Error::OtherReaders { .. }), "{error:?}");
+    assert!(matches!(error, Error::Busy { .. }), "{error:?}");
     java.tell("read unlock rwlock-7").await;
     let writer = guard.try_upgrade().await.map_err(|(_, error)| error).unwrap();
     assert!(java.ask::<bool>("write isLocked rwlock-7").await);

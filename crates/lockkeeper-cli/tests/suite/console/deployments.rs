@@ -98,7 +98,7 @@ async fn is_seen_and_freed(url: &str, at: impl AsyncFn(&str) -> Vec<usize>, serv
         wait_for_change(&mut watch, "removed", name).await;
         let late = guard.unlock().await;
         assert!(
-            matches!(late, Err(Error::Lost(_) | Error::NotHeld)),
+            matches!(late, Err(Error::Lost(_))),
             "the holder has lost the lock: {late:?}"
         );
     }

@@ -2,7 +2,7 @@
 
 use super::Quorum;
 use crate::engine::{Cause, NO_REPLY_AFTER, NoQuorum, StepError, kind_of_found, no_reply};
-use crate::error::{Effect, NodeOutcome, NodeReport, Refusal};
+use crate::error::{Effect, NodeOutcome, Refusal};
 
 pub(super) struct NodeTally<'a> {
     quorum: &'a Quorum,
@@ -56,7 +56,7 @@ impl<'a> NodeTally<'a> {
                 self.wrong_kind.get_or_insert_with(|| error.cause.clone());
                 NodeOutcome::WrongKind(kind_of_found(found))
             }
-            Cause::Tls(fault, detail) => NodeOutcome::Unreachable(format!("{fault}: {detail}")),
+            Cause::Tls(fault, detail) => NodeOutcome::Unreachable(format!("{}: {detail}", fault.as_str())),
             Cause::NotHeld => NodeOutcome::NotThere,
             Cause::Quarantined { left } => NodeOutcome::Restarted { counts_in: *left },
             &Cause::Unconfirmed { confirmed, wanted } => NodeOutcome::Unconfirmed { confirmed, wanted },
@@ -88,8 +88,7 @@ impl<'a> NodeTally<'a> {
         let is_usable = |outcome: &&_| !matches!(outcome, NodeOutcome::WrongKind(_));
         let usable = self.outcomes.iter().filter(is_usable).count();
         let names = self.quorum.nodes.iter().map(|node| node.name.clone());
-        let report = |(node, outcome)| NodeReport { node, outcome };
-        let nodes = names.zip(self.outcomes).map(report).collect();
+        let nodes = names.zip(self.outcomes).collect();
         let specific = self.lease_too_long.or(self.wrong_kind.filter(|_| usable < needed));
         let cause = specific.unwrap_or(Cause::NoQuorum(NoQuorum { needed, nodes }));
         StepError { cause, effect }

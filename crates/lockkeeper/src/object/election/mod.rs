@@ -12,7 +12,7 @@ use super::options::{Options, hold_options};
 use super::queue_ref::QueueRef;
 use crate::base::process::Process;
 use crate::engine::ELECTION;
-use crate::error::{CandidateError, Error};
+use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::service::attempt::Request;
 
@@ -106,7 +106,7 @@ impl Election {
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
-    /// - [`Error::Name`], [`Error::Candidate`] or [`Error::Lease`] before any request is sent.
+    /// - [`Error::Invalid`] for the name, the candidate or the lease, before any request is sent.
     ///
     /// # Cancelling
     /// The candidate withdraws. If it is elected anyway, it resigns in the background.
@@ -133,7 +133,7 @@ impl Election {
     ///
     /// # Errors
     /// [`Error::WrongKind`] if the key holds another kind of object. Also [`Error::Unreachable`], [`Error::Refused`]
-    /// and [`Error::Name`].
+    /// and [`Error::Invalid`].
     ///
     /// # Cancelling
     /// Nothing changes.
@@ -164,13 +164,8 @@ impl Election {
 
     fn acquire(&self, request: Request) -> BoxFuture<'_, Result<Leadership, Error>> {
         Box::pin(async move {
-            let length = self.options.candidate.as_ref().map_or(0, |text| text.len());
-            if length > MAX_CANDIDATE_BYTES {
-                return Err(Error::Candidate(CandidateError::TooLong {
-                    length,
-                    max: MAX_CANDIDATE_BYTES,
-                }));
-            }
+            let candidate = self.options.candidate.as_deref().unwrap_or_default();
+            Error::check_length("candidate", candidate, MAX_CANDIDATE_BYTES)?;
             Ok(Leadership(self.queue.get()?.acquire(&request).await?))
         })
     }

@@ -114,7 +114,7 @@ impl Observation {
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default). Call again to
     ///   continue.
     /// - [`Error::WrongKind`] if the key holds another kind of object.
-    /// - [`Error::Refused`], [`Error::Name`] or [`Error::Closed`].
+    /// - [`Error::Refused`], [`Error::Invalid`] or [`Error::Closed`].
     ///
     /// # Cancelling
     /// Nothing is missed. The next call reports the change.

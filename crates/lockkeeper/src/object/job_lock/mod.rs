@@ -11,9 +11,9 @@ use futures_util::future::BoxFuture;
 use super::guard::{RunOutcome, run_under};
 use super::options::{Options, lease_options};
 use super::queue_ref::QueueRef;
-use crate::base::lease::Lease;
+use crate::base::lease::{Lease, too_long};
 use crate::engine::{JOB_LOCK, Layout, job_lock_in};
-use crate::error::{Error, LeaseError};
+use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::object::hold_handle::HoldHandle;
 
@@ -130,7 +130,7 @@ impl JobLock {
     /// - [`Error::Unreachable`] if the server does not reply. This says nothing about other runs.
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
-    /// - [`Error::Name`] or [`Error::Lease`] before any request is sent. The latter also covers an invalid `at_least`.
+    /// - [`Error::Invalid`] for the name, the lease or `at_least`, before any request is sent.
     ///
     /// # Cancelling
     /// A late grant is revoked in the background, together with its period. The period stays if the process exits
@@ -142,10 +142,7 @@ impl JobLock {
     fn acquire(&self) -> BoxFuture<'_, Result<Option<JobLockGuard>, Error>> {
         Box::pin(async move {
             if self.options.period > MAX_COOLDOWN {
-                return Err(Error::Lease(LeaseError::TooLong {
-                    lease: self.options.period,
-                    max: MAX_COOLDOWN,
-                }));
+                return Err(too_long(self.options.period, MAX_COOLDOWN));
             }
             let request = match self.options.wait {
                 Some(_) => self.options.waiting()?,

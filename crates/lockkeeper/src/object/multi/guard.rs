@@ -12,7 +12,7 @@ use crate::service::wait_queue::GuardInner;
 /// A held [`MultiMutex`](crate::MultiMutex). Dropping the guard releases all names and wakes their waiters.
 ///
 /// If one name is lost, the whole guard is lost. [`unlock`](Self::unlock) and dropping release the remaining names.
-/// `unlock` returns [`Error::NotHeld`] if any name was missing on the server.
+/// `unlock` returns [`Error::Lost`] if any name was missing on the server.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {

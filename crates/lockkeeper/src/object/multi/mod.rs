@@ -11,7 +11,7 @@ use super::hold_handle::HoldHandle;
 use super::options::{Options, hold_options};
 use super::queue_ref::QueueRef;
 use crate::base::name::Name;
-use crate::error::{Error, NameError};
+use crate::error::Error;
 use crate::keeper::Keeper;
 
 /// The maximum number of names. It keeps one script from blocking the server for long.
@@ -70,7 +70,7 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn multi_mutex(&self, names: impl IntoIterator<Item: AsRef<str>>) -> MultiMutex {
-        let names = checked(names).map_err(Error::from);
+        let names = checked(names);
         MultiMutex {
             options: Options::default(),
             queue: QueueRef(names.map(|names| self.core.queue_of_all(names))),
@@ -85,7 +85,7 @@ impl MultiMutex {
     ///
     /// # Errors
     /// The errors of [`Mutex::lock`](crate::Mutex::lock). [`Error::Busy`] and [`Error::WrongKind`] contain the name
-    /// that caused them, and [`Error::TimedOut`] contains all names. [`Error::Name`] is also returned for no names or
+    /// that caused them, and [`Error::TimedOut`] contains all names. [`Error::Invalid`] is also returned for no names or
     /// too many.
     ///
     /// # Cancelling
@@ -133,12 +133,15 @@ impl MultiMutex {
 }
 
 /// Validates, sorts and deduplicates the names.
-fn checked(names: impl IntoIterator<Item: AsRef<str>>) -> Result<BTreeSet<Name>, NameError> {
+fn checked(names: impl IntoIterator<Item: AsRef<str>>) -> Result<BTreeSet<Name>, Error> {
     let names = names.into_iter().map(|name| Name::new(name.as_ref()));
     let names: BTreeSet<Name> = names.collect::<Result<_, _>>()?;
-    match names.len() {
-        0 => Err(NameError::NoNames),
-        count if count > MAX_NAMES => Err(NameError::TooMany { count, max: MAX_NAMES }),
-        _ => Ok(names),
-    }
+    let detail = match names.len() {
+        0 => "a multi mutex needs at least one name".to_owned(),
+        1..=MAX_NAMES => return Ok(names),
+        count => {
+            format!("a multi mutex takes at most {MAX_NAMES} names, not {count}; use one name for a group of resources")
+        }
+    };
+    Err(Error::invalid("name", detail))
 }

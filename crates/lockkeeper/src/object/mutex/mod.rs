@@ -133,14 +133,18 @@ impl Mutex {
     /// All clients of a name must use the same layout.
     ///
     /// Fair and fenced mutexes support only Redisson's layout. With another one, their calls return
-    /// [`Error::NoSuchLayout`]. etcd and ZooKeeper refuse the plain layout with [`Error::Unsupported`].
+    /// [`Error::Invalid`]. etcd and ZooKeeper refuse the plain layout with [`Error::Unsupported`].
     pub fn layout(mut self, layout: Layout) -> Self {
         if let Ok(queue) = self.queue.get()
             && queue.target.spec.layout != layout
         {
             self.queue = match queue.target.spec.kind {
                 ObjectKind::Mutex => self.queue.with_spec(mutex_in(layout)),
-                kind => QueueRef(Err(Error::NoSuchLayout { kind })),
+                kind => {
+                    let detail =
+                        format!("a {kind} supports only Redisson's layout; keep the default or use an ordinary mutex");
+                    QueueRef(Err(Error::invalid("layout", detail)))
+                }
             };
         }
         self
@@ -157,7 +161,7 @@ impl Mutex {
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
-    /// - [`Error::Name`] or [`Error::Lease`] before any request is sent.
+    /// - [`Error::Invalid`] for the name or the lease, before any request is sent.
     ///
     /// # Cancelling
     /// The caller leaves the queue. A late grant is released in the background.
@@ -218,7 +222,7 @@ impl Mutex {
     /// meant for operators, not for application logic.
     ///
     /// # Errors
-    /// [`Error::WrongKind`] if the key holds another kind of object, which stays unchanged. Also [`Error::Name`],
+    /// [`Error::WrongKind`] if the key holds another kind of object, which stays unchanged. Also [`Error::Invalid`],
     /// [`Error::Unreachable`] and [`Error::Refused`].
     pub async fn force_unlock(&self) -> Result<bool, Error> {
         self.queue.force_release(None).await

@@ -43,7 +43,7 @@ impl RwLockReadGuard {
     /// # Errors
     /// The read guard is returned with the error.
     ///
-    /// - [`Error::OtherReaders`] if there are other readers, or [`Error::SharedHold`] if other guards share the hold.
+    /// - [`Error::Busy`] if there are other readers, or [`Error::Invalid`] if other guards share the hold.
     ///   The read lock is still held. On etcd and ZooKeeper, waiting readers count too.
     /// - [`Error::Lost`] if the hold is lost.
     /// - [`Error::Unreachable`] or [`Error::Refused`]. The guard's [`state`](Self::state) is held if the upgrade
@@ -61,7 +61,7 @@ impl RwLockReadGuard {
     /// let prices = Keeper::embedded().rwlock("prices");
     /// let (one, another) = (prices.read().await?, prices.read().await?);
     /// let (one, error) = one.try_upgrade().await.unwrap_err();
-    /// assert!(matches!(error, Error::OtherReaders { .. }));
+    /// assert!(matches!(error, Error::Busy { .. }));
     /// another.unlock().await?;
     /// let writer = one.try_upgrade().await.map_err(|(_, error)| error)?;
     /// # drop(writer); Ok(()) }
@@ -120,9 +120,8 @@ impl RwLockWriteGuard {
     /// # Errors
     /// The write guard is consumed in every case.
     ///
-    /// - [`Error::Lost`] if the hold is lost.
-    /// - [`Error::NotHeld`] if the server has no record of it.
-    /// - [`Error::SharedHold`] if other guards share the hold. They keep the write lock.
+    /// - [`Error::Lost`] if the hold is lost, or the server has no record of it.
+    /// - [`Error::Invalid`] if other guards share the hold. They keep the write lock.
     /// - [`Error::Unreachable`] or [`Error::Refused`] if the downgrade was not confirmed. Whichever lock is held is
     ///   then released in the background.
     ///

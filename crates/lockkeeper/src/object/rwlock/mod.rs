@@ -98,7 +98,7 @@ impl RwLock {
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
-    /// - [`Error::Name`] or [`Error::Lease`] before any request is sent.
+    /// - [`Error::Invalid`] for the name or the lease, before any request is sent.
     ///
     /// A mutex of the same name counts as another kind of object.
     ///

@@ -99,7 +99,7 @@ impl CountingSemaphore {
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
-    /// - [`Error::Name`] or [`Error::Permits`] before any request is sent.
+    /// - [`Error::Invalid`] for the name or the number, before any request is sent.
     ///
     /// A semaphore with leased permits counts as another kind of object.
     ///
@@ -175,9 +175,9 @@ impl CountingSemaphore {
     /// Sets the number of permits unless the semaphore exists, and returns whether it did.
     ///
     /// # Errors
-    /// - [`Error::Permits`] for more than 2^31 - 1 permits. No request is sent.
+    /// - [`Error::Invalid`] for the name, or for more than 2^31 - 1 permits. No request is sent.
     /// - [`Error::WrongKind`] if the key holds another kind of object.
-    /// - [`Error::Unreachable`], [`Error::Refused`] or [`Error::Name`].
+    /// - [`Error::Unreachable`] or [`Error::Refused`].
     ///
     /// # Cancelling
     /// The number may or may not have been set.
@@ -188,7 +188,7 @@ impl CountingSemaphore {
     /// Like [`try_set_permits`](Self::try_set_permits), but the semaphore expires after `ttl`.
     ///
     /// # Errors
-    /// [`Error::Permits`] if `ttl` is below a millisecond or above a year, and the errors of
+    /// [`Error::Invalid`] if `ttl` is below a millisecond or above a year, and the errors of
     /// [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancelling

@@ -7,7 +7,7 @@ use futures_util::future::{BoxFuture, try_join_all};
 use super::Semaphore;
 use crate::base::owner::Owner;
 use crate::engine::{ForceRelease, Inspect};
-use crate::error::{Error, PermitsError};
+use crate::error::Error;
 use crate::service::force::{DOING, end_hold, log_all_ended};
 use crate::service::operation::ask_once;
 
@@ -24,11 +24,11 @@ impl Semaphore {
     /// active holder than there are permits. This method is meant for operators, not for application logic.
     ///
     /// # Errors
-    /// - [`Error::Permits`] if `id` is malformed. No request is sent.
+    /// - [`Error::Invalid`] if `id` is malformed. No request is sent.
     /// - [`Error::WrongKind`] if the key holds another kind of object, which stays unchanged.
     /// - [`Error::OutcomeUnknown`] if the permit is no longer held, but a lost reply leaves open whether this call
     ///   released it.
-    /// - [`Error::Name`], [`Error::Unreachable`] or [`Error::Refused`].
+    /// - [`Error::Invalid`], [`Error::Unreachable`] or [`Error::Refused`].
     ///
     /// # Cancelling
     /// The permit may or may not have been released.
@@ -49,7 +49,11 @@ impl Semaphore {
         // The id of a Curator client's permit is the name of its node.
         let is_foreign = id.contains("lease-") && self.queue.get()?.target.in_session;
         let foreign = is_foreign.then(|| Owner::from_text(id));
-        let id = Owner::of_permit(id).or(foreign).ok_or(PermitsError::Id)?;
+        let id = Owner::of_permit(id).or(foreign).ok_or_else(|| {
+            super::operations::invalid(
+                "a permit id is 32 lowercase hexadecimal digits, as shown by inspecting the semaphore",
+            )
+        })?;
         self.queue.force_release(Some(id)).await
     }
 

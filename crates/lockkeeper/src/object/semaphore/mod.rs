@@ -13,7 +13,7 @@ pub use permit::SemaphorePermit;
 use super::options::{Options, hold_options};
 use super::queue_ref::QueueRef;
 use crate::engine::{Action, SEMAPHORE};
-use crate::error::{Error, PermitsError};
+use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::service::attempt::Request;
 
@@ -119,8 +119,8 @@ impl Semaphore {
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
-    /// - [`Error::Permits`] if the [declared total](Self::permits) is out of range, or less than the call asks for.
-    /// - [`Error::Name`] or [`Error::Lease`] before any request is sent.
+    /// - [`Error::Invalid`] before any request is sent: for the name, the lease, or a [declared total](Self::permits)
+    ///   that is out of range or less than the call asks for.
     ///
     /// # Cancelling
     /// The caller leaves the queue. A late grant is released in the background.
@@ -131,7 +131,7 @@ impl Semaphore {
     /// Acquires 1 to 1000 permits at once, waiting until enough are available.
     ///
     /// # Errors
-    /// [`Error::Permits`] if `permits` is out of range, before any request is sent. Otherwise the errors of
+    /// [`Error::Invalid`] if `permits` is out of range, before any request is sent. Otherwise the errors of
     /// [`acquire`](Self::acquire).
     ///
     /// # Cancelling
@@ -157,7 +157,7 @@ impl Semaphore {
     /// Makes one attempt to acquire 1 to 1000 permits at once, without waiting for them.
     ///
     /// # Errors
-    /// [`Error::Permits`] if `permits` is out of range, before any request is sent. Otherwise the errors of
+    /// [`Error::Invalid`] if `permits` is out of range, before any request is sent. Otherwise the errors of
     /// [`try_acquire`](Self::try_acquire).
     ///
     /// # Cancelling
@@ -169,11 +169,8 @@ impl Semaphore {
     async fn take(&self, permits: u32, request: Request) -> Result<SemaphorePermit, Error> {
         let total = self.options.total_permits.unwrap_or(MAX_HELD);
         operations::checked(total)?;
-        let max = total.min(MAX_HELD);
-        match permits {
-            0 => return Err(PermitsError::None.into()),
-            wanted if wanted > max => return Err(PermitsError::TooMany { wanted, max }.into()),
-            _ => {}
+        if operations::at_most(permits, total.min(MAX_HELD))? == 0 {
+            return Err(operations::invalid("at least one permit must be requested"));
         }
         let inner = self.queue.get()?.acquire(&request.with_permits(permits)).await?;
         Ok(SemaphorePermit(inner))
@@ -184,9 +181,9 @@ impl Semaphore {
     /// The semaphore stays on the server until it is [removed](Self::remove).
     ///
     /// # Errors
-    /// - [`Error::Permits`] for more than 2^31 - 1 permits. No request is sent.
+    /// - [`Error::Invalid`] for the name, or for more than 2^31 - 1 permits. No request is sent.
     /// - [`Error::WrongKind`] if the key holds another kind of object.
-    /// - [`Error::Unreachable`], [`Error::Refused`] or [`Error::Name`].
+    /// - [`Error::Unreachable`] or [`Error::Refused`].
     ///
     /// # Cancelling
     /// The number may or may not have been set.
@@ -200,7 +197,7 @@ impl Semaphore {
     /// the wall clocks of the clients decide when it expires.
     ///
     /// # Errors
-    /// [`Error::Permits`] if `ttl` is below a millisecond or above a year, and the errors of
+    /// [`Error::Invalid`] if `ttl` is below a millisecond or above a year, and the errors of
     /// [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancelling

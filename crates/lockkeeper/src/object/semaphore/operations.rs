@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use crate::engine::{Action, Outcome};
-use crate::error::{Error, PermitsError};
+use crate::error::Error;
 use crate::object::queue_ref::QueueRef;
 use crate::service::operation::operate;
 
@@ -30,7 +30,7 @@ pub(super) async fn try_set(queue: &QueueRef, permits: u32, ttl: Option<Duration
     let permits = checked(permits)?;
     let life = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
     if life.is_some_and(|ttl_ms| !(1..=MAX_TTL_MS).contains(&ttl_ms)) {
-        return Err(PermitsError::Ttl.into());
+        return Err(invalid("the time to live must be between a millisecond and a year"));
     }
     let set = perform(queue, Action::TrySetPermits { permits, life }, "setting permits").await?;
     Ok(set.number() == 1)
@@ -61,12 +61,19 @@ pub(super) async fn remove(queue: &QueueRef) -> Result<bool, Error> {
 }
 
 /// Checks `permits` against [`MAX_PERMITS`].
-pub(super) fn checked(permits: u32) -> Result<u64, PermitsError> {
-    if permits > MAX_PERMITS {
-        return Err(PermitsError::TooMany {
-            wanted: permits,
-            max: MAX_PERMITS,
-        });
+pub(super) fn checked(permits: u32) -> Result<u64, Error> {
+    at_most(permits, MAX_PERMITS)
+}
+
+pub(super) fn at_most(permits: u32, max: u32) -> Result<u64, Error> {
+    if permits > max {
+        return Err(invalid(format!(
+            "{permits} permits are too many, at most {max} are allowed"
+        )));
     }
     Ok(permits.into())
+}
+
+pub(super) fn invalid(detail: impl Into<String>) -> Error {
+    Error::invalid("semaphore argument", detail)
 }

@@ -14,7 +14,7 @@ use crate::service::wait_queue::GuardInner;
 /// [`unlock`](Self::unlock).
 ///
 /// A permit is never returned twice. If it has already expired or been released by force, `unlock` returns
-/// [`Error::Lost`] or [`Error::NotHeld`].
+/// [`Error::Lost`].
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

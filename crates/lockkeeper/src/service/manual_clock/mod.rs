@@ -84,7 +84,7 @@ impl ManualClock {
     /// The clock waits for threads only while they are in a call of Lockkeeper.
     ///
     /// # Errors
-    /// [`Error::BlockingInAsync`] on a thread that runs async tasks.
+    /// [`Error::Invalid`] on a thread that runs async tasks.
     ///
     /// ```
     /// use lockkeeper::{Keeper, ManualClock, blocking};

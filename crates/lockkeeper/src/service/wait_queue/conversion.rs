@@ -58,8 +58,8 @@ impl GuardInner {
                 return Ok(writer);
             }
             AttemptOutcome::Busy(_) => {
-                let name = to.target.name.to_string();
-                (Effect::None, Error::OtherReaders { name })
+                let (name, time_left) = (to.target.name.to_string(), None);
+                (Effect::None, Error::Busy { name, time_left })
             }
             AttemptOutcome::Failed(error) => match error.cause {
                 Cause::NotHeld => return Err(lose(LossReason::GoneOnServer)),
@@ -79,9 +79,9 @@ impl GuardInner {
     }
 
     fn shared_error(&self) -> Error {
-        Error::SharedHold {
-            name: self.queue.target.name.to_string(),
-        }
+        let name = &self.queue.target.name;
+        let detail = format!("cannot upgrade or downgrade \"{name}\": other guards share the hold; release them first");
+        Error::invalid("call", detail)
     }
 }
 

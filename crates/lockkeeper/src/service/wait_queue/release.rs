@@ -63,7 +63,7 @@ impl WaitQueue {
             Released::Freed { .. } => Ok(Unlocked::Freed),
             Released::Cooldown { .. } => Ok(Unlocked::Cooldown),
             Released::Unclear => Ok(Unlocked::Ended),
-            Released::NotThere => Err(Error::NotHeld),
+            Released::NotThere => Err(Error::GONE),
         }
     }
 

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::poll_immediate;
-use lockkeeper::{Barrier, BarrierRound, Error, Keeper, LeaseError, ObjectKind, PartiesError};
+use lockkeeper::{Barrier, BarrierRound, Error, Keeper, ObjectKind};
+use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::wait_until;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -409,16 +410,14 @@ async fn another_number_of_participants_is_reported(stage: Stage) {
     let (two, three) = (keepers[0].barrier("parties", 2), keepers[1].barrier("parties", 3));
     let waiting = coming(&two);
     becomes(&two, 1).await;
-    let differ = Error::Parties(PartiesError::Differ { wanted: 3, stored: 2 });
-    assert_eq!(soon("a refusal", three.wait()).await, Err(differ));
+    assert_invalid(soon("a refusal", three.wait()).await, "expects 2 participants, not 3");
     assert_eq!(three.state().await.unwrap().parties, Some(2));
     assert!(!waiting.is_finished(), "nobody else is bothered");
     soon("the second of two", two.wait()).await.unwrap();
     soon("the first of two", waiting).await.unwrap().unwrap();
     three.reset().await.unwrap();
     assert_eq!(two.state().await.unwrap().parties, Some(3));
-    let differ = Error::Parties(PartiesError::Differ { wanted: 2, stored: 3 });
-    assert_eq!(soon("a refusal", two.wait()).await, Err(differ));
+    assert_invalid(soon("a refusal", two.wait()).await, "expects 3 participants, not 2");
 }
 
 /// From redisson/redisson#4023.
@@ -493,20 +492,16 @@ async fn closing_the_keeper_breaks_the_round_at_once(stage: Stage) {
 async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();
-    let many = PartiesError::TooMany {
-        wanted: 10_001,
-        max: 10_000,
-    };
-    assert_eq!(
-        keeper.barrier("x", 0).wait().await,
-        Err(Error::Parties(PartiesError::None))
+    assert_invalid(keeper.barrier("x", 0).wait().await, "at least one participant");
+    assert_invalid(
+        keeper.barrier("x", 10_001).reset().await,
+        "at most 10000 participants, not 10001",
     );
-    assert_eq!(keeper.barrier("x", 10_001).reset().await, Err(Error::Parties(many)));
-    assert!(matches!(keeper.barrier("", 1).wait().await, Err(Error::Name(_))));
+    assert!(matches!(
+        keeper.barrier("", 1).wait().await,
+        Err(Error::Invalid { what: "name", .. })
+    ));
     let hasty = keeper.barrier("x", 1).lease(Duration::ZERO).wait().await;
-    assert!(
-        matches!(hasty, Err(Error::Lease(LeaseError::TooShort { .. }))),
-        "{hasty:?}"
-    );
+    assert_invalid(hasty, "lease: 0ns is too short");
     assert_eq!(keeper.round_trips(), before);
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{CountingSemaphore, Error, ObjectKind, PermitsError};
+use lockkeeper::{CountingSemaphore, Error, ObjectKind};
+use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::wait_until;
 
 use super::{Stage, on_both_engines, on_every_topology};
@@ -44,13 +45,10 @@ async fn zero_permits_succeed_at_once(stage: Stage) {
     assert_eq!(semaphore.try_acquire(0).await, Ok(()));
     assert_eq!(semaphore.release(0).await, Ok(()));
     assert_eq!(semaphore.release_if_exists(0).await, Ok(false));
-    assert!(matches!(
-        semaphore.acquire(u32::MAX).await,
-        Err(Error::Permits(PermitsError::TooMany { .. }))
-    ));
+    assert_invalid(semaphore.acquire(u32::MAX).await, "permits are too many");
     assert!(matches!(
         keeper.counting_semaphore("").acquire(1).await,
-        Err(Error::Name(_))
+        Err(Error::Invalid { what: "name", .. })
     ));
     assert_eq!(keeper.round_trips(), before, "nothing was sent");
     assert_eq!(available(&semaphore).await, 0);

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, ObjectKind, PermitsError};
+use lockkeeper::{Error, ObjectKind};
+use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_both_engines};
 use crate::fixture::stage::soon;
@@ -89,7 +90,7 @@ async fn an_impossible_declaration_changes_nothing(stage: Stage) {
     for (total, wanted) in [(0, 1), (2, 3), (u32::MAX, 1)] {
         let semaphore = keeper.semaphore("impossible").permits(total);
         let refused = soon("the refusal", semaphore.acquire_many(wanted)).await;
-        assert!(matches!(refused, Err(Error::Permits(PermitsError::TooMany { .. }))));
+        assert_invalid(refused, "permits are too many");
     }
     assert_eq!(keeper.latch("impossible").try_set_count(7).await, Ok(true));
     let refused = keeper.semaphore("impossible").permits(2).acquire().await;

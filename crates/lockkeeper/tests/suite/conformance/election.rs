@@ -239,10 +239,16 @@ async fn candidate_values_are_arbitrary_within_limits(stage: Stage) {
     }
     let election = keeper.election("texts").candidate("x".repeat(1025));
     let refused = election.campaign().await;
-    assert!(matches!(refused, Err(Error::Candidate(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Err(Error::Invalid { what: "candidate", .. })),
+        "{refused:?}"
+    );
     assert_eq!(election.leader().await, Ok(None));
     let refused = keeper.election("").observe().changed().await;
-    assert!(matches!(refused, Err(Error::Name(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Err(Error::Invalid { what: "name", .. })),
+        "{refused:?}"
+    );
 }
 
 async fn a_closing_keeper_ends_its_terms_and_observations(stage: Stage) {

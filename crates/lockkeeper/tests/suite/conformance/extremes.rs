@@ -92,14 +92,23 @@ async fn limits_without_end_are_long_ones() {
         assert!(gives_up.is_err_and(|error| error.is_contention()));
         assert!(!next.is_finished());
         let reported = held.extend(Duration::MAX).await;
-        assert!(matches!(reported, Err(Error::Lease(_))), "{reported:?}");
+        assert!(
+            matches!(reported, Err(Error::Invalid { what: "lease", .. })),
+            "{reported:?}"
+        );
         held.unlock().await.unwrap();
         soon("the next", next).await.unwrap().unwrap();
 
         let reported = holder.barrier("meet", 2).lease(Duration::MAX).wait().await;
-        assert!(matches!(reported, Err(Error::Lease(_))), "{reported:?}");
+        assert!(
+            matches!(reported, Err(Error::Invalid { what: "lease", .. })),
+            "{reported:?}"
+        );
         let reported = holder.job_lock("job").at_least(Duration::MAX).try_start().await;
-        assert!(matches!(reported, Err(Error::Lease(_))), "{reported:?}");
+        assert!(
+            matches!(reported, Err(Error::Invalid { what: "lease", .. })),
+            "{reported:?}"
+        );
         let slots = holder.semaphore("slots");
         assert!(slots.try_set_permits_for(1, Duration::MAX).await.is_err());
         assert!(slots.try_set_permits_for(1, Duration::ZERO).await.is_err());

@@ -1,7 +1,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, HoldState, Inspection, Keeper, Layout, Lease, MutexGuard, ObjectKind, Unlocked};
+use lockkeeper::{Error, HoldState, Inspection, Keeper, Layout, Lease, MutexGuard, Unlocked};
+use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
 
@@ -330,10 +331,5 @@ async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(stage: Stage) {
 
 async fn a_fair_lock_has_no_plain_layout(stage: Stage) {
     let mutex = stage.keeper().await.fair_mutex("a").layout(Layout::Plain);
-    assert!(matches!(
-        mutex.lock().await,
-        Err(Error::NoSuchLayout {
-            kind: ObjectKind::FairMutex
-        })
-    ));
+    assert_invalid(mutex.lock().await, "layout: a fair mutex");
 }

@@ -1,4 +1,5 @@
-use lockkeeper::{Error, Layout, ObjectKind, Unlocked};
+use lockkeeper::{Error, Layout, Unlocked};
+use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_both_engines, on_every_topology};
 
@@ -49,12 +50,7 @@ async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_o
 
 async fn the_plain_layout_has_no_fenced_mutex(stage: Stage) {
     let mutex = stage.keeper().await.fenced_mutex("a").layout(Layout::Plain);
-    assert!(matches!(
-        mutex.try_lock().await,
-        Err(Error::NoSuchLayout {
-            kind: ObjectKind::FencedMutex
-        })
-    ));
+    assert_invalid(mutex.try_lock().await, "layout: a fenced mutex");
 }
 
 async fn a_spin_mutex_excludes_and_waits_by_asking(stage: Stage) {

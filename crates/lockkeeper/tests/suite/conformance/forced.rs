@@ -1,6 +1,7 @@
 //! An operator releases semaphore permits by force.
 
-use lockkeeper::{Error, Lease, LossReason, PermitsError};
+use lockkeeper::{Error, Lease, LossReason};
+use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::wait_until;
 
 use super::{Stage, on_both_engines};
@@ -69,7 +70,7 @@ async fn other_kinds_are_left_alone(stage: Stage) {
         &"\0".repeat(32),
     ] {
         let refused = semaphore.force_release(bad).await;
-        assert_eq!(refused, Err(Error::Permits(PermitsError::Id)), "{bad:?}");
+        assert_invalid(refused, "a permit id is");
     }
     assert_eq!(semaphore.force_release(&"a".repeat(32)).await, Ok(false));
     assert_eq!(semaphore.available_permits().await, Ok(1));
@@ -83,5 +84,8 @@ async fn other_kinds_are_left_alone(stage: Stage) {
     }
     guard.unlock().await.unwrap();
     let nameless = keeper.semaphore("").force_release_all().await;
-    assert!(matches!(nameless, Err(Error::Name(_))), "{nameless:?}");
+    assert!(
+        matches!(nameless, Err(Error::Invalid { what: "name", .. })),
+        "{nameless:?}"
+    );
 }

@@ -267,11 +267,20 @@ async fn bad_times_and_other_kinds_are_reported(stage: Stage) {
     let keeper = stage.keeper().await;
     let day = Duration::from_secs(24 * 3600);
     let refused = keeper.job_lock("a").at_least(401 * day).try_start().await;
-    assert!(matches!(refused, Err(Error::Lease(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Err(Error::Invalid { what: "lease", .. })),
+        "{refused:?}"
+    );
     let refused = keeper.job_lock("a").at_most(Duration::ZERO).try_start().await;
-    assert!(matches!(refused, Err(Error::Lease(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Err(Error::Invalid { what: "lease", .. })),
+        "{refused:?}"
+    );
     let refused = keeper.job_lock("").try_start().await;
-    assert!(matches!(refused, Err(Error::Name(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Err(Error::Invalid { what: "name", .. })),
+        "{refused:?}"
+    );
     let guard = stage.mutex(&keeper, "a").lock().await.unwrap();
     let other = match stage.layout() {
         Layout::Plain => Layout::Redisson,

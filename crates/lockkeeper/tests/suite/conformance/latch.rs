@@ -238,8 +238,8 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
 async fn a_name_that_cannot_be_used_is_reported_by_the_first_call(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("a{b");
-    assert!(matches!(latch.count().await, Err(Error::Name(_))));
-    assert!(matches!(latch.wait().await, Err(Error::Name(_))));
+    assert!(matches!(latch.count().await, Err(Error::Invalid { what: "name", .. })));
+    assert!(matches!(latch.wait().await, Err(Error::Invalid { what: "name", .. })));
 }
 
 async fn closing_ends_waits(stage: Stage) {

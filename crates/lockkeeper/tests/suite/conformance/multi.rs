@@ -2,7 +2,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, NameError, ObjectKind, Token, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, Token, Unlocked};
+use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::wait_until;
 use tokio::task::JoinSet;
 
@@ -382,7 +383,7 @@ async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
         let error = guard.unlock().await.unwrap_err();
         stage.check_gone(&error);
         for name in NAMES {
-            if error != Error::NotHeld && name != missing {
+            if error != Error::Lost(LossReason::GoneOnServer) && name != missing {
                 becomes_free(&second, name).await;
             }
             assert_eq!(
@@ -461,14 +462,14 @@ async fn names_are_checked_before_anything_is_sent(stage: Stage) {
     let none: [&str; 0] = [];
     let many: Vec<String> = (0..101).map(|number| number.to_string()).collect();
     for (names, expected) in [
-        (Vec::from(none.map(String::from)), NameError::NoNames),
-        (many.clone(), NameError::TooMany { count: 101, max: 100 }),
-        (vec!["a".to_owned(), String::new()], NameError::Empty),
-        (vec!["a{b".to_owned()], NameError::Braces),
+        (Vec::from(none.map(String::from)), "at least one name"),
+        (many.clone(), "at most 100 names, not 101"),
+        (vec!["a".to_owned(), String::new()], "name: it is empty"),
+        (vec!["a{b".to_owned()], "name: its braces"),
     ] {
         let mutex = keeper.multi_mutex(&names);
         for refused in [mutex.lock().await, mutex.try_lock().await] {
-            assert_eq!(refused.unwrap_err(), Error::Name(expected));
+            assert_invalid(refused, expected);
         }
     }
     assert_eq!(keeper.round_trips(), before);

@@ -2,7 +2,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Lease, LeaseError, LossReason, NameError, ObjectKind, Unlocked};
+use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
+use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_every_stage, on_every_topology};
 use crate::fixture::stage::{SOON, soon};
@@ -148,10 +149,7 @@ async fn extending_keeps_a_fixed_lease(stage: Stage) {
         guard.extend(stage.ms(400)).await.unwrap();
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
     }
-    assert!(matches!(
-        guard.extend(Duration::ZERO).await,
-        Err(Error::Lease(LeaseError::TooShort { .. }))
-    ));
+    assert_invalid(guard.extend(Duration::ZERO).await, "lease: 0ns is too short");
     guard.extend(Duration::from_secs(60)).await.unwrap();
     assert!(guard.remaining() > Duration::from_secs(50));
     guard.extend(Duration::from_secs(1)).await.unwrap();
@@ -269,15 +267,18 @@ async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {
         Duration::MAX,
     ] {
         let refused = mutex.clone().lease(Lease::renewed(lease)).lock().await;
-        assert!(matches!(refused, Err(Error::Lease(_))), "{lease:?}: {refused:?}");
+        assert!(
+            matches!(refused, Err(Error::Invalid { what: "lease", .. })),
+            "{lease:?}: {refused:?}"
+        );
     }
     for name in ["", "a{b", "}x", &"n".repeat(513)] {
         let refused = stage.mutex(&keeper, name).try_lock().await;
-        assert!(matches!(refused, Err(Error::Name(_))), "{name}: {refused:?}");
+        assert!(
+            matches!(refused, Err(Error::Invalid { what: "name", .. })),
+            "{name}: {refused:?}"
+        );
     }
-    assert!(matches!(
-        stage.mutex(&keeper, "").lock().await,
-        Err(Error::Name(NameError::Empty))
-    ));
+    assert_invalid(stage.mutex(&keeper, "").lock().await, "name: it is empty");
     assert_eq!(keeper.round_trips(), before);
 }

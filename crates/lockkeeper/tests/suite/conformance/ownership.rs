@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
+use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_every_stage};
 use crate::fixture::stage::soon;
@@ -96,7 +97,7 @@ async fn an_inner_lease_beyond_the_outer_is_refused(stage: Stage) {
             let _outer = scope.lock(&short).await.unwrap();
             drop(scope.lock(&short).await.unwrap());
             for unfit in [&long, &endless] {
-                assert!(matches!(scope.lock(unfit).await, Err(Error::InnerLease { .. })));
+                assert_invalid(scope.lock(unfit).await, "could outlast");
             }
         })
         .await;

@@ -260,7 +260,7 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
         panic!("two readers beside each other");
     };
     for error in [error, other_error] {
-        assert!(matches!(error, Error::OtherReaders { .. }), "{error:?}");
+        assert!(matches!(error, Error::Busy { .. }), "{error:?}");
         assert!(error.is_contention());
     }
     // Both still read, and are renewed.

@@ -4,6 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, Unlocked};
+use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::wait_until;
 
 use super::blocking::Pair;
@@ -61,7 +62,7 @@ async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
             let before = keeper.round_trips();
             let refused = soon("an answer at once", scope.write(&lock)).await;
             assert!(
-                matches!(&refused, Err(error @ Error::WouldDeadlock { .. }) if error.to_string().contains("try_upgrade")),
+                matches!(&refused, Err(error @ Error::Invalid { what: "call", .. }) if error.to_string().contains("try_upgrade")),
                 "{refused:?}"
             );
             assert_eq!(keeper.round_trips(), before);
@@ -98,7 +99,7 @@ async fn shared_holds_are_not_converted(stage: Stage) {
         .scope(async |scope| {
             let (outer, inner) = (scope.read(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
             let (inner, error) = inner.into_owned().try_upgrade().await.unwrap_err();
-            assert!(matches!(error, Error::SharedHold { .. }), "{error:?}");
+            assert_invalid(Err::<(), _>(&error), "other guards share the hold");
             assert_eq!(inner.state(), HoldState::Held);
             drop(outer);
             let writer = inner.try_upgrade().await.unwrap();
@@ -106,7 +107,7 @@ async fn shared_holds_are_not_converted(stage: Stage) {
 
             let (outer, inner) = (scope.write(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
             let refused = outer.into_owned().downgrade().await;
-            assert!(matches!(refused, Err(Error::SharedHold { .. })), "{refused:?}");
+            assert_invalid(refused, "other guards share the hold");
             // A read guard that shares a write hold upgrades at once.
             let writer = inner.into_owned().try_upgrade().await.unwrap();
             assert!(writer.token().get() > 0);
@@ -126,7 +127,7 @@ async fn a_guard_taken_out_of_its_scope_is_a_strangers(stage: Stage) {
                 .await
                 .unwrap();
             let refused = scope.read(&longer).await;
-            assert!(matches!(refused, Err(Error::InnerLease { .. })), "{refused:?}");
+            assert_invalid(refused, "could outlast");
             let owned = outer.into_owned();
             let refused = scope.read(&lock.clone().wait(Duration::ZERO)).await;
             assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
@@ -167,7 +168,7 @@ fn a_thread_reenters(pair: &Pair) {
     let reader = lock.read().unwrap();
     let again = lock.read().unwrap();
     for refused in [lock.write(), lock.try_write()] {
-        assert!(matches!(refused, Err(Error::WouldDeadlock { .. })), "{refused:?}");
+        assert_invalid(refused, "would deadlock");
     }
     assert_eq!(reader.unlock(), Ok(Unlocked::StillHeld));
     assert!(is_busy(&other.try_write()));
@@ -182,7 +183,7 @@ fn a_thread_converts(pair: &Pair) {
     let (lock, other) = (pair.first.rwlock("convert"), pair.second.rwlock("convert"));
     let (reader, stranger) = (lock.read().unwrap(), other.read().unwrap());
     let (reader, error) = reader.try_upgrade().unwrap_err();
-    assert!(matches!(error, Error::OtherReaders { .. }), "{error:?}");
+    assert!(matches!(error, Error::Busy { .. }), "{error:?}");
     stranger.unlock().unwrap();
     let writer = reader.try_upgrade().unwrap();
     assert!(writer.token().get() > 0);

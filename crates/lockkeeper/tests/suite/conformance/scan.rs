@@ -118,7 +118,10 @@ async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(stage: Stage
 async fn a_pattern_that_is_none_is_refused(stage: Stage) {
     let keeper = stage.keeper().await;
     for pattern in [String::new(), "x".repeat(1025)] {
-        assert!(matches!(keeper.scan(&pattern), Err(Error::Name(_))));
+        assert!(matches!(
+            keeper.scan(&pattern),
+            Err(Error::Invalid { what: "name", .. })
+        ));
     }
     // A pattern need not be a valid name.
     assert!(listed(&keeper, "a{b*").await.is_empty());

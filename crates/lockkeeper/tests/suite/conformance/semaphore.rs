@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
-use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, PermitsError, Semaphore, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, Semaphore, Unlocked};
+use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::wait_until;
 
 use super::{Stage, on_both_engines, on_every_topology};
@@ -165,32 +166,23 @@ async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("numbers");
     let before = keeper.round_trips();
-    assert!(matches!(
-        semaphore.acquire_many(0).await,
-        Err(Error::Permits(PermitsError::None))
-    ));
-    assert!(matches!(
+    assert_invalid(semaphore.acquire_many(0).await, "at least one permit");
+    assert_invalid(
         semaphore.try_acquire_many(1001).await,
-        Err(Error::Permits(PermitsError::TooMany {
-            wanted: 1001,
-            max: 1000
-        }))
-    ));
-    assert!(matches!(
-        semaphore.try_set_permits(u32::MAX).await,
-        Err(Error::Permits(PermitsError::TooMany { .. }))
-    ));
+        "1001 permits are too many, at most 1000",
+    );
+    assert_invalid(semaphore.try_set_permits(u32::MAX).await, "permits are too many");
     for ttl in [Duration::ZERO, Duration::from_micros(900), Duration::MAX] {
-        assert!(matches!(
-            semaphore.try_set_permits_for(1, ttl).await,
-            Err(Error::Permits(PermitsError::Ttl))
-        ));
+        assert_invalid(semaphore.try_set_permits_for(1, ttl).await, "the time to live");
     }
     assert!(matches!(
         semaphore.clone().lease(Lease::fixed(Duration::ZERO)).acquire().await,
-        Err(Error::Lease(_))
+        Err(Error::Invalid { what: "lease", .. })
     ));
-    assert!(matches!(keeper.semaphore("a}b").acquire().await, Err(Error::Name(_))));
+    assert!(matches!(
+        keeper.semaphore("a}b").acquire().await,
+        Err(Error::Invalid { what: "name", .. })
+    ));
     assert_eq!(keeper.round_trips(), before);
     assert_eq!(semaphore.try_set_permits(i32::MAX.cast_unsigned()).await, Ok(true));
     let most = semaphore.acquire_many(1000).await.unwrap();
@@ -354,7 +346,7 @@ async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
         .unwrap();
     counts_become(&semaphore, (3, 0, 3)).await;
     let reported = ending.unlock().await;
-    assert!(matches!(reported, Err(Error::Lost(_) | Error::NotHeld)), "{reported:?}");
+    assert!(matches!(reported, Err(Error::Lost(_))), "{reported:?}");
     // The clean-up must not raise the number of permits above the total.
     let kept = semaphore.acquire_many(3).await.unwrap();
     assert_eq!(counts(&semaphore).await, (0, 3, 3));

@@ -77,7 +77,7 @@ async fn a_loss_that_only_the_release_detects_replaces_a_value_but_not_an_error(
         let mutex = mutex.clone();
         move |_| async move { mutex.force_unlock().await.and(result) }
     };
-    let (gone, own) = (Error::Lost(LossReason::GoneOnServer), Error::Conflict { attempts: 1 });
+    let (gone, own) = (Error::Lost(LossReason::GoneOnServer), Error::Closed);
     assert_eq!(mutex.carry(forced(Ok(1))).await, Err(gone.clone()));
     assert_eq!(mutex.carry(forced(Err(own.clone()))).await, Err(own));
     assert_eq!(mutex.run(forced(Ok(1))).await.unwrap().into_result(), Err(gone));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::{Clock, Error, HoldState, Keeper, Layout, Lease, LossReason, ManualClock, blocking};
+use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::wait_until;
 use tokio::spawn;
 use tokio::task::JoinHandle;
@@ -173,7 +174,7 @@ async fn a_blocking_caller_acquires_before_its_limit() {
         peer.inspect("seat").await.unwrap().waiting.len() == 1
     })
     .await;
-    assert_eq!(clock.blocking_advance(MINUTE), Err(Error::BlockingInAsync));
+    assert_invalid(clock.blocking_advance(MINUTE), "blocking inside async code");
     std::thread::spawn(move || clock.blocking_advance(2 * MINUTE))
         .join()
         .unwrap()

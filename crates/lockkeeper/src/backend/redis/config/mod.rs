@@ -41,7 +41,7 @@ use crate::error::UrlError;
 /// let config = RedisConfig::from_url("redis://:secret@cache.example:6380/2")?
 ///     .response_limit(Duration::from_millis(500))?;
 /// assert_eq!(format!("{config:?}"), "RedisConfig { server: \"cache.example:6380\", database: 2 }");
-/// # Ok::<(), lockkeeper::UrlError>(())
+/// # Ok::<(), lockkeeper::Error>(())
 /// ```
 #[derive(Clone)]
 pub struct RedisConfig {
@@ -90,7 +90,7 @@ impl RedisConfig {
     /// let config = RedisConfig::sentinel("the-master", ["one.example", "two.example", "three.example:26380"])?
     ///     .sentinel_login(None, "open sesame");
     /// # let _ = config;
-    /// # Ok::<(), lockkeeper::UrlError>(())
+    /// # Ok::<(), lockkeeper::Error>(())
     /// ```
     ///
     /// # Errors

@@ -14,9 +14,9 @@ use super::Connection;
 use crate::backend::recipes::script::{Script, ScriptCall};
 use crate::backend::redis::refusal::server_refused;
 use crate::backend::redis::reply::{ScriptReply, Status, info_field, not_understood, number, text, time_reply};
+use crate::base::lease::too_long;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::{Cause, StepError};
-use crate::error::LeaseError;
 
 pub(crate) static QUARANTINE_SCRIPT: Script = Script::new("quarantine", &[], include_str!("quarantine.lua"));
 
@@ -90,10 +90,7 @@ impl Quarantine {
     pub(crate) fn check_lease(&self, lease_ms: u64) -> Result<(), StepError> {
         let (lease, longest) = (Duration::from_millis(lease_ms), self.longest);
         if lease > length(longest) {
-            return Err(StepError::none(Cause::Lease(LeaseError::TooLong {
-                lease,
-                max: longest,
-            })));
+            return Err(StepError::none(Cause::Lease(Box::new(too_long(lease, longest)))));
         }
         Ok(())
     }

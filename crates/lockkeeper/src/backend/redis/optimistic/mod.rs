@@ -138,7 +138,7 @@ impl Updates {
     /// A dropped future leaves no `WATCH` behind. Its last attempt may or may not have been written.
     ///
     /// # Errors
-    /// [`Error::Conflict`] if every attempt had a conflict. [`Error::WrongKind`] if a key is not a string.
+    /// [`Error::AttemptsExhausted`] if every attempt had a conflict. [`Error::WrongKind`] if a key is not a string.
     /// [`Error::Unreachable`] or [`Error::Refused`], whose [`effect`](Error::effect) says whether the changes may have
     /// been written.
     pub async fn update<K: AsRef<[u8]>, T>(
@@ -158,7 +158,8 @@ impl Updates {
                 tokio::time::sleep(backoff.next()).await;
             }
         }
-        Err(Error::Conflict {
+        Err(Error::AttemptsExhausted {
+            name: keys.join(&b", "[..]).escape_ascii().to_string(),
             attempts: self.attempts,
         })
     }

@@ -109,7 +109,10 @@ async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
             Decision::write([Change::set("a", "ours"), Change::set("b", "ours")], ())
         })
         .await;
-    assert_eq!(outcome, Err(Error::Conflict { attempts: 4 }));
+    assert!(
+        matches!(outcome, Err(Error::AttemptsExhausted { attempts: 4, .. })),
+        "{outcome:?}"
+    );
     assert_eq!(stage.ask::<u64>(&["GET", "a"]).await, 4);
     assert!(!stage.ask::<bool>(&["EXISTS", "b"]).await);
 }

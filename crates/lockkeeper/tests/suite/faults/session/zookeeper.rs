@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Credentials, Effect, Error, HoldState, Keeper, MutexGuard, Refusal, TlsFault};
+use lockkeeper::{Credentials, Effect, Error, HoldState, Keeper, MutexGuard, Refusal};
 use lockkeeper_testkit::{Authority, Ensemble, Store, free_address, wait_until};
 use tokio::sync::OnceCell;
 use tokio::task::JoinHandle;
@@ -395,9 +395,9 @@ async fn tls_checks_both_certificates() {
     keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
 
     for (url, expected) in [
-        (url(&stranger) + &identity, TlsFault::UnknownIssuer),
-        (good.replace("127.0.0.1", "localhost"), TlsFault::WrongName),
-        (url(&authority), TlsFault::ClientCertificate),
+        (url(&stranger) + &identity, "unknown issuer"),
+        (good.replace("127.0.0.1", "localhost"), "wrong name"),
+        (url(&authority), "client certificate"),
     ] {
         let error = Keeper::connect(&url).await.unwrap_err();
         assert!(

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use lockkeeper_testkit::{RedisServer, wait_until};
+use lockkeeper_testkit::{RedisServer, assert_invalid, wait_until};
 
 use super::*;
 use crate::engine::diagnosis::Severity;
-use crate::error::UrlError;
 
 mod cluster;
 mod proxies;
@@ -250,7 +249,7 @@ async fn a_failure_to_connect_is_an_error() {
     let error = diagnose(RedisConfig::from_url("redis://cache.example?require-auth=yes").unwrap())
         .await
         .unwrap_err();
-    assert!(matches!(error, Error::Url(UrlError::Anonymous(_))));
+    assert_invalid(Err::<(), _>(&error), "require-auth is set");
 }
 
 fn set(name: &str, value: &str) -> redis::Cmd {

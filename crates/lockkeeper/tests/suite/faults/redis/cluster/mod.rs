@@ -126,7 +126,7 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
             let (reader, beside) = (lock.read().await.unwrap(), other.read().await.unwrap());
             assert!(exists(cluster.master(index), &name).await);
             let (reader, error) = reader.try_upgrade().await.unwrap_err();
-            assert!(matches!(error, Error::OtherReaders { .. }), "{error:?}");
+            assert!(matches!(error, Error::Busy { .. }), "{error:?}");
             let writing = tokio::spawn({
                 let other = other.clone();
                 async move { other.write().await }
@@ -497,7 +497,16 @@ async fn one_seed_node_is_enough_and_none_is_an_error() {
         "redis+cluster://a,,b",
         "redis+cluster://127.0.0.1:1/3",
     ] {
-        assert!(matches!(Keeper::connect(bad).await, Err(Error::Url(_))), "{bad}");
+        assert!(
+            matches!(
+                Keeper::connect(bad).await,
+                Err(Error::Invalid {
+                    what: "configuration",
+                    ..
+                })
+            ),
+            "{bad}"
+        );
     }
     // A server without cluster mode is refused.
     let alone = RedisServer::start();

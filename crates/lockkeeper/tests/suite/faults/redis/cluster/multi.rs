@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, NameError, Unlocked};
-use lockkeeper_testkit::{RedisCluster, wait_until};
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Unlocked};
+use lockkeeper_testkit::{RedisCluster, assert_invalid, wait_until};
 use redis::cmd;
 
 use super::{SOON, exists, keeper, listened, name_on, soon};
@@ -136,7 +136,7 @@ async fn another_kind_on_any_shard_is_reported_by_its_name() {
     }
     let none: [&str; 0] = [];
     let refused = keeper.multi_mutex(none).try_lock().await.unwrap_err();
-    assert!(matches!(refused, Error::Name(NameError::NoNames)), "{refused:?}");
+    assert_invalid(Err::<(), _>(&refused), "at least one name");
 }
 
 /// Sets that span shards neither deadlock nor livelock, in any order of names.

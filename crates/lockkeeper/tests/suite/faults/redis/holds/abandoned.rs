@@ -3,8 +3,9 @@
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, Keeper, Layout, Mutex, MutexGuard, Unlocked, blocking};
+use lockkeeper::{Keeper, Layout, Mutex, MutexGuard, Unlocked, blocking};
 use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::assert_invalid;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
@@ -234,17 +235,17 @@ async fn blocking_calls_in_async_code_are_refused(layout: Layout) {
     let keeper = blocking::Keeper::from(stage.keeper().await);
     let mutex = keeper.mutex("blocking").layout(layout);
     let sent = keeper.to_async().round_trips();
-    assert_eq!(mutex.lock().map(drop), Err(Error::BlockingInAsync));
-    assert_eq!(mutex.try_lock().map(drop), Err(Error::BlockingInAsync));
+    assert_invalid(mutex.lock(), "blocking inside async code");
+    assert_invalid(mutex.try_lock(), "blocking inside async code");
     let inspected = keeper.to_async().block_on(keeper.to_async().inspect("blocking"));
-    assert_eq!(inspected.map(drop), Err(Error::BlockingInAsync));
-    assert_eq!(
-        keeper.close_within(Duration::from_secs(1)).map(drop),
-        Err(Error::BlockingInAsync)
+    assert_invalid(inspected, "blocking inside async code");
+    assert_invalid(
+        keeper.close_within(Duration::from_secs(1)),
+        "blocking inside async code",
     );
-    assert_eq!(
-        blocking::Keeper::connect(&stage.server.url()).map(drop),
-        Err(Error::BlockingInAsync)
+    assert_invalid(
+        blocking::Keeper::connect(&stage.server.url()),
+        "blocking inside async code",
     );
     assert_eq!(keeper.to_async().round_trips(), sent, "nothing was sent");
 
@@ -258,7 +259,7 @@ async fn blocking_calls_in_async_code_are_refused(layout: Layout) {
     let guard = tokio::task::block_in_place(|| mutex.lock().unwrap());
     // After `block_in_place`, the task counts as blocking code until it yields.
     tokio::task::yield_now().await;
-    assert_eq!(guard.unlock(), Err(Error::BlockingInAsync));
+    assert_invalid(guard.unlock(), "blocking inside async code");
     stage.nothing_left().await;
 }
 
@@ -267,7 +268,7 @@ async fn blocking_calls_in_async_code_are_refused(layout: Layout) {
 async fn a_blocking_call_on_the_only_thread_is_refused() {
     let stage = Stage::new(Layout::Redisson);
     let keeper = blocking::Keeper::from(stage.keeper().await);
-    assert_eq!(keeper.mutex("only").lock().map(drop), Err(Error::BlockingInAsync));
+    assert_invalid(keeper.mutex("only").lock(), "blocking inside async code");
     let embedded = blocking::Keeper::from(Keeper::embedded());
-    assert_eq!(embedded.mutex("only").lock().map(drop), Err(Error::BlockingInAsync));
+    assert_invalid(embedded.mutex("only").lock(), "blocking inside async code");
 }

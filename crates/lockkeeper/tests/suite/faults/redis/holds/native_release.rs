@@ -45,7 +45,10 @@ async fn a_key_of_another_owner_or_kind_stays() {
         let () = bed.ask(cmd("DEL").arg(write)).await;
         let () = bed.ask(cmd(write).arg(write).arg("foreign")).await;
         let error = guard.unlock().await.unwrap_err();
-        assert!(write == "RPUSH" || error == Error::NotHeld, "{error}");
+        assert!(
+            write == "RPUSH" || error == Error::Lost(lockkeeper::LossReason::GoneOnServer),
+            "{error}"
+        );
         assert!(bed.is_locked(write).await);
     }
     // The wrong kind is tried twice, and does not disable the command.

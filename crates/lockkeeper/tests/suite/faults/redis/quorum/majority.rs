@@ -1,7 +1,7 @@
 //! Grants, refusals, releases and renewals by majority, and their effect on each node.
 
 use lockkeeper::redis::RedisConfig;
-use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, NodeOutcome, ObjectKind, Unlocked, UrlError};
+use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, NodeOutcome, ObjectKind, Unlocked};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
@@ -192,7 +192,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(bed: Bed) {
         assert_eq!((*needed, nodes.len()), (majority, bed.servers.len()));
         let down = nodes
             .iter()
-            .filter(|node| matches!(node.outcome, NodeOutcome::Unreachable(_)));
+            .filter(|node| matches!(node.1, NodeOutcome::Unreachable(_)));
         assert_eq!(down.count(), majority, "{nodes:?}");
         let error = soon("the end", bed.mutex(&keeper, name).wait(ms(900)).lock())
             .await
@@ -238,7 +238,7 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(bed: Bed) {
         bed.remove(node, "a").await;
     }
     bed.proxies.iter().for_each(lockkeeper_testkit::Proxy::clear_log);
-    assert_eq!(guard.unlock().await, Err(Error::NotHeld));
+    assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
     let asked = |proxy: &lockkeeper_testkit::Proxy| {
         proxy
             .log()
@@ -392,7 +392,16 @@ async fn nodes_that_make_no_majority_are_refused() {
         vec![node(0), node(1), node(1)],
     ] {
         let refused = Keeper::builder().connect_quorum(nodes).await;
-        assert!(matches!(refused, Err(Error::Url(UrlError::Limit(_)))), "{refused:?}");
+        assert!(
+            matches!(
+                refused,
+                Err(Error::Invalid {
+                    what: "configuration",
+                    ..
+                })
+            ),
+            "{refused:?}"
+        );
     }
     let durable = (0..3).map(|index| node(index).durable(true)).collect();
     let keeper = Keeper::builder().connect_quorum(durable).await.unwrap();
@@ -423,7 +432,7 @@ async fn a_server_by_two_addresses_has_one_vote() {
         let Error::NoQuorum { nodes, .. } = &error else {
             panic!("{error:?}")
         };
-        match &nodes[2].outcome {
+        match &nodes[2].1 {
             NodeOutcome::Refused(_, reported) if reported.contains("same server") => Ok(()),
             _ => Err(error.to_string()),
         }
@@ -461,10 +470,7 @@ async fn credentials_and_the_database_apply_to_all_nodes() {
         panic!("{error:?}")
     };
     let denied = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(lockkeeper::Refusal::Permission, _));
-    assert!(
-        nodes.iter().filter(|node| denied(&node.outcome)).count() >= 2,
-        "{nodes:?}"
-    );
+    assert!(nodes.iter().filter(|node| denied(&node.1)).count() >= 2, "{nodes:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -495,7 +501,7 @@ async fn a_failed_write_is_reported_by_each_node() {
         panic!("{error:?}")
     };
     let full = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(lockkeeper::Refusal::OutOfMemory, _));
-    assert_eq!(nodes.iter().filter(|node| full(&node.outcome)).count(), 2, "{nodes:?}");
+    assert_eq!(nodes.iter().filter(|node| full(&node.1)).count(), 2, "{nodes:?}");
     bed.everywhere("a", 0).await;
     // Existing holds can still be extended and released.
     held.extend(ms(40_000)).await.unwrap();

@@ -321,26 +321,23 @@ async fn each_node_reports_its_own_outcome() {
         panic!("{error:?}")
     };
     assert!(
-        matches!(
-            nodes[0].outcome,
-            NodeOutcome::Refused(lockkeeper::Refusal::OutOfMemory, _)
-        ),
+        matches!(nodes[0].1, NodeOutcome::Refused(lockkeeper::Refusal::OutOfMemory, _)),
         "{nodes:?}"
     );
-    assert!(matches!(nodes[1].outcome, NodeOutcome::Unreachable(_)), "{nodes:?}");
+    assert!(matches!(nodes[1].1, NodeOutcome::Unreachable(_)), "{nodes:?}");
     assert!(
-        matches!(nodes[2].outcome, NodeOutcome::Unreachable(_) | NodeOutcome::Pending),
+        matches!(nodes[2].1, NodeOutcome::Unreachable(_) | NodeOutcome::Pending),
         "{nodes:?}"
     );
-    assert!(matches!(nodes[3].outcome, NodeOutcome::WrongKind(_)), "{nodes:?}");
+    assert!(matches!(nodes[3].1, NodeOutcome::WrongKind(_)), "{nodes:?}");
     // The others may have decided before this one answered.
     assert!(
-        matches!(nodes[4].outcome, NodeOutcome::Done | NodeOutcome::Pending),
+        matches!(nodes[4].1, NodeOutcome::Done | NodeOutcome::Pending),
         "{nodes:?}"
     );
     for (node, proxy) in nodes.iter().zip(&bed.proxies) {
-        assert_eq!(node.node, proxy.address().to_string());
-        assert!(error.to_string().contains(&node.node));
+        assert_eq!(node.0, proxy.address().to_string());
+        assert!(error.to_string().contains(&node.0));
     }
 }
 

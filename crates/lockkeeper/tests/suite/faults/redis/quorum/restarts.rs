@@ -42,9 +42,8 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
             match mutex.try_lock().await {
                 Ok(next) => return next,
                 Err(Error::NoQuorum { nodes, .. }) => {
-                    abstained += u32::from(
-                        matches!(nodes[1].outcome, NodeOutcome::Restarted { counts_in } if counts_in <= LEASE),
-                    );
+                    abstained +=
+                        u32::from(matches!(nodes[1].1, NodeOutcome::Restarted { counts_in } if counts_in <= LEASE));
                 }
                 // One busy node and one free node answered, which is a majority.
                 Err(error) => assert!(error.is_contention(), "{error:?}"),
@@ -154,10 +153,7 @@ async fn servers_that_have_only_just_started_count_after_the_quarantine() {
     };
     let restarted =
         |said: &NodeOutcome| matches!(said, NodeOutcome::Restarted { counts_in } if *counts_in <= ms(3_000));
-    assert!(
-        nodes.iter().filter(|node| restarted(&node.outcome)).count() >= 2,
-        "{nodes:?}"
-    );
+    assert!(nodes.iter().filter(|node| restarted(&node.1)).count() >= 2, "{nodes:?}");
     assert!(bed.servers[0].keys().await.is_empty());
     // A waiter gets the lock once the nodes may vote.
     let guard = soon("nodes that count", mutex.wait(ms(10_000)).lock()).await.unwrap();
@@ -189,10 +185,7 @@ async fn a_node_that_does_not_report_its_uptime_does_not_count() {
         panic!("{error:?}")
     };
     let refused = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(Refusal::Permission, _));
-    assert!(
-        nodes.iter().filter(|node| refused(&node.outcome)).count() >= 2,
-        "{nodes:?}"
-    );
+    assert!(nodes.iter().filter(|node| refused(&node.1)).count() >= 2, "{nodes:?}");
     assert!(!format!("{error} {error:?}").contains("hunter2"));
     let keeper = Keeper::connect(&format!("{url}&durable=true")).await.unwrap();
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();

@@ -2,8 +2,9 @@
 
 use lockkeeper::Severity;
 use lockkeeper::redis::{RedisConfig, diagnose};
-use lockkeeper::{Credentials, Error, Keeper, UrlError};
+use lockkeeper::{Credentials, Keeper};
 use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::assert_invalid;
 
 #[tokio::test]
 async fn an_open_server_elsewhere_works_and_is_a_finding() {
@@ -28,7 +29,7 @@ async fn missing_credentials_are_refused_on_request() {
     ] {
         let url = format!("{url}?require-auth=yes");
         let error = Keeper::connect(&url).await.unwrap_err();
-        assert!(matches!(&error, Error::Url(UrlError::Anonymous(_))), "{error:?}");
+        assert_invalid(Err::<(), _>(&error), "require-auth is set");
         assert_eq!(Keeper::connect_lazy(&url).unwrap_err(), error);
         // The message has the cause, so a source would be printed twice.
         assert!(error.to_string().contains("require-auth"), "{error}");

@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use lockkeeper::{Error, Keeper, UrlError};
+use lockkeeper::Keeper;
+use lockkeeper_testkit::assert_invalid;
 use rustls::crypto::{CryptoProvider, ring};
 
 const IS_CHILD: &str = "LOCKKEEPER_TEST_PROVIDER";
@@ -53,6 +54,6 @@ async fn no_provider_is_installed_and_the_programs_own_is_used() {
     useless.install_default().expect("the process has no provider yet");
     for url in &urls {
         let error = Keeper::connect(url).await.unwrap_err();
-        assert!(matches!(error, Error::Url(UrlError::Tls(_))), "{error:?}");
+        assert_invalid(Err::<(), _>(&error), "provider");
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lockkeeper::redis::RedisConfig;
-use lockkeeper::{Effect, Error, Keeper, Lease, TlsFault, UrlError};
-use lockkeeper_testkit::{Authority, Identity, RedisServer, wait_until};
+use lockkeeper::{Effect, Error, Keeper, Lease};
+use lockkeeper_testkit::{Authority, Identity, RedisServer, assert_invalid, wait_until};
 
 const SECRET: &str = "hunter2-canary";
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ impl Bed {
     }
 
     /// Connects, expects a TLS error, and returns its fault and message.
-    async fn fault(&self, url: &str) -> (TlsFault, String) {
+    async fn fault(&self, url: &str) -> (&'static str, String) {
         let error = Keeper::connect(url).await.unwrap_err();
         let shown = format!("{error} {error:?}");
         assert!(!shown.contains(SECRET), "{shown}");
@@ -112,13 +112,13 @@ async fn an_untrusted_certificate_is_refused_with_advice() {
     // Neither the system's authorities nor the private one signed it.
     for url in [bed.url("localhost", &[bed.identity()]), bed.good_url()] {
         let (fault, text) = bed.fault(&url).await;
-        assert_eq!(fault, TlsFault::UnknownIssuer, "{text}");
+        assert_eq!(fault, "unknown issuer", "{text}");
         assert!(text.contains("tls-ca=FILE") && text.contains("localhost"), "{text}");
     }
     // A certificate from a private authority is refused unless that authority is configured.
     let bed = Bed::new().unwrap();
     let (fault, _) = bed.fault(&bed.url("localhost", &[bed.identity()])).await;
-    assert_eq!(fault, TlsFault::UnknownIssuer);
+    assert_eq!(fault, "unknown issuer");
 }
 
 #[tokio::test]
@@ -128,14 +128,14 @@ async fn the_name_must_be_the_certificates() {
     };
     for host in ["localhost", "127.0.0.1"] {
         let (fault, text) = bed.fault(&bed.url(host, &[bed.ca(), bed.identity()])).await;
-        assert_eq!(fault, TlsFault::WrongName, "{text}");
+        assert_eq!(fault, "wrong name", "{text}");
         assert!(text.contains("tls-server-name"), "{text}");
     }
     let wrong = bed.url(
         "localhost",
         &[bed.ca(), bed.identity(), "tls-server-name=other.internal".to_owned()],
     );
-    assert_eq!(bed.fault(&wrong).await.0, TlsFault::WrongName);
+    assert_eq!(bed.fault(&wrong).await.0, "wrong name");
 
     let right = bed.url(
         "127.0.0.1",
@@ -151,7 +151,7 @@ async fn an_expired_certificate_is_reported_as_such() {
         return;
     };
     let (fault, text) = bed.fault(&bed.good_url()).await;
-    assert_eq!(fault, TlsFault::OutOfDate, "{text}");
+    assert_eq!(fault, "out of date", "{text}");
 }
 
 #[tokio::test]
@@ -167,7 +167,7 @@ async fn a_missing_or_untrusted_client_certificate_is_reported() {
     for _ in 0..20 {
         for parameters in [vec![bed.ca()], vec![bed.ca(), strange.clone()]] {
             let (fault, text) = bed.fault(&bed.url("localhost", &parameters)).await;
-            assert_eq!(fault, TlsFault::ClientCertificate, "{text}");
+            assert_eq!(fault, "client certificate", "{text}");
             assert!(text.contains("tls-cert=FILE"), "{text}");
         }
     }
@@ -201,7 +201,7 @@ async fn plain_text_and_tls_are_not_mistaken_for_each_other() {
     let plain = bed.server.address().port();
     let url = format!("rediss://:{SECRET}@localhost:{plain}/?{}", bed.ca());
     let (fault, text) = bed.fault(&url).await;
-    assert_eq!(fault, TlsFault::NotTls, "{text}");
+    assert_eq!(fault, "not TLS", "{text}");
     assert!(text.contains("redis://"), "{text}");
 
     let url = format!("redis://:{SECRET}@localhost:{}", bed.server.tls_address().port());
@@ -236,7 +236,7 @@ async fn bad_files_and_bad_settings_are_reported_before_connecting() {
         format!("tls-cert={0}&tls-key={0}", bed.client.certificate().display()),
     ] {
         let error = Keeper::connect(&bed.url("localhost", &[parameter])).await.unwrap_err();
-        assert!(matches!(&error, Error::Url(UrlError::Certificate(_))), "{error:?}");
+        assert_invalid(Err::<(), _>(&error), "the TLS file");
         assert!(!format!("{error} {error:?}").contains(SECRET));
     }
     let error = Keeper::connect(&format!("{}#insecure", bed.good_url()))

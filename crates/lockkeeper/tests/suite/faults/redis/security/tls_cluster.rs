@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::redis::RedisConfig;
-use lockkeeper::{Error, HoldState, Keeper, Lease, TlsFault, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Lease, Unlocked};
 use lockkeeper_testkit::{Authority, Identity, RedisCluster, RedisServer, ServerBuilder, wait_until};
 use redis::cmd;
 
@@ -156,7 +156,7 @@ async fn nodes_are_verified_by_announced_or_configured_names() {
 
     let url = format!("{}?{}", bed.cluster.tls_url("127.0.0.1"), bed.parameters());
     let error = Keeper::connect(&url).await.unwrap_err();
-    let fault = TlsFault::WrongName;
+    let fault = "wrong name";
     assert!(
         matches!(&error, Error::Tls { fault: found, .. } if *found == fault),
         "{error:?}"
@@ -171,15 +171,15 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
     let url = bed.cluster.tls_url("127.0.0.1");
     let ca = bed.authority.file().display();
     for (url, fault) in [
-        (url.clone(), TlsFault::UnknownIssuer),
-        (format!("{url}?tls-ca={ca}"), TlsFault::ClientCertificate),
+        (url.clone(), "unknown issuer"),
+        (format!("{url}?tls-ca={ca}"), "client certificate"),
         (
             format!(
                 "{}?{}",
                 bed.cluster.url().replacen("redis", "rediss", 1),
                 bed.parameters()
             ),
-            TlsFault::NotTls,
+            "not TLS",
         ),
     ] {
         let error = Keeper::connect(&url).await.unwrap_err();

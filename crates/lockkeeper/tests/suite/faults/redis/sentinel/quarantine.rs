@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Effect, Error, HoldState, Keeper, KeeperBuilder, Lease, LeaseError};
+use lockkeeper::{Effect, Error, HoldState, Keeper, KeeperBuilder, Lease};
 use lockkeeper_testkit::{RedisServer, ReplicatedGroup, wait_until};
 use redis::cmd;
 
@@ -75,7 +75,11 @@ async fn an_unknown_server_is_held_off_once_and_for_all_clients() {
 async fn a_lease_that_is_too_long_is_refused() {
     let server = RedisServer::start();
     let keeper = trusted(&server).await;
-    let too_long = |error: Error| matches!(error, Error::Lease(LeaseError::TooLong { max, .. }) if max == LONGEST);
+    let too_long = |error: Error| {
+        error
+            .to_string()
+            .ends_with(&format!("is too long, the maximum is {LONGEST:?}"))
+    };
     let long = keeper.mutex("long").lease(Lease::fixed(LONGEST * 2));
     assert!(too_long(long.try_lock().await.unwrap_err()));
     let guard = keeper

@@ -103,7 +103,10 @@ async fn corrupt_data_is_reported_and_blocks_no_caller() {
                             | Error::Busy { .. }
                             | Error::TimedOut { .. }
                             | Error::BarrierBroken { .. }
-                            | Error::Parties(_),
+                            | Error::Invalid {
+                                what: "number of parties",
+                                ..
+                            },
                         ) => {}
                         Err(Error::Refused {
                             refusal: lockkeeper::Refusal::TokenExhausted,

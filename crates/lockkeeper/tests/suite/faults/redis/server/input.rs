@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, Layout, Lease, LeaseError, NameError, Refusal, Unlocked};
-use lockkeeper_testkit::{RedisServer, wait_until};
+use lockkeeper::{Error, Keeper, Layout, Lease, Refusal, Unlocked};
+use lockkeeper_testkit::{RedisServer, assert_invalid, wait_until};
 use redis::cmd;
 
 use crate::fixture::lifecycle::{SOON, Stage, ms, owners_and_numbers, soon};
@@ -41,13 +41,19 @@ async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout:
     for duration in refused {
         for lease in [Lease::fixed(duration), Lease::renewed(duration)] {
             let locked = mutex.clone().lease(lease).lock().await;
-            assert!(matches!(locked, Err(Error::Lease(_))), "{duration:?}: {locked:?}");
+            assert!(
+                matches!(locked, Err(Error::Invalid { what: "lease", .. })),
+                "{duration:?}: {locked:?}"
+            );
             let tried = mutex.clone().lease(lease).try_lock().await;
-            assert!(matches!(tried, Err(Error::Lease(_))), "{duration:?}: {tried:?}");
+            assert!(
+                matches!(tried, Err(Error::Invalid { what: "lease", .. })),
+                "{duration:?}: {tried:?}"
+            );
         }
     }
     let margin = mutex.clone().margin(Duration::MAX).lock().await;
-    assert!(matches!(margin, Err(Error::Lease(LeaseError::ConsumedByMargin { .. }))));
+    assert_invalid(margin, "lease: drift and margin");
     assert_eq!(keeper.round_trips(), sent, "nothing was sent");
 
     // An invalid extension must fail without ending the hold.
@@ -55,7 +61,10 @@ async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout:
     let sent = keeper.round_trips();
     for duration in refused {
         let extended = guard.extend(duration).await;
-        assert!(matches!(extended, Err(Error::Lease(_))), "{duration:?}: {extended:?}");
+        assert!(
+            matches!(extended, Err(Error::Invalid { what: "lease", .. })),
+            "{duration:?}: {extended:?}"
+        );
     }
     assert_eq!(keeper.round_trips(), sent, "nothing was sent");
     let left = stage.left("lease").await;
@@ -259,12 +268,18 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
     let too_long = "n".repeat(513);
     for name in ["", "a{b", "}x", "a}b{c}", "{}", "{}x", too_long.as_str()] {
         let refused = stage.mutex(&keeper, name).lock().await;
-        assert!(matches!(refused, Err(Error::Name(_))), "{name:?}: {refused:?}");
-        assert!(matches!(keeper.inspect(name).await, Err(Error::Name(_))));
+        assert!(
+            matches!(refused, Err(Error::Invalid { what: "name", .. })),
+            "{name:?}: {refused:?}"
+        );
+        assert!(matches!(
+            keeper.inspect(name).await,
+            Err(Error::Invalid { what: "name", .. })
+        ));
     }
-    assert_eq!(
-        keeper.mutex(&too_long).try_lock().await.unwrap_err(),
-        Error::Name(NameError::TooLong { length: 513, max: 512 })
+    assert_invalid(
+        keeper.mutex(&too_long).try_lock().await,
+        "name: it has 513 bytes, and at most 512",
     );
     assert_eq!(keeper.round_trips(), sent, "nothing was sent");
 }

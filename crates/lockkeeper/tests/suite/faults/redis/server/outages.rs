@@ -287,7 +287,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     let doomed = bed.mutex(&keeper, "doomed").lock().await.unwrap();
     let forced = bed.mutex(&keeper, "forced").lock().await.unwrap();
     assert_eq!(bed.mutex(&other, "forced").force_unlock().await, Ok(true));
-    assert_eq!(forced.unlock().await, Err(Error::NotHeld));
+    assert_eq!(forced.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
 
     let hole = bed.proxy.on(Matcher::any()).black_hole();
     assert_unreachable(&mutex.lock().await.unwrap_err());

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use lockkeeper::{Credentials, Effect, Refusal, TlsFault};
+use lockkeeper::{Credentials, Effect, Refusal};
 use lockkeeper_testkit::{Authority, Identity, RedisServer, free_address};
 
 use super::*;
@@ -164,13 +164,10 @@ async fn tls_checks_both_certificates() {
 
     let untrusted = stranger.issue(&["shop"]);
     for (url, expected) in [
-        (url(&stranger, "etcd.test", Some(&client)), TlsFault::UnknownIssuer),
-        (url(&authority, "other.test", Some(&client)), TlsFault::WrongName),
-        (url(&authority, "etcd.test", None), TlsFault::ClientCertificate),
-        (
-            url(&authority, "etcd.test", Some(&untrusted)),
-            TlsFault::ClientCertificate,
-        ),
+        (url(&stranger, "etcd.test", Some(&client)), "unknown issuer"),
+        (url(&authority, "other.test", Some(&client)), "wrong name"),
+        (url(&authority, "etcd.test", None), "client certificate"),
+        (url(&authority, "etcd.test", Some(&untrusted)), "client certificate"),
     ] {
         let error = Keeper::connect(&url).await.unwrap_err();
         assert!(
