@@ -1,6 +1,6 @@
-//! The result of inspecting a name, and the raw key contents from which it is derived.
+//! The result of inspecting a name.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -209,60 +209,6 @@ impl fmt::Display for Holder {
             Some(true) => f.write_str(", connected"),
             Some(false) => f.write_str(", not connected"),
             None => Ok(()),
-        }
-    }
-}
-
-/// The raw contents of a name's key and helper keys, for any kind of object.
-#[derive(Debug, Default)]
-pub(crate) struct StoredKeys {
-    pub(crate) content: KeyContent,
-    /// The key's time to live in milliseconds.
-    pub(crate) time_left: Option<u64>,
-    /// The last token on record.
-    pub(crate) token: Option<u64>,
-    /// When the keys were read, in microseconds.
-    pub(crate) server_time: u64,
-    /// The kind that Lockkeeper recorded for an integer key.
-    pub(crate) number_kind: Option<String>,
-    pub(crate) permits: Option<LeasedPermits>,
-    /// For each holder of a read-write lock, the milliseconds until its last read hold expires.
-    pub(crate) read_holds: HashMap<String, Option<u64>>,
-    /// The processes in the queue of a mutex.
-    pub(crate) queue: Vec<QueuedWaiter>,
-    pub(crate) fair_queue: Vec<QueuedWaiter>,
-    /// The writers that wait for a read-write lock.
-    pub(crate) writers: Vec<QueuedWaiter>,
-    /// The participants that wait at a barrier.
-    pub(crate) parties: Vec<QueuedWaiter>,
-}
-
-/// The leased permits of a semaphore.
-#[derive(Debug, Default)]
-pub(crate) struct LeasedPermits {
-    pub(crate) held: i64,
-    /// Expired permits. They are available, although the stored counter does not include them yet.
-    pub(crate) ended: i64,
-    pub(crate) holders: Vec<Holder>,
-}
-
-/// The value of a name's key.
-#[derive(Debug, Default)]
-pub(crate) enum KeyContent {
-    #[default]
-    Nothing,
-    Text(String),
-    Fields(BTreeMap<String, String>),
-    /// The Redis type of a key that cannot be an object.
-    Other(&'static str),
-}
-
-impl StoredKeys {
-    /// A field's value, if the key is a hash.
-    pub(crate) fn field(&self, name: &str) -> Option<&str> {
-        match &self.content {
-            KeyContent::Fields(fields) => fields.get(name).map(String::as_str),
-            _ => None,
         }
     }
 }

@@ -4,9 +4,6 @@ use futures_util::future::BoxFuture;
 
 use super::StepError;
 
-/// The `COUNT` of one `SCAN`. It is small because the server serves no other client meanwhile.
-pub(crate) const KEYS_PER_STEP: u32 = 100;
-
 /// The keys that one step found, and the cursor for the next step, or `None` at the end.
 pub(crate) type Page = (Vec<String>, Option<Cursor>);
 

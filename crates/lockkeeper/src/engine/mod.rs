@@ -4,22 +4,18 @@
 //! step may have run. Retrying, waiting, clean-up and guards belong to the services above.
 
 pub(crate) mod diagnosis;
-pub(crate) mod handoff;
-pub(crate) mod hold;
-pub(crate) mod inspection;
-pub(crate) mod layout;
-pub(crate) mod listing;
-pub(crate) mod process;
-pub(crate) mod proof;
-pub(crate) mod renewal_record;
-pub(crate) mod requests;
+mod failure;
+mod handoff;
+mod inspection;
+mod listing;
+mod locking;
+mod operation;
+mod process;
+mod proof;
+mod requests;
 pub(crate) mod signal;
-pub(crate) mod spec;
-pub(crate) mod step;
-pub(crate) mod target;
-
-#[cfg(test)]
-pub(crate) use crate::backend::recipes::{PLAIN_JOB_LOCK, PLAIN_MUTEX};
+mod spec;
+mod target;
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,45 +25,34 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::base::clock::{Clock, Moment};
-use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
-use crate::error::{Effect, Error, NodeOutcome, Refusal, TlsFault, may_find_a_quorum, rounded};
+use crate::error::Error;
 
-pub use crate::backend::recipes::BarrierState;
-pub(crate) use crate::backend::recipes::{
-    Action, BARRIER, BarrierAction, BarrierSeat, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK,
-    LATCH, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, MULTI_MUTEX, MUTEX, Operation, Outcome, ParticipantState, READER,
-    SEMAPHORE, WRITER, job_lock_in, kind_of_found, mutex_in,
-};
 pub(crate) use crate::connect::credentials::CredentialsSource;
 pub use crate::connect::credentials::{Credentials, CredentialsResult};
+pub(crate) use failure::{Cause, NO_REPLY_AFTER, NoQuorum, RenewalRecord, StepError, no_reply};
 pub(crate) use handoff::{HandoffMessage, RemoteGrant};
-pub(crate) use hold::{
+pub use inspection::{Holder, Inspection, NodeInspection, QueuedWaiter};
+pub(crate) use listing::{Cursor, Listing, Page};
+pub(crate) use locking::{
     Acquire, Acquired, Busy, Cooldown, ForceRelease, QUEUE_POLL_INTERVAL, QueueEntry, Release, Released, Renew,
     Renewed, Waiting,
 };
-pub use inspection::{Holder, Inspection, NodeInspection, QueuedWaiter};
-pub use layout::Layout;
-pub(crate) use layout::{
-    IDEMPOTENCY_TTL, NEVER, UNLOCK_LATCH, cooldown_marker, is_cooldown_marker, is_data, is_number, is_unlock_latch,
+pub use operation::BarrierState;
+pub(crate) use operation::{
+    Action, BarrierAction, BarrierSeat, IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome,
+    ParticipantState,
 };
-pub(crate) use listing::{Cursor, KEYS_PER_STEP, Listing, Page};
 pub(crate) use process::{ProcessFuture, ProcessList, ProcessRecord, ProcessRequest};
 pub(crate) use proof::{RemovalNotice, SessionProof};
-pub(crate) use renewal_record::RenewalRecord;
 pub(crate) use requests::InFlightRequests;
 pub(crate) use signal::{Channel, Message, Seen, SignalChange, SignalTable, Subscription, Topic};
-pub(crate) use spec::{ObjectSpec, OwnerIds};
-pub(crate) use step::{Inspect, Reply, Step, TypedStep};
+pub use spec::Layout;
+pub(crate) use spec::{
+    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX, ObjectSpec,
+    OwnerIds, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, SEMAPHORE, WRITER, all_specs, job_lock_in, mutex_in,
+};
 pub(crate) use target::Target;
-
-/// A server that is silent for this long counts as unavailable rather than slow.
-pub(crate) const NO_REPLY_AFTER: Duration = Duration::from_millis(250);
-
-/// Formats the message for a [`Cause::NoReply`].
-pub(crate) fn no_reply(missing: &str, silence: Duration) -> String {
-    format!("timed out after {:?} with no {missing}", rounded(silence))
-}
 
 /// A boxed future of an engine call.
 pub(crate) type StepFuture<'a> = BoxFuture<'a, Result<Answer, StepError>>;
@@ -207,162 +192,123 @@ impl Answer {
     }
 }
 
-/// Why a step failed, and whether it may have run.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct StepError {
-    pub(crate) cause: Cause,
-    /// Whether the step may have run.
-    pub(crate) effect: Effect,
+/// One atomic step.
+#[derive(Clone, Debug)]
+pub(crate) enum Step {
+    Acquire(Acquire),
+    /// Renews several holds. The replies are in the order of the entries.
+    Renew(Vec<Renew>),
+    Release(Release),
+    ForceRelease(ForceRelease),
+    Operate(Operation),
+    Inspect(Inspect),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
-    /// No connection, or a broken one.
-    Unreachable(String),
-    /// A timeout: what the client waited for, and how long the server has been silent. The server may only be slow.
-    NoReply(&'static str, Duration),
-    /// The request arrived after its use-by time. The reply corrected the engine's estimate of the server's clock, so
-    /// the step can be retried immediately.
-    Late,
-    /// TLS failed, usually because one side rejected the other's certificate.
-    Tls(TlsFault, String),
-    /// The server replied with an error.
-    Refused(Refusal, String),
-    /// The key holds another kind of object, which the string names.
-    WrongKind(String),
-    /// Like `WrongKind`, for the member of a multi mutex at this index.
-    WrongMember(usize, String),
-    /// The step ran, but too few replicas confirmed it in time.
-    Unconfirmed { confirmed: u32, wanted: u32 },
-    /// The server lost its data or was replaced. Grants resume after `left`.
-    Quarantined { left: Duration },
-    /// The lease could outlive a quarantine, or its margin would use up the session timeout.
-    Lease(Box<Error>),
-    /// The hold that the step should convert does not exist.
-    NotHeld,
-    /// Too few nodes of a quorum gave a usable reply.
-    NoQuorum(NoQuorum),
+/// A step whose type says what the engine replies.
+pub(crate) trait TypedStep: Into<Step> {
+    type Reply;
+
+    /// The typed reply; an error if the engine sent the reply to another step.
+    fn reply(reply: Reply) -> Result<Self::Reply, StepError>;
 }
 
-/// The result from each node of a quorum, and how many had to agree.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NoQuorum {
-    pub(crate) needed: usize,
-    pub(crate) nodes: Vec<(String, NodeOutcome)>,
+macro_rules! typed_steps {
+    ($($step:ident($typed:ty) => $reply:ident($replied:ty),)*) => {
+        $(
+            impl From<$typed> for Step {
+                fn from(step: $typed) -> Self {
+                    Self::$step(step)
+                }
+            }
+
+            impl TypedStep for $typed {
+                type Reply = $replied;
+
+                fn reply(reply: Reply) -> Result<$replied, StepError> {
+                    match reply {
+                        Reply::$reply(reply) => Ok(reply),
+                        other => Err(other.to_another_step()),
+                    }
+                }
+            }
+        )*
+    };
 }
 
-impl StepError {
-    pub(crate) fn none(cause: Cause) -> Self {
-        Self {
-            cause,
-            effect: Effect::None,
+typed_steps! {
+    Acquire(Acquire) => Acquired(Acquired),
+    Renew(Vec<Renew>) => Renewed(Vec<Result<Renewed, StepError>>),
+    Release(Release) => Released(Released),
+    ForceRelease(ForceRelease) => ForceReleased(bool),
+    Operate(Operation) => Operated(Outcome),
+}
+
+/// A step of any type.
+impl TypedStep for Step {
+    type Reply = Reply;
+
+    fn reply(reply: Reply) -> Result<Reply, StepError> {
+        Ok(reply)
+    }
+}
+
+/// One renewal by itself.
+impl From<Renew> for Step {
+    fn from(renewal: Renew) -> Self {
+        Self::Renew(vec![renewal])
+    }
+}
+
+impl TypedStep for Renew {
+    type Reply = Renewed;
+
+    fn reply(reply: Reply) -> Result<Renewed, StepError> {
+        match reply {
+            Reply::Renewed(mut entries) if entries.len() == 1 => entries.remove(0),
+            other => Err(other.to_another_step()),
         }
     }
+}
 
-    pub(crate) fn possible(cause: Cause) -> Self {
-        Self {
-            cause,
-            effect: Effect::Possible,
+/// Reports what is stored for a name, whatever kind of object it is.
+#[derive(Clone, Debug)]
+pub(crate) struct Inspect(pub(crate) Name);
+
+impl From<Inspect> for Step {
+    fn from(step: Inspect) -> Self {
+        Self::Inspect(step)
+    }
+}
+
+impl TypedStep for Inspect {
+    type Reply = Inspection;
+
+    fn reply(reply: Reply) -> Result<Inspection, StepError> {
+        match reply {
+            Reply::Inspected(inspection) => Ok(*inspection),
+            other => Err(other.to_another_step()),
         }
     }
+}
 
-    /// The error for a request that was never sent, because there was no usable connection.
-    pub(crate) fn not_sent(reason: impl Into<String>) -> Self {
-        Self::none(Cause::Unreachable(reason.into()))
-    }
+/// The reply to a step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Reply {
+    Acquired(Acquired),
+    /// One result per entry. Entries fail independently.
+    Renewed(Vec<Result<Renewed, StepError>>),
+    Released(Released),
+    /// Whether the object was held.
+    ForceReleased(bool),
+    Operated(Outcome),
+    /// Boxed, because it is much larger than the others and each reply is moved many times.
+    Inspected(Box<Inspection>),
+}
 
-    /// The error for a step that the object does not have. The services never request such a step.
-    pub(crate) fn not_offered(target: &Target) -> Self {
-        Self::none(Cause::WrongKind(target.spec.kind.name().to_owned()))
-    }
-
-    /// Whether the connection failed or timed out before a reply arrived.
-    pub(crate) const fn is_unanswered(&self) -> bool {
-        matches!(self.cause, Cause::Unreachable(_) | Cause::NoReply(..))
-    }
-
-    /// Whether the request can have no further effect, because it was answered or never sent.
-    pub(crate) fn is_final(&self) -> bool {
-        !self.is_unanswered() || self.effect == Effect::None
-    }
-
-    /// Whether the only problem is a silence that is too short to count as an outage.
-    pub(crate) fn is_inconclusive(&self) -> bool {
-        match &self.cause {
-            Cause::NoReply(_, silence) => *silence < NO_REPLY_AFTER,
-            Cause::NoQuorum(NoQuorum { needed, nodes }) => {
-                let is_lost =
-                    |(_, outcome): &&_| matches!(outcome, NodeOutcome::Unreachable(_) | NodeOutcome::Refused(..));
-                let is_pending = |(_, outcome): &_| matches!(outcome, NodeOutcome::Pending);
-                nodes.len() - nodes.iter().filter(is_lost).count() >= *needed && nodes.iter().any(is_pending)
-            }
-            _ => false,
-        }
-    }
-
-    /// Whether a retry may succeed without an operator's intervention.
-    pub(crate) fn is_transient(&self) -> bool {
-        match &self.cause {
-            Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Late | Cause::Quarantined { .. } => true,
-            Cause::Refused(refusal, _) => refusal.is_transient(),
-            Cause::WrongKind(_) | Cause::WrongMember(..) | Cause::NotHeld | Cause::Tls(..) => false,
-            Cause::Unconfirmed { .. } | Cause::Lease(_) => false,
-            Cause::NoQuorum(none) => may_find_a_quorum(&none.nodes, none.needed),
-        }
-    }
-
-    /// Converts to the public error, after the last retry.
-    pub(crate) fn into_error(self, doing: &'static str, target: &Target) -> Error {
-        match self.cause {
-            Cause::WrongMember(member, _) => {
-                let spec = target.spec.member.unwrap_or(target.spec);
-                self.into_error_of(doing, target.name_of(member), spec.kind)
-            }
-            _ => self.into_error_of(doing, &target.name, target.spec.kind),
-        }
-    }
-
-    /// Like [`into_error`](Self::into_error), for a step that has a name but no target.
-    pub(crate) fn into_error_of(self, doing: &'static str, name: &Name, wanted: ObjectKind) -> Error {
-        match self.cause {
-            Cause::WrongKind(found) | Cause::WrongMember(_, found) => Error::WrongKind {
-                name: name.to_string(),
-                wanted,
-                found: kind_of_found(&found),
-            },
-            _ => self.into_nameless_error(doing),
-        }
-    }
-
-    /// Like [`into_error`](Self::into_error), for a request that concerns no name.
-    pub(crate) fn into_nameless_error(self, doing: &'static str) -> Error {
-        let effect = self.effect;
-        let unreachable = |detail| Error::Unreachable { doing, detail, effect };
-        match self.cause {
-            Cause::Unreachable(detail) | Cause::WrongKind(detail) | Cause::WrongMember(_, detail) => {
-                unreachable(detail)
-            }
-            Cause::NoReply(missing, silence) => unreachable(no_reply(missing, silence)),
-            Cause::Late => unreachable("too slow: every request arrived after its use-by time".to_owned()),
-            Cause::Tls(fault, detail) => Error::Tls {
-                fault: fault.as_str(),
-                detail,
-            },
-            Cause::Refused(refusal, detail) => Error::Refused {
-                refusal,
-                detail,
-                effect,
-            },
-            Cause::NoQuorum(NoQuorum { needed, nodes }) => Error::NoQuorum {
-                doing,
-                needed,
-                nodes,
-                effect,
-            },
-            Cause::Unconfirmed { confirmed, wanted } => Error::Unconfirmed { confirmed, wanted },
-            Cause::Quarantined { left } => Error::Quarantined { left, effect },
-            Cause::Lease(error) => *error,
-            Cause::NotHeld => Error::GONE,
-        }
+impl Reply {
+    fn to_another_step(&self) -> StepError {
+        StepError::possible(Cause::Unreachable(format!(
+            "the reply belongs to another step: {self:?}"
+        )))
     }
 }

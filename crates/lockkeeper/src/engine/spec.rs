@@ -1,32 +1,102 @@
-//! The properties that distinguish one kind of object from another.
+//! The kinds of objects, and how their callers share them and wait for them.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-use super::Layout;
-use super::inspection::{Inspection, StoredKeys};
 use crate::base::kind::ObjectKind;
-use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
+
+pub(crate) static MUTEX: ObjectSpec = ObjectSpec {
+    local_callers: LocalCallers::HandOff,
+    server_queue: ServerQueue::HandOff,
+    ..ObjectSpec::new(ObjectKind::Mutex)
+};
+pub(crate) static PLAIN_MUTEX: ObjectSpec = ObjectSpec {
+    layout: Layout::Plain,
+    ..MUTEX
+};
+pub(crate) static FENCED_MUTEX: ObjectSpec = ObjectSpec {
+    local_callers: LocalCallers::OneHold,
+    ..ObjectSpec::new(ObjectKind::FencedMutex)
+};
+pub(crate) static FAIR_MUTEX: ObjectSpec = ObjectSpec {
+    local_callers: LocalCallers::Apart,
+    server_queue: ServerQueue::InOrder,
+    ..ObjectSpec::new(ObjectKind::FairMutex)
+};
+pub(crate) static MULTI_MUTEX: ObjectSpec = ObjectSpec {
+    member: Some(&MUTEX),
+    ..ObjectSpec::new(ObjectKind::MultiMutex)
+};
+pub(crate) static JOB_LOCK: ObjectSpec = ObjectSpec::new(ObjectKind::JobLock);
+pub(crate) static PLAIN_JOB_LOCK: ObjectSpec = ObjectSpec {
+    layout: Layout::Plain,
+    ..JOB_LOCK
+};
+pub(crate) static READER: ObjectSpec = ObjectSpec {
+    local_callers: LocalCallers::Apart,
+    ..ObjectSpec::new(ObjectKind::RwLock)
+};
+pub(crate) static WRITER: ObjectSpec = ObjectSpec {
+    owner_ids: OwnerIds::Writer,
+    server_queue: ServerQueue::Intents,
+    ..ObjectSpec::new(ObjectKind::RwLock)
+};
+pub(crate) static SEMAPHORE: ObjectSpec = ObjectSpec {
+    owner_ids: OwnerIds::Permits,
+    ..ObjectSpec::new(ObjectKind::Semaphore)
+};
+pub(crate) static COUNTING_SEMAPHORE: ObjectSpec = ObjectSpec::new(ObjectKind::CountingSemaphore);
+pub(crate) static ELECTION: ObjectSpec = ObjectSpec::new(ObjectKind::Election);
+pub(crate) static LATCH: ObjectSpec = ObjectSpec::new(ObjectKind::Latch);
+pub(crate) static BARRIER: ObjectSpec = ObjectSpec::new(ObjectKind::Barrier);
+
+/// The specs of all objects.
+pub(crate) fn all_specs() -> impl Iterator<Item = &'static ObjectSpec> {
+    let mutexes = [&MUTEX, &PLAIN_MUTEX, &FENCED_MUTEX, &FAIR_MUTEX, &MULTI_MUTEX];
+    let locks = [&JOB_LOCK, &PLAIN_JOB_LOCK, &READER, &WRITER];
+    let others = [&SEMAPHORE, &COUNTING_SEMAPHORE, &ELECTION, &LATCH, &BARRIER];
+    mutexes.into_iter().chain(locks).chain(others)
+}
+
+/// The mutex in this layout.
+pub(crate) const fn mutex_in(layout: Layout) -> &'static ObjectSpec {
+    match layout {
+        Layout::Redisson => &MUTEX,
+        Layout::Plain => &PLAIN_MUTEX,
+    }
+}
+
+/// The job lock in this layout.
+pub(crate) const fn job_lock_in(layout: Layout) -> &'static ObjectSpec {
+    match layout {
+        Layout::Redisson => &JOB_LOCK,
+        Layout::Plain => &PLAIN_JOB_LOCK,
+    }
+}
 
 /// The properties of an object. Code that depends on the kind of object reads them from here.
 pub(crate) struct ObjectSpec {
-    /// Kind records on the server store its name, to distinguish objects with the same layout.
     pub(crate) kind: ObjectKind,
-    /// The field `mode` of the hash under the object's name; empty if it has none.
-    pub(crate) mode: &'static str,
+    /// The stored format that the caller chose. Only the engines interpret it.
     pub(crate) layout: Layout,
-    /// The channel on which the object's changes are published.
-    pub(crate) channel: fn(&Name) -> String,
     pub(crate) owner_ids: OwnerIds,
     pub(crate) local_callers: LocalCallers,
     pub(crate) server_queue: ServerQueue,
     /// The spec of each member, if the object is several objects held together.
     pub(crate) member: Option<&'static Self>,
-    /// Builds the inspection of an object with a `mode`. Returns `None` if its keys are malformed.
-    pub(crate) inspect: fn(&StoredKeys) -> Option<Inspection>,
-    /// Why a quorum does not support the object; `None` if it does.
-    pub(crate) not_on_quorum: Option<&'static str>,
+}
+
+/// How a lock is stored on the server, which decides the libraries that can share it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Layout {
+    /// Redisson's hash: Java services with Redisson and Rust services exclude and wake each other.
+    #[default]
+    Redisson,
+    /// One string, as `SET name value NX PX ms` writes it. It is compatible with redis-py's `Lock`, redsync,
+    /// bsm/redislock, node-redlock and hand-written locks. Those publish nothing on release, so waiters also poll.
+    Plain,
 }
 
 /// The format of an object's owner ids.
@@ -77,18 +147,14 @@ pub(crate) enum ServerQueue {
 
 impl ObjectSpec {
     /// A spec with the most common values. An object overrides the fields in which it differs.
-    pub(crate) const fn new(kind: ObjectKind, channel: fn(&Name) -> String) -> Self {
+    const fn new(kind: ObjectKind) -> Self {
         Self {
             kind,
-            channel,
-            mode: "",
             layout: Layout::Redisson,
             owner_ids: OwnerIds::Plain,
             local_callers: LocalCallers::Queued,
             server_queue: ServerQueue::None,
             member: None,
-            inspect: |_| None,
-            not_on_quorum: Some("it needs a single master; use an ordinary mutex, or one server"),
         }
     }
 

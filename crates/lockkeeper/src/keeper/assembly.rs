@@ -18,7 +18,7 @@ use crate::service::executor::Executor;
 use crate::service::manual_clock::ManualClock;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use crate::{
-    backend::session::{ConsensusEngine, config::ConsensusConfig, session::Ensemble},
+    backend::session::{SessionEngine, config::ConsensusConfig, store::Ensemble},
     base::clock::Clock,
 };
 
@@ -129,7 +129,7 @@ impl KeeperBuilder {
         config.check()?;
         let ensemble = Box::new(new_ensemble(&config, Arc::clone(&clock))?);
         let recorded_process = self.settings.records_process.then_some(self.process);
-        let engine = ConsensusEngine::new(ensemble, &config, recorded_process, clock, runtime);
+        let engine = SessionEngine::new(ensemble, &config, recorded_process, clock, runtime);
         Ok((Some(config.response_limit), engine))
     }
 }

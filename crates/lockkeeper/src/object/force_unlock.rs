@@ -2,9 +2,8 @@
 
 use futures_util::future::BoxFuture;
 
-use crate::backend::recipes::all_specs;
 use crate::base::name::Name;
-use crate::engine::{Inspection, OwnerIds, mutex_in};
+use crate::engine::{Inspection, OwnerIds, all_specs, mutex_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::service::force::force_release;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use crate::backend::recipes::store::{Store, Value, signed, token};
-use crate::backend::recipes::{self, MUTEX, PLAIN_MUTEX};
+use crate::backend::recipes::stored::{KeyContent, LeasedPermits, NEVER, StoredKeys};
+use crate::backend::recipes::{self};
 use crate::base::name::Name;
-use crate::engine::inspection::{KeyContent, LeasedPermits, StoredKeys};
-use crate::engine::{Holder, Inspection, NEVER, QueuedWaiter, Target};
+use crate::engine::{Holder, Inspection, MUTEX, PLAIN_MUTEX, QueuedWaiter, Target};
 
 pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
     let now = store.now;

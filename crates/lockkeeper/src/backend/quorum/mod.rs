@@ -30,6 +30,7 @@ use self::node::QuorumNode;
 use self::owner_state::OwnerStates;
 use crate::backend::redis::QuorumConfig;
 use crate::base::clock::{Clock, Moment};
+use crate::base::kind::ObjectKind;
 use crate::base::task;
 use crate::engine::{
     Answer, Cause, Cursor, Engine, Lane, Listing, ObjectSpec, ProcessFuture, ProcessRequest, Reply, SignalTable, Step,
@@ -240,7 +241,32 @@ impl Engine for QuorumEngine {
     }
 
     fn supports(&self, spec: &ObjectSpec) -> Result<(), &'static str> {
-        spec.not_on_quorum.map_or(Ok(()), Err)
+        Err(match spec.kind {
+            ObjectKind::Mutex | ObjectKind::MultiMutex => return Ok(()),
+            ObjectKind::FencedMutex => {
+                "Redisson's token would have to rise alike on all nodes; use an ordinary mutex, whose tokens also rise"
+            }
+            ObjectKind::FairMutex => {
+                "its queue would have to be the same on all nodes; use an ordinary mutex, or one server"
+            }
+            ObjectKind::JobLock => "its cooldown would have to end at one moment on all nodes; use one server",
+            ObjectKind::RwLock => {
+                "the turns of its readers and writers would have to match on all nodes; use an ordinary mutex, or one server"
+            }
+            ObjectKind::Semaphore | ObjectKind::CountingSemaphore => {
+                "callers with different majorities could together hold more than its permits; use one server"
+            }
+            ObjectKind::Election => {
+                "its terms would have to be numbered alike on all nodes; use an ordinary mutex, or one server"
+            }
+            ObjectKind::Latch => {
+                "a node that was unreachable would keep an old count, so majorities could disagree; use one server"
+            }
+            ObjectKind::Barrier => {
+                "a node that was unreachable would keep an old round, so majorities could disagree; use one server"
+            }
+            _ => "it needs a single master; use an ordinary mutex, or one server",
+        })
     }
 
     fn round_trips(&self) -> u64 {

@@ -11,7 +11,7 @@ use super::QuorumCall;
 use super::broadcast::Broadcast;
 use super::owner_state::OwnerState;
 use super::tally::NodeTally;
-use crate::engine::{ForceRelease, Release, Released, Reply, StepError, Target, TypedStep};
+use crate::engine::{ForceRelease, Release, Released, Reply, StepError, TypedStep};
 use crate::error::NodeOutcome;
 
 /// How long a release waits for earlier releases of the same owner id, instead of sending duplicates.
@@ -43,7 +43,8 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
     let was_refused = || state.refused.load(Ordering::Acquire);
     let mut step = Release::new(&step.target, &step.owner);
     if was_refused() {
-        step.target = Arc::new(without_signal(&step.target));
+        // Removing the records of a refused attempt must not wake waiters: another owner probably holds the lock.
+        step.target = Arc::new(step.target.without_signal());
     }
     let mut broadcast = Broadcast::new();
     let mut tally = NodeTally::new(quorum);
@@ -114,17 +115,6 @@ const fn freed_if(freed: bool, receivers: u64) -> Released {
         Released::Freed { receivers }
     } else {
         Released::NotThere
-    }
-}
-
-/// The same target with a channel that has no subscribers.
-///
-/// Removing the records of a refused attempt must not wake waiters, because another owner probably holds the lock.
-fn without_signal(target: &Target) -> Target {
-    Target {
-        channel: target.name.prefixed("lockkeeper_quiet").into(),
-        members: target.members.iter().map(without_signal).collect(),
-        ..Target::new(target.spec, target.name.clone())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Counts the outcomes of one step on the nodes.
 
 use super::Quorum;
-use crate::engine::{Cause, NO_REPLY_AFTER, NoQuorum, StepError, kind_of_found, no_reply};
+use crate::engine::{Cause, NO_REPLY_AFTER, NoQuorum, StepError, no_reply};
 use crate::error::{Effect, NodeOutcome, Refusal};
 
 pub(super) struct NodeTally<'a> {
@@ -54,7 +54,7 @@ impl<'a> NodeTally<'a> {
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
             Cause::WrongKind(found) | Cause::WrongMember(_, found) => {
                 self.wrong_kind.get_or_insert_with(|| error.cause.clone());
-                NodeOutcome::WrongKind(kind_of_found(found))
+                NodeOutcome::WrongKind(*found)
             }
             Cause::Tls(fault, detail) => NodeOutcome::Unreachable(format!("{}: {detail}", fault.as_str())),
             Cause::NotHeld => NodeOutcome::NotThere,

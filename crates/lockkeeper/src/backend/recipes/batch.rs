@@ -3,8 +3,8 @@
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::script::ScriptCall;
 use crate::backend::recipes::store::token::record_ttl;
-use crate::backend::recipes::{MUTEX, PLAIN_MUTEX, mutex, plain_mutex};
-use crate::engine::{Acquire, Layout, Release, Step};
+use crate::backend::recipes::{mutex, plain_mutex};
+use crate::engine::{Acquire, Layout, MUTEX, PLAIN_MUTEX, Release, Step};
 
 /// What the steps of a batch have in common.
 #[derive(Clone, Copy, PartialEq, Eq)]

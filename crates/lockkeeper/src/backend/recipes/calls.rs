@@ -49,7 +49,7 @@ pub(crate) trait Calls: Sync {
 
     /// Renews a batch of holds with the same mode, lease and longest lease.
     fn renew(&self, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
-        renew_locks_call(&RENEW, Some(batch[0].target.spec.mode), batch, window)
+        renew_locks_call(&RENEW, Some(batch[0].target.spec.mode()), batch, window)
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {

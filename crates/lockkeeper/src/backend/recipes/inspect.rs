@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::all_specs;
+use super::{barrier, election, rwlock};
+use crate::backend::recipes::stored::{
+    KeyContent, LeasedPermits, StoredKeys, UNLOCK_LATCH, is_cooldown_marker, is_data, is_unlock_latch, parse_counter,
+};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::process_of;
 use crate::base::token::Token;
-use crate::engine::inspection::{KeyContent, LeasedPermits, StoredKeys};
-use crate::engine::layout::parse_counter;
-use crate::engine::{Holder, Inspection, Layout, UNLOCK_LATCH, is_cooldown_marker, is_data, is_unlock_latch};
+use crate::engine::{Holder, Inspection, Layout, all_specs};
 
 /// A token that is further ahead of the server time does not date its grant.
 const MAX_AGE_ERROR_MICROS: u64 = 1_000_000;
@@ -27,10 +28,17 @@ pub(crate) fn inspect(name: &Name, stored: StoredKeys) -> Inspection {
         },
         KeyContent::Fields(fields) => match fields.get("mode") {
             Some(mode) => {
-                let spec = all_specs().find(|spec| !mode.is_empty() && spec.mode == mode);
+                let found = match all_specs()
+                    .find(|spec| !mode.is_empty() && spec.mode() == mode)
+                    .map(|spec| spec.kind)
+                {
+                    Some(ObjectKind::RwLock) => rwlock::inspect(&stored),
+                    Some(ObjectKind::Election) => election::inspect(&stored),
+                    Some(ObjectKind::Barrier) => barrier::inspect(&stored),
+                    _ => None,
+                };
                 // Another program may have such a field too.
-                spec.and_then(|spec| (spec.inspect)(&stored))
-                    .unwrap_or_else(|| ObjectKind::Other("hash").into())
+                found.unwrap_or_else(|| ObjectKind::Other("hash").into())
             }
             None => match holders(fields, stored.time_left) {
                 Some(holders) => lock(Layout::Redisson, holders, stored),

@@ -5,7 +5,7 @@
 
 use crate::backend::recipes::script::{LuaLibrary, Script, ScriptArg, ScriptCall, library};
 use crate::backend::recipes::store::{Store, wrong_kind};
-use crate::engine::layout::{MAX_KIND_LEN, is_name, parse_counter};
+use crate::backend::recipes::stored::{MAX_KIND_LEN, is_name, parse_counter};
 use crate::engine::{OwnerIds, StepError, Target};
 
 /// TTL of the kind record in milliseconds, from the last time the counter was set, added to or counted down.

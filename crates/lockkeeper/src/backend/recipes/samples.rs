@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use redis::{Arg, Cmd};
 
-use super::{MULTI_MUTEX, SEMAPHORE};
 use crate::backend::recipes::calls::{RenewalPart, Window};
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::Script;
@@ -12,8 +11,8 @@ use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Cooldown, ForceRelease, InFlightRequests, Inspect, ObjectSpec, Operation, Release, Renew, Step, Target,
-    Waiting,
+    Acquire, Cooldown, ForceRelease, InFlightRequests, Inspect, MULTI_MUTEX, ObjectSpec, Operation, Release, Renew,
+    SEMAPHORE, Step, Target, Waiting,
 };
 
 const LEASE: u64 = 5_000;

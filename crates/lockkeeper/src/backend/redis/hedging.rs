@@ -19,7 +19,7 @@ use super::confirming::{ConfirmingPool, PoolCheckout};
 use super::connection::Connection;
 use super::connection::batching::BatchCandidate;
 use super::reconnecting::{Checkout, MIN_HEDGE_DELAY, ReconnectingConnection, Urgency};
-use super::{hold, inspect, renewal};
+use super::{inspect, renewal, steps};
 use crate::engine::{
     Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, NO_REPLY_AFTER, Released, Reply, Step, StepError,
 };
@@ -156,11 +156,11 @@ async fn send(connection: &StepConnection<'_>, step: &Step, until: Instant) -> H
         return Ok(answer);
     }
     match step {
-        Step::Acquire(acquire) => hold::acquire(connection, acquire, until).await,
+        Step::Acquire(acquire) => steps::acquire(connection, acquire, until).await,
         Step::Renew(entries) => renewal::renew(connection, entries, until).boxed().await,
-        Step::Release(release) => hold::release(connection, release).await,
-        Step::ForceRelease(ForceRelease(target)) => hold::force_release(connection, target).boxed().await,
-        Step::Operate(operation) => hold::operate(connection, operation, until).boxed().await,
+        Step::Release(release) => steps::release(connection, release).await,
+        Step::ForceRelease(ForceRelease(target)) => steps::force_release(connection, target).boxed().await,
+        Step::Operate(operation) => steps::operate(connection, operation, until).boxed().await,
         Step::Inspect(Inspect(name)) => inspect::inspect(connection, name).boxed().await,
     }
 }

@@ -5,14 +5,13 @@ use std::collections::HashMap;
 use redis::Value;
 
 use super::connection::Connection;
-use super::hold::run;
 use super::reply::{Status, any_text, text, time_left};
+use super::steps::run;
 use crate::backend::recipes::script::{Script, ScriptCall};
-use crate::backend::recipes::{self, MUTEX, PLAIN_MUTEX};
+use crate::backend::recipes::stored::{KeyContent, LeasedPermits, NEVER, NUMBER_LIMIT, StoredKeys};
+use crate::backend::recipes::{self};
 use crate::base::name::Name;
-use crate::engine::inspection::{KeyContent, LeasedPermits, StoredKeys};
-use crate::engine::layout::NUMBER_LIMIT;
-use crate::engine::{Answer, Holder, NEVER, QueueEntry, QueuedWaiter, Reply, StepError, Target};
+use crate::engine::{Answer, Holder, MUTEX, PLAIN_MUTEX, QueueEntry, QueuedWaiter, Reply, StepError, Target};
 
 pub(super) static INSPECT: Script = Script::new("inspect", &[recipes::RWLOCK_LUA], include_str!("inspect.lua"));
 

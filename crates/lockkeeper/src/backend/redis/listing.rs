@@ -9,8 +9,11 @@ use super::connection::Connection;
 use super::reconnecting::ReconnectingConnection;
 use super::reply::{any_text, not_understood, text, time_left};
 use crate::base::owner::{MAX_PLAIN_BYTES, may_be_plain};
-use crate::engine::{Cause, Cursor, KEYS_PER_STEP, Page, StepError};
+use crate::engine::{Cause, Cursor, Page, StepError};
 use crate::error::Refusal;
+
+/// The `COUNT` of one `SCAN`. It is small because the server serves no other client meanwhile.
+const KEYS_PER_STEP: u32 = 100;
 
 pub(super) async fn list(
     reconnecting: &Arc<ReconnectingConnection>,

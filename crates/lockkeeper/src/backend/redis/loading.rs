@@ -17,9 +17,9 @@ use super::replicas::replicas;
 use super::reply::text;
 use super::{admin, connecting_error};
 use crate::backend::recipes::calls::RENEW;
+use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::Script;
-use crate::backend::recipes::{all_specs, calls_of};
-use crate::engine::{Cause, StepError};
+use crate::engine::{Cause, StepError, all_specs};
 use crate::error::Error;
 
 /// All scripts, without duplicates.

@@ -4,7 +4,7 @@
 //!
 //! 1. [`RedisEngine`] chooses the [`reconnecting`] connection for the caller's runtime.
 //! 2. [`hedging`] enforces the time limit, and repeats the step on another connection if the first stays silent.
-//! 3. [`hold`] and its siblings turn the step into a call of an [object's](crate::backend::recipes) script.
+//! 3. [`steps`] and its siblings turn the step into a call of an [object's](crate::backend::recipes) script.
 //! 4. [`connection`] sends the call, and [`reply`] parses the result.
 //!
 //! [`server`] holds what all connections share. Its [`endpoint`] is a fixed address or comes from [`sentinel`].
@@ -19,7 +19,6 @@ mod connection;
 mod diagnosis;
 mod endpoint;
 mod hedging;
-mod hold;
 mod inspect;
 mod listing;
 mod loading;
@@ -40,6 +39,7 @@ mod server;
 mod signals;
 mod slot;
 mod splitting;
+mod steps;
 mod uptime;
 
 #[cfg(test)]

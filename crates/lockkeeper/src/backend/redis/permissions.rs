@@ -6,9 +6,10 @@
 use std::sync::LazyLock;
 
 use super::inspect::INSPECT;
+use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::Script;
-use crate::backend::recipes::{all_specs, calls_of};
 use crate::base::kind::ObjectKind;
+use crate::engine::all_specs;
 
 /// Commands with a common purpose, needed regardless of the object.
 pub(crate) struct CommandGroup {

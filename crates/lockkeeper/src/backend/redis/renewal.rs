@@ -6,8 +6,8 @@ use tokio::time::Instant;
 use super::confirming::{check_confirmed, wait_command};
 use super::connection::Connection;
 use super::connection::sharding::Sharding;
-use super::hold::run_with;
 use super::reply::{ScriptReply, Status, place};
+use super::steps::run_with;
 use crate::backend::recipes::calls::{RenewalPart, Window};
 use crate::backend::recipes::calls_of;
 use crate::engine::{Answer, Cause, Renew, Renewed, Reply, StepError};
@@ -58,7 +58,7 @@ fn batch_key<'a>(part: &RenewalPart<'a>, sharding: Sharding) -> impl Ord + use<'
     let (entry, spec) = (part.entry, part.target.spec);
     let script = calls_of(spec).renewal(spec);
     let leases = (entry.lease, entry.longest.max(entry.lease));
-    (sharding.group_of(part.target), script.name(), spec.mode, leases)
+    (sharding.group_of(part.target), script.name(), spec.mode(), leases)
 }
 
 /// Splits the entries into batches. In each, the parts whose token record is refreshed come first.

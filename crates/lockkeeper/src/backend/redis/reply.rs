@@ -2,6 +2,7 @@
 
 use redis::Value;
 
+use crate::backend::recipes::stored::kind_of_found;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
@@ -62,10 +63,10 @@ impl<'a> ScriptReply<'a> {
             Status::Late => Cause::Late,
             Status::NotHeld => Cause::NotHeld,
             Status::WrongKind => {
-                let found = self.rest.first().and_then(text).unwrap_or("key of an unknown kind");
+                let found = kind_of_found(self.rest.first().and_then(text).unwrap_or_default());
                 match self.rest.get(1).and_then(place) {
-                    Some(member) => Cause::WrongMember(member, found.to_owned()),
-                    None => Cause::WrongKind(found.to_owned()),
+                    Some(member) => Cause::WrongMember(member, found),
+                    None => Cause::WrongKind(found),
                 }
             }
         }))

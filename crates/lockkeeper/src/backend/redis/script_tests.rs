@@ -8,7 +8,7 @@ use redis::{Arg, Cmd};
 
 use crate::backend::recipes::batch::BatchKind;
 use crate::backend::recipes::script::Script;
-use crate::backend::recipes::{all_specs, calls_of, samples};
+use crate::backend::recipes::{calls_of, samples};
 use crate::backend::redis::connection::quarantine::quarantine_call;
 use crate::backend::redis::connection::sharding::{PROBE, Sharding, probe_call};
 use crate::backend::redis::inspect::{INSPECT, inspect_call};
@@ -16,7 +16,7 @@ use crate::backend::redis::loading::all;
 use crate::backend::redis::renewal::batches;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::{InFlightRequests, MULTI_MUTEX, ObjectSpec, READER, Renew, SEMAPHORE, Step, Target};
+use crate::engine::{InFlightRequests, MULTI_MUTEX, ObjectSpec, READER, Renew, SEMAPHORE, Step, Target, all_specs};
 
 /// What the header of a script declares for `KEYS` or `ARGV`: numbers, and where a range begins.
 #[derive(Debug, Default, PartialEq)]

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::draft::{DraftOutcome, LocalSeat, RecordDraft};
 use super::record::{RecordFields, malformed};
-use super::session::MAX_ENTRIES_PER_COMMIT;
 use super::snapshot::{Entry, Role, Snapshot};
+use super::store::MAX_ENTRIES_PER_COMMIT;
 use crate::backend::recipes::barrier::BARRIER_IDLE_TTL;
 use crate::backend::recipes::barrier::record::{BarrierRecord, parse};
 use crate::backend::recipes::store::signed;

@@ -14,10 +14,10 @@ use futures_util::future::select_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
-use super::ConsensusEngine;
+use super::SessionEngine;
 use super::reservation::Reservation;
-use super::session::{Committed, NameChange, Session, SessionFuture, WatchEvent};
 use super::snapshot::{Entry, Snapshot};
+use super::store::{Committed, NameChange, Session, SessionFuture, WatchEvent};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
@@ -60,7 +60,7 @@ pub(super) enum Standing {
 }
 
 pub(super) struct Contender {
-    pub(super) engine: Arc<ConsensusEngine>,
+    pub(super) engine: Arc<SessionEngine>,
     pub(super) step: Acquire,
     /// The session of the entries.
     pub(super) session: Arc<dyn Session>,
@@ -80,11 +80,7 @@ pub(super) struct Contender {
 }
 
 /// Performs the steps of one owner id in order, until it has neither steps nor entries.
-pub(super) async fn run(
-    engine: Arc<ConsensusEngine>,
-    step: Acquire,
-    mut steps: mpsc::UnboundedReceiver<ContenderStep>,
-) {
+pub(super) async fn run(engine: Arc<SessionEngine>, step: Acquire, mut steps: mpsc::UnboundedReceiver<ContenderStep>) {
     loop {
         match engine.session().await {
             Ok(session) => Contender::new(&engine, &step, session).serve(&mut steps).await,
@@ -105,7 +101,7 @@ pub(super) async fn run(
 }
 
 impl Contender {
-    fn new(engine: &Arc<ConsensusEngine>, step: &Acquire, session: Arc<dyn Session>) -> Self {
+    fn new(engine: &Arc<SessionEngine>, step: &Acquire, session: Arc<dyn Session>) -> Self {
         Self {
             engine: Arc::clone(engine),
             step: step.clone(),

@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::contender::{Contender, Standing};
-use super::session::SessionFuture;
 use super::snapshot::Role;
-use super::{ConsensusEngine, reply_of};
+use super::store::SessionFuture;
+use super::{SessionEngine, reply_of};
 use crate::base::task;
 use crate::engine::{Release, Released, StepError};
 
@@ -37,7 +37,7 @@ impl Contender {
     }
 }
 
-impl ConsensusEngine {
+impl SessionEngine {
     /// Releases a job lock. Its period stays if the step has a cooldown that has not ended.
     pub(super) fn release_job(&self, step: Release) -> SessionFuture<'static, Released> {
         let (engine, now_ms) = (self.shared(), self.time() / 1_000);

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use futures_util::future::{join, join_all};
 
 use super::config::ConsensusConfig;
-use super::session::{MemberFacts, MemberRole, Session};
-use super::{ConsensusEngine, inspect};
+use super::store::{MemberFacts, MemberRole, Session};
+use super::{SessionEngine, inspect};
 use crate::engine::StepError;
 use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
 use crate::engine::diagnosis::{Diagnosis, Findings, Guarantee, counted};
 
-impl ConsensusEngine {
+impl SessionEngine {
     /// Returns the diagnosis of the whole deployment, followed by one for each member in the URL.
     pub(super) async fn diagnose_members(self: Arc<Self>) -> Result<Vec<Diagnosis>, StepError> {
         let (addresses, limit) = (

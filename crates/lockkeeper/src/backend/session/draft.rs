@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Weak;
 
 use super::record::RecordFields;
-use super::session::{NameChange, NewEntry};
 use super::snapshot::{Role, Snapshot};
+use super::store::{NameChange, NewEntry};
 use crate::base::owner::Owner;
 use crate::engine::{BarrierSeat, InFlightRequests, Outcome, StepError};
 

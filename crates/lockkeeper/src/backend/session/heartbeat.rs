@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::time::{sleep, timeout};
 
-use super::session::{NameAccess, Session};
-use super::{ConsensusEngine, inspect};
+use super::store::{NameAccess, Session};
+use super::{SessionEngine, inspect};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::task;
@@ -14,7 +14,7 @@ use crate::engine::StepError;
 /// On ZooKeeper each heartbeat proves the one before it, so the proof is then at most a third of the timeout old.
 const HEARTBEATS_PER_TIMEOUT: u32 = 6;
 
-impl ConsensusEngine {
+impl SessionEngine {
     /// Returns the current session, or opens one. Callers that wait for the same attempt share its result.
     pub(super) async fn session(self: &Arc<Self>) -> Result<Arc<dyn Session>, StepError> {
         let asked = self.now();

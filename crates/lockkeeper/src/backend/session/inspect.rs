@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::record::{self, RecordFields};
-use super::session::{NameAccess, NameChange, NewEntry, Session};
 use super::snapshot::{Entry, Role, Snapshot};
-use super::{ConsensusEngine, barrier, latch, semaphore};
+use super::store::{NameAccess, NameChange, NewEntry, Session};
+use super::{SessionEngine, barrier, latch, semaphore};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
@@ -13,7 +13,7 @@ use crate::base::process::{Process, ProcessId, label};
 use crate::base::token::Token;
 use crate::engine::{Holder, Inspection, ProcessList, QueuedWaiter, StepError, Target};
 
-pub(super) async fn inspect(engine: &Arc<ConsensusEngine>, name: &Name) -> Result<Inspection, StepError> {
+pub(super) async fn inspect(engine: &Arc<SessionEngine>, name: &Name) -> Result<Inspection, StepError> {
     let mut snapshot = engine.access().await?.inspect(name).await?;
     if record::has_expired(&snapshot) {
         // A listing thus removes what crashed clients have left. That fails on a full server, or without permission.
@@ -108,7 +108,7 @@ pub(super) async fn force_release(
 }
 
 /// Stores the description of this process, which then lasts as long as the session's holds.
-pub(super) async fn record_process(engine: &ConsensusEngine, session: &dyn Session) {
+pub(super) async fn record_process(engine: &SessionEngine, session: &dyn Session) {
     let Some(id) = engine.recorded_process else { return };
     let Process { host, pid, program, .. } = Process::current();
     let program = engine.config.client_name.as_deref().map_or(program, label);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::contender::{Contender, Standing};
 use super::record;
-use super::session::{NameChange, NewEntry};
 use super::snapshot::{Entry, Role, Snapshot};
+use super::store::{NameChange, NewEntry};
 use crate::base::lease::whole_milliseconds;
 use crate::base::owner::Owner;
 use crate::engine::{Busy, Cause, Release, StepError};

@@ -1,7 +1,7 @@
 //! The engine for etcd and ZooKeeper, where a majority of servers agrees on every change.
 //!
 //! Neither has scripts, and neither expires single keys. Both have sessions, ordered entries that end with their
-//! session, and watches. [`session`] describes that common ground, and the other modules build the objects on it.
+//! session, and watches. [`store`] describes that common ground, and the other modules build the objects on it.
 
 mod barrier;
 pub(crate) mod config;
@@ -21,8 +21,8 @@ pub(crate) mod record;
 mod reservation;
 mod restore;
 mod semaphore;
-pub(crate) mod session;
 pub(crate) mod snapshot;
+pub(crate) mod store;
 mod sweep;
 #[cfg(feature = "zookeeper")]
 pub(crate) mod zookeeper;
@@ -42,7 +42,7 @@ use tokio::time::{sleep, timeout};
 use self::config::ConsensusConfig;
 use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
 use self::operation::RecordWriters;
-use self::session::{Ensemble, Session, SessionFuture};
+use self::store::{Ensemble, Session, SessionFuture};
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
@@ -66,7 +66,7 @@ type Contenders = HashMap<(Name, Owner), mpsc::UnboundedSender<ContenderStep>>;
 type SessionOpening = (Result<Arc<dyn Session>, StepError>, Moment);
 
 #[derive(Debug)]
-pub(crate) struct ConsensusEngine {
+pub(crate) struct SessionEngine {
     this: Weak<Self>,
     ensemble: Box<dyn Ensemble>,
     clock: Arc<dyn Clock>,
@@ -88,7 +88,7 @@ pub(crate) struct ConsensusEngine {
     name_signals: Arc<SignalTable>,
 }
 
-impl ConsensusEngine {
+impl SessionEngine {
     pub(crate) fn new(
         ensemble: Box<dyn Ensemble>,
         config: &ConsensusConfig,
@@ -252,7 +252,7 @@ impl ConsensusEngine {
 }
 
 /// A table that watches each name for as long as it has subscribers.
-fn name_signals(engine: Weak<ConsensusEngine>) -> SignalTable {
+fn name_signals(engine: Weak<SessionEngine>) -> SignalTable {
     let tasks = Mutex::<HashMap<Arc<str>, AbortHandle>>::default();
     SignalTable::new(move |change| {
         let mut tasks = tasks.lock().unwrap_or_else(PoisonError::into_inner);
@@ -278,7 +278,7 @@ fn reply_of<T: Send + 'static>(reply: oneshot::Receiver<Result<T, StepError>>) -
     reply.unwrap_or_else(ended).boxed()
 }
 
-impl Engine for ConsensusEngine {
+impl Engine for SessionEngine {
     fn clock(&self) -> &Arc<dyn Clock> {
         &self.clock
     }

@@ -18,9 +18,9 @@ use tokio::time::{sleep, timeout};
 
 use super::contender::ReplySender;
 use super::draft::{DraftOutcome, LocalWaiters, RecordDraft};
-use super::session::{NameChange, NewEntry, Session, SessionFuture};
 use super::snapshot::{Entry, Role, Snapshot};
-use super::{ConsensusEngine, barrier, latch, record, reply_of, semaphore};
+use super::store::{NameChange, NewEntry, Session, SessionFuture};
+use super::{SessionEngine, barrier, latch, record, reply_of, semaphore};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
@@ -44,7 +44,7 @@ pub(super) type RecordWriters = HashMap<(Name, ObjectKind), mpsc::UnboundedSende
 type KeptResult = (Result<Outcome, StepError>, Weak<InFlightRequests>);
 
 struct RecordWriter {
-    engine: Arc<ConsensusEngine>,
+    engine: Arc<SessionEngine>,
     name: Name,
     kind: ObjectKind,
     queue: Vec<QueuedOperation>,
@@ -66,7 +66,7 @@ struct UnansweredWrite {
     outcomes: Vec<(Operation, DraftOutcome)>,
 }
 
-impl ConsensusEngine {
+impl SessionEngine {
     pub(super) fn operate(&self, operation: Operation) -> SessionFuture<'static, Outcome> {
         let (name, kind) = (operation.target.name.clone(), operation.target.spec.kind);
         let mut writers = self.record_writers();
@@ -97,7 +97,7 @@ impl ConsensusEngine {
 }
 
 impl RecordWriter {
-    fn new(engine: Arc<ConsensusEngine>, name: Name, kind: ObjectKind) -> Self {
+    fn new(engine: Arc<SessionEngine>, name: Name, kind: ObjectKind) -> Self {
         Self {
             engine,
             name,

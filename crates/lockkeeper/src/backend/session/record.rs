@@ -8,11 +8,10 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::session::{MAX_ENTRIES_PER_COMMIT, NameChange, Session};
 use super::snapshot::{Role, Snapshot};
-use crate::backend::recipes::store::wrong_kind;
+use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, Session};
 use crate::base::kind::ObjectKind;
-use crate::engine::StepError;
+use crate::engine::{Cause, StepError};
 
 const KINDS: [ObjectKind; 3] = [ObjectKind::Semaphore, ObjectKind::Latch, ObjectKind::Barrier];
 
@@ -92,7 +91,7 @@ impl fmt::Display for RecordFields {
 
 /// The error for a record that Lockkeeper did not write.
 pub(super) fn malformed() -> StepError {
-    wrong_kind("string")
+    StepError::none(Cause::WrongKind(ObjectKind::Other("string")))
 }
 
 /// The time by this client's wall clock.

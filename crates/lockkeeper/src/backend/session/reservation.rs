@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::time::timeout;
 
-use super::session::{SessionFuture, WatchEvent};
+use super::store::{SessionFuture, WatchEvent};
 use crate::base::clock::Moment;
 
 const LOST_TURNS_PER_RESERVATION: u32 = 2;

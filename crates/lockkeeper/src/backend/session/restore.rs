@@ -9,15 +9,15 @@ use std::sync::{Arc, Weak};
 
 use tokio::time::sleep;
 
-use super::ConsensusEngine;
-use super::session::Session;
+use super::SessionEngine;
 use super::snapshot::{Entry, Role};
+use super::store::Session;
 use crate::base::name::Name;
 use crate::engine::StepError;
 
 const CHECKS_PER_TIMEOUT: u32 = 3;
 
-impl ConsensusEngine {
+impl SessionEngine {
     /// Runs until the session has ended.
     pub(super) async fn undo_restores(self: Arc<Self>, session: Weak<dyn Session>) {
         let Some(timeout) = session.upgrade().map(|session| session.proof().timeout) else {

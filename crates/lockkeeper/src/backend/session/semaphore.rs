@@ -10,13 +10,13 @@ use std::time::Duration;
 use super::contender::{Contender, Standing};
 use super::draft::{DraftOutcome, RecordDraft};
 use super::record::{self, RecordFields, malformed};
-use super::session::{MAX_ENTRIES_PER_COMMIT, NameChange, NewEntry};
 use super::snapshot::{Entry, Role, Snapshot};
+use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, NewEntry};
 use crate::backend::recipes::semaphore::permits::OUT_OF_RANGE;
 use crate::backend::recipes::store::signed;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
-use crate::engine::layout::NUMBER_LIMIT;
+use crate::base::token::Token;
 use crate::engine::{Action, Busy, Cause, Inspection, Operation, Outcome, StepError};
 use crate::error::Refusal;
 
@@ -135,7 +135,7 @@ fn set_total(record: &mut Option<RecordFields>, total: i64) -> &mut RecordFields
 
 fn total_of(record: Option<&RecordFields>) -> Result<Option<i64>, StepError> {
     match record.map(|record| record.get::<i64>("total")).transpose()? {
-        Some(total) if total.unsigned_abs() >= NUMBER_LIMIT => Err(malformed()),
+        Some(total) if total.unsigned_abs() >= Token::LIMIT => Err(malformed()),
         total => Ok(total),
     }
 }
@@ -174,7 +174,7 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
         (Action::SetPermits(total), record) => _ = set_total(record, signed(total)),
         (Action::AddPermits { permits, if_there }, record) if total.is_some() || !if_there => {
             let total = total.unwrap_or(0) + permits;
-            if total.unsigned_abs() >= NUMBER_LIMIT {
+            if total.unsigned_abs() >= Token::LIMIT {
                 return Err(StepError::none(Cause::Refused(Refusal::Other, OUT_OF_RANGE.to_owned())));
             }
             set_total(record, total);

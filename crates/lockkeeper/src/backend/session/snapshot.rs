@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::{Cause, ObjectSpec, READER, StepError};
+use crate::engine::{Cause, ObjectSpec, READER, StepError, all_specs};
 
 /// A name with more entries is not read again and again. A keeper lists it once, and then follows its changes.
 pub(crate) const SHORT_QUEUE: usize = 16;
@@ -164,7 +164,10 @@ impl Snapshot {
         if found == wanted.name() {
             Ok(())
         } else {
-            Err(StepError::none(Cause::WrongKind(found.to_owned())))
+            let known = all_specs().map(|spec| spec.kind).find(|kind| kind.name() == found);
+            Err(StepError::none(Cause::WrongKind(
+                known.unwrap_or(ObjectKind::Other("string")),
+            )))
         }
     }
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::session::{NameChange, Session};
 use super::snapshot::Entry;
-use super::{ConsensusEngine, record};
+use super::store::{NameChange, Session};
+use super::{SessionEngine, record};
 use crate::base::name::Name;
 use crate::engine::{Cursor, StepError};
 
@@ -24,7 +24,7 @@ const MAX_FRUITLESS_VISITS: usize = 100;
 
 const PAUSE_PER_NAME: Duration = Duration::from_millis(10);
 
-impl ConsensusEngine {
+impl SessionEngine {
     /// Runs until the session has ended.
     pub(super) async fn keep_sweeping(self: Arc<Self>, session: Weak<dyn Session>) {
         let Some(session_timeout) = session.upgrade().map(|session| session.proof().timeout) else {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Foreign;
 use super::steps::{Stage, renewal};
+use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -125,7 +126,7 @@ fn another_kind_or_a_used_up_token_changes_nothing() {
     stage.engine.put_foreign("b", Foreign::List, None);
     let other = stage.owner();
     stage.acquire(&one("a"), &other, 1000, 1).unwrap();
-    let wrong = StepError::none(Cause::WrongMember(1, "list".to_owned()));
+    let wrong = StepError::none(Cause::WrongMember(1, ObjectKind::Other("list")));
     assert_eq!(
         stage.acquire(&all, &owner, 1000, 1),
         Err(wrong),

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::Foreign;
-use super::steps::{Stage, renewal, wrong_kind};
+use super::steps::{Stage, renewal};
+use crate::backend::recipes::store::wrong_kind;
 use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;

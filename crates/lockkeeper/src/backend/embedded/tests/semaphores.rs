@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use super::{Foreign, HandClock};
 use crate::backend::embedded::EmbeddedEngine;
+use crate::backend::recipes::stored::NEVER;
+use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::{
     Acquire, Acquired, Action, Busy, COUNTING_SEMAPHORE, Cause, InFlightRequests, Inspect, Inspection, LATCH,
-    LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, NEVER, ObjectSpec, Operation, Outcome, Release, Released, Renew, Renewed,
+    LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, ObjectSpec, Operation, Outcome, Release, Released, Renew, Renewed,
     SEMAPHORE, StepError, Target, TypedStep,
 };
 
@@ -259,7 +261,7 @@ fn numbers_stay_exact_or_are_refused() {
     for text in ["007", "+1", "-0", "1.5", "9007199254740992", "x", ""] {
         stage.engine.put_foreign("s", Foreign::Text(text.to_owned()), None);
         let refused = stage.operate_as(add(1), &stage.owners.next()).unwrap_err();
-        assert_eq!(refused.cause, Cause::WrongKind("string".to_owned()), "{text}");
+        assert_eq!(refused.cause, Cause::WrongKind(ObjectKind::Other("string")), "{text}");
     }
 }
 
@@ -298,7 +300,7 @@ fn leased_permits_are_no_plain_number() {
         ..stage
     };
     let refused = plain.operate_as(add(1), &plain.owners.next()).unwrap_err();
-    assert_eq!(refused.cause, Cause::WrongKind("semaphore".to_owned()));
+    assert_eq!(refused.cause, Cause::WrongKind(ObjectKind::Semaphore));
     let stage = Stage {
         target: Arc::new(Target::new(&SEMAPHORE, Name::new("s").unwrap())),
         ..plain

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{Foreign, HandClock};
 use crate::backend::embedded::EmbeddedEngine;
+use crate::backend::recipes::store::wrong_kind;
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
@@ -110,10 +111,6 @@ pub(super) fn renewal(target: &Arc<Target>, owner: &Owner, lease: u64, longest: 
         refresh_token: false,
         requests: Arc::new(InFlightRequests::new()),
     }
-}
-
-pub(super) fn wrong_kind(found: &str) -> StepError {
-    StepError::none(Cause::WrongKind(found.to_owned()))
 }
 
 fn is_exhausted(error: &StepError) -> bool {

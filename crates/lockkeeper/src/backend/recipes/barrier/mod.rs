@@ -1,26 +1,12 @@
 //! The cyclic barrier. Redisson has none: the layout is ours.
 
-mod action;
 mod embedded;
 pub(crate) mod record;
 mod redis;
 
-pub use self::action::BarrierState;
-pub(crate) use self::action::{BarrierAction, BarrierSeat, ParticipantState};
+use crate::backend::recipes::stored::StoredKeys;
 use crate::base::kind::ObjectKind;
-use crate::engine::inspection::{Inspection, StoredKeys};
-use crate::engine::spec::ObjectSpec;
-
-pub(crate) static BARRIER: ObjectSpec = ObjectSpec {
-    inspect,
-    mode: MODE,
-    not_on_quorum: Some(
-        "a node that was unreachable would keep an old round, so majorities could disagree; use one server",
-    ),
-    ..ObjectSpec::new(ObjectKind::Barrier, |name| name.prefixed("lockkeeper_barrier_channel"))
-};
-
-const MODE: &str = "barrier";
+use crate::engine::Inspection;
 
 /// How long a barrier outlives the leases of its participants, in milliseconds.
 pub(crate) const BARRIER_IDLE_TTL: u64 = 60 * 60 * 1000;
@@ -34,7 +20,7 @@ const REVOKED_SEAT: &str = "0 0";
 pub(super) struct BarrierSteps;
 
 /// Reports the state and the participants; `None` if the hash is malformed.
-fn inspect(stored: &StoredKeys) -> Option<Inspection> {
+pub(super) fn inspect(stored: &StoredKeys) -> Option<Inspection> {
     let parties = stored.field("parties")?.parse().ok()?;
     // An expired lease has broken the round, even if no step has recorded that yet.
     let has_expired_lease = stored

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{MAX_BROKEN_ROUNDS, MODE};
+use super::MAX_BROKEN_ROUNDS;
 use crate::backend::recipes::store::{Store, wrong_kind};
-use crate::engine::layout::NUMBER_LIMIT;
+use crate::backend::recipes::stored::{BARRIER_MODE, NUMBER_LIMIT};
 use crate::engine::{BarrierSeat, ParticipantState, StepError, Target};
 
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub(crate) struct BarrierRecord {
 /// Reads the barrier. Fails if a key holds another kind of object.
 pub(crate) fn read(store: &mut Store<'_>, target: &Target) -> Result<Option<BarrierRecord>, StepError> {
     store.check_kind(&target.barrier_parties_key(), "zset")?;
-    store.check_kind(target.key(), &format!("hash {MODE}"))?;
+    store.check_kind(target.key(), &format!("hash {BARRIER_MODE}"))?;
     let record = store.hash(target.key()).map(|fields| parse(fields));
     record
         .map(|record| record.ok_or_else(|| wrong_kind("hash")))
@@ -58,7 +58,7 @@ impl BarrierRecord {
     pub(crate) fn fields(&self) -> BTreeMap<String, String> {
         let rounds: Vec<String> = self.broken_rounds.iter().map(u64::to_string).collect();
         let mut fields = BTreeMap::from([
-            ("mode".to_owned(), MODE.to_owned()),
+            ("mode".to_owned(), BARRIER_MODE.to_owned()),
             ("parties".to_owned(), self.parties.to_string()),
             ("round".to_owned(), self.round.to_string()),
             ("since".to_owned(), self.since.to_string()),

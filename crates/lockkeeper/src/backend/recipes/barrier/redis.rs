@@ -2,9 +2,10 @@
 
 use redis::Value;
 
-use super::{BARRIER_IDLE_TTL, BarrierSteps, MAX_BROKEN_ROUNDS, MODE, REVOKED_SEAT};
+use super::{BARRIER_IDLE_TTL, BarrierSteps, MAX_BROKEN_ROUNDS, REVOKED_SEAT};
 use crate::backend::recipes::calls::{Calls, Window};
 use crate::backend::recipes::script::{LuaLibrary, Script, ScriptCall, library, scripts};
+use crate::backend::recipes::stored::BARRIER_MODE;
 use crate::engine::{
     Action, BarrierAction, BarrierSeat, BarrierState, Operation, Outcome, ParticipantState, StepError,
 };
@@ -20,7 +21,7 @@ const FULL: u64 = 6;
 
 const BARRIER_LUA: LuaLibrary = library!(
     "shared.lua",
-    MODE,
+    BARRIER_MODE,
     BARRIER_IDLE_TTL,
     MAX_BROKEN_ROUNDS,
     REVOKED_SEAT,

@@ -16,7 +16,7 @@ local function read_barrier()
   if kind == 'none' then
     return nil
   end
-  if kind ~= 'hash ${MODE}' then
+  if kind ~= 'hash ${BARRIER_MODE}' then
     return nil, kind
   end
   if not is_small(KEYS[1], 16, 8192) then
@@ -36,7 +36,7 @@ end
 -- Creates the barrier and returns it. Its first round is numbered by the server time.
 local function create_barrier(parties)
   local round = integer(now)
-  call('HSET', KEYS[1], 'mode', '${MODE}', 'parties', parties, 'round', round, 'since', round, 'broken_rounds', '')
+  call('HSET', KEYS[1], 'mode', '${BARRIER_MODE}', 'parties', parties, 'round', round, 'since', round, 'broken_rounds', '')
   return {parties = parties + 0, round = now, since = now, broken_rounds = ''}
 end
 

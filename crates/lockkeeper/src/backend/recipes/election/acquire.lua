@@ -23,7 +23,7 @@
 --          before the first write, which a server that is out of memory refuses.
 local function check(owner)
   local kind = kind_of(KEYS[1])
-  if kind ~= 'hash ${MODE}' then
+  if kind ~= 'hash ${ELECTION_MODE}' then
     return kind ~= 'none' and {3, now, kind}
   end
   if call('HEXISTS', KEYS[1], owner) == 0 then
@@ -33,7 +33,7 @@ local function check(owner)
 end
 
 return grant(check, function(owner, token)
-  call('HSET', KEYS[1], 'mode', '${MODE}', '${TERM}', token, owner, ARGV[7])
+  call('HSET', KEYS[1], 'mode', '${ELECTION_MODE}', '${TERM}', token, owner, ARGV[7])
   call('PEXPIRE', KEYS[1], ARGV[2])
   publish(KEYS[4], '${TERM_STARTED}')
 end)

@@ -1,9 +1,10 @@
 //! The embedded steps of the election. The start and the end of each term are published, but an expiry is not.
 
-use super::{ElectionSteps, MODE, TERM, TERM_ENDED, TERM_STARTED};
+use super::{ElectionSteps, TERM, TERM_ENDED, TERM_STARTED};
 use crate::backend::recipes::mutex::{self, HeldBy, held_by};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, Value, token};
+use crate::backend::recipes::stored::ELECTION_MODE;
 use crate::engine::{Acquire, Acquired, Busy, Release, Released, Renew, Renewed, StepError, Target};
 
 impl Steps for ElectionSteps {
@@ -17,7 +18,11 @@ impl Steps for ElectionSteps {
         let granted = token::grant(store, step, leader == HeldBy::Caller)?;
         if let (HeldBy::Nobody, Acquired::Granted { first_token, .. }) = (leader, &granted) {
             let candidate = step.candidate.as_deref().unwrap_or_default();
-            let fields = [("mode", MODE), (TERM, &first_token.to_string()), (owner, candidate)];
+            let fields = [
+                ("mode", ELECTION_MODE),
+                (TERM, &first_token.to_string()),
+                (owner, candidate),
+            ];
             store.update(target.key(), Value::hash(&fields));
             store.publish(&target.channel, TERM_STARTED);
         }

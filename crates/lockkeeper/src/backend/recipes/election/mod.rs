@@ -3,19 +3,10 @@
 mod embedded;
 mod redis;
 
+use crate::backend::recipes::stored::{KeyContent, StoredKeys};
 use crate::base::kind::ObjectKind;
 use crate::base::token::Token;
-use crate::engine::inspection::{Holder, Inspection, KeyContent, StoredKeys};
-use crate::engine::spec::ObjectSpec;
-
-pub(crate) static ELECTION: ObjectSpec = ObjectSpec {
-    inspect,
-    mode: MODE,
-    not_on_quorum: Some("its terms would have to be numbered alike on all nodes; use an ordinary mutex, or one server"),
-    ..ObjectSpec::new(ObjectKind::Election, |name| name.prefixed("lockkeeper_election"))
-};
-
-const MODE: &str = "election";
+use crate::engine::{Holder, Inspection};
 
 /// The messages on the channel.
 const TERM_ENDED: i64 = 0;
@@ -27,7 +18,7 @@ const TERM: &str = "term";
 pub(super) struct ElectionSteps;
 
 /// Reports the leader, with the term as the token.
-fn inspect(stored: &StoredKeys) -> Option<Inspection> {
+pub(super) fn inspect(stored: &StoredKeys) -> Option<Inspection> {
     let KeyContent::Fields(fields) = &stored.content else {
         return None;
     };

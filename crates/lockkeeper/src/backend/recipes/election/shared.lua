@@ -3,7 +3,7 @@
 -- Ends the term of `owner`, or of any leader if that is nil. Returns the reply.
 local function end_term(owner)
   local kind = kind_of(KEYS[1])
-  if kind ~= 'none' and kind ~= 'hash ${MODE}' then
+  if kind ~= 'none' and kind ~= 'hash ${ELECTION_MODE}' then
     return {3, now, kind}
   end
   if kind == 'none' or owner and call('HEXISTS', KEYS[1], owner) == 0 then

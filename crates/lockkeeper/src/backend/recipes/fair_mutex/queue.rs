@@ -15,7 +15,7 @@
 use crate::backend::recipes::script::{LuaLibrary, library};
 use crate::backend::recipes::store::token::RECORD_EXTRA_TTL;
 use crate::backend::recipes::store::{Store, Value, signed};
-use crate::engine::layout::is_digits;
+use crate::backend::recipes::stored::is_digits;
 use crate::engine::{QueuedWaiter, StepError, Target};
 
 /// The grace of a Redisson waiter. When it leaves the queue, it subtracts this from the other timeouts.

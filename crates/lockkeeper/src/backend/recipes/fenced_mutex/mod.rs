@@ -1,22 +1,11 @@
 //! The mutex whose token is stored in Redisson's token key, which never expires. Only its acquire step is its own.
 
 use super::calls::{Calls, RENEW, Window};
-use super::mutex::{self, HASH, MUTEX_LUA, MutexSteps};
+use super::mutex::{self, MUTEX_LUA, MutexSteps};
 use super::steps::Steps;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::store::{Store, Value, token};
-use crate::base::kind::ObjectKind;
-use crate::engine::spec::{LocalCallers, ObjectSpec};
 use crate::engine::{Acquire, Acquired, Release, Released, Renew, Renewed, StepError, Target};
-
-pub(crate) static FENCED_MUTEX: ObjectSpec = ObjectSpec {
-    kind: ObjectKind::FencedMutex,
-    local_callers: LocalCallers::OneHold,
-    not_on_quorum: Some(
-        "Redisson's token would have to rise alike on all nodes; use an ordinary mutex, whose tokens also rise",
-    ),
-    ..HASH
-};
 
 pub(super) struct FencedMutexSteps;
 

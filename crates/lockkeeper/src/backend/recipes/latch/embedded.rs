@@ -1,10 +1,10 @@
 //! The embedded steps of the latch.
 
-use super::{CLOSED_MESSAGE, LATCH_END_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, LatchSteps, OPEN_MESSAGE};
+use super::{CLOSED_MESSAGE, LATCH_END_TTL, LatchSteps, OPEN_MESSAGE};
 use crate::backend::recipes::number::{read_counter, record_kind, refresh_kind};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, Value, signed, wrong_kind};
-use crate::engine::{Action, Operation, Outcome, StepError, Target};
+use crate::engine::{Action, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome, StepError, Target};
 
 impl Steps for LatchSteps {
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {

@@ -6,27 +6,7 @@ mod embedded;
 mod redis;
 
 use crate::backend::recipes::script::{LuaLibrary, library};
-use crate::base::kind::ObjectKind;
-use crate::engine::ObjectSpec;
-
-pub(crate) static LATCH: ObjectSpec = ObjectSpec {
-    not_on_quorum: Some(
-        "a node that was unreachable would keep an old count, so majorities could disagree; use one server",
-    ),
-    // Redisson adds braces even if the name has some.
-    ..ObjectSpec::new(ObjectKind::Latch, |name| {
-        format!("redisson_countdownlatch__channel__{{{}}}", name.as_str())
-    })
-};
-
-/// Replaces the count in the reply to a waiter: the latch was opened.
-pub(crate) const LATCH_OPENED: i64 = 0;
-
-/// The latch was removed.
-pub(crate) const LATCH_REMOVED: i64 = -1;
-
-/// The latch is gone, but not by one of our steps.
-pub(crate) const LATCH_GONE: i64 = -2;
+use crate::engine::{LATCH_GONE, LATCH_OPENED, LATCH_REMOVED};
 
 /// TTL of the end record in milliseconds. It is longer than the time between two polls of a waiter.
 const LATCH_END_TTL: u64 = 10 * 60 * 1000;

@@ -1,6 +1,6 @@
 //! The embedded steps of a mutex, in both layouts.
 
-use super::hold::{HeldBy, busy, end_hold, held_by, signal, start_cooldown, write_hold};
+use super::key::{HeldBy, busy, end_hold, held_by, signal, start_cooldown, write_hold};
 use super::{MutexSteps, hand_off};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, signed, token};

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use super::hold::{MAX_FAIR_WAKE_UPS, write_hold};
+use super::key::{MAX_FAIR_WAKE_UPS, write_hold};
 use crate::backend::recipes::script::{LuaLibrary, library};
 use crate::backend::recipes::store::token::{self, RECORD_EXTRA_TTL, TokenBlock};
 use crate::backend::recipes::store::{Store, Value, signed};

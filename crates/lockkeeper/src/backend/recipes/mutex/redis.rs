@@ -5,7 +5,8 @@ use super::hand_off::{HANDOFF_LUA, MUTEX_LUA, YIELD_RATIO};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
 use crate::backend::recipes::script::{Script, ScriptCall, library, scripts};
 use crate::backend::recipes::store::token::record_ttl;
-use crate::engine::{Acquire, Action, Cooldown, Operation, Release, StepError, Target, cooldown_marker};
+use crate::backend::recipes::stored::cooldown_marker;
+use crate::engine::{Acquire, Action, Cooldown, Operation, Release, StepError, Target};
 
 scripts! { "mutex" with [MUTEX_LUA, library!("layout.lua", YIELD_RATIO), HANDOFF_LUA];
     ACQUIRE = "acquire";

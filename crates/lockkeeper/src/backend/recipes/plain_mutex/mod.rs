@@ -4,30 +4,10 @@
 //! uncontended hold is released without reading the queue, which keeps that step as cheap as a compare-and-delete.
 
 use super::calls::{Calls, RenewalPart, Window, grant_call, renew_locks_call};
-use super::mutex::{COOLDOWN_ON_QUORUM, HANDOFF_LUA, MUTEX_LUA, MutexSteps, PLAIN_YIELD_RATIO, cooldown_call};
+use super::mutex::{HANDOFF_LUA, MUTEX_LUA, MutexSteps, PLAIN_YIELD_RATIO, cooldown_call};
 use super::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, library, scripts};
-use crate::base::kind::ObjectKind;
-use crate::engine::spec::{LocalCallers, ObjectSpec, ServerQueue};
-use crate::engine::{Acquire, Layout, Operation, Release, StepError, Target};
-
-pub(crate) static PLAIN_MUTEX: ObjectSpec = ObjectSpec {
-    local_callers: LocalCallers::HandOff,
-    server_queue: ServerQueue::HandOff,
-    not_on_quorum: None,
-    ..PLAIN
-};
-
-pub(crate) static PLAIN_JOB_LOCK: ObjectSpec = ObjectSpec {
-    kind: ObjectKind::JobLock,
-    not_on_quorum: Some(COOLDOWN_ON_QUORUM),
-    ..PLAIN
-};
-
-const PLAIN: ObjectSpec = ObjectSpec {
-    layout: Layout::Plain,
-    ..ObjectSpec::new(ObjectKind::Mutex, |name| name.prefixed("lockkeeper_channel"))
-};
+use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target};
 
 pub(super) struct PlainMutexSteps;
 

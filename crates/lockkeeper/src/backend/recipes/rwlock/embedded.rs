@@ -2,12 +2,14 @@
 
 use super::fairness::{self, PRIORITY_EXTRA_TTL, READER_PRIORITY_AFTER, WRITER_POLL_INTERVAL};
 use super::hash::{RwLockHash, read_lock};
-use super::{READER, RwLockSteps, WAKE_ALL, WAKE_ONE, WRITER};
+use super::{RwLockSteps, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::mutex::{self, HeldBy};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, Value, token};
 use crate::base::owner::Owner;
-use crate::engine::{Acquire, Acquired, Busy, Cause, Release, Released, Renew, Renewed, StepError, Target};
+use crate::engine::{
+    Acquire, Acquired, Busy, Cause, READER, Release, Released, Renew, Renewed, StepError, Target, WRITER,
+};
 
 impl Steps for RwLockSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
@@ -102,7 +104,7 @@ fn set_flag(store: &mut Store<'_>, key: &str, ttl: u64) {
 
 /// A hash in which the caller is the only holder.
 fn new_hash(step: &Acquire) -> Value {
-    Value::hash(&[("mode", step.target.spec.mode), (step.owner.as_str(), "1")])
+    Value::hash(&[("mode", step.target.spec.mode()), (step.owner.as_str(), "1")])
 }
 
 /// Acquires the write hold, which also drops the fields of expired readers. A writer that will wait records an intent.
@@ -150,7 +152,7 @@ fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockH
     let key = target.hold_key(&step.owner);
     if lock.writes && lock.holds(from) {
         store.remove_field(target.key(), from.as_str());
-        set_field(store, target, "mode", READER.mode);
+        set_field(store, target, "mode", READER.mode());
         set_field(store, target, step.owner.as_str(), "1");
         store.put_text(&key, "1", lock.time_left.unwrap_or(0).max(step.lease));
         fairness::limit_priority(store, target);
@@ -209,7 +211,7 @@ fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Resul
     let longest = lock.longest_read_ttl(store, target, Some(owner));
     expire_with(store, target, longest);
     store.remove_field(target.key(), owner.as_str());
-    set_field(store, target, "mode", READER.mode);
+    set_field(store, target, "mode", READER.mode());
     let receivers = store.publish(&target.channel, WAKE_ALL);
     Ok(Released::Freed { receivers })
 }

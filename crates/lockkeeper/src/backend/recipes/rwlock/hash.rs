@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use crate::backend::recipes::store::{Store, Value, wrong_kind};
+use crate::backend::recipes::stored::is_digits;
 use crate::base::owner::Owner;
-use crate::engine::layout::is_digits;
 use crate::engine::{StepError, Target};
 
 /// How many read holds one step examines. Each is a key, and a hash may count any number of them.

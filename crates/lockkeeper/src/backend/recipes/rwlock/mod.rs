@@ -7,34 +7,10 @@ mod redis;
 
 pub(crate) use self::fairness::{RWLOCK_LUA, waiting_writers};
 pub(crate) use self::hash::read_hold_ttls;
+use crate::backend::recipes::stored::{KeyContent, StoredKeys};
 use crate::base::kind::ObjectKind;
 use crate::base::owner::is_writing;
-use crate::engine::Layout;
-use crate::engine::inspection::{Holder, Inspection, KeyContent, StoredKeys};
-use crate::engine::spec::{LocalCallers, ObjectSpec, OwnerIds, ServerQueue};
-
-/// One reader of many.
-pub(crate) static READER: ObjectSpec = ObjectSpec {
-    mode: "read",
-    local_callers: LocalCallers::Apart,
-    ..SIDE
-};
-
-/// The writer.
-pub(crate) static WRITER: ObjectSpec = ObjectSpec {
-    mode: "write",
-    owner_ids: OwnerIds::Writer,
-    server_queue: ServerQueue::Intents,
-    ..SIDE
-};
-
-const SIDE: ObjectSpec = ObjectSpec {
-    inspect,
-    not_on_quorum: Some(
-        "the turns of its readers and writers would have to match on all nodes; use an ordinary mutex, or one server",
-    ),
-    ..ObjectSpec::new(ObjectKind::RwLock, |name| name.prefixed("redisson_rwlock"))
-};
+use crate::engine::{Holder, Inspection, Layout, WRITER};
 
 /// Redisson's messages: the first wakes one waiter in each process, the second wakes all.
 const WAKE_ONE: i64 = 0;
@@ -43,11 +19,11 @@ const WAKE_ALL: i64 = 1;
 pub(super) struct RwLockSteps;
 
 /// Reports the readers or the writer, and the waiting writers.
-fn inspect(stored: &StoredKeys) -> Option<Inspection> {
+pub(super) fn inspect(stored: &StoredKeys) -> Option<Inspection> {
     let KeyContent::Fields(fields) = &stored.content else {
         return None;
     };
-    let is_written = stored.field("mode") == Some(WRITER.mode);
+    let is_written = stored.field("mode") == Some(WRITER.mode());
     let holders = fields.iter().filter(|(field, _)| *field != "mode");
     let holder = |(owner, holds): (&String, &String)| {
         let writes = is_written && is_writing(owner);

@@ -14,8 +14,9 @@ use std::sync::OnceLock;
 
 use redis::{Arg, Cmd, ToRedisArgs};
 
+use crate::backend::recipes::stored::{MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
 use crate::base::owner::Owner;
-use crate::engine::layout::{IDEMPOTENCY_TTL, MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
+use crate::engine::IDEMPOTENCY_TTL;
 
 /// Lua functions that several scripts share, and the constants that they and those scripts use.
 pub(crate) struct LuaLibrary {

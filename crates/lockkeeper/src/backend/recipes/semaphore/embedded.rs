@@ -7,7 +7,8 @@ use super::permits::{add, declare, leased, operate, reclaim, remove_expired};
 use crate::backend::recipes::number::read_counter;
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, Value, signed};
-use crate::engine::{Acquire, Acquired, Busy, NEVER, Operation, Outcome, Release, Released, Renew, Renewed, StepError};
+use crate::backend::recipes::stored::NEVER;
+use crate::engine::{Acquire, Acquired, Busy, Operation, Outcome, Release, Released, Renew, Renewed, StepError};
 
 impl Steps for SemaphoreSteps {
     /// Acquires one permit per id, all or none. A retry gets the same reply and never shortens the lease.

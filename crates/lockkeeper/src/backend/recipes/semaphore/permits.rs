@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::backend::recipes::number::{read_counter, record_kind, refresh_kind};
 use crate::backend::recipes::store::{Now, Store, Value, signed};
-use crate::engine::layout::NUMBER_LIMIT;
+use crate::backend::recipes::stored::NUMBER_LIMIT;
 use crate::engine::{Action, Cause, Operation, Outcome, StepError, Target};
 use crate::error::Refusal;
 

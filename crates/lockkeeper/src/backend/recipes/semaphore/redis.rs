@@ -7,7 +7,8 @@ use super::permits::OUT_OF_RANGE;
 use crate::backend::recipes::calls::{Calls, RenewalPart, Window, renewal_call};
 use crate::backend::recipes::number::{NUMBER_LUA, counter_call};
 use crate::backend::recipes::script::{LuaLibrary, Script, ScriptArg, ScriptCall, library, scripts};
-use crate::engine::{Acquire, Action, NEVER, ObjectSpec, Operation, Outcome, Release, StepError};
+use crate::backend::recipes::stored::NEVER;
+use crate::engine::{Acquire, Action, ObjectSpec, Operation, Outcome, Release, StepError};
 
 pub(crate) const SEMAPHORE_LUA: LuaLibrary = library!("shared.lua", NEVER, OUT_OF_RANGE);
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
+use crate::backend::recipes::stored::MAX_MODE_LEN;
 use crate::base::clock::Moment;
-use crate::engine::layout::MAX_MODE_LEN;
 
 /// The time at which a step runs, on the deadline clock and as server time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,7 +157,7 @@ impl Keyspace {
                 // Scores are server times, so they move too. `NEVER` does not.
                 for score in scores
                     .values_mut()
-                    .filter(|score| (1..crate::engine::NEVER).contains(*score))
+                    .filter(|score| (1..crate::backend::recipes::stored::NEVER).contains(*score))
                 {
                     *score -= i64::try_from(span.as_millis()).unwrap_or(0);
                 }

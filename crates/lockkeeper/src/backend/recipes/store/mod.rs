@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use self::keyspace::{KeyEntry, Keyspace};
 pub(crate) use self::keyspace::{Now, Value};
+use super::stored::kind_of_found;
 use crate::engine::{Cause, Message, SignalTable, StepError};
 
 /// The context of one step: the keys at one moment, and the messages to publish. All TTLs are milliseconds.
@@ -176,7 +177,7 @@ impl<'a> Store<'a> {
 
 /// The error for a key that holds another kind of object.
 pub(crate) fn wrong_kind(found: &str) -> StepError {
-    StepError::none(Cause::WrongKind(found.to_owned()))
+    StepError::none(Cause::WrongKind(kind_of_found(found)))
 }
 
 /// Converts a count or a time to a Redis integer, saturating.

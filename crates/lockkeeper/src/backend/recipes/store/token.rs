@@ -1,7 +1,7 @@
 //! Fencing tokens. They rise from grant to grant, follow the server time, and come in blocks for local hand-offs.
 
 use super::{Store, Value};
-use crate::engine::layout::{NUMBER_LIMIT, TOKENS_EXHAUSTED, is_digits};
+use crate::backend::recipes::stored::{NUMBER_LIMIT, TOKENS_EXHAUSTED, is_digits};
 use crate::engine::{Acquire, Acquired, Cause, StepError, Target};
 use crate::error::Refusal;
 

@@ -7,12 +7,13 @@ use redis::{Pipeline, ServerError, Value};
 use tokio::time::Instant;
 
 use super::Change;
+use crate::backend::recipes::stored::kind_of_found;
 use crate::backend::redis::connection::Connection;
 use crate::backend::redis::pool::Pool;
 use crate::backend::redis::refusal::server_refused;
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
-use crate::engine::{Cause, StepError, kind_of_found};
+use crate::engine::{Cause, StepError};
 use crate::error::{Effect, Error};
 
 /// A connection that watches keys, and the values that it read.

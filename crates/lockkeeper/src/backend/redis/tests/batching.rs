@@ -8,6 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::backend::recipes::mutex::ACQUIRE_BATCH;
+use crate::base::kind::ObjectKind;
 use crate::engine::Cause;
 use crate::error::{Effect, Refusal};
 
@@ -79,7 +80,10 @@ async fn each_acquire_of_a_mixed_batch_gets_its_own_result() {
             .ask::<()>(&["SET", "redisson_lock_token:{fenced}", "6000000000000000"])
             .await;
         let results = acquire_all(&stage, &acquires(layout, ["list", "ahead", "free", "fenced"])).await;
-        assert_eq!(results[0], Err(StepError::none(Cause::WrongKind("list".to_owned()))));
+        assert_eq!(
+            results[0],
+            Err(StepError::none(Cause::WrongKind(ObjectKind::Other("list"))))
+        );
         assert_eq!(results[1], Ok(Acquired::granted(5_000_000_000_000_001, 1)));
         assert!(matches!(results[2], Ok(Acquired::Granted { .. })));
         assert_eq!(results[3], Ok(Acquired::granted(6_000_000_000_000_001, 1)));

@@ -6,9 +6,9 @@ use redis::aio::MultiplexedConnection;
 use super::*;
 use crate::backend::embedded::EmbeddedEngine;
 use crate::backend::embedded::tests::Foreign;
-use crate::backend::recipes::{all_specs, samples};
+use crate::backend::recipes::samples;
 use crate::backend::redis::loading::all;
-use crate::engine::{Busy, FAIR_MUTEX, ObjectSpec, SEMAPHORE, Waiting};
+use crate::engine::{Busy, FAIR_MUTEX, ObjectSpec, SEMAPHORE, Waiting, all_specs};
 
 /// The server CPU time allowed per script. Unlike elapsed time, it does not depend on the machine's load.
 ///

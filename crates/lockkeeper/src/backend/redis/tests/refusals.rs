@@ -1,12 +1,9 @@
 //! Server errors, and the state that they leave.
 
 use super::*;
+use crate::backend::recipes::store::wrong_kind;
 use crate::engine::Cause;
 use crate::error::{Effect, Refusal};
-
-fn wrong_kind(found: &str) -> StepError {
-    StepError::none(Cause::WrongKind(found.to_owned()))
-}
 
 /// Waits until acquiring a free name is refused, and returns the refusal.
 async fn refusal(stage: &Stage, name: &str) -> (Refusal, Effect, String) {

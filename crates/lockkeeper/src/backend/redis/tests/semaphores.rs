@@ -7,9 +7,10 @@ use lockkeeper_testkit::wait_until;
 use redis::aio::PubSub;
 
 use super::*;
+use crate::backend::recipes::stored::NEVER;
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
-use crate::engine::{Action, Busy, COUNTING_SEMAPHORE, Cause, LATCH, NEVER, ObjectSpec, Operation, Outcome, SEMAPHORE};
+use crate::engine::{Action, Busy, COUNTING_SEMAPHORE, Cause, LATCH, ObjectSpec, Operation, Outcome, SEMAPHORE};
 use crate::error::Refusal;
 
 /// A separate client that subscribes to every channel.

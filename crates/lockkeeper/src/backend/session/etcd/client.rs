@@ -16,7 +16,7 @@ use super::keys::KeyRoot;
 use super::messages::Rpc;
 use super::status::is_member_fault;
 use crate::backend::session::config::ConsensusConfig;
-use crate::backend::session::session::SessionFuture;
+use crate::backend::session::store::SessionFuture;
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
 use crate::error::Effect;

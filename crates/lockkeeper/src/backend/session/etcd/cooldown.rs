@@ -12,8 +12,8 @@ use super::lease::grant;
 use super::messages::{Compare, RequestOp, RevokeRequest, TxnRequest};
 use super::status;
 use crate::backend::session::record::unix_time;
-use crate::backend::session::session::NewEntry;
 use crate::backend::session::snapshot::Entry;
+use crate::backend::session::store::NewEntry;
 use crate::engine::StepError;
 
 /// How far a reader's wall clock may be ahead of the writer's without ending a cooldown early.

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use super::messages::KeyValue;
 use crate::backend::session::path::{escape, unescape};
-use crate::backend::session::session::NewEntry;
 use crate::backend::session::snapshot::{Entry, ObjectRecord, Role};
+use crate::backend::session::store::NewEntry;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 

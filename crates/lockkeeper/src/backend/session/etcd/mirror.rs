@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 use super::keys::{self, ParsedKey};
 use super::messages::{KeyEvent, KeyValue};
-use crate::backend::session::session::WatchEvent;
 use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, excerpt};
+use crate::backend::session::store::WatchEvent;
 use crate::base::owner::Owner;
 use crate::engine::{Cause, StepError};
 

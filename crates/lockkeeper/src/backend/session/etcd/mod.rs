@@ -24,7 +24,7 @@ use std::sync::atomic::Ordering;
 use self::client::EtcdClient;
 use self::session::EtcdSession;
 use crate::backend::session::config::ConsensusConfig;
-use crate::backend::session::session::{Ensemble, MemberFacts, NameAccess, Session, SessionFuture};
+use crate::backend::session::store::{Ensemble, MemberFacts, NameAccess, Session, SessionFuture};
 use crate::base::clock::Clock;
 use crate::error::Error;
 

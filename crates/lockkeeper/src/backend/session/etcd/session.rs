@@ -14,8 +14,8 @@ use super::messages::{Compare, RangeRequest, RequestOp, TimeToLiveRequest, TxnRe
 use super::queue::QueueReader;
 use super::{keys, status};
 use crate::backend::recipes::store::signed;
-use crate::backend::session::session::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
+use crate::backend::session::store::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::base::clock::Clock;
 use crate::base::name::Name;
 use crate::base::task;

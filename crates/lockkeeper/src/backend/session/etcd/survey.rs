@@ -8,7 +8,7 @@ use super::connection::MemberConnection;
 use super::messages::{MemberListRequest, StatusRequest};
 use super::status::has_no_leader;
 use crate::backend::session::config::ConsensusConfig;
-use crate::backend::session::session::{MemberFacts, MemberRole};
+use crate::backend::session::store::{MemberFacts, MemberRole};
 use crate::connect::HostSearch;
 use crate::engine::StepError;
 use crate::engine::diagnosis::Severity::{Note, Serious, Warning};

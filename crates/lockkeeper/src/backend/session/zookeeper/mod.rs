@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use self::members::ZooKeeperMembers;
 use self::session::ZooKeeperSession;
 use crate::backend::session::config::ConsensusConfig;
-use crate::backend::session::session::{Ensemble, MemberFacts, Session, SessionFuture};
+use crate::backend::session::store::{Ensemble, MemberFacts, Session, SessionFuture};
 use crate::base::clock::Clock;
 use crate::error::Error;
 

@@ -4,8 +4,8 @@
 //! ignores the rest. The serial keeps paths unique, because the numbers restart when an empty parent is deleted.
 
 use crate::backend::session::path::{escape, unescape};
-use crate::backend::session::session::NewEntry;
 use crate::backend::session::snapshot::{Entry, Role};
+use crate::backend::session::store::NewEntry;
 use crate::base::owner::Owner;
 
 /// The parent of a semaphore's applicants, as in Curator's `InterProcessSemaphoreV2`.

@@ -19,8 +19,8 @@ use super::read::{empty_snapshot, read_nodes};
 use super::size::path_bytes;
 use super::tree::NodeTree;
 use super::uncontended::SoleEntry;
-use crate::backend::session::session::{Committed, NameChange, NewEntry};
 use crate::backend::session::snapshot::{Entry, Role, Snapshot};
+use crate::backend::session::store::{Committed, NameChange, NewEntry};
 use crate::base::lease::whole_milliseconds;
 use crate::error::Effect;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::backend::recipes::{all_specs, samples};
+use crate::backend::recipes::samples;
 use crate::backend::redis::inspect::inspect_call;
 use crate::base::name::Name;
-use crate::engine::ObjectSpec;
+use crate::engine::{ObjectSpec, all_specs};
 
 const NAME: &str = "NAME";
 

@@ -13,13 +13,12 @@ use fastrand::Rng;
 
 pub(super) use self::fair::fair_waiters;
 use crate::backend::embedded::tests::Foreign;
-use crate::backend::recipes::all_specs;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
     BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, ForceRelease, Inspect, MULTI_MUTEX, MUTEX, ObjectSpec,
-    PLAIN_MUTEX, QueueEntry, READER, SEMAPHORE, Step, Target, WRITER,
+    PLAIN_MUTEX, QueueEntry, READER, SEMAPHORE, Step, Target, WRITER, all_specs,
 };
 
 /// The next event on both engines.
@@ -157,7 +156,7 @@ impl Moves {
     /// Records a grant, so that later steps can use its owner.
     pub(super) fn note_granted(&mut self, target: &Arc<Target>, owner: &Owner) {
         let mut known = self.targets.iter().chain(&self.sets);
-        let index = known.position(|known| known == target);
+        let index = known.position(|known| known.spec == target.spec && known.name == target.name);
         self.granted
             .insert(index.expect("only known targets are asked for"), owner.clone());
     }

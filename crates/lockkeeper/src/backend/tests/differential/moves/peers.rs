@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::{Foreign, LARGEST_BLOCK, Move, Moves, NUMBER_NAMES, NUMBERS};
-use crate::engine::NEVER;
+use crate::backend::recipes::stored::NEVER;
 
 impl Moves {
     /// Writes held, expired or unlimited permits, a value of a wrong type, or a counter.

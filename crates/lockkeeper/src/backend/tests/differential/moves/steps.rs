@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use super::{
-    BARRIER, COUNTING_SEMAPHORE, KINDS, LARGEST_BLOCK, LONGEST_LEASE, Move, Moves, NAMES, Owner, QUEUE_NAMES, READER,
-    RWLOCK_KINDS, RWLOCK_NAMES, SEMAPHORE, Step, overlap,
+    KINDS, LARGEST_BLOCK, LONGEST_LEASE, Move, Moves, NAMES, Owner, QUEUE_NAMES, RWLOCK_KINDS, RWLOCK_NAMES, Step,
+    overlap,
 };
-use crate::backend::recipes::all_specs;
 use crate::backend::recipes::calls_of;
 use crate::base::kind::ObjectKind;
 use crate::engine::{
-    Acquire, Action, BarrierAction, Cooldown, InFlightRequests, Inspect, LATCH, Operation, Release, Renew, Target,
-    Waiting, job_lock_in,
+    Acquire, Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cooldown, InFlightRequests, Inspect, LATCH, Operation,
+    READER, Release, Renew, SEMAPHORE, Target, Waiting, all_specs, job_lock_in,
 };
 
 impl Moves {

@@ -2,10 +2,9 @@
 
 use crate::backend::recipes::number;
 use crate::backend::recipes::store::{Store, Value, wrong_kind};
+use crate::backend::recipes::stored::{cooldown_marker, is_data, is_number};
 use crate::base::owner::Owner;
-use crate::engine::{
-    Busy, Cooldown, Layout, Message, Release, Released, StepError, Target, cooldown_marker, is_data, is_number,
-};
+use crate::engine::{Busy, Cooldown, Layout, Message, Release, Released, StepError, Target};
 
 /// How many fair waiters a release tries to wake before it gives up.
 pub(super) const MAX_FAIR_WAKE_UPS: usize = 64;
@@ -20,7 +19,7 @@ pub(crate) enum HeldBy {
 
 /// Reads the holder. Fails if the key is not a lock of the target's layout and mode.
 pub(crate) fn held_by(store: &mut Store<'_>, target: &Target, owner: &str) -> Result<HeldBy, StepError> {
-    let mode = Some(target.spec.mode).filter(|mode| !mode.is_empty());
+    let mode = Some(target.spec.mode()).filter(|mode| !mode.is_empty());
     let is_caller = match (store.get(target.key()).map(|entry| &entry.value), target.spec.layout) {
         (None, _) => return Ok(HeldBy::Nobody),
         (Some(Value::Hash(fields)), Layout::Redisson) if fields.get("mode").map(String::as_str) == mode => {

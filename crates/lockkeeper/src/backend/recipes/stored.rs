@@ -1,0 +1,167 @@
+//! The values that the objects store, and the rules that recognise them.
+
+use std::collections::{BTreeMap, HashMap};
+
+use crate::base::kind::ObjectKind;
+use crate::base::owner::Owner;
+use crate::base::token::Token;
+use crate::engine::{Holder, ObjectSpec, OwnerIds, QueuedWaiter, WRITER, all_specs};
+
+/// Tokens and counts stay below this, so that they are exact in Lua and JavaScript too.
+pub(crate) const NUMBER_LIMIT: u64 = Token::LIMIT;
+
+/// The message of the error for a token that would reach [`NUMBER_LIMIT`].
+pub(crate) const TOKENS_EXHAUSTED: &str =
+    "the fencing tokens of this name have reached 2^53, or a token key is invalid";
+
+/// A longer `mode` field cannot be ours, and is not read.
+pub(crate) const MAX_MODE_LEN: usize = 16;
+
+/// A longer kind record cannot be ours.
+pub(crate) const MAX_KIND_LEN: usize = 32;
+
+/// The expiry that Redisson writes for a permit without a lease.
+pub(crate) const NEVER: i64 = 922_337_203_685_477;
+
+/// Precedes the last owner id during a cooldown. Only a retry of that owner's release still matches it.
+const COOLDOWN_PREFIX: &str = "lockkeeper_cooldown:";
+
+/// The value that replaces the owner id during a cooldown.
+pub(crate) fn cooldown_marker(owner: &Owner) -> String {
+    format!("{COOLDOWN_PREFIX}{}", owner.as_str())
+}
+
+/// The prefix of the keys in which Redisson stores the result of an unlock. Old versions leave thousands behind.
+pub(crate) const UNLOCK_LATCH: &str = "redisson_unlock_latch";
+
+/// Whether a key and its value are such a stored result, and so not a lock.
+pub(crate) fn is_unlock_latch(name: &str, text: &str) -> bool {
+    let rest = name.strip_prefix(UNLOCK_LATCH);
+    matches!(text, "0" | "1") && rest.is_some_and(|rest| rest.starts_with(':'))
+}
+
+/// Whether a hash without expiry is application data. A mutex has exactly one field, with a hold count.
+pub(crate) fn is_data<'a>(mut values: impl Iterator<Item = &'a str>) -> bool {
+    let is_count = |text: &str| !text.starts_with('0') && is_digits(text);
+    !values.next().is_some_and(is_count) || values.next().is_some()
+}
+
+/// Whether a string looks like the counter of a semaphore or latch.
+pub(crate) fn is_number(text: &str) -> bool {
+    is_digits(text.strip_prefix('-').unwrap_or(text))
+}
+
+/// Whether a string can be the name of an object kind in a kind record.
+pub(crate) fn is_name(text: &str) -> bool {
+    let is_letter = |byte: u8| byte.is_ascii_lowercase();
+    text.len() <= MAX_KIND_LEN
+        && text.bytes().next().is_some_and(is_letter)
+        && text.bytes().all(|byte| is_letter(byte) || byte == b' ')
+}
+
+/// Parses the counter of a semaphore or latch: an integer as Redis writes it, within [`NUMBER_LIMIT`].
+pub(crate) fn parse_counter(text: &str) -> Option<i64> {
+    let number: i64 = text.parse().ok()?;
+    (number.to_string() == text && number.unsigned_abs() < NUMBER_LIMIT).then_some(number)
+}
+
+pub(crate) fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Whether a stored owner id is a cooldown marker.
+pub(crate) fn is_cooldown_marker(text: &str) -> bool {
+    text.starts_with(COOLDOWN_PREFIX)
+}
+
+/// The field `mode` of a barrier's hash.
+pub(crate) const BARRIER_MODE: &str = "barrier";
+
+/// The field `mode` of an election's hash.
+pub(crate) const ELECTION_MODE: &str = "election";
+
+impl ObjectSpec {
+    /// The field `mode` of the hash under the object's name; empty if it has none.
+    pub(in crate::backend) fn mode(&self) -> &'static str {
+        match self.kind {
+            ObjectKind::RwLock if self == &WRITER => "write",
+            ObjectKind::RwLock => "read",
+            ObjectKind::Election => ELECTION_MODE,
+            ObjectKind::Barrier => BARRIER_MODE,
+            _ => "",
+        }
+    }
+}
+
+/// Parses the kind that a step reported for a wrong key.
+///
+/// `found` is a Redis type with the mode of a hash, the name in a kind record, or `permits` for a counter with leased
+/// permits.
+pub(crate) fn kind_of_found(found: &str) -> ObjectKind {
+    let mode = found.strip_prefix("hash ").filter(|mode| !mode.is_empty());
+    let spec = all_specs().find(|spec| {
+        let has_permits = found == "permits" && spec.owner_ids == OwnerIds::Permits;
+        Some(spec.mode()) == mode || spec.kind.name() == found || has_permits
+    });
+    let types = ["string", "list", "set", "zset", "stream"];
+    match (spec, types.into_iter().find(|known| *known == found)) {
+        (Some(spec), _) => spec.kind,
+        (None, Some(known)) => ObjectKind::Other(known),
+        (None, None) if found.starts_with("hash") => ObjectKind::Other("hash"),
+        (None, None) => ObjectKind::Other("value of a module"),
+    }
+}
+
+/// The raw contents of a name's key and helper keys, for any kind of object.
+#[derive(Debug, Default)]
+pub(crate) struct StoredKeys {
+    pub(crate) content: KeyContent,
+    /// The key's time to live in milliseconds.
+    pub(crate) time_left: Option<u64>,
+    /// The last token on record.
+    pub(crate) token: Option<u64>,
+    /// When the keys were read, in microseconds.
+    pub(crate) server_time: u64,
+    /// The kind that Lockkeeper recorded for an integer key.
+    pub(crate) number_kind: Option<String>,
+    pub(crate) permits: Option<LeasedPermits>,
+    /// For each holder of a read-write lock, the milliseconds until its last read hold expires.
+    pub(crate) read_holds: HashMap<String, Option<u64>>,
+    /// The processes in the queue of a mutex.
+    pub(crate) queue: Vec<QueuedWaiter>,
+    pub(crate) fair_queue: Vec<QueuedWaiter>,
+    /// The writers that wait for a read-write lock.
+    pub(crate) writers: Vec<QueuedWaiter>,
+    /// The participants that wait at a barrier.
+    pub(crate) parties: Vec<QueuedWaiter>,
+}
+
+/// The leased permits of a semaphore.
+#[derive(Debug, Default)]
+pub(crate) struct LeasedPermits {
+    pub(crate) held: i64,
+    /// Expired permits. They are available, although the stored counter does not include them yet.
+    pub(crate) ended: i64,
+    pub(crate) holders: Vec<Holder>,
+}
+
+/// The value of a name's key.
+#[derive(Debug, Default)]
+pub(crate) enum KeyContent {
+    #[default]
+    Nothing,
+    Text(String),
+    Fields(BTreeMap<String, String>),
+    /// The Redis type of a key that cannot be an object.
+    Other(&'static str),
+}
+
+impl StoredKeys {
+    /// A field's value, if the key is a hash.
+    pub(crate) fn field(&self, name: &str) -> Option<&str> {
+        match &self.content {
+            KeyContent::Fields(fields) => fields.get(name).map(String::as_str),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Why a step failed, and the public error that reports it.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::Target;
+use crate::base::clock::Moment;
+use crate::base::kind::ObjectKind;
+use crate::base::name::Name;
+use crate::error::{Effect, Error, NodeOutcome, Refusal, TlsFault, may_find_a_quorum, rounded};
+
+/// A server that is silent for this long counts as unavailable rather than slow.
+pub(crate) const NO_REPLY_AFTER: Duration = Duration::from_millis(250);
+
+/// Formats the message for a [`Cause::NoReply`].
+pub(crate) fn no_reply(missing: &str, silence: Duration) -> String {
+    format!("timed out after {:?} with no {missing}", rounded(silence))
+}
+
+/// Why a step failed, and whether it may have run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StepError {
+    pub(crate) cause: Cause,
+    /// Whether the step may have run.
+    pub(crate) effect: Effect,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// No connection, or a broken one.
+    Unreachable(String),
+    /// A timeout: what the client waited for, and how long the server has been silent. The server may only be slow.
+    NoReply(&'static str, Duration),
+    /// The request arrived after its use-by time. The reply corrected the engine's estimate of the server's clock, so
+    /// the step can be retried immediately.
+    Late,
+    /// TLS failed, usually because one side rejected the other's certificate.
+    Tls(TlsFault, String),
+    /// The server replied with an error.
+    Refused(Refusal, String),
+    /// The name holds another kind of object.
+    WrongKind(ObjectKind),
+    /// Like `WrongKind`, for the member of a multi mutex at this index.
+    WrongMember(usize, ObjectKind),
+    /// The step ran, but too few replicas confirmed it in time.
+    Unconfirmed { confirmed: u32, wanted: u32 },
+    /// The server lost its data or was replaced. Grants resume after `left`.
+    Quarantined { left: Duration },
+    /// The lease could outlive a quarantine, or its margin would use up the session timeout.
+    Lease(Box<Error>),
+    /// The hold that the step should convert does not exist.
+    NotHeld,
+    /// Too few nodes of a quorum gave a usable reply.
+    NoQuorum(NoQuorum),
+}
+
+/// The result from each node of a quorum, and how many had to agree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NoQuorum {
+    pub(crate) needed: usize,
+    pub(crate) nodes: Vec<(String, NodeOutcome)>,
+}
+
+impl StepError {
+    pub(crate) fn none(cause: Cause) -> Self {
+        Self {
+            cause,
+            effect: Effect::None,
+        }
+    }
+
+    pub(crate) fn possible(cause: Cause) -> Self {
+        Self {
+            cause,
+            effect: Effect::Possible,
+        }
+    }
+
+    /// The error for a request that was never sent, because there was no usable connection.
+    pub(crate) fn not_sent(reason: impl Into<String>) -> Self {
+        Self::none(Cause::Unreachable(reason.into()))
+    }
+
+    /// The error for a step that the object does not have. The services never request such a step.
+    pub(crate) fn not_offered(target: &Target) -> Self {
+        Self::none(Cause::WrongKind(target.spec.kind))
+    }
+
+    /// Whether the connection failed or timed out before a reply arrived.
+    pub(crate) const fn is_unanswered(&self) -> bool {
+        matches!(self.cause, Cause::Unreachable(_) | Cause::NoReply(..))
+    }
+
+    /// Whether the request can have no further effect, because it was answered or never sent.
+    pub(crate) fn is_final(&self) -> bool {
+        !self.is_unanswered() || self.effect == Effect::None
+    }
+
+    /// Whether the only problem is a silence that is too short to count as an outage.
+    pub(crate) fn is_inconclusive(&self) -> bool {
+        match &self.cause {
+            Cause::NoReply(_, silence) => *silence < NO_REPLY_AFTER,
+            Cause::NoQuorum(NoQuorum { needed, nodes }) => {
+                let is_lost =
+                    |(_, outcome): &&_| matches!(outcome, NodeOutcome::Unreachable(_) | NodeOutcome::Refused(..));
+                let is_pending = |(_, outcome): &_| matches!(outcome, NodeOutcome::Pending);
+                nodes.len() - nodes.iter().filter(is_lost).count() >= *needed && nodes.iter().any(is_pending)
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether a retry may succeed without an operator's intervention.
+    pub(crate) fn is_transient(&self) -> bool {
+        match &self.cause {
+            Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Late | Cause::Quarantined { .. } => true,
+            Cause::Refused(refusal, _) => refusal.is_transient(),
+            Cause::WrongKind(_) | Cause::WrongMember(..) | Cause::NotHeld | Cause::Tls(..) => false,
+            Cause::Unconfirmed { .. } | Cause::Lease(_) => false,
+            Cause::NoQuorum(none) => may_find_a_quorum(&none.nodes, none.needed),
+        }
+    }
+
+    /// Converts to the public error, after the last retry.
+    pub(crate) fn into_error(self, doing: &'static str, target: &Target) -> Error {
+        match self.cause {
+            Cause::WrongMember(member, _) => {
+                let spec = target.spec.member.unwrap_or(target.spec);
+                self.into_error_of(doing, target.name_of(member), spec.kind)
+            }
+            _ => self.into_error_of(doing, &target.name, target.spec.kind),
+        }
+    }
+
+    /// Like [`into_error`](Self::into_error), for a step that has a name but no target.
+    pub(crate) fn into_error_of(self, doing: &'static str, name: &Name, wanted: ObjectKind) -> Error {
+        match self.cause {
+            Cause::WrongKind(found) | Cause::WrongMember(_, found) => Error::WrongKind {
+                name: name.to_string(),
+                wanted,
+                found,
+            },
+            _ => self.into_nameless_error(doing),
+        }
+    }
+
+    /// Like [`into_error`](Self::into_error), for a request that concerns no name.
+    pub(crate) fn into_nameless_error(self, doing: &'static str) -> Error {
+        let effect = self.effect;
+        let unreachable = |detail| Error::Unreachable { doing, detail, effect };
+        match self.cause {
+            Cause::Unreachable(detail) => unreachable(detail),
+            Cause::WrongKind(found) | Cause::WrongMember(_, found) => unreachable(found.to_string()),
+            Cause::NoReply(missing, silence) => unreachable(no_reply(missing, silence)),
+            Cause::Late => unreachable("too slow: every request arrived after its use-by time".to_owned()),
+            Cause::Tls(fault, detail) => Error::Tls {
+                fault: fault.as_str(),
+                detail,
+            },
+            Cause::Refused(refusal, detail) => Error::Refused {
+                refusal,
+                detail,
+                effect,
+            },
+            Cause::NoQuorum(NoQuorum { needed, nodes }) => Error::NoQuorum {
+                doing,
+                needed,
+                nodes,
+                effect,
+            },
+            Cause::Unconfirmed { confirmed, wanted } => Error::Unconfirmed { confirmed, wanted },
+            Cause::Quarantined { left } => Error::Quarantined { left, effect },
+            Cause::Lease(error) => *error,
+            Cause::NotHeld => Error::GONE,
+        }
+    }
+}
+
+/// Why a hold or a session is not being renewed, for the report of its loss.
+///
+/// It has the time at which the first unconfirmed renewal was sent, and the last error since then.
+#[derive(Debug)]
+pub(crate) struct RenewalRecord(Mutex<Option<(Moment, Option<StepError>)>>);
+
+impl RenewalRecord {
+    pub(crate) const fn new() -> Self {
+        Self(Mutex::new(None))
+    }
+
+    fn state(&self) -> MutexGuard<'_, Option<(Moment, Option<StepError>)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn sending(&self, now: Moment) {
+        self.state().get_or_insert((now, None));
+    }
+
+    pub(crate) fn confirmed(&self) {
+        *self.state() = None;
+    }
+
+    /// Records an error. The last tries before a deadline have little time, so their timeouts replace no other error.
+    pub(crate) fn failed(&self, error: &StepError) {
+        if let Some((_, last)) = &mut *self.state()
+            && (last.is_none() || !error.is_inconclusive())
+        {
+            *last = Some(error.clone());
+        }
+    }
+
+    /// Why the last renewal is unconfirmed, if it is.
+    pub(crate) fn failure(&self, now: Moment) -> Option<StepError> {
+        let (since, last) = self.state().clone()?;
+        Some(last.unwrap_or_else(|| StepError::possible(Cause::NoReply("answer", now.since(since)))))
+    }
+}

@@ -1,0 +1,200 @@
+//! The operations of semaphores, latches and barriers, and their results.
+
+use std::sync::Arc;
+
+use super::{InFlightRequests, Target};
+use crate::base::owner::Owner;
+
+/// TTL of an operation's stored result in milliseconds. No duplicate request can arrive later than this.
+pub(crate) const IDEMPOTENCY_TTL: u64 = 60_000;
+
+/// Replaces the count in the reply to a waiter: the latch was opened.
+pub(crate) const LATCH_OPENED: i64 = 0;
+
+/// The latch was removed.
+pub(crate) const LATCH_REMOVED: i64 = -1;
+
+/// The latch is gone, but not by one of our steps.
+pub(crate) const LATCH_GONE: i64 = -2;
+
+/// The action of an [`Operation`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Sets the count of a latch that has none. Returns 1 if it did, else 0.
+    SetCount(u64),
+    /// Decrements a latch. Returns the remaining count.
+    CountDown,
+    /// Returns the count of a latch.
+    Count,
+    /// Returns the count and TTL of a latch, or how it ended (such as [`LATCH_OPENED`]) after `since`.
+    ///
+    /// `since` is the server time in microseconds at which the waiter saw it closed, or 0.
+    AwaitLatch { since: u64 },
+    /// Deletes a latch whatever its count. Returns 1 if it existed, else 0.
+    RemoveLatch,
+    /// Raises the last recorded token to `floor` and returns it, for a hold that several servers granted.
+    ///
+    /// `lease` is in milliseconds. The idempotency key is the owner id.
+    RaiseToken { floor: u64, lease: u64 },
+    /// Returns 1 if this owner holds the mutex and no other client is known to wait for it, else 0.
+    ///
+    /// The idempotency key is the owner id.
+    CheckWaiters,
+    /// An operation on a barrier.
+    Barrier(BarrierAction),
+    /// Creates a semaphore unless it exists, with an optional TTL in milliseconds. Returns 1 if it did, else 0.
+    TrySetPermits { permits: u64, life: Option<u64> },
+    /// Sets the total of a semaphore with leased permits, including the held ones.
+    SetPermits(u64),
+    /// Adds or removes permits. Returns 0 if the semaphore must exist and does not, else 1.
+    AddPermits { permits: i64, if_there: bool },
+    /// Removes all available permits. Returns their number.
+    DrainPermits,
+    /// Returns the numbers of available and held permits.
+    CountPermits,
+    /// Deletes a semaphore and its held permits. Returns 1 if it existed, else 0.
+    RemovePermits,
+}
+
+impl Action {
+    /// Whether a retry would change the state again, so that the result must be stored.
+    pub(crate) const fn is_change(self) -> bool {
+        match self {
+            Self::Count | Self::AwaitLatch { .. } | Self::CountPermits => false,
+            Self::RaiseToken { .. } | Self::CheckWaiters => false,
+            // A participant's seat already makes its steps idempotent.
+            Self::Barrier(action) => matches!(action, BarrierAction::Reset { .. }),
+            _ => true,
+        }
+    }
+}
+
+/// A step other than acquire, renew and release.
+///
+/// The result of a change is stored under its idempotency key. A retry gets that result and changes nothing.
+#[derive(Clone, Debug)]
+pub(crate) struct Operation {
+    pub(crate) target: Arc<Target>,
+    pub(crate) action: Action,
+    pub(crate) idempotency_key: Owner,
+    pub(crate) requests: Arc<InFlightRequests>,
+}
+
+impl Operation {
+    pub(crate) fn new(target: &Arc<Target>, action: Action, idempotency_key: &Owner) -> Self {
+        Self {
+            target: Arc::clone(target),
+            action,
+            idempotency_key: idempotency_key.clone(),
+            requests: Arc::new(InFlightRequests::new()),
+        }
+    }
+}
+
+/// The result of an operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Number(i64),
+    /// For a waiter of a latch: the count or how the latch ended, and its TTL in milliseconds if it has one.
+    Latch {
+        count: i64,
+        time_left: Option<u64>,
+        /// Stands in for the server time as the waiter's next `since`, if the servers report no time.
+        version: Option<u64>,
+    },
+    /// For a participant of a barrier.
+    ParticipantState(ParticipantState),
+    Barrier(BarrierState),
+    Permits {
+        available: i64,
+        acquired: i64,
+    },
+}
+
+impl Outcome {
+    /// The state of a barrier's participant.
+    pub(crate) const fn participant_state(&self) -> ParticipantState {
+        match self {
+            Self::ParticipantState(state) => *state,
+            _ => ParticipantState::Left,
+        }
+    }
+
+    /// The number that most actions return.
+    pub(crate) const fn number(&self) -> i64 {
+        match self {
+            Self::Number(number) | Self::Latch { count: number, .. } => *number,
+            Self::ParticipantState(_) | Self::Barrier(_) => 0,
+            Self::Permits { available, .. } => *available,
+        }
+    }
+}
+
+/// An operation on a barrier. Each may be retried.
+///
+/// A participant is identified by its idempotency key, which it keeps from its arrival until it leaves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BarrierAction {
+    /// Joins the current round. The last participant opens it: at once, or with `Open` if it `acts`.
+    Arrive { parties: u64, lease: u64, acts: bool },
+    /// Renews the participant's lease (in milliseconds), and returns the state of its round.
+    Heartbeat { lease: u64 },
+    /// Opens the round after the last participant has run its action.
+    Open,
+    /// Leaves the round, which breaks it unless it has opened.
+    Leave,
+    /// Breaks the current round if it has participants, and starts a new one.
+    Reset { parties: u64 },
+    /// Returns the state of the barrier.
+    Query,
+}
+
+/// The state of a round, as one participant sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ParticipantState {
+    /// The round is not open yet. The next lease expires in `time_left` milliseconds.
+    Waiting { seat: BarrierSeat, time_left: Option<u64> },
+    /// This participant arrived last, and must run its action.
+    Acting(BarrierSeat),
+    /// All participants have arrived, and the action has run.
+    Opened(BarrierSeat),
+    /// The round is broken, or no longer on record.
+    Broken,
+    /// This step broke the round.
+    Left,
+    /// The barrier has this other number of participants.
+    OtherParties(u64),
+    /// The round is full and its action is running, so the caller must arrive again. The next lease expires in
+    /// `time_left` milliseconds.
+    Full { time_left: Option<u64> },
+}
+
+/// A participant's round, and its arrival index from 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BarrierSeat {
+    pub(crate) round: u64,
+    pub(crate) index: u64,
+}
+
+/// The state of a [`Barrier`](crate::Barrier) on the server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BarrierState {
+    /// The number of participants that a round needs. `None` if the barrier has expired or was never used.
+    pub parties: Option<u32>,
+    /// The number of participants that are waiting.
+    pub waiting: u32,
+    /// Whether the barrier is broken.
+    pub broken: bool,
+}
+
+impl BarrierState {
+    /// Converts the stored numbers. `parties` is 0 if the barrier does not exist.
+    pub(crate) fn new(parties: u64, waiting: u64, broken: bool) -> Self {
+        Self {
+            parties: (parties > 0).then(|| parties.try_into().unwrap_or(u32::MAX)),
+            waiting: waiting.try_into().unwrap_or(u32::MAX),
+            broken,
+        }
+    }
+}
