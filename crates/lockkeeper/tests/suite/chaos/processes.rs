@@ -15,8 +15,8 @@ use lockkeeper_testkit::register::{RegisterClient, RegisterServer};
 use lockkeeper_testkit::{Process, RedisServer, boot_time_ns, wait_until};
 use redis::cmd;
 
-use crate::fixture::lifecycle::{SOON, ms};
 use crate::fixture::worker;
+use crate::fixture::{SOON, ms};
 
 const WORKERS: usize = 4;
 const TASKS: u64 = 8;

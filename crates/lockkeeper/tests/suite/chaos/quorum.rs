@@ -10,7 +10,7 @@ use lockkeeper::{HoldState, Keeper, Layout, Lease, Mutex};
 use lockkeeper_testkit::history::{History, Recorder, Sharing};
 use lockkeeper_testkit::{Matcher, boot_time_ns};
 
-use crate::fixture::masters::{Bed, ms};
+use crate::fixture::{Bed, ms};
 
 const LEASE: Duration = Duration::from_millis(800);
 const KEEPERS: usize = 4;
@@ -21,12 +21,12 @@ const SOAK: &str = "LOCKKEEPER_SOAK_SECONDS";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes() {
-    run(Bed::new(3, Layout::Redisson)).await;
+    run(Bed::quorum(3, Layout::Redisson)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_nodes() {
-    run(Bed::new(5, Layout::Plain)).await;
+    run(Bed::quorum(5, Layout::Plain)).await;
 }
 
 async fn run(bed: Bed) {

@@ -8,7 +8,8 @@ use lockkeeper_testkit::history::checker::Fault;
 use lockkeeper_testkit::{ReplicatedGroup, boot_time_ns, wait_until};
 
 use super::callers::{Callers, LEASE};
-use crate::fixture::group::{SOON, keeper_with, ms};
+use crate::fixture::ms;
+use crate::fixture::sentinel::{SOON, keeper_with};
 
 const KEEPERS: usize = 3;
 

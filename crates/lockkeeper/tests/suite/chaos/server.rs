@@ -14,7 +14,7 @@ use lockkeeper_testkit::{RedisServer, wait_until};
 use redis::cmd;
 use tokio::task::JoinSet;
 
-use crate::fixture::stage::{SOON, soon};
+use crate::fixture::{SOON, soon};
 
 type Guard = (Option<HoldHandle>, Box<dyn Any + Send>);
 type Call = Pin<Box<dyn Future<Output = Result<Guard, Error>> + Send>>;

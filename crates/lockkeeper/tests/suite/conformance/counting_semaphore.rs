@@ -9,7 +9,7 @@ use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::wait_until;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::stage::{ALL_ROUNDS, SOON, soon};
+use crate::fixture::{ALL_ROUNDS, SOON, soon};
 
 on_both_engines!(
     #![needs(CountingSemaphore)]

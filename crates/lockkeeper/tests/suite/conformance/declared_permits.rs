@@ -6,7 +6,7 @@ use lockkeeper::{Error, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_both_engines};
-use crate::fixture::stage::soon;
+use crate::fixture::soon;
 
 on_both_engines!(
     #![needs(OtherObjects)]

@@ -11,7 +11,7 @@ use lockkeeper::{CountingSemaphore, Error, Keeper, Lease};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use redis::cmd;
 
-use crate::fixture::stage::{SOON, soon};
+use crate::fixture::{SOON, soon};
 
 const POLLS: usize = 9;
 

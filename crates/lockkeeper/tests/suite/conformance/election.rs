@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::stage::{SOON, soon};
+use crate::fixture::{SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

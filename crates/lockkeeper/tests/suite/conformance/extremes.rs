@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper, Polling};
 use lockkeeper_testkit::RedisServer;
 
-use crate::fixture::stage::soon;
+use crate::fixture::soon;
 
 /// With an infinite re-check interval, only signals wake a waiter.
 #[tokio::test]

@@ -7,7 +7,7 @@ use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::stage::{ALL_ROUNDS, SOON, soon};
+use crate::fixture::{ALL_ROUNDS, SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

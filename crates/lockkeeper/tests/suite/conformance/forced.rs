@@ -5,7 +5,7 @@ use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::wait_until;
 
 use super::{Stage, on_both_engines};
-use crate::fixture::stage::{SOON, soon};
+use crate::fixture::{SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

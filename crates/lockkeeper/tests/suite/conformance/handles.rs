@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, Unlocked};
 use lockkeeper_testkit::{Matcher, Proxy, RedisServer, wait_until};
 use tokio::time::advance;
 
-use crate::fixture::stage::{SOON, soon};
+use crate::fixture::{SOON, soon};
 
 #[tokio::test]
 async fn a_scope_knows_two_servers_apart() {

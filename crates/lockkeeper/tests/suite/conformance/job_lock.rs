@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, JobLock, Keeper, Layout, Lease, LossReason, O
 use lockkeeper_testkit::wait_until;
 
 use super::{Stage, on_every_stage, on_every_topology};
-use crate::fixture::stage::{SOON, soon};
+use crate::fixture::{SOON, soon};
 
 on_every_stage!(
     #![needs(OtherObjects)]

@@ -8,7 +8,7 @@ use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::stage::{SOON, soon};
+use crate::fixture::{SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

@@ -30,7 +30,7 @@ mod semaphore;
 mod thousands;
 mod waiting;
 
-use crate::fixture::stage::Stage;
+use crate::fixture::Stage;
 
 /// Runs each named case on the embedded engine and on Redis in both layouts, on etcd and on ZooKeeper.
 ///

@@ -8,7 +8,7 @@ use lockkeeper_testkit::wait_until;
 use tokio::task::JoinSet;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::stage::{ALL_ROUNDS, SOON, soon};
+use crate::fixture::{ALL_ROUNDS, SOON, soon};
 
 on_both_engines!(
     all_names_are_locked_and_freed,

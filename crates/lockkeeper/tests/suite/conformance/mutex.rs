@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_every_stage, on_every_topology};
-use crate::fixture::stage::{SOON, soon};
+use crate::fixture::{SOON, soon};
 
 on_every_stage!(
     locks_excludes_and_frees,

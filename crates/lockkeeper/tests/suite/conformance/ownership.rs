@@ -4,7 +4,7 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_every_stage};
-use crate::fixture::stage::soon;
+use crate::fixture::soon;
 
 on_every_stage!(
     ownership_belongs_to_the_guard,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper, Polling};
 use lockkeeper_testkit::{Matcher, Proxy, RedisServer};
 
-use crate::fixture::stage::soon;
+use crate::fixture::soon;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_millis(50);

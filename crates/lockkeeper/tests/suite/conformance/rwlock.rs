@@ -4,7 +4,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, RwLock
 use lockkeeper_testkit::wait_until;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::stage::{ALL_ROUNDS, SOON, soon};
+use crate::fixture::{ALL_ROUNDS, SOON, ms, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -34,10 +34,6 @@ on_every_topology!(
     tokens_rise_from_writer_to_writer,
     a_writer_becomes_a_reader_and_nobody_writes_in_between
 );
-
-const fn ms(count: u64) -> Duration {
-    Duration::from_millis(count)
-}
 
 /// The same lock seen by two processes.
 async fn two(stage: &Stage, name: &str) -> (RwLock, RwLock) {

@@ -9,7 +9,7 @@ use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
 
 use super::{Stage, on_both_engines};
-use crate::fixture::stage::{SOON, soon};
+use crate::fixture::{SOON, ms, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -20,10 +20,6 @@ on_both_engines!(
     a_dropped_wait_of_a_writer_lets_readers_in,
     a_waiting_reader_enters_after_the_writer,
 );
-
-const fn ms(count: u64) -> Duration {
-    Duration::from_millis(count)
-}
 
 fn is_busy<T>(result: &Result<T, Error>) -> bool {
     matches!(result, Err(Error::Busy { .. }))

@@ -9,7 +9,7 @@ use lockkeeper_testkit::wait_until;
 
 use super::blocking::Pair;
 use super::{Stage, on_both_engines};
-use crate::fixture::stage::{SOON, soon};
+use crate::fixture::{SOON, soon};
 
 on_both_engines!(
     #![needs(OtherObjects)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use lockkeeper::{Error, Inspection, Keeper, Layout};
 
 use super::Stage;
-use crate::fixture::stage::soon;
+use crate::fixture::soon;
 
 /// Collects a whole scan by name. Fails on a duplicate.
 async fn listed(keeper: &Keeper, pattern: &str) -> BTreeMap<String, Inspection> {

@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, Polling};
 
 use super::{Stage, on_every_stage, on_every_topology};
-use crate::fixture::stage::soon;
+use crate::fixture::soon;
 
 on_every_stage!(
     a_waiter_is_woken_by_the_release,

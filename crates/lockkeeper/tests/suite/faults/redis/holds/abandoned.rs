@@ -9,8 +9,7 @@ use lockkeeper_testkit::assert_invalid;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use crate::fixture::lifecycle::{Stage, soon};
-use crate::in_both_layouts;
+use crate::fixture::{Bed, in_both_layouts, soon};
 
 in_both_layouts!(
     a_task_that_ends_early_frees_at_once,
@@ -34,11 +33,11 @@ async fn is_free_soon(other: &Mutex, what: &str) {
 
 /// From hexcowboy/rslock#30.
 async fn a_task_that_ends_early_frees_at_once(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.keeper().await;
-    let other = stage.keeper().await;
-    ends_early(&stage.mutex(&keeper, "early"), &stage.mutex(&other, "early")).await;
-    stage.nothing_left().await;
+    let bed = Bed::new(layout);
+    let keeper = bed.direct().await;
+    let other = bed.direct().await;
+    ends_early(&bed.mutex(&keeper, "early"), &bed.mutex(&other, "early")).await;
+    bed.nothing_left().await;
 }
 
 /// From hexcowboy/rslock#30.
@@ -174,13 +173,13 @@ thread_local! {
 static OF_THE_PROCESS: std::sync::Mutex<Option<MutexGuard>> = std::sync::Mutex::new(None);
 
 async fn a_guard_may_be_dropped_in_any_thread(layout: Layout) {
-    let stage = Stage::new(layout);
-    let redis = stage.keeper().await;
-    let redis_peer = stage.keeper().await;
+    let bed = Bed::new(layout);
+    let redis = bed.direct().await;
+    let redis_peer = bed.direct().await;
     let embedded = Keeper::embedded();
     let embedded_peer = embedded.embedded_peer().unwrap();
     for (keeper, peer) in [(redis, redis_peer), (embedded, embedded_peer)] {
-        let (mutex, other) = (stage.mutex(&keeper, "thread"), stage.mutex(&peer, "thread"));
+        let (mutex, other) = (bed.mutex(&keeper, "thread"), bed.mutex(&peer, "thread"));
         let taken = async || soon("the lock", mutex.lock()).await.unwrap();
 
         let guard = taken().await;
@@ -227,12 +226,12 @@ async fn a_guard_may_be_dropped_in_any_thread(layout: Layout) {
         std::thread::spawn(move || drop(guard)).join().unwrap();
         is_free_soon(&other, "dropped after its keeper").await;
     }
-    stage.nothing_left().await;
+    bed.nothing_left().await;
 }
 
 async fn blocking_calls_in_async_code_are_refused(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = blocking::Keeper::from(stage.keeper().await);
+    let bed = Bed::new(layout);
+    let keeper = blocking::Keeper::from(bed.direct().await);
     let mutex = keeper.mutex("blocking").layout(layout);
     let sent = keeper.to_async().round_trips();
     assert_invalid(mutex.lock(), "blocking inside async code");
@@ -244,7 +243,7 @@ async fn blocking_calls_in_async_code_are_refused(layout: Layout) {
         "blocking inside async code",
     );
     assert_invalid(
-        blocking::Keeper::connect(&stage.server.url()),
+        blocking::Keeper::connect(&bed.server().url()),
         "blocking inside async code",
     );
     assert_eq!(keeper.to_async().round_trips(), sent, "nothing was sent");
@@ -260,14 +259,14 @@ async fn blocking_calls_in_async_code_are_refused(layout: Layout) {
     // After `block_in_place`, the task counts as blocking code until it yields.
     tokio::task::yield_now().await;
     assert_invalid(guard.unlock(), "blocking inside async code");
-    stage.nothing_left().await;
+    bed.nothing_left().await;
 }
 
 /// The same on a current-thread runtime, where a blocking call would hang for ever.
 #[tokio::test(flavor = "current_thread")]
 async fn a_blocking_call_on_the_only_thread_is_refused() {
-    let stage = Stage::new(Layout::Redisson);
-    let keeper = blocking::Keeper::from(stage.keeper().await);
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = blocking::Keeper::from(bed.direct().await);
     assert_invalid(keeper.mutex("only").lock(), "blocking inside async code");
     let embedded = blocking::Keeper::from(Keeper::embedded());
     assert_invalid(embedded.mutex("only").lock(), "blocking inside async code");

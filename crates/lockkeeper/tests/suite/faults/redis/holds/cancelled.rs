@@ -8,9 +8,8 @@ use lockkeeper::{Keeper, Layout, Lease, Mutex};
 use lockkeeper_testkit::proxy::Request;
 use lockkeeper_testkit::{Matcher, wait_until};
 
-use crate::fixture::lifecycle::{SOON, Stage, ms, soon};
 use crate::fixture::scripts::{is_acquire, is_release, is_renewal};
-use crate::in_both_layouts;
+use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
 
 in_both_layouts!(
     a_call_dropped_at_any_point_leaves_nothing,
@@ -136,11 +135,11 @@ async fn drop_everywhere(mutex: &Mutex, other: &Mutex) {
 }
 
 async fn a_call_dropped_at_any_point_leaves_nothing(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.far_keeper(ms(1000)).await;
-    let other = stage.keeper().await;
-    drop_everywhere(&stage.mutex(&keeper, "dropped"), &stage.mutex(&other, "dropped")).await;
-    stage.nothing_left().await;
+    let bed = Bed::new(layout);
+    let keeper = bed.far_keeper(ms(1000)).await;
+    let other = bed.direct().await;
+    drop_everywhere(&bed.mutex(&keeper, "dropped"), &bed.mutex(&other, "dropped")).await;
+    bed.nothing_left().await;
 }
 
 #[tokio::test]
@@ -175,19 +174,19 @@ enum Held {
 }
 
 /// Drops each call while the proxy holds its first request or the reply.
-async fn drop_while_held(stage: &Stage, held: Held) {
+async fn drop_while_held(bed: &Bed, held: Held) {
     let limit = ms(700);
-    let other = stage.mutex(&stage.keeper().await, "held");
+    let other = bed.mutex(&bed.direct().await, "held");
     for (call, belongs) in SENDING {
-        let keeper = stage.far_keeper(limit).await;
-        let mutex = stage.mutex(&keeper, "held");
+        let keeper = bed.far_keeper(limit).await;
+        let mutex = bed.mutex(&keeper, "held");
         // Load the scripts, so that the rule matches the intended request.
         had_quickly(&mutex, &call).await;
         let guard = match call {
             Call::Unlock | Call::Extend => Some(mutex.lock().await.unwrap()),
             _ => None,
         };
-        let faults = stage.proxy.on(Matcher::scripts().when(belongs)).nth(1);
+        let faults = bed.proxy().on(Matcher::scripts().when(belongs)).nth(1);
         let rule = match held {
             Held::Request => faults.hold_requests(),
             Held::Reply => faults.hold_replies(),
@@ -218,37 +217,37 @@ async fn drop_while_held(stage: &Stage, held: Held) {
         had_quickly(&mutex, &(call, held)).await;
         // The delayed request may still have run. The clean-up must undo it.
         tokio::time::sleep(limit).await;
-        stage.nothing_left().await;
+        bed.nothing_left().await;
         assert_eq!(keeper.close().await.unconfirmed, Vec::<String>::new());
     }
 }
 
 async fn a_call_dropped_before_its_held_reply_leaves_nothing(layout: Layout) {
-    drop_while_held(&Stage::new(layout), Held::Reply).await;
+    drop_while_held(&Bed::new(layout), Held::Reply).await;
 }
 
 async fn a_call_dropped_before_its_held_request_leaves_nothing(layout: Layout) {
-    drop_while_held(&Stage::new(layout), Held::Request).await;
+    drop_while_held(&Bed::new(layout), Held::Request).await;
 }
 
 /// The waiter is dropped while the proxy holds its acquire request or the reply.
 async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
-    let stage = Stage::new(layout);
-    let other = stage.mutex(&stage.keeper().await, "granted");
+    let bed = Bed::new(layout);
+    let other = bed.mutex(&bed.direct().await, "granted");
     for held in [Held::Request, Held::Reply] {
-        let keeper = stage.far_keeper(ms(700)).await;
+        let keeper = bed.far_keeper(ms(700)).await;
         // A fixed lease makes the waiter send a request even after a remote hand-off.
         let lease = Lease::fixed(Duration::from_secs(30));
-        let mutex = stage.mutex(&keeper, "granted").lease(lease);
+        let mutex = bed.mutex(&keeper, "granted").lease(lease);
         had_quickly(&mutex, &held).await;
         let guard = soon("the lock", other.lock()).await.unwrap();
         let waiter = mutex.clone();
         let waiting = tokio::spawn(async move { waiter.lock().await });
         wait_until("a subscriber", SOON, async || {
-            !stage.server.pubsub_channels().await.is_empty()
+            !bed.server().pubsub_channels().await.is_empty()
         })
         .await;
-        let faults = stage.proxy.on(Matcher::command("EVALSHA").when(is_acquire)).nth(1);
+        let faults = bed.proxy().on(Matcher::command("EVALSHA").when(is_acquire)).nth(1);
         let rule = match held {
             Held::Request => faults.hold_requests(),
             Held::Reply => faults.hold_replies(),
@@ -261,7 +260,7 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
         had_quickly(&other, &held).await;
         rule.release();
         had_quickly(&mutex, &held).await;
-        stage.nothing_left().await;
+        bed.nothing_left().await;
         assert_eq!(keeper.close().await.unconfirmed, Vec::<String>::new());
     }
 }
@@ -270,15 +269,15 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
 async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
-    let stage = Stage::new(layout);
-    let keepers = [stage.far_keeper(ms(1000)).await, stage.keeper().await];
+    let bed = Bed::new(layout);
+    let keepers = [bed.far_keeper(ms(1000)).await, bed.direct().await];
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0_u64..8 {
         let mut random = fastrand::Rng::with_seed(seed ^ task);
         let keeper = &keepers[usize::from(task % 2 == 0)];
         let lease = Lease::renewed(Duration::from_secs(30));
         let mutexes: Vec<Mutex> = (0..3)
-            .map(|number| stage.mutex(keeper, &format!("storm:{number}")).lease(lease))
+            .map(|number| bed.mutex(keeper, &format!("storm:{number}")).lease(lease))
             .collect();
         tasks.spawn(async move {
             let mut granted = 0;
@@ -298,11 +297,11 @@ async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
         granted += task.unwrap();
     }
     assert!(granted > 20, "{granted} grants prove little");
-    stage.nothing_left().await;
+    bed.nothing_left().await;
     for keeper in &keepers {
         for number in 0..3 {
-            had_quickly(&stage.mutex(keeper, &format!("storm:{number}")), &number).await;
+            had_quickly(&bed.mutex(keeper, &format!("storm:{number}")), &number).await;
         }
     }
-    wait_until("an empty server", SOON, async || stage.lock_keys().await.is_empty()).await;
+    wait_until("an empty server", SOON, async || bed.lock_keys().await.is_empty()).await;
 }

@@ -7,8 +7,8 @@ use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Unlocked};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use crate::fixture::lifecycle::{SOON, Stage, SteeredClock, ms, soon};
-use crate::in_both_layouts;
+use crate::fixture::clock::SteeredClock;
+use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
 
 in_both_layouts!(
     a_machine_that_slept_has_lost_its_holds,
@@ -17,23 +17,23 @@ in_both_layouts!(
     clocks_of_clients_may_differ_by_hours,
 );
 
-async fn steered(stage: &Stage, clock: &SteeredClock) -> Keeper {
+async fn steered(bed: &Bed, clock: &SteeredClock) -> Keeper {
     let builder = Keeper::builder().clock(clock.clone());
-    builder.connect(&stage.server.url()).await.unwrap()
+    builder.connect(&bed.server().url()).await.unwrap()
 }
 
 async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
-    let stage = Stage::new(layout);
+    let bed = Bed::new(layout);
     let clock = SteeredClock::running();
-    let keeper = steered(&stage, &clock).await;
-    let renewed = stage.mutex(&keeper, "renewed").lock().await.unwrap();
-    let fixed = stage
+    let keeper = steered(&bed, &clock).await;
+    let renewed = bed.mutex(&keeper, "renewed").lock().await.unwrap();
+    let fixed = bed
         .mutex(&keeper, "fixed")
         .lease(Lease::fixed(Duration::from_secs(600)))
         .lock()
         .await
         .unwrap();
-    let running = stage.mutex(&keeper, "running");
+    let running = bed.mutex(&keeper, "running");
     let (started, is_started) = tokio::sync::oneshot::channel();
     let work = tokio::spawn(async move {
         let ran = running.run(|_| async move {
@@ -65,15 +65,15 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
     );
     assert_eq!(renewed.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
     drop(fixed);
-    stage.nothing_left().await;
+    bed.nothing_left().await;
 }
 
 async fn a_restored_machine_learns_that_its_hold_expired(layout: Layout) {
-    let stage = Stage::new(layout);
+    let bed = Bed::new(layout);
     let clock = SteeredClock::running();
-    let keeper = steered(&stage, &clock).await;
-    let other = stage.mutex(&stage.keeper().await, "restored");
-    let mutex = stage.mutex(&keeper, "restored").lease(Lease::renewed(ms(900)));
+    let keeper = steered(&bed, &clock).await;
+    let other = bed.mutex(&bed.direct().await, "restored");
+    let mutex = bed.mutex(&keeper, "restored").lease(Lease::renewed(ms(900)));
     let guard = mutex.lock().await.unwrap();
     // Simulate a VM snapshot: the client's clock stops while the server's continues.
     clock.stop();
@@ -92,10 +92,10 @@ async fn a_restored_machine_learns_that_its_hold_expired(layout: Layout) {
 }
 
 /// When the key expires on the server, in microseconds of the machine's time.
-async fn expires_at(stage: &Stage, key: &str) -> u64 {
+async fn expires_at(bed: &Bed, key: &str) -> u64 {
     let script = "local t = redis.call('TIME') \
                   return t[1] * 1000000 + math.floor(t[2] / 1000) * 1000 + redis.call('PTTL', KEYS[1]) * 1000";
-    stage.server.query(cmd("EVAL").arg(script).arg(1).arg(key)).await
+    bed.server().query(cmd("EVAL").arg(script).arg(1).arg(key)).await
 }
 
 fn wall_clock() -> u64 {
@@ -104,14 +104,14 @@ fn wall_clock() -> u64 {
 }
 
 async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
-    let stage = Stage::new(layout);
+    let bed = Bed::new(layout);
     // The drift allowance covers a 1 % difference in clock rate. The margin covers more.
     for (pace, margin) in [(980_000_u64, None), (990_000, Some(Duration::ZERO))] {
         let clock = SteeredClock::with_pace(pace);
-        let keeper = steered(&stage, &clock).await;
+        let keeper = steered(&bed, &clock).await;
         for lease in [ms(100), ms(1000), ms(9000)] {
             let name = format!("drift:{pace}:{}", lease.as_millis());
-            let mut mutex = stage.mutex(&keeper, &name).lease(Lease::fixed(lease));
+            let mut mutex = bed.mutex(&keeper, &name).lease(Lease::fixed(lease));
             if let Some(margin) = margin {
                 mutex = mutex.margin(margin);
             }
@@ -125,7 +125,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
                 })
                 .min()
                 .unwrap();
-            let expires = expires_at(&stage, &name).await;
+            let expires = expires_at(&bed, &name).await;
             assert!(
                 valid_until <= expires,
                 "valid for {} us too long with a lease of {lease:?} at {pace}",
@@ -138,13 +138,13 @@ async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
 
 /// From lukas-krecan/ShedLock#231.
 async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
-    let stage = Stage::new(layout);
+    let bed = Bed::new(layout);
     let (early, late) = (SteeredClock::running(), SteeredClock::running());
     late.put_forward(Duration::from_secs(180));
-    let (first, second) = (steered(&stage, &early).await, steered(&stage, &late).await);
+    let (first, second) = (steered(&bed, &early).await, steered(&bed, &late).await);
     let lease = Lease::renewed(Duration::from_secs(120));
-    let guard = stage.mutex(&first, "hours").lease(lease).lock().await.unwrap();
-    let second = stage.mutex(&second, "hours");
+    let guard = bed.mutex(&first, "hours").lease(lease).lock().await.unwrap();
+    let second = bed.mutex(&second, "hours");
     for hours in [0, 1, 24] {
         late.put_forward(Duration::from_secs(hours * 3600));
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
@@ -154,7 +154,7 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
     assert_eq!(guard.state(), HoldState::Held);
     let waiting = tokio::spawn(async move { second.lock().await });
     wait_until("a subscriber", SOON, async || {
-        !stage.server.pubsub_channels().await.is_empty()
+        !bed.server().pubsub_channels().await.is_empty()
     })
     .await;
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));

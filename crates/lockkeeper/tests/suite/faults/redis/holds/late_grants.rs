@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, HoldState, Layout, Lease};
 use lockkeeper_testkit::{Matcher, wait_until};
 
-use crate::fixture::lifecycle::{SOON, Stage, ms, owners_and_numbers, soon};
-use crate::fixture::scripts::is_acquire;
-use crate::in_both_layouts;
+use crate::fixture::scripts::{is_acquire, owners_and_numbers};
+use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
 
 in_both_layouts!(
     a_grant_after_its_own_lease_is_not_given_out,
@@ -20,9 +19,9 @@ in_both_layouts!(
 
 const LEASE: Duration = ms(400);
 
-fn owners_asking(stage: &Stage) -> usize {
-    let mut owners: Vec<String> = stage
-        .proxy
+fn owners_asking(bed: &Bed) -> usize {
+    let mut owners: Vec<String> = bed
+        .proxy()
         .log()
         .iter()
         .filter(|request| is_acquire(request))
@@ -34,26 +33,26 @@ fn owners_asking(stage: &Stage) -> usize {
 }
 
 /// Freezes the server during an acquire, for longer than the lease.
-async fn freeze_over_an_acquire(stage: &Stage) {
-    stage.proxy.clear_log();
-    stage.server.freeze();
-    wait_until("an acquire on its way", SOON, async || owners_asking(stage) > 0).await;
+async fn freeze_over_an_acquire(bed: &Bed) {
+    bed.proxy().clear_log();
+    bed.server().freeze();
+    wait_until("an acquire on its way", SOON, async || owners_asking(bed) > 0).await;
     tokio::time::sleep(LEASE + ms(100)).await;
-    stage.server.thaw();
+    bed.server().thaw();
 }
 
 /// Scripts are loaded, so that one attempt is one request.
-async fn warmed_up(stage: &Stage, keeper: &lockkeeper::Keeper) {
-    let guard = stage.mutex(keeper, "warm").lock().await.unwrap();
+async fn warmed_up(bed: &Bed, keeper: &lockkeeper::Keeper) {
+    let guard = bed.mutex(keeper, "warm").lock().await.unwrap();
     guard.unlock().await.unwrap();
 }
 
 async fn a_grant_after_its_own_lease_is_not_given_out(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.far_keeper(ms(2000)).await;
-    warmed_up(&stage, &keeper).await;
-    let mutex = stage.mutex(&keeper, "late").lease(Lease::fixed(LEASE));
-    let freezing = freeze_over_an_acquire(&stage);
+    let bed = Bed::new(layout);
+    let keeper = bed.far_keeper(ms(2000)).await;
+    warmed_up(&bed, &keeper).await;
+    let mutex = bed.mutex(&keeper, "late").lease(Lease::fixed(LEASE));
+    let freezing = freeze_over_an_acquire(&bed);
     let acquiring = async {
         let guard = mutex.lock().await.unwrap();
         (guard.state(), guard.remaining(), guard)
@@ -61,27 +60,27 @@ async fn a_grant_after_its_own_lease_is_not_given_out(layout: Layout) {
     let (_, (state, remaining, guard)) = soon("the lock", async { tokio::join!(freezing, acquiring) }).await;
     assert_eq!(state, HoldState::Held);
     assert!(remaining > LEASE / 4, "a lease of its own: {remaining:?}");
-    assert_eq!(owners_asking(&stage), 2, "under a new owner text");
+    assert_eq!(owners_asking(&bed), 2, "under a new owner text");
     drop(guard);
-    stage.nothing_left().await;
+    bed.nothing_left().await;
 }
 
 async fn a_late_grant_to_a_waiter_is_not_given_out(layout: Layout) {
-    let stage = Stage::new(layout);
-    let holder = stage.mutex(&stage.keeper().await, "late");
-    let keeper = stage.far_keeper(ms(2000)).await;
+    let bed = Bed::new(layout);
+    let holder = bed.mutex(&bed.direct().await, "late");
+    let keeper = bed.far_keeper(ms(2000)).await;
     let guard = holder.lock().await.unwrap();
-    let waiter = stage.mutex(&keeper, "late").lease(Lease::fixed(LEASE));
+    let waiter = bed.mutex(&keeper, "late").lease(Lease::fixed(LEASE));
     let waiting = tokio::spawn(async move {
         let guard = waiter.lock().await.unwrap();
         (guard.state(), guard.remaining(), guard)
     });
     wait_until("a subscriber", SOON, async || {
-        !stage.server.pubsub_channels().await.is_empty()
+        !bed.server().pubsub_channels().await.is_empty()
     })
     .await;
     // Hold the granting reply. In the plain layout, polls may precede it.
-    let held = stage.proxy.on(Matcher::command("EVALSHA").when(is_acquire)).hold();
+    let held = bed.proxy().on(Matcher::command("EVALSHA").when(is_acquire)).hold();
     guard.unlock().await.unwrap();
     held.fired().await;
     tokio::time::sleep(LEASE + ms(100)).await;
@@ -89,17 +88,17 @@ async fn a_late_grant_to_a_waiter_is_not_given_out(layout: Layout) {
     let (state, remaining, next) = soon("the waiter", waiting).await.unwrap();
     assert_eq!(state, HoldState::Held);
     assert!(remaining > LEASE / 4, "{remaining:?}");
-    assert_eq!(stage.holder("late").await.as_deref(), Some(next.owner()));
+    assert_eq!(bed.holder("late").await.as_deref(), Some(next.owner()));
     drop(next);
-    stage.nothing_left().await;
+    bed.nothing_left().await;
 }
 
 async fn a_try_never_gets_a_late_grant(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.far_keeper(ms(2000)).await;
-    warmed_up(&stage, &keeper).await;
-    let mutex = stage.mutex(&keeper, "late").lease(Lease::fixed(LEASE));
-    let freezing = freeze_over_an_acquire(&stage);
+    let bed = Bed::new(layout);
+    let keeper = bed.far_keeper(ms(2000)).await;
+    warmed_up(&bed, &keeper).await;
+    let mutex = bed.mutex(&keeper, "late").lease(Lease::fixed(LEASE));
+    let freezing = freeze_over_an_acquire(&bed);
     let trying = async {
         let outcome = mutex.try_lock().await;
         outcome.map(|guard| (guard.state(), guard))
@@ -109,20 +108,20 @@ async fn a_try_never_gets_a_late_grant(layout: Layout) {
         Ok((state, _guard)) => assert_eq!(state, HoldState::Held),
         Err(error) => assert!(error.is_retryable(), "{error:?}"),
     }
-    stage.nothing_left().await;
+    bed.nothing_left().await;
 }
 
 async fn a_wait_that_ends_meanwhile_ends_typed(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.far_keeper(ms(2000)).await;
-    warmed_up(&stage, &keeper).await;
-    let mutex = stage.mutex(&keeper, "late").lease(Lease::fixed(LEASE)).wait(ms(300));
+    let bed = Bed::new(layout);
+    let keeper = bed.far_keeper(ms(2000)).await;
+    warmed_up(&bed, &keeper).await;
+    let mutex = bed.mutex(&keeper, "late").lease(Lease::fixed(LEASE)).wait(ms(300));
     let started = Instant::now();
-    let freezing = freeze_over_an_acquire(&stage);
+    let freezing = freeze_over_an_acquire(&bed);
     let waiting = async { (mutex.lock().await, started.elapsed()) };
     let (_, (outcome, took)) = soon("the wait", async { tokio::join!(freezing, waiting) }).await;
     assert!(matches!(outcome, Err(Error::Unreachable { .. })), "{outcome:?}");
     assert!(took < Duration::from_secs(2), "{took:?}");
-    stage.nothing_left().await;
+    bed.nothing_left().await;
     drop(soon("the lock afterwards", mutex.try_lock()).await.unwrap());
 }

@@ -10,10 +10,11 @@ use lockkeeper::{
     Error, HoldState, Keeper, KeeperBuilder, Layout, Lease, LossReason, Mutex, MutexGuard, Polling, Unlocked,
 };
 use lockkeeper_testkit::{Matcher, wait_until};
+use redis::cmd;
 
-use crate::fixture::lifecycle::{Stage, SteeredClock, ms, soon};
+use crate::fixture::clock::SteeredClock;
 use crate::fixture::scripts::{is_acquire, is_release};
-use crate::in_both_layouts;
+use crate::fixture::{Bed, in_both_layouts, ms, soon};
 
 in_both_layouts!(
     the_budget_ends_by_time,
@@ -40,7 +41,7 @@ fn queued(mutex: &Mutex) -> Locking<'_> {
 
 /// A keeper with a stopped clock, whose hold has reserved a block of tokens for waiting callers.
 struct Turns {
-    stage: Stage,
+    bed: Bed,
     keeper: Keeper,
     clock: SteeredClock,
     mutex: Mutex,
@@ -48,14 +49,14 @@ struct Turns {
 
 impl Turns {
     async fn new(layout: Layout, builder: KeeperBuilder, lease: Lease) -> Self {
-        let stage = Stage::new(layout);
+        let bed = Bed::new(layout);
         let clock = SteeredClock::running();
         clock.stop();
         let builder = builder.clock(clock.clone());
-        let keeper = builder.connect(&stage.server.url()).await.unwrap();
-        let mutex = stage.mutex(&keeper, "turns").lease(lease);
+        let keeper = builder.connect(&bed.server().url()).await.unwrap();
+        let mutex = bed.mutex(&keeper, "turns").lease(lease);
         Self {
-            stage,
+            bed,
             keeper,
             clock,
             mutex,
@@ -75,7 +76,7 @@ impl Turns {
 
     /// Last token, first token and size of the block on the server.
     async fn block(&self) -> (u64, u64, u64) {
-        let record: String = self.stage.ask(&["GET", "lockkeeper_token:{turns}"]).await;
+        let record: String = self.bed.ask(cmd("GET").arg("lockkeeper_token:{turns}")).await;
         let numbers: Vec<u64> = record.split(' ').map(|text| text.parse().unwrap()).collect();
         match *numbers {
             [token] => (token, token, 1),
@@ -202,7 +203,7 @@ async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
         assert_eq!(remaining, started - ms(15) * index, "a hand-off moves no deadline");
     }
     // The TTL includes the clock drift allowed during the hand-off budget.
-    assert!(turns.stage.left("turns").await <= 5051);
+    assert!(turns.bed.ttl("turns").await <= 5051);
 }
 
 async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
@@ -221,7 +222,7 @@ async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
         assert_ne!(second.owner(), owner, "a new hold, asked for anew");
         assert!(second.token() > token);
         assert_eq!(second.state(), HoldState::Held);
-        assert_eq!(turns.stage.holder("turns").await.as_deref(), Some(second.owner()));
+        assert_eq!(turns.bed.holder("turns").await.as_deref(), Some(second.owner()));
     }
 }
 
@@ -230,14 +231,14 @@ async fn a_hold_gone_on_the_server_is_not_handed_off(layout: Layout) {
     let turns = Turns::new(layout, builder, Lease::renewed(ms(900))).await;
     let (first, mut queue) = turns.begin(1).await;
     let owner = first.owner().to_owned();
-    let _: () = turns.stage.ask(&["DEL", "turns"]).await;
+    let _: () = turns.bed.ask(cmd("DEL").arg("turns")).await;
     // Advance to the next renewal.
     turns.clock.put_forward(ms(301));
     assert_eq!(soon("the loss", first.lost()).await, LossReason::GoneOnServer);
     assert_eq!(first.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
     let second = soon("the second", queue.remove(0)).await.unwrap();
     assert_ne!(second.owner(), owner);
-    assert_eq!(turns.stage.holder("turns").await.as_deref(), Some(second.owner()));
+    assert_eq!(turns.bed.holder("turns").await.as_deref(), Some(second.owner()));
 }
 
 async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
@@ -246,13 +247,13 @@ async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
     let (first, mut queue) = turns.begin(1).await;
     let owner = first.owner().to_owned();
     // Advance until the renewal is overdue.
-    turns.stage.server.freeze();
+    turns.bed.server().freeze();
     turns.clock.put_forward(Duration::from_secs(35));
     assert_eq!(first.state(), HoldState::Doubtful);
     let unlocking = first.unlock();
     let thawing = async {
         tokio::time::sleep(ms(100)).await;
-        turns.stage.server.thaw();
+        turns.bed.server().thaw();
     };
     let (unlocked, ()) = tokio::join!(unlocking, thawing);
     assert_ne!(unlocked, Ok(Unlocked::HandedOff));
@@ -262,15 +263,15 @@ async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
 
 async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
     for budget in [(ms(20), 1_000_000), (Duration::from_secs(10), 200)] {
-        let stage = Stage::new(layout);
+        let bed = Bed::new(layout);
         let builder = Keeper::builder().handoff_budget(budget.0, budget.1);
-        let hot = builder.connect(&stage.server.url()).await.unwrap();
-        let other = stage.mutex(&stage.keeper().await, "hot");
+        let hot = builder.connect(&bed.server().url()).await.unwrap();
+        let other = bed.mutex(&bed.direct().await, "hot");
         let over = Arc::new(AtomicBool::new(false));
         let handoffs = Arc::new(AtomicU64::new(0));
         let mut tasks = tokio::task::JoinSet::new();
         for _ in 0..12 {
-            let (mutex, over) = (stage.mutex(&hot, "hot"), Arc::clone(&over));
+            let (mutex, over) = (bed.mutex(&hot, "hot"), Arc::clone(&over));
             let handoffs = Arc::clone(&handoffs);
             tasks.spawn(async move {
                 while !over.load(Ordering::Relaxed) {
@@ -311,11 +312,11 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
 }
 
 async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.far_keeper(ms(2000)).await;
-    let mutex = stage.mutex(&keeper, "tried");
-    let slow = stage
-        .proxy
+    let bed = Bed::new(layout);
+    let keeper = bed.far_keeper(ms(2000)).await;
+    let mutex = bed.mutex(&keeper, "tried");
+    let slow = bed
+        .proxy()
         .on(Matcher::scripts().when(is_release))
         .delay_requests(ms(40));
     for round in 0..10 {
@@ -327,15 +328,15 @@ async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
 
 /// Callers queue behind a direct attempt that is in flight. It is refused, and its caller then waits or gives up.
 async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
-    let stage = Stage::new(layout);
-    let holder = stage.mutex(&stage.keeper().await, "line");
+    let bed = Bed::new(layout);
+    let holder = bed.mutex(&bed.direct().await, "line");
     for patient in [true, false] {
-        let keeper = stage.far_keeper(ms(2000)).await;
-        let mutex = stage.mutex(&keeper, "line");
+        let keeper = bed.far_keeper(ms(2000)).await;
+        let mutex = bed.mutex(&keeper, "line");
         mutex.lock().await.unwrap().unlock().await.unwrap();
         let guard = holder.lock().await.unwrap();
         let acquires = Matcher::command("EVALSHA").when(is_acquire);
-        let held = stage.proxy.on(acquires).nth(1).hold_replies();
+        let held = bed.proxy().on(acquires).nth(1).hold_replies();
         let first = if patient {
             mutex.clone()
         } else {
@@ -361,7 +362,7 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
         }
         // Poll the first caller again, so that it reads its reply.
         let listening = wait_until("a subscriber", ms(900), async || {
-            !stage.server.pubsub_channels().await.is_empty()
+            !bed.server().pubsub_channels().await.is_empty()
         });
         let polled = async {
             let first = queue[0].as_mut();
@@ -376,6 +377,6 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
             soon("a turn of the queue", turn).await.unwrap().unlock().await.unwrap();
         }
         assert!(reported.elapsed() < Duration::from_secs(2), "{:?}", reported.elapsed());
-        stage.nothing_left().await;
+        bed.nothing_left().await;
     }
 }

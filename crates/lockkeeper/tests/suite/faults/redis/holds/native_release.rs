@@ -7,14 +7,17 @@ use lockkeeper_testkit::{Matcher, RedisCluster, RedisServer};
 use redis::cmd;
 
 use crate::faults::redis::cluster::name_on;
-use crate::fixture::bed::Bed;
+use crate::fixture::Bed;
 
 const COMMANDS: [&str; 2] = ["DELEX", "DELIFEQ"];
 
 /// Asserts the number of native commands that were sent. A server without them must have received none.
 fn assert_sent(bed: &Bed, expected: u64) {
-    let sent: u64 = COMMANDS.iter().map(|command| bed.proxy.requests_of(command)).sum();
-    assert_eq!(sent, bed.server.version().compare_and_delete().map_or(0, |_| expected));
+    let sent: u64 = COMMANDS.iter().map(|command| bed.proxy().requests_of(command)).sum();
+    assert_eq!(
+        sent,
+        bed.server().version().compare_and_delete().map_or(0, |_| expected)
+    );
 }
 
 async fn lock_and_unlock(bed: &Bed, keeper: &Keeper) {
@@ -33,13 +36,13 @@ async fn a_release_deletes_and_publishes_even_when_memory_is_full() {
     assert!(!bed.is_locked("a").await);
     // Connecting has released a lock too.
     assert_sent(&bed, 2);
-    assert_eq!(bed.server.calls("publish").await, 2);
+    assert_eq!(bed.server().calls("publish").await, 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_of_another_owner_or_kind_stays() {
     let bed = Bed::new(Layout::Plain);
-    let keeper = Keeper::connect(&bed.proxy.url()).await.unwrap();
+    let keeper = Keeper::connect(&bed.proxy().url()).await.unwrap();
     for write in ["RPUSH", "SET"] {
         let guard = bed.mutex(&keeper, write).lock().await.unwrap();
         let () = bed.ask(cmd("DEL").arg(write)).await;
@@ -84,8 +87,8 @@ async fn a_user_who_may_not_publish_can_release() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_is_retried_with_the_script() {
     let bed = Bed::new(Layout::Plain);
-    let keeper = Keeper::connect(&bed.proxy.url()).await.unwrap();
-    let _cut = bed.proxy.on(Matcher::commands(COMMANDS)).swallow_reply_then_reset();
+    let keeper = Keeper::connect(&bed.proxy().url()).await.unwrap();
+    let _cut = bed.proxy().on(Matcher::commands(COMMANDS)).swallow_reply_then_reset();
     bed.mutex(&keeper, "a").lock().await.unwrap().unlock().await.unwrap();
     assert!(!bed.is_locked("a").await);
     assert_sent(&bed, 1);

@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, Keeper, Layout, Lease, Unlocked};
 use tokio::sync::oneshot;
 
-use crate::fixture::lifecycle::{Stage, ms, soon};
-use crate::in_both_layouts;
+use crate::fixture::{Bed, in_both_layouts, ms, soon};
 
 in_both_layouts!(
     a_guard_is_given_up_in_another_thread,
@@ -17,8 +16,8 @@ in_both_layouts!(
 #[tokio::test(flavor = "current_thread")]
 async fn tasks_of_one_thread_exclude_each_other() {
     for layout in [Layout::Redisson, Layout::Plain] {
-        let stage = Stage::new(layout);
-        let mutex = stage.mutex(&stage.keeper().await, "one-thread");
+        let bed = Bed::new(layout);
+        let mutex = bed.mutex(&bed.direct().await, "one-thread");
         let (locked, first_locked) = oneshot::channel();
         let (go, go_received) = oneshot::channel();
         let first = mutex.clone();
@@ -44,9 +43,9 @@ async fn tasks_of_one_thread_exclude_each_other() {
 
 /// From redisson/redisson#4467.
 async fn a_guard_is_given_up_in_another_thread(layout: Layout) {
-    let stage = Stage::new(layout);
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
-    let (mutex, other) = (stage.mutex(&keeper, "moved"), stage.mutex(&other, "moved"));
+    let bed = Bed::new(layout);
+    let (keeper, other) = (bed.direct().await, bed.direct().await);
+    let (mutex, other) = (bed.mutex(&keeper, "moved"), bed.mutex(&other, "moved"));
 
     // Unlocked on a runtime of its own in another thread.
     let guard = mutex.lock().await.unwrap();
@@ -79,11 +78,11 @@ async fn a_guard_is_given_up_in_another_thread(layout: Layout) {
 
 /// From bsm/redislock#74.
 async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
-    let stage = Stage::new(layout);
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
-    let guard = stage.mutex(&keeper, "patient").lock().await.unwrap();
+    let bed = Bed::new(layout);
+    let (keeper, other) = (bed.direct().await, bed.direct().await);
+    let guard = bed.mutex(&keeper, "patient").lock().await.unwrap();
     let lease = ms(400);
-    let waiter = stage.mutex(&other, "patient").lease(Lease::fixed(lease));
+    let waiter = bed.mutex(&other, "patient").lease(Lease::fixed(lease));
     let started = Instant::now();
     let waiting = tokio::spawn(async move {
         let guard = waiter.wait(Duration::from_secs(20)).lock().await;

@@ -10,8 +10,9 @@ use lockkeeper_testkit::{RedisServer, ReplicatedGroup, real_time, wait_until};
 use redis::cmd;
 
 use super::remote_handoff::{NAME, queued};
-use crate::fixture::bed::{Bed, SOON, locking, soon, taking_a_turn};
+use crate::fixture::bed::{locking, taking_a_turn};
 use crate::fixture::scripts::releases;
+use crate::fixture::{Bed, SOON, soon};
 
 async fn set_nx(bed: &Bed) -> bool {
     bed.ask(cmd("SET").arg(&[NAME, "foreign", "NX", "PX", "60000"])).await
@@ -30,7 +31,7 @@ async fn releases_do_not_wake_the_whole_queue() {
         queued(&bed, count).await;
     }
     assert_eq!(first.inspect(NAME).await.unwrap().waiting.len(), 5);
-    let client = redis::Client::open(bed.server.url()).unwrap();
+    let client = redis::Client::open(bed.server().url()).unwrap();
     let mut listener = client.get_async_pubsub().await.unwrap();
     listener.subscribe(CHANNEL).await.unwrap();
 
@@ -63,11 +64,11 @@ async fn a_lost_second_step_fails_neither_the_unlock_nor_the_waiter() {
     let guard = bed.mutex(&first, NAME).lock().await.unwrap();
     let turn = taking_a_turn(&bed.mutex(&second, NAME));
     queued(&bed, 1).await;
-    let lost = bed.proxy.on(releases(&bed.queue_key(NAME))).black_hole();
+    let lost = bed.proxy().on(releases(&bed.queue_key(NAME))).black_hole();
     let unlocking = tokio::spawn(guard.unlock());
     lost.fired().await;
     soon("the waiter's poll", turn).await.unwrap().unwrap();
-    bed.proxy.reset_all();
+    bed.proxy().reset_all();
     assert_eq!(unlocking.await.unwrap(), Ok(Unlocked::Freed));
 }
 
@@ -114,7 +115,7 @@ async fn a_process_with_local_waiters_serves_a_queued_poller() {
     let mutex = bed.mutex(&bed.direct().await, NAME);
     let first = mutex.lock().await.unwrap();
     let (second, _) = join(mutex.lock(), first.unlock()).await;
-    assert_hands_off(&bed.server, second.unwrap()).await;
+    assert_hands_off(bed.server(), second.unwrap()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,10 +6,11 @@ use lockkeeper::{Keeper, Layout, Lease, MutexGuard, Unlocked};
 use lockkeeper_testkit::{Matcher, Proxy, ReplicatedGroup, real_time, wait_until};
 use redis::cmd;
 
-use crate::fixture::bed::{Bed, SOON, locking, soon, traffic};
+use crate::fixture::bed::{locking, traffic};
 use crate::fixture::scripts::acquires;
+use crate::fixture::{Bed, SOON, soon};
 
-crate::in_both_layouts!(
+crate::fixture::in_both_layouts!(
     a_handed_off_lock_is_soon_held_for_its_whole_lease,
     a_dead_waiter_costs_nothing,
     a_handoff_to_a_departed_caller_reaches_the_next_waiter,
@@ -49,7 +50,7 @@ async fn a_release_is_the_only_script_of_a_turn() {
         queued(&bed, count).await;
         keepers.push(keeper);
     }
-    let before = bed.server.calls("evalsha").await;
+    let before = bed.server().calls("evalsha").await;
     let mut token = guard.token();
     guard.unlock().await.unwrap();
     for turn in waiting {
@@ -58,7 +59,7 @@ async fn a_release_is_the_only_script_of_a_turn() {
         token = guard.token();
         guard.unlock().await.unwrap();
     }
-    let scripts = bed.server.calls("evalsha").await - before;
+    let scripts = bed.server().calls("evalsha").await - before;
     // A hold of more than a few milliseconds is renewed, which happens on a busy machine.
     assert!(
         scripts < 2 * PROCESSES as u64 + 2 && scripts > PROCESSES as u64,
@@ -106,10 +107,10 @@ async fn a_dead_waiter_costs_nothing(layout: Layout) {
     queued(&bed, 1).await;
     let waiting = locking(&bed.mutex(&last, NAME));
     queued(&bed, 2).await;
-    bed.proxy.refuse_connections();
-    bed.proxy.reset_all();
+    bed.proxy().refuse_connections();
+    bed.proxy().reset_all();
     wait_until("its subscriptions to end", SOON, async || {
-        let ears = bed.server.pubsub_channels().await;
+        let ears = bed.server().pubsub_channels().await;
         ears.iter()
             .filter(|channel| channel.contains("_queue:{baton}:"))
             .count()
@@ -141,7 +142,7 @@ async fn frozen_waiters_cost_a_third_of_their_lease_each() {
         }
         let waiting = locking(&bed.mutex(&last, NAME).lease(Lease::renewed(LEASE)));
         queued(&bed, frozen + 1).await;
-        let ice = bed.proxy.on(Matcher::any()).black_hole();
+        let ice = bed.proxy().on(Matcher::any()).black_hole();
         let freed = Instant::now();
         guard.unlock().await.unwrap();
         let (guard, got) = soon("the one that reacts", waiting).await.unwrap().unwrap();
@@ -174,9 +175,9 @@ async fn a_pause_right_after_a_handoff_costs_no_lock() {
     queued(&bed, 1).await;
     guard.unlock().await.unwrap();
     let (guard, _) = soon("the lock", waiting).await.unwrap().unwrap();
-    bed.server.freeze();
+    bed.server().freeze();
     real_time::sleep(Duration::from_millis(2_500)).await;
-    bed.server.thaw();
+    bed.server().thaw();
     wait_until("the whole lease", SOON, async || {
         if guard.remaining() > Duration::from_secs(25) {
             Ok(())
@@ -219,17 +220,17 @@ async fn a_lost_handoff_message_costs_one_retry() {
     let guard = holder(&bed, &first).await;
     let waiting = locking(&bed.mutex(&second, NAME));
     queued(&bed, 1).await;
-    let swallowed = bed.proxy.on(Matcher::subscribers()).hold_replies();
+    let swallowed = bed.proxy().on(Matcher::subscribers()).hold_replies();
     let freed = Instant::now();
     guard.unlock().await.unwrap();
     queued(&bed, 0).await;
     assert!(bed.is_locked(NAME).await, "it is kept for the next");
-    bed.proxy.clear_log();
-    bed.proxy.reset_all();
+    bed.proxy().clear_log();
+    bed.proxy().reset_all();
     swallowed.remove();
     let (guard, got) = soon("the lock that is kept", waiting).await.unwrap().unwrap();
     assert!(got - freed < RESERVATION, "{:?}", got - freed);
-    assert!(traffic(&bed.proxy, NAME).acquires > 0);
+    assert!(traffic(bed.proxy(), NAME).acquires > 0);
     guard.unlock().await.unwrap();
     bed.nothing_is_left_of(NAME).await;
 }
@@ -243,15 +244,15 @@ async fn a_stale_handoff_message_is_ignored() {
     let guard = holder(&bed, &first).await;
     let mut waiting = locking(&bed.mutex(&second, NAME));
     queued(&bed, 1).await;
-    let slow = bed.proxy.on(Matcher::subscribers()).hold_replies();
+    let slow = bed.proxy().on(Matcher::subscribers()).hold_replies();
     guard.unlock().await.unwrap();
     // An operator frees the lock, and another client acquires it at once.
     let mut taking = redis::pipe();
     taking.atomic().del(NAME).hset(NAME, "0a1b:7", 1).pexpire(NAME, 60_000);
-    let () = taking.query_async(&mut bed.server.connection().await).await.unwrap();
-    bed.proxy.clear_log();
+    let () = taking.query_async(&mut bed.server().connection().await).await.unwrap();
+    bed.proxy().clear_log();
     wait_until("two attempts, of which one was answered", SOON, async || {
-        traffic(&bed.proxy, NAME).acquires >= 2
+        traffic(bed.proxy(), NAME).acquires >= 2
     })
     .await;
     slow.release();
@@ -268,12 +269,12 @@ async fn a_stale_handoff_message_is_ignored() {
 async fn a_late_request_leaves_no_entry_in_the_queue() {
     let bed = Bed::new(Layout::Redisson);
     // Chain two proxies: the near one resets the connection, the far one delays the request.
-    let near = Proxy::start(bed.proxy.address());
+    let near = Proxy::start(bed.proxy().address());
     let (first, last) = (bed.direct().await, bed.direct().await);
     let waiter = Keeper::connect(&near.url()).await.unwrap();
     drop(bed.mutex(&waiter, "warm").lock().await.unwrap());
     let guard = holder(&bed, &first).await;
-    let slow = bed.proxy.on(acquires(NAME)).nth(2).hold_requests();
+    let slow = bed.proxy().on(acquires(NAME)).nth(2).hold_requests();
     let waiting = locking(&bed.mutex(&waiter, NAME));
     soon("the request that makes the entry", slow.fired()).await;
     guard.unlock().await.unwrap();
@@ -281,10 +282,10 @@ async fn a_late_request_leaves_no_entry_in_the_queue() {
     let (guard, _) = soon("the lock, by a repeat", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
     let guard = holder(&bed, &last).await;
-    let entries = bed.server.calls("zadd").await;
+    let entries = bed.server().calls("zadd").await;
     slow.release();
     wait_until("the late request", SOON, async || {
-        bed.server.calls("zadd").await > entries
+        bed.server().calls("zadd").await > entries
     })
     .await;
     queued(&bed, 0).await;

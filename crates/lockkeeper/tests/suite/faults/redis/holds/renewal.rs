@@ -8,10 +8,10 @@ use futures_util::future::join_all;
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Mutex, MutexGuard, Unlocked};
 use lockkeeper_testkit::proxy::Request;
 use lockkeeper_testkit::{Matcher, boot_time_ns, wait_until};
+use redis::cmd;
 
-use crate::fixture::lifecycle::{SOON, Stage, ms, owners_and_numbers, soon};
-use crate::fixture::scripts::{is_acquire, is_renewal};
-use crate::in_both_layouts;
+use crate::fixture::scripts::{is_acquire, is_renewal, owners_and_numbers};
+use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
 
 in_both_layouts!(
     a_stalled_renewal_is_repeated_within_the_lease,
@@ -45,37 +45,37 @@ async fn stays_held(guard: &MutexGuard, other: &Mutex, span: Duration) {
 
 /// From redisson/redisson#775.
 async fn a_stalled_renewal_is_repeated_within_the_lease(layout: Layout) {
-    let stage = Stage::new(layout);
-    let other = stage.mutex(&stage.keeper().await, "stalled");
-    let keeper = stage.far_keeper(ms(150)).await;
-    let guard = stage
+    let bed = Bed::new(layout);
+    let other = bed.mutex(&bed.direct().await, "stalled");
+    let keeper = bed.far_keeper(ms(150)).await;
+    let guard = bed
         .mutex(&keeper, "stalled")
         .lease(Lease::renewed(LEASE))
         .lock()
         .await
         .unwrap();
-    let stall = stage.proxy.on(Matcher::command("EVALSHA").when(is_renewal)).hold();
+    let stall = bed.proxy().on(Matcher::command("EVALSHA").when(is_renewal)).hold();
     stall.fired().await;
     // Longer than the response limit: this renewal fails.
     stays_held(&guard, &other, ms(300)).await;
     stall.release();
     stays_held(&guard, &other, LEASE * 2).await;
-    assert!(stage.renewals_of(guard.owner()).len() >= 4, "renewal goes on");
+    assert!(bed.renewals_of(guard.owner()).len() >= 4, "renewal goes on");
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
 /// From redisson/redisson#775.
 async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
-    let stage = Stage::new(layout);
-    let other = stage.mutex(&stage.keeper().await, "hole");
-    let keeper = stage.far_keeper(ms(100)).await;
-    let guard = stage
+    let bed = Bed::new(layout);
+    let other = bed.mutex(&bed.direct().await, "hole");
+    let keeper = bed.far_keeper(ms(100)).await;
+    let guard = bed
         .mutex(&keeper, "hole")
         .lease(Lease::renewed(LEASE))
         .lock()
         .await
         .unwrap();
-    let hole = stage.proxy.on(Matcher::any()).black_hole();
+    let hole = bed.proxy().on(Matcher::any()).black_hole();
     hole.fired().await;
     let before = guard.remaining();
     // Several times the response limit, and the old connection never comes back.
@@ -88,19 +88,19 @@ async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
 
 /// From redisson/redisson#7272.
 async fn a_released_lock_is_never_renewed(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.far_keeper(ms(2000)).await;
+    let bed = Bed::new(layout);
+    let keeper = bed.far_keeper(ms(2000)).await;
     let lease = ms(300);
     let mut owners = Vec::new();
     for round in 0..12 {
-        let mutex = stage
+        let mutex = bed
             .mutex(&keeper, &format!("short:{round}"))
             .lease(Lease::renewed(lease));
         let guard = mutex.lock().await.unwrap();
         let owner = guard.owner().to_owned();
         if round % 2 == 0 {
             // Some rounds release after renewal has started, the others right after the grant.
-            wait_until("a renewal", SOON, async || !stage.renewals_of(&owner).is_empty()).await;
+            wait_until("a renewal", SOON, async || !bed.renewals_of(&owner).is_empty()).await;
         }
         match round % 3 {
             0 => assert_eq!(guard.unlock().await, Ok(Unlocked::Freed)),
@@ -113,24 +113,24 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
         }
         owners.push((owner, Instant::now()));
     }
-    stage.nothing_left().await;
+    bed.nothing_left().await;
     tokio::time::sleep(lease * 3).await;
     for (owner, given_up) in owners {
         // Tolerate a renewal that was in flight. A new one would follow a third of the lease later.
         let late = |request: &Arc<Request>| request.at > given_up + ms(50);
-        assert!(!stage.renewals_of(&owner).iter().any(late), "renewed after its release");
+        assert!(!bed.renewals_of(&owner).iter().any(late), "renewed after its release");
     }
-    assert!(stage.lock_keys().await.is_empty());
+    assert!(bed.lock_keys().await.is_empty());
 }
 
 async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
-    let stage = Stage::with_record(layout);
+    let bed = Bed::recorded(layout);
     let builder = Keeper::builder().local_handoff(false);
-    let keeper = builder.connect(&stage.proxy.url()).await.unwrap();
+    let keeper = builder.connect(&bed.proxy().url()).await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0_u64..8 {
         // Renewed every 30 ms. A grant counts only if it arrives within the lease, also on a busy machine.
-        let mutex = stage
+        let mutex = bed
             .mutex(&keeper, &format!("fast:{task}"))
             .lease(Lease::renewed(ms(90)))
             .margin(ms(2));
@@ -151,27 +151,27 @@ async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
     while let Some(task) = tasks.join_next().await {
         task.unwrap();
     }
-    stage.nothing_left().await;
+    bed.nothing_left().await;
     assert!(
-        stage.proxy.log().iter().any(|request| is_renewal(request)),
+        bed.proxy().log().iter().any(|request| is_renewal(request)),
         "some holds were renewed"
     );
-    stage.proxy.clear_log();
+    bed.proxy().clear_log();
     // Sixty times the time between two renewals.
     tokio::time::sleep(ms(1_800)).await;
-    let log = stage.proxy.log();
+    let log = bed.proxy().log();
     assert!(
         !log.iter().any(|request| is_renewal(request)),
         "a renewal without a hold goes on"
     );
-    key_ttls_follow_their_holds(&stage);
+    key_ttls_follow_their_holds(&bed);
 }
 
 /// Asserts from the append-only file that no TTL changes between a release and the next grant.
-fn key_ttls_follow_their_holds(stage: &Stage) {
+fn key_ttls_follow_their_holds(bed: &Bed) {
     let mut held: HashMap<String, bool> = HashMap::new();
     let mut grants = 0;
-    for command in stage.server.append_only_commands().unwrap() {
+    for command in bed.server().append_only_commands().unwrap() {
         for key in command.iter().filter(|key| key.starts_with("fast:")).cloned() {
             match command[0].to_ascii_uppercase().as_str() {
                 "HSET" | "SET" | "MSET" => {
@@ -191,11 +191,11 @@ fn key_ttls_follow_their_holds(stage: &Stage) {
 
 /// From redisson/redisson#6883.
 async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.far_keeper(ms(2000)).await;
+    let bed = Bed::new(layout);
+    let keeper = bed.far_keeper(ms(2000)).await;
     let lease = Lease::renewed(LEASE);
     let mutexes: Vec<Mutex> = (0..50)
-        .map(|number| stage.mutex(&keeper, &format!("batch:{number}")).lease(lease))
+        .map(|number| bed.mutex(&keeper, &format!("batch:{number}")).lease(lease))
         .collect();
     let guards: Vec<MutexGuard> = join_all(mutexes.iter().map(Mutex::lock))
         .await
@@ -203,12 +203,12 @@ async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
         .map(Result::unwrap)
         .collect();
     // One key is deleted, one gets another type, and one gets another owner.
-    let _: () = stage.ask(&["DEL", "batch:7"]).await;
-    let _: () = stage.ask(&["DEL", "batch:8", "batch:9"]).await;
-    let _: () = stage.ask(&["RPUSH", "batch:8", "x"]).await;
+    let _: () = bed.ask(cmd("DEL").arg("batch:7")).await;
+    let _: () = bed.ask(cmd("DEL").arg("batch:8").arg("batch:9")).await;
+    let _: () = bed.ask(cmd("RPUSH").arg("batch:8").arg("x")).await;
     match layout {
-        Layout::Plain => stage.ask::<()>(&["SET", "batch:9", "somebody", "PX", "60000"]).await,
-        _ => stage.ask::<()>(&["HSET", "batch:9", "somebody", "1"]).await,
+        Layout::Plain => bed.ask::<()>(&["SET", "batch:9", "somebody", "PX", "60000"]).await,
+        _ => bed.ask::<()>(&["HSET", "batch:9", "somebody", "1"]).await,
     }
     let bad = [7_usize, 8, 9];
     for index in bad {
@@ -222,8 +222,8 @@ async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
         }
         tokio::time::sleep(ms(50)).await;
     }
-    let most = stage
-        .proxy
+    let most = bed
+        .proxy()
         .log()
         .iter()
         .filter(|request| is_renewal(request))
@@ -232,7 +232,7 @@ async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
     assert!(most >= Some(10), "holds are renewed together: {most:?}");
     drop(guards);
     wait_until("only foreign keys", SOON, async || {
-        let left = stage.lock_keys().await;
+        let left = bed.lock_keys().await;
         if left == ["batch:8", "batch:9"] {
             Ok(())
         } else {
@@ -244,14 +244,14 @@ async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
 
 /// From redisson/redisson#6883.
 async fn a_lost_reply_of_a_batch_hurts_nobody(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.far_keeper(ms(300)).await;
+    let bed = Bed::new(layout);
+    let keeper = bed.far_keeper(ms(300)).await;
     let mut guards = Vec::new();
     for number in 0..20 {
-        let mutex = stage.mutex(&keeper, &format!("reply:{number}"));
+        let mutex = bed.mutex(&keeper, &format!("reply:{number}"));
         guards.push(mutex.lease(Lease::renewed(LEASE)).lock().await.unwrap());
     }
-    let renewals = || stage.proxy.on(Matcher::command("EVALSHA").when(is_renewal));
+    let renewals = || bed.proxy().on(Matcher::command("EVALSHA").when(is_renewal));
     let lost = renewals().swallow_reply_then_reset();
     lost.fired().await;
     let cut = renewals().cut_after_request();
@@ -269,45 +269,42 @@ async fn a_lost_reply_of_a_batch_hurts_nobody(layout: Layout) {
 }
 
 async fn a_deleted_key_is_reported_and_never_made_again(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.far_keeper(ms(2000)).await;
-    let mutex = stage.mutex(&keeper, "deleted").lease(Lease::renewed(ms(600)));
+    let bed = Bed::new(layout);
+    let keeper = bed.far_keeper(ms(2000)).await;
+    let mutex = bed.mutex(&keeper, "deleted").lease(Lease::renewed(ms(600)));
     let guard = mutex.lock().await.unwrap();
-    wait_until("a renewal", SOON, async || !stage.renewals_of(guard.owner()).is_empty()).await;
-    let _: () = stage.ask(&["DEL", "deleted"]).await;
+    wait_until("a renewal", SOON, async || !bed.renewals_of(guard.owner()).is_empty()).await;
+    let _: () = bed.ask(cmd("DEL").arg("deleted")).await;
     let started = Instant::now();
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     assert!(started.elapsed() < ms(600), "by the next renewal");
     assert_eq!(guard.state(), HoldState::Lost(LossReason::GoneOnServer));
     assert_eq!(guard.extend(ms(600)).await, Err(Error::Lost(LossReason::GoneOnServer)));
-    stage.proxy.clear_log();
+    bed.proxy().clear_log();
     let watched = Instant::now();
     while watched.elapsed() < ms(900) {
-        assert!(!stage.exists("deleted").await, "a renewal made it again");
+        assert!(!bed.is_locked("deleted").await, "a renewal made it again");
         tokio::time::sleep(ms(20)).await;
     }
-    assert!(
-        stage.renewals_of(guard.owner()).is_empty(),
-        "a lost hold is not renewed"
-    );
+    assert!(bed.renewals_of(guard.owner()).is_empty(), "a lost hold is not renewed");
     assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
     drop(soon("the lock anew", mutex.lock()).await.unwrap());
 }
 
 async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.keeper().await;
-    let guard = stage
+    let bed = Bed::new(layout);
+    let keeper = bed.direct().await;
+    let guard = bed
         .mutex(&keeper, "stepped")
         .lease(Lease::renewed(LEASE))
         .lock()
         .await
         .unwrap();
     // A backward step of the server's clock has the same effect as a longer TTL.
-    let far = || stage.ask::<()>(&["PEXPIRE", "stepped", "3600000"]);
+    let far = || bed.ask::<()>(&["PEXPIRE", "stepped", "3600000"]);
     let cut_to = async |longest: i64| {
         wait_until("a capped TTL", SOON, async || {
-            let left = stage.left("stepped").await;
+            let left = bed.ttl("stepped").await;
             if (1..=longest).contains(&left) {
                 Ok(())
             } else {
@@ -321,26 +318,26 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
     guard.extend(Duration::from_secs(5)).await.unwrap();
     far().await;
     cut_to(5000).await;
-    assert!(stage.left("stepped").await > 1500, "to the longest that was asked for");
+    assert!(bed.ttl("stepped").await > 1500, "to the longest that was asked for");
     assert!(!is_lost(&guard));
 
     // A waiter does not sleep for the hour that a dead holder's key seems to have.
     let builder = Keeper::builder().recheck(ms(200));
-    let waiter = stage.mutex(&builder.connect(&stage.server.url()).await.unwrap(), "stepped");
+    let waiter = bed.mutex(&builder.connect(&bed.server().url()).await.unwrap(), "stepped");
     drop(guard);
     match layout {
-        Layout::Plain => stage.ask::<()>(&["SET", "stepped", "dead", "PX", "3600000"]).await,
+        Layout::Plain => bed.ask::<()>(&["SET", "stepped", "dead", "PX", "3600000"]).await,
         _ => {
-            stage.ask::<()>(&["HSET", "stepped", "dead", "1"]).await;
+            bed.ask::<()>(&["HSET", "stepped", "dead", "1"]).await;
             far().await;
         }
     }
     let waiting = tokio::spawn(async move { waiter.lock().await });
     wait_until("a subscriber", SOON, async || {
-        !stage.server.pubsub_channels().await.is_empty()
+        !bed.server().pubsub_channels().await.is_empty()
     })
     .await;
-    let _: () = stage.ask(&["DEL", "stepped"]).await;
+    let _: () = bed.ask(cmd("DEL").arg("stepped")).await;
     let freed = Instant::now();
     drop(soon("the waiter", waiting).await.unwrap().unwrap());
     assert!(freed.elapsed() < Duration::from_secs(3), "{:?}", freed.elapsed());
@@ -348,13 +345,13 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
 
 /// From hashicorp/consul#18271.
 async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: Layout) {
-    let stage = Stage::new(layout);
-    let other = stage.mutex(&stage.keeper().await, "cut");
-    let keeper = stage.far_keeper(ms(300)).await;
+    let bed = Bed::new(layout);
+    let other = bed.mutex(&bed.direct().await, "cut");
+    let keeper = bed.far_keeper(ms(300)).await;
     let lease = Lease::renewed(Duration::from_secs(3));
-    let mutex = stage.mutex(&keeper, "cut").lease(lease);
+    let mutex = bed.mutex(&keeper, "cut").lease(lease);
     let guard = mutex.lock().await.unwrap();
-    let hole = stage.proxy.on(Matcher::any()).black_hole();
+    let hole = bed.proxy().on(Matcher::any()).black_hole();
     let lost = guard.lost();
     let reported = tokio::spawn(async move { (lost.await, boot_time_ns()) });
     let next = soon("the next holder", other.lock()).await.unwrap();
@@ -380,9 +377,9 @@ async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: La
 
 /// From mike-marcacci/node-redlock#103.
 async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.far_keeper(ms(2000)).await;
-    let mutex = stage.mutex(&keeper, "extended");
+    let bed = Bed::new(layout);
+    let keeper = bed.far_keeper(ms(2000)).await;
+    let mutex = bed.mutex(&keeper, "extended");
     let guard = mutex.lease(Lease::fixed(Duration::from_secs(5))).lock().await.unwrap();
     let (owner, token) = (guard.owner().to_owned(), guard.token());
     let mut last = guard.remaining();
@@ -391,10 +388,10 @@ async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
         assert!(guard.remaining() > last, "{last:?}");
         last = guard.remaining();
     }
-    assert!(stage.left("extended").await > 44_000);
+    assert!(bed.ttl("extended").await > 44_000);
     assert_eq!((guard.owner(), guard.token()), (owner.as_str(), token));
-    assert_eq!(stage.holder("extended").await.as_deref(), Some(owner.as_str()));
-    let log = stage.proxy.log();
+    assert_eq!(bed.holder("extended").await.as_deref(), Some(owner.as_str()));
+    let log = bed.proxy().log();
     let acquires = || log.iter().filter(|request| is_acquire(request));
     assert!(
         acquires().count() > 0 && acquires().all(|request| request.contains(&owner)),
@@ -423,9 +420,9 @@ async fn work_and_extend_in_turn_outlast_the_lease() {
 /// Code that blocks the only thread of a runtime does not stop renewal, which has a thread of its own.
 #[tokio::test(flavor = "current_thread")]
 async fn blocking_code_does_not_starve_renewal() {
-    let stage = Arc::new(Stage::new(Layout::Redisson));
-    let other = stage.keeper().await.mutex("blocked");
-    let keeper = stage.keeper().await;
+    let bed = Arc::new(Bed::new(Layout::Redisson));
+    let other = bed.direct().await.mutex("blocked");
+    let keeper = bed.direct().await;
     let lease = Duration::from_secs(1);
     let guard = keeper
         .mutex("blocked")
@@ -436,7 +433,7 @@ async fn blocking_code_does_not_starve_renewal() {
     std::thread::sleep(lease * 2);
     assert!(!matches!(guard.state(), HoldState::Lost(_)));
     assert!(guard.remaining() > Duration::ZERO);
-    assert_eq!(stage.holder("blocked").await.as_deref(), Some(guard.owner()));
+    assert_eq!(bed.holder("blocked").await.as_deref(), Some(guard.owner()));
     assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }

@@ -9,8 +9,8 @@ use lockkeeper::{Layout, Lease};
 use lockkeeper_testkit::Matcher;
 use redis::cmd;
 
-use crate::fixture::bed::{Bed, SOON, locking, soon};
-use crate::in_both_layouts;
+use crate::fixture::bed::locking;
+use crate::fixture::{Bed, SOON, in_both_layouts, soon};
 
 in_both_layouts!(
     short_holds_are_handed_off_in_milliseconds,
@@ -96,8 +96,8 @@ async fn a_dead_holder_costs_its_lease_and_no_more(layout: Layout) {
     let lease = Lease::renewed(Duration::from_millis(1200));
     let guard = bed.mutex(&keeper, "died").lease(lease).lock().await.unwrap();
     // Cut the holder off, so that it appears dead.
-    let grave = bed.proxy.on(Matcher::any()).black_hole();
-    bed.proxy.refuse_connections();
+    let grave = bed.proxy().on(Matcher::any()).black_hole();
+    bed.proxy().refuse_connections();
     owns_when_the_lease_ends(&bed, "died").await;
     grave.remove();
     drop(guard);
@@ -129,11 +129,11 @@ async fn a_release_before_hundreds_of_waiters_is_no_herd(layout: Layout) {
         assert!(poll_immediate(waiter).await.is_none(), "it is held");
     }
     bed.somebody_listens("herd").await;
-    let before = bed.server.calls("evalsha").await;
+    let before = bed.server().calls("evalsha").await;
     held.unlock().await.unwrap();
     let (first, _, others) = soon("the first of them", select_all(waiters)).await;
     let first = first.unwrap();
-    let asked = bed.server.calls("evalsha").await - before;
+    let asked = bed.server().calls("evalsha").await - before;
     // The release may hand the lock off directly. Otherwise add one retry, and one for a pending subscription.
     assert!((1..=5).contains(&asked), "{asked} calls");
     assert_eq!(others.len(), WAITERS - 1);

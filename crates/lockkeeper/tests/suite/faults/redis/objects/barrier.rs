@@ -5,8 +5,8 @@ use std::time::Duration;
 use lockkeeper::{Error, Layout};
 use lockkeeper_testkit::Matcher;
 
-use crate::fixture::bed::{Bed, soon};
 use crate::fixture::scripts::is_leave;
+use crate::fixture::{Bed, soon};
 
 /// Matches a participant's leave request.
 fn leaves(name: &str) -> Matcher {
@@ -22,7 +22,7 @@ async fn a_lost_reply_to_a_leave_still_reports_the_timeout() {
     // Load the script.
     let warm = keeper.barrier("warm", 2).wait_timeout(Duration::ZERO).await;
     assert!(matches!(warm, Err(Error::TimedOut { .. })), "{warm:?}");
-    let lost = bed.proxy.on(leaves("left")).times(1).swallow_reply_then_reset();
+    let lost = bed.proxy().on(leaves("left")).times(1).swallow_reply_then_reset();
     let barrier = keeper.barrier("left", 2);
     let left = soon("a timed wait", barrier.wait_timeout(Duration::from_millis(50))).await;
     lost.fired().await;

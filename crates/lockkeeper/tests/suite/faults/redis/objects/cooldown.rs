@@ -5,9 +5,8 @@ use std::time::Duration;
 use lockkeeper::{Keeper, Layout, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 
-use crate::fixture::bed::{Bed, SOON, soon};
 use crate::fixture::scripts::acquires;
-use crate::in_both_layouts;
+use crate::fixture::{Bed, SOON, in_both_layouts, soon};
 
 in_both_layouts!(
     a_lost_cooldown_reply_does_not_free_the_name,
@@ -50,7 +49,7 @@ async fn start(bed: &Bed, name: &str) -> (lockkeeper::JobLockGuard, Keeper) {
 async fn a_lost_cooldown_reply_does_not_free_the_name(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "unheard").await;
-    let lost = bed.proxy.on(cooldowns()).nth(1).swallow_reply_then_reset();
+    let lost = bed.proxy().on(cooldowns()).nth(1).swallow_reply_then_reset();
     // The retry finds the cooldown and gets the same reply.
     assert_eq!(soon("the end", run.unlock()).await, Ok(Unlocked::Cooldown));
     lost.fired().await;
@@ -60,7 +59,7 @@ async fn a_lost_cooldown_reply_does_not_free_the_name(layout: Layout) {
 async fn a_lost_cooldown_request_is_repeated(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "swallowed").await;
-    let hole = bed.proxy.on(cooldowns()).nth(1).black_hole();
+    let hole = bed.proxy().on(cooldowns()).nth(1).black_hole();
     assert_eq!(soon("the end", run.unlock()).await, Ok(Unlocked::Cooldown));
     hole.fired().await;
     assert_cooldown(&bed, &bed.direct().await, "swallowed").await;
@@ -69,7 +68,7 @@ async fn a_lost_cooldown_request_is_repeated(layout: Layout) {
 async fn clean_up_starts_the_cooldown_of_a_dropped_run(layout: Layout) {
     let bed = Bed::new(layout);
     let (run, _keeper) = start(&bed, "dropped").await;
-    let lost = bed.proxy.on(cooldowns()).nth(1).swallow_reply_then_reset();
+    let lost = bed.proxy().on(cooldowns()).nth(1).swallow_reply_then_reset();
     drop(run);
     lost.fired().await;
     let other = bed.direct().await;
@@ -79,7 +78,7 @@ async fn clean_up_starts_the_cooldown_of_a_dropped_run(layout: Layout) {
     .await;
     // The clean-up retries the cooldown request until it is answered. It never sends a plain release.
     wait_until("a repeat", SOON, async || {
-        let log = bed.proxy.log();
+        let log = bed.proxy().log();
         let cooldowns = log.iter().filter(|request| request.contains("lockkeeper_cooldown:"));
         cooldowns.count() >= 2
     })
@@ -90,7 +89,7 @@ async fn clean_up_starts_the_cooldown_of_a_dropped_run(layout: Layout) {
 async fn a_repeated_cooldown_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let (run, _keeper) = start(&bed, "twice").await;
-    let twice = bed.proxy.on(cooldowns()).times(10).repeat_request();
+    let twice = bed.proxy().on(cooldowns()).times(10).repeat_request();
     assert_eq!(soon("the end", run.unlock()).await, Ok(Unlocked::Cooldown));
     twice.fired().await;
     assert_cooldown(&bed, &bed.direct().await, "twice").await;
@@ -103,7 +102,7 @@ async fn a_repeated_cooldown_request_has_one_effect(layout: Layout) {
 async fn a_start_that_nobody_took_counts_as_no_run(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
-    let held_back = bed.proxy.on(acquires("cancelled")).hold_replies();
+    let held_back = bed.proxy().on(acquires("cancelled")).hold_replies();
     let job = keeper.job_lock("cancelled").layout(layout).at_least(LEAST);
     let call = tokio::spawn(async move { job.try_start().await.map(|run| run.is_some()) });
     held_back.fired().await;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, Keeper, Layout, Lease, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 
-use crate::fixture::bed::{Bed, SOON, soon};
+use crate::fixture::{Bed, SOON, soon};
 
 const LIMIT: Duration = Duration::from_millis(200);
 
@@ -30,13 +30,13 @@ async fn a_lost_reply_costs_no_term() {
         .unwrap();
     let mut observation = other.election("lost").observe();
     assert_eq!(observation.changed().await, Ok(None));
-    let lost = bed.proxy.on(requests("lost")).nth(1).swallow_reply_then_reset();
+    let lost = bed.proxy().on(requests("lost")).nth(1).swallow_reply_then_reset();
     let election = keeper.election("lost").candidate("one").wait(SOON);
     let leadership = soon("a leader", election.campaign()).await.unwrap();
     lost.fired().await;
     let leader = soon("the change", observation.changed()).await.unwrap().unwrap();
     assert_eq!(leader.term, leadership.term(), "the repeat got the same term");
-    let lost = bed.proxy.on(requests("lost")).nth(1).black_hole();
+    let lost = bed.proxy().on(requests("lost")).nth(1).black_hole();
     assert_eq!(soon("the end", leadership.resign()).await, Ok(Unlocked::Freed));
     lost.fired().await;
     assert_eq!(soon("the vacancy", observation.changed()).await, Ok(None));
@@ -56,7 +56,7 @@ async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
         .resign()
         .await
         .unwrap();
-    let held_back = bed.proxy.on(requests("gone")).nth(1).hold_replies();
+    let held_back = bed.proxy().on(requests("gone")).nth(1).hold_replies();
     let election = keeper.election("gone");
     let call = tokio::spawn(async move { election.campaign().await.map(drop) });
     held_back.fired().await;
@@ -105,12 +105,12 @@ async fn an_observation_outlives_an_outage_and_reports_it() {
     let other = bed.direct().await;
     let mut observation = keeper.election("outage").observe();
     assert_eq!(observation.changed().await, Ok(None));
-    bed.proxy.refuse_connections();
-    bed.proxy.reset_all();
+    bed.proxy().refuse_connections();
+    bed.proxy().reset_all();
     let error = soon("the outage", observation.changed()).await.unwrap_err();
     assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
     let leadership = other.election("outage").campaign().await.unwrap();
-    bed.proxy.accept_connections();
+    bed.proxy().accept_connections();
     let leader = soon("what was missed", async {
         loop {
             match observation.changed().await {
@@ -136,8 +136,8 @@ async fn a_cut_leader_stops_before_the_next_one_leads() {
         (next, Instant::now())
     });
     bed.somebody_listens("cut").await;
-    bed.proxy.refuse_connections();
-    bed.proxy.reset_all();
+    bed.proxy().refuse_connections();
+    bed.proxy().reset_all();
     let cut = Instant::now();
     soon("the loss", leadership.lost()).await;
     let stopped = Instant::now();
@@ -145,7 +145,7 @@ async fn a_cut_leader_stops_before_the_next_one_leads() {
     assert!(stopped < led && next.term() > leadership.term());
     // The candidate's timer follows the key's TTL, so it leads within the lease plus a re-check.
     assert!(led - cut < lease + Duration::from_secs(2), "{:?}", led - cut);
-    bed.proxy.accept_connections();
+    bed.proxy().accept_connections();
     wait_until("the keeper well again", SOON, async || {
         keeper.inspect("cut").await.is_ok()
     })

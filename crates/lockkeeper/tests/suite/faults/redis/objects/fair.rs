@@ -4,14 +4,13 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard, Unlocked};
-use lockkeeper_testkit::{Matcher, Proxy, RedisServer, real_time, wait_until};
+use lockkeeper::{Error, Keeper, Layout, Lease, Mutex, MutexGuard, Unlocked};
+use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::fixture::scripts::{is_acquire, is_release};
-
-const SOON: Duration = Duration::from_secs(15);
+use crate::fixture::{Bed, SOON, soon};
 
 /// The shortest grace period allowed.
 const GRACE: Duration = Duration::from_secs(2);
@@ -27,80 +26,67 @@ const JAVA: &str = "1b1c2d3e-0000-4000-8000-00000000cafe:47";
 const QUEUE: &str = "redisson_lock_queue:{f}";
 const ENDS: &str = "redisson_lock_timeout:{f}";
 
-struct Stage {
-    server: RedisServer,
-    proxy: Proxy,
+async fn fair_keeper(bed: &Bed) -> Keeper {
+    keeper_at(&bed.server().url()).await
 }
 
-impl Stage {
-    fn new() -> Self {
-        let server = RedisServer::start();
-        let proxy = Proxy::start(server.address());
-        Self { server, proxy }
-    }
+async fn keeper_at(url: &str) -> Keeper {
+    Keeper::builder()
+        .fair_grace(GRACE)
+        .connect(url)
+        .await
+        .expect("a running server")
+}
 
-    async fn keeper(&self) -> Keeper {
-        self.keeper_at(&self.server.url()).await
-    }
+async fn now(bed: &Bed) -> i64 {
+    let (seconds, microseconds): (i64, i64) = bed.server().query(&cmd("TIME")).await;
+    seconds * 1_000 + microseconds / 1_000
+}
 
-    async fn keeper_at(&self, url: &str) -> Keeper {
-        Keeper::builder()
-            .fair_grace(GRACE)
-            .connect(url)
-            .await
-            .expect("a running server")
-    }
+/// Appends a queue entry that expires after the given time.
+async fn enqueue(bed: &Bed, owner: &str, ttl: Duration) {
+    let end = now(bed).await + i64::try_from(ttl.as_millis()).unwrap();
+    let _: i64 = bed.server().query(cmd("RPUSH").arg(QUEUE).arg(owner)).await;
+    let _: i64 = bed.server().query(cmd("ZADD").arg(ENDS).arg(end).arg(owner)).await;
+}
 
-    async fn now(&self) -> i64 {
-        let (seconds, microseconds): (i64, i64) = self.server.query(&cmd("TIME")).await;
-        seconds * 1_000 + microseconds / 1_000
-    }
+/// Removes an entry without publishing a message, as Redisson does on a timeout.
+async fn give_up_in_silence(bed: &Bed, owner: &str) {
+    let _: i64 = bed.server().query(cmd("LREM").arg(QUEUE).arg(0).arg(owner)).await;
+    let _: i64 = bed.server().query(cmd("ZREM").arg(ENDS).arg(owner)).await;
+}
 
-    /// Appends a queue entry that expires after the given time.
-    async fn enqueue(&self, owner: &str, ttl: Duration) {
-        let end = self.now().await + i64::try_from(ttl.as_millis()).unwrap();
-        let _: i64 = self.server.query(cmd("RPUSH").arg(QUEUE).arg(owner)).await;
-        let _: i64 = self.server.query(cmd("ZADD").arg(ENDS).arg(end).arg(owner)).await;
-    }
+/// Subscribes to a waiter's channel and ignores its messages.
+async fn idle_subscriber(bed: &Bed, owner: &str) -> redis::aio::PubSub {
+    let client = redis::Client::open(bed.server().url()).unwrap();
+    let mut listener = client.get_async_pubsub().await.unwrap();
+    listener
+        .subscribe(format!("redisson_lock__channel:{{f}}:{owner}"))
+        .await
+        .unwrap();
+    listener
+}
 
-    /// Removes an entry without publishing a message, as Redisson does on a timeout.
-    async fn give_up_in_silence(&self, owner: &str) {
-        let _: i64 = self.server.query(cmd("LREM").arg(QUEUE).arg(0).arg(owner)).await;
-        let _: i64 = self.server.query(cmd("ZREM").arg(ENDS).arg(owner)).await;
-    }
+async fn queued(keeper: &Keeper, count: usize) {
+    wait_until(&format!("{count} queued"), SOON, async || {
+        let found = keeper.inspect("f").await.unwrap();
+        if found.waiting.len() == count {
+            Ok(())
+        } else {
+            Err(found)
+        }
+    })
+    .await;
+}
 
-    /// Subscribes to a waiter's channel and ignores its messages.
-    async fn idle_subscriber(&self, owner: &str) -> redis::aio::PubSub {
-        let client = redis::Client::open(self.server.url()).unwrap();
-        let mut listener = client.get_async_pubsub().await.unwrap();
-        listener
-            .subscribe(format!("redisson_lock__channel:{{f}}:{owner}"))
-            .await
-            .unwrap();
-        listener
-    }
-
-    async fn queued(&self, keeper: &Keeper, count: usize) {
-        wait_until(&format!("{count} queued"), SOON, async || {
-            let found = keeper.inspect("f").await.unwrap();
-            if found.waiting.len() == count {
-                Ok(())
-            } else {
-                Err(found)
-            }
-        })
-        .await;
-    }
-
-    /// Waits until the queue's keys are gone.
-    async fn no_queue_is_left(&self) {
-        wait_until("no queue", SOON, async || {
-            let keys = self.server.keys().await;
-            let left: Vec<_> = keys.into_iter().filter(|key| key == QUEUE || key == ENDS).collect();
-            if left.is_empty() { Ok(()) } else { Err(left) }
-        })
-        .await;
-    }
+/// Waits until the queue's keys are gone.
+async fn no_queue_is_left(bed: &Bed) {
+    wait_until("no queue", SOON, async || {
+        let keys = bed.server().keys().await;
+        let left: Vec<_> = keys.into_iter().filter(|key| key == QUEUE || key == ENDS).collect();
+        if left.is_empty() { Ok(()) } else { Err(left) }
+    })
+    .await;
 }
 
 fn locking(keeper: &Keeper) -> JoinHandle<Result<(MutexGuard, Instant), Error>> {
@@ -108,58 +94,51 @@ fn locking(keeper: &Keeper) -> JoinHandle<Result<(MutexGuard, Instant), Error>> 
     tokio::spawn(async move { mutex.lock().await.map(|guard| (guard, Instant::now())) })
 }
 
-async fn soon<F: Future>(what: &str, future: F) -> F::Output {
-    match real_time::timeout(SOON, future).await {
-        Ok(output) => output,
-        Err(_) => panic!("still waiting for: {what}"),
-    }
-}
-
 /// A dead head delays the queue by one grace period, regardless of its entry's expiry.
 /// From redisson/redisson#1104 and redisson/redisson#3730.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_head_costs_one_grace() {
-    let stage = Stage::new();
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = fair_keeper(&bed).await;
     let guard = keeper.fair_mutex("f").lock().await.unwrap();
-    stage.enqueue(DEAD, Duration::from_secs(3_600)).await;
+    enqueue(&bed, DEAD, Duration::from_secs(3_600)).await;
     let behind = locking(&keeper);
-    stage.queued(&keeper, 2).await;
+    queued(&keeper, 2).await;
     let freed = Instant::now();
     guard.unlock().await.unwrap();
     let (guard, since) = soon("the one behind", behind).await.unwrap().unwrap();
     assert!(since - freed < GRACE + SLACK, "{:?}", since - freed);
     guard.unlock().await.unwrap();
-    stage.no_queue_is_left().await;
+    no_queue_is_left(&bed).await;
 }
 
 /// The head's process is frozen: it stays subscribed but never reacts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unresponsive_head_costs_one_grace() {
-    let stage = Stage::new();
-    let keeper = stage.keeper().await;
-    let _idle = stage.idle_subscriber(DEAD).await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = fair_keeper(&bed).await;
+    let _idle = idle_subscriber(&bed, DEAD).await;
     let guard = keeper.fair_mutex("f").lock().await.unwrap();
-    stage.enqueue(DEAD, Duration::from_secs(3_600)).await;
+    enqueue(&bed, DEAD, Duration::from_secs(3_600)).await;
     let behind = locking(&keeper);
-    stage.queued(&keeper, 2).await;
+    queued(&keeper, 2).await;
     let freed = Instant::now();
     guard.unlock().await.unwrap();
     let (guard, since) = soon("the one behind", behind).await.unwrap().unwrap();
     assert!(since - freed < GRACE + SLACK, "{:?}", since - freed);
     guard.unlock().await.unwrap();
-    stage.no_queue_is_left().await;
+    no_queue_is_left(&bed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_dead_waiter_costs_one_grace() {
-    let stage = Stage::new();
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = fair_keeper(&bed).await;
     let guard = keeper.fair_mutex("f").lock().await.unwrap();
-    stage.enqueue(DEAD, Duration::from_secs(3_600)).await;
-    stage.enqueue(ALSO_DEAD, Duration::from_secs(3_600)).await;
+    enqueue(&bed, DEAD, Duration::from_secs(3_600)).await;
+    enqueue(&bed, ALSO_DEAD, Duration::from_secs(3_600)).await;
     let behind = locking(&keeper);
-    stage.queued(&keeper, 3).await;
+    queued(&keeper, 3).await;
     let freed = Instant::now();
     guard.unlock().await.unwrap();
     let (_guard, since) = soon("the one behind", behind).await.unwrap().unwrap();
@@ -170,12 +149,12 @@ async fn each_dead_waiter_costs_one_grace() {
 /// From redisson/redisson#3730.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
-    let stage = Stage::new();
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = fair_keeper(&bed).await;
     let lease = Duration::from_millis(800);
-    let dead = stage.keeper().await;
+    let dead = fair_keeper(&bed).await;
     let guard = dead.fair_mutex("f").lease(Lease::fixed(lease)).lock().await.unwrap();
-    stage.enqueue(DEAD, Duration::from_secs(300)).await;
+    enqueue(&bed, DEAD, Duration::from_secs(300)).await;
     let _dead = std::mem::ManuallyDrop::new(guard);
     let begun = Instant::now();
     let (_guard, since) = soon("the new one", locking(&keeper)).await.unwrap().unwrap();
@@ -185,16 +164,16 @@ async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
 /// A Redisson head times out silently while the lock is free. Redisson's own waiters would keep sleeping.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_gives_up_in_silence_strands_nobody() {
-    let stage = Stage::new();
-    let keeper = stage.keeper().await;
-    let _java = stage.idle_subscriber(JAVA).await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = fair_keeper(&bed).await;
+    let _java = idle_subscriber(&bed, JAVA).await;
     let guard = keeper.fair_mutex("f").lock().await.unwrap();
-    stage.enqueue(JAVA, Duration::from_secs(330)).await;
+    enqueue(&bed, JAVA, Duration::from_secs(330)).await;
     let behind = locking(&keeper);
-    stage.queued(&keeper, 2).await;
+    queued(&keeper, 2).await;
     guard.unlock().await.unwrap();
     let left = Instant::now();
-    stage.give_up_in_silence(JAVA).await;
+    give_up_in_silence(&bed, JAVA).await;
     let (_guard, since) = soon("the one behind", behind).await.unwrap().unwrap();
     assert!(since - left < Duration::from_secs(1) + SLACK, "{:?}", since - left);
 }
@@ -202,13 +181,13 @@ async fn a_peer_that_gives_up_in_silence_strands_nobody() {
 /// On a grant, Redisson subtracts five minutes from every entry's expiry. Our entries must survive that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_behind_a_peer_survives_the_peers_grant() {
-    let stage = Stage::new();
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = fair_keeper(&bed).await;
     let _guard = keeper.fair_mutex("f").lock().await.unwrap();
     // This Redisson entry expires soon, since Redisson does not extend it while waiting.
-    stage.enqueue(JAVA, Duration::from_secs(40)).await;
+    enqueue(&bed, JAVA, Duration::from_secs(40)).await;
     let _behind = locking(&keeper);
-    stage.queued(&keeper, 2).await;
+    queued(&keeper, 2).await;
     wait_until("a moment far enough", SOON, async || {
         let found = keeper.inspect("f").await.unwrap();
         let left = found.waiting[1].time_left.unwrap();
@@ -224,52 +203,52 @@ async fn an_entry_behind_a_peer_survives_the_peers_grant() {
 /// A waiter times out while the server is slow, and its first request to leave is lost. From redisson/redisson#7223.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
-    let stage = Stage::new();
-    let (near, far) = (stage.keeper().await, stage.keeper_at(&stage.proxy.url()).await);
+    let bed = Bed::new(Layout::Redisson);
+    let (near, far) = (fair_keeper(&bed).await, keeper_at(&bed.proxy().url()).await);
     far.fair_mutex("g").lock().await.unwrap().unlock().await.unwrap();
     let guard = near.fair_mutex("f").lock().await.unwrap();
     let releases = Matcher::scripts().containing("{f}").when(is_release);
-    let lost = stage.proxy.on(releases).times(1).delay_replies(Duration::from_secs(3));
+    let lost = bed.proxy().on(releases).times(1).delay_replies(Duration::from_secs(3));
     let wait = Duration::from_millis(500);
     assert!(far.fair_mutex("f").wait(wait).lock().await.is_err());
     lost.fired().await;
     guard.unlock().await.unwrap();
     let (guard, _) = soon("the next", locking(&near)).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
-    stage.no_queue_is_left().await;
+    no_queue_is_left(&bed).await;
 }
 
 /// The caller gives up before its enqueue request is answered. Its entry must be removed. From redisson/redisson#7223.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_whose_reply_was_lost_is_removed() {
-    let stage = Stage::new();
-    let (near, far) = (stage.keeper().await, stage.keeper_at(&stage.proxy.url()).await);
+    let bed = Bed::new(Layout::Redisson);
+    let (near, far) = (fair_keeper(&bed).await, keeper_at(&bed.proxy().url()).await);
     far.fair_mutex("g").lock().await.unwrap().unlock().await.unwrap();
     let _guard = near.fair_mutex("f").lock().await.unwrap();
     let acquires = Matcher::scripts().containing("{f}").when(is_acquire);
-    let held_back = stage.proxy.on(acquires).times(1).hold_replies();
+    let held_back = bed.proxy().on(acquires).times(1).hold_replies();
     let caller = locking(&far);
     held_back.fired().await;
-    stage.queued(&near, 1).await;
+    queued(&near, 1).await;
     caller.abort();
-    stage.queued(&near, 0).await;
+    queued(&near, 0).await;
     held_back.release();
-    stage.no_queue_is_left().await;
+    no_queue_is_left(&bed).await;
 }
 
 /// No state of the queue causes busy polling.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_polls_fast_in_any_state() {
-    let stage = Stage::new();
-    let (near, far) = (stage.keeper().await, stage.keeper_at(&stage.proxy.url()).await);
-    let _java = stage.idle_subscriber(JAVA).await;
+    let bed = Bed::new(Layout::Redisson);
+    let (near, far) = (fair_keeper(&bed).await, keeper_at(&bed.proxy().url()).await);
+    let _java = idle_subscriber(&bed, JAVA).await;
     let guard = near.fair_mutex("f").lock().await.unwrap();
-    stage.enqueue(JAVA, Duration::from_secs(330)).await;
+    enqueue(&bed, JAVA, Duration::from_secs(330)).await;
     let turn = async |mutex: Mutex| mutex.lock().await?.unlock().await;
     let behind: Vec<_> = (0..3).map(|_| tokio::spawn(turn(far.fair_mutex("f")))).collect();
-    stage.queued(&near, 4).await;
+    queued(&near, 4).await;
     let asked = || {
-        let log = stage.proxy.log();
+        let log = bed.proxy().log();
         log.iter().filter(|request| is_acquire(request)).count()
     };
     let before = asked();
@@ -307,41 +286,41 @@ async fn all_served(callers: JoinSet<Result<Unlocked, Error>>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_process_costs_one_grace_however_many_waiters_it_had() {
-    let stage = Stage::new();
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = fair_keeper(&bed).await;
     let guard = keeper.fair_mutex("f").lock().await.unwrap();
     let mut live = Vec::new();
     for number in 1..=30 {
         let dead = format!("{}{number:02}:10000", &DEAD[..DEAD.len() - 2]);
-        stage.enqueue(&dead, Duration::from_secs(3_600)).await;
+        enqueue(&bed, &dead, Duration::from_secs(3_600)).await;
         live.push(turns(&keeper, 1));
-        stage.queued(&keeper, 2 * number).await;
+        queued(&keeper, 2 * number).await;
     }
     guard.unlock().await.unwrap();
     all_served(live.pop().unwrap()).await;
-    stage.no_queue_is_left().await;
+    no_queue_is_left(&bed).await;
 }
 
 /// Only one waiter polls, and the others get no message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_waiters_are_served_after_the_server_lost_the_queue() {
-    let stage = Stage::new();
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = fair_keeper(&bed).await;
     let _guard = keeper.fair_mutex("f").lock().await.unwrap();
     let callers = turns(&keeper, 50);
-    stage.queued(&keeper, 50).await;
-    let () = stage.server.query(&cmd("FLUSHALL")).await;
+    queued(&keeper, 50).await;
+    let () = bed.server().query(&cmd("FLUSHALL")).await;
     all_served(callers).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_waiter_reports_an_error_that_the_polling_one_gets() {
-    let stage = Stage::new();
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = fair_keeper(&bed).await;
     let _guard = keeper.fair_mutex("f").lock().await.unwrap();
     let callers = turns(&keeper, 400);
-    stage.queued(&keeper, 400).await;
-    let () = stage.server.query(cmd("SET").arg("f").arg("data")).await;
+    queued(&keeper, 400).await;
+    let () = bed.server().query(cmd("SET").arg("f").arg("data")).await;
     for result in soon("all errors", callers.join_all()).await {
         assert!(matches!(result, Err(Error::WrongKind { .. })), "{result:?}");
     }
@@ -375,15 +354,15 @@ async fn idle_waiters_share_one_poll_and_keep_their_order() {
 /// A new Redisson waiter sleeps until the last waiter's timeout, or without a timer if that has passed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn polls_keep_the_last_timeout_in_the_future() {
-    let stage = Stage::new();
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = fair_keeper(&bed).await;
     let _guard = keeper.fair_mutex("f").lock().await.unwrap();
     let _callers = turns(&keeper, 2);
-    stage.queued(&keeper, 2).await;
-    stage.enqueue(DEAD, Duration::ZERO).await;
+    queued(&keeper, 2).await;
+    enqueue(&bed, DEAD, Duration::ZERO).await;
     wait_until("an extended timeout", SOON, async || {
-        let timeout: i64 = stage.server.query(cmd("ZSCORE").arg(ENDS).arg(DEAD)).await;
-        (timeout > stage.now().await).then_some(()).ok_or(timeout)
+        let timeout: i64 = bed.server().query(cmd("ZSCORE").arg(ENDS).arg(DEAD)).await;
+        (timeout > now(&bed).await).then_some(()).ok_or(timeout)
     })
     .await;
 }
@@ -391,17 +370,17 @@ async fn polls_keep_the_last_timeout_in_the_future() {
 /// Redisson waits for the whole timeout of a dead head, even if the lock is released early.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_lease_does_not_extend_a_dead_waiter() {
-    let stage = Stage::new();
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = fair_keeper(&bed).await;
     let guard = keeper.fair_mutex("f").lock().await.unwrap();
     let mutex = keeper.fair_mutex("f").lease(Lease::fixed(Duration::from_secs(3_600)));
     let next = tokio::spawn(async move { mutex.lock().await });
-    stage.queued(&keeper, 1).await;
-    stage.enqueue(DEAD, Duration::ZERO).await;
+    queued(&keeper, 1).await;
+    enqueue(&bed, DEAD, Duration::ZERO).await;
     guard.unlock().await.unwrap();
     let _guard = soon("the next turn", next).await.unwrap().unwrap();
-    let timeout: i64 = stage.server.query(cmd("ZSCORE").arg(ENDS).arg(DEAD)).await;
-    let left = timeout - stage.now().await;
+    let timeout: i64 = bed.server().query(cmd("ZSCORE").arg(ENDS).arg(DEAD)).await;
+    let left = timeout - now(&bed).await;
     assert!(left <= 5_000, "{left} ms");
 }
 

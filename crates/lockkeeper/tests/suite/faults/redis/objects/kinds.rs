@@ -7,7 +7,7 @@ use lockkeeper::{Error, Keeper, Layout, Polling};
 use lockkeeper_testkit::{real_time, wait_until};
 use tokio::task::JoinSet;
 
-use crate::fixture::bed::{Bed, SOON, soon};
+use crate::fixture::{Bed, SOON, soon};
 
 const NAME: &str = "shared";
 
@@ -42,14 +42,14 @@ async fn a_release_wakes_waiters_of_every_kind() {
         for (wanted, wait) in KINDS {
             let waiter = bed.behind_proxy().await;
             let guard = soon(held, lock(&holder)).await.unwrap();
-            bed.proxy.clear_log();
+            bed.proxy().clear_log();
             let waiting = tokio::spawn(async move {
                 let guard = wait(&waiter).await.unwrap();
                 (guard, waiter, Instant::now())
             });
             // The waiter retries once its subscription is confirmed, and then sleeps.
             let checks = || {
-                let log = bed.proxy.log();
+                let log = bed.proxy().log();
                 let scripts = log.iter().filter(|request| request.command == "EVALSHA");
                 scripts.filter(|request| request.contains(NAME)).count()
             };

@@ -7,14 +7,14 @@ use lockkeeper::{Error, Keeper, LatchEnd, Layout};
 use lockkeeper_testkit::{Matcher, RedisServer, wait_until};
 use redis::cmd;
 
-use crate::fixture::bed::{Bed, SOON, soon};
+use crate::fixture::{Bed, SOON, soon};
 
 /// The channel of the latch "java".
 const CHANNEL: &str = "redisson_countdownlatch__channel__{java}";
 
 /// A keeper that may not subscribe, which simulates the loss of all messages.
 async fn unsubscribed_keeper(bed: &Bed) -> Keeper {
-    let config = RedisConfig::from_url(&format!("redis://deaf:x@{}/", bed.server.address())).unwrap();
+    let config = RedisConfig::from_url(&format!("redis://deaf:x@{}/", bed.server().address())).unwrap();
     Keeper::builder().connect_with(config).await.unwrap()
 }
 
@@ -67,7 +67,7 @@ async fn a_peers_messages_show_how_its_latch_ended() {
         wait_until("another check", SOON, async || keeper.round_trips() > before).await;
         let mut ending = redis::pipe();
         ending.atomic().del("java").publish(CHANNEL, message);
-        let mut connection = bed.server.connection().await;
+        let mut connection = bed.server().connection().await;
         let _: () = ending.query_async(&mut connection).await.unwrap();
         assert_eq!(soon("the end", waiting).await.unwrap(), Ok(ended));
     }
@@ -102,11 +102,11 @@ async fn a_latch_that_opened_while_disconnected_is_seen_after_reconnecting() {
         })
         .collect();
     bed.somebody_listens("dark").await;
-    bed.proxy.refuse_connections();
-    assert_eq!(bed.proxy.reset(&Matcher::subscribers()), 1);
+    bed.proxy().refuse_connections();
+    assert_eq!(bed.proxy().reset(&Matcher::subscribers()), 1);
     bed.nobody_listens().await;
     other.latch("dark").count_down().await.unwrap();
-    bed.proxy.accept_connections();
+    bed.proxy().accept_connections();
     for wait in waits {
         assert_eq!(soon("the end", wait).await.unwrap(), Ok(LatchEnd::Open));
     }
@@ -125,13 +125,13 @@ impl<'a> Checks<'a> {
             keeper.latch("another").wait_timeout(Duration::ZERO).await,
             Ok(LatchEnd::Open)
         );
-        let before = bed.server.calls("evalsha").await;
+        let before = bed.server().calls("evalsha").await;
         Self { bed, before }
     }
 
     async fn come_to(&self, number: u64) {
         wait_until("a check", SOON, async || {
-            self.bed.server.calls("evalsha").await >= self.before + number
+            self.bed.server().calls("evalsha").await >= self.before + number
         })
         .await;
     }
@@ -152,7 +152,7 @@ async fn a_count_that_was_set_is_taken_for_no_removal() {
     // Deliver the "count set" message, so that the next check overtakes the opening message.
     let mut late = redis::pipe();
     late.atomic().del("java").publish(CHANNEL, "1");
-    let mut connection = bed.server.connection().await;
+    let mut connection = bed.server().connection().await;
     let _: () = late.query_async(&mut connection).await.unwrap();
     checks.come_to(3).await;
     let _: u64 = bed.ask(cmd("PUBLISH").arg(CHANNEL).arg("0")).await;
@@ -171,10 +171,10 @@ async fn an_opening_is_not_covered_by_the_next_message() {
     bed.somebody_listens(CHANNEL).await;
     checks.come_to(2).await;
     // Both messages arrive before the reply that the latch is gone.
-    let held = bed.proxy.on(Matcher::scripts()).hold_replies();
+    let held = bed.proxy().on(Matcher::scripts()).hold_replies();
     let mut ending = redis::pipe();
     ending.atomic().del("java").publish(CHANNEL, "0").publish(CHANNEL, "1");
-    let mut connection = bed.server.connection().await;
+    let mut connection = bed.server().connection().await;
     let _: () = ending.query_async(&mut connection).await.unwrap();
     held.fired().await;
     held.release();
@@ -195,7 +195,7 @@ async fn a_last_check_without_time_left_is_no_outage() {
     bed.somebody_listens(CHANNEL).await;
     checks.come_to(2).await;
     let last_check = Matcher::scripts().when(move |request| request.at >= late);
-    let held = bed.proxy.on(last_check).hold_replies();
+    let held = bed.proxy().on(last_check).hold_replies();
     // Wake the waiter in time to send a check, but too late for the reply. On a slow machine it times out without one.
     tokio::time::sleep_until(late.into()).await;
     let _: u64 = bed.ask(cmd("PUBLISH").arg(CHANNEL).arg("1")).await;
@@ -203,7 +203,7 @@ async fn a_last_check_without_time_left_is_no_outage() {
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     drop(held);
     // A longer silence is reported as unreachable.
-    let _silent = bed.proxy.on(Matcher::scripts()).hold_replies();
+    let _silent = bed.proxy().on(Matcher::scripts()).hold_replies();
     let ended = soon("the end", keeper.latch("java").wait_timeout(Duration::from_millis(600))).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");
 }

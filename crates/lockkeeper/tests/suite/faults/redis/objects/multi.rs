@@ -7,7 +7,8 @@ use lockkeeper_testkit::proxy::Request;
 use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 
-use crate::fixture::bed::{Bed, SOON, soon, token_key};
+use crate::fixture::bed::token_key;
+use crate::fixture::{Bed, SOON, soon};
 
 const NAMES: [&str; 3] = ["several:a", "several:b", "several:c"];
 
@@ -40,7 +41,7 @@ async fn nothing_is_left(bed: &Bed) {
 async fn a_zero_wait_takes_free_names_on_a_slow_network() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = ready(&bed).await;
-    let _slow = bed.proxy.on(Matcher::any()).delay_requests(Duration::from_millis(2));
+    let _slow = bed.proxy().on(Matcher::any()).delay_requests(Duration::from_millis(2));
     let guard = soon("an attempt", several(&keeper).wait(Duration::ZERO).lock())
         .await
         .unwrap();
@@ -56,7 +57,7 @@ async fn a_zero_wait_takes_free_names_on_a_slow_network() {
 async fn a_lost_reply_costs_no_token_of_any_name() {
     let bed = Bed::recorded(Layout::Redisson);
     let keeper = ready(&bed).await;
-    let lost = bed.proxy.on(acquires()).times(1).swallow_reply_then_reset();
+    let lost = bed.proxy().on(acquires()).times(1).swallow_reply_then_reset();
     let guard = soon("all of them", several(&keeper).lock()).await.unwrap();
     lost.fired().await;
     for (name, token) in guard.tokens() {
@@ -74,7 +75,7 @@ async fn a_lost_reply_costs_no_token_of_any_name() {
 async fn a_cancelled_acquire_releases_every_name() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = ready(&bed).await;
-    let held_back = bed.proxy.on(acquires()).hold_replies();
+    let held_back = bed.proxy().on(acquires()).hold_replies();
     let mutex = several(&keeper);
     let call = tokio::spawn(async move { mutex.lock().await });
     held_back.fired().await;
@@ -95,10 +96,10 @@ async fn a_cancelled_acquire_releases_every_name() {
 async fn taking_and_freeing_are_one_request_each() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = ready(&bed).await;
-    bed.proxy.clear_log();
+    bed.proxy().clear_log();
     let guard = several(&keeper).lock().await.unwrap();
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    let log = bed.proxy.log();
+    let log = bed.proxy().log();
     assert_eq!(log.iter().filter(|request| request.contains(NAMES[0])).count(), 2);
 }
 

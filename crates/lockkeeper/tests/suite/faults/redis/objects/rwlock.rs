@@ -6,12 +6,8 @@ use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, RwLock, Un
 use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 
-use crate::fixture::bed::{Bed, SOON, soon};
 use crate::fixture::scripts::{is_downgrade, is_read_renewal, is_renewal, is_upgrade};
-
-const fn ms(count: u64) -> Duration {
-    Duration::from_millis(count)
-}
+use crate::fixture::{Bed, SOON, ms, soon};
 
 fn bed() -> Bed {
     Bed::new(Layout::Redisson)
@@ -32,7 +28,7 @@ async fn warm(bed: &Bed, builder: lockkeeper::KeeperBuilder) -> Keeper {
 /// Waits until `name` has no holders and all its remaining keys expire.
 async fn free(bed: &Bed, name: &str) {
     bed.nothing_is_left_of(name).await;
-    let keys = bed.server.keys().await;
+    let keys = bed.server().keys().await;
     assert!(!keys.iter().any(|key| key.contains("rwlock_timeout")), "{keys:?}");
 }
 
@@ -48,7 +44,7 @@ async fn a_release_before_the_subscription_is_seen() {
     let (holder, waiter) = (bed.direct().await, warm(&bed, Keeper::builder()).await);
     for writes in [false, true] {
         let guard = holder.rwlock("early").write().await.unwrap();
-        let held_back = bed.proxy.on(Matcher::command("SUBSCRIBE")).hold_requests();
+        let held_back = bed.proxy().on(Matcher::command("SUBSCRIBE")).hold_requests();
         let lock = waiter.rwlock("early");
         let waiting = tokio::spawn(async move {
             if writes {
@@ -72,13 +68,17 @@ async fn a_lost_reply_of_a_conversion_costs_nothing() {
     let keeper = warm(&bed, Keeper::builder()).await;
     let lock = keeper.rwlock("lost");
     let reader = lock.read().await.unwrap();
-    let lost = bed.proxy.on(conversions(is_upgrade)).nth(1).swallow_reply_then_reset();
+    let lost = bed
+        .proxy()
+        .on(conversions(is_upgrade))
+        .nth(1)
+        .swallow_reply_then_reset();
     let writer = soon("the upgrade", reader.try_upgrade()).await.unwrap();
     lost.fired().await;
     let token = writer.token();
     assert_eq!(keeper.inspect("lost").await.unwrap().token, Some(token), "granted once");
     let lost = bed
-        .proxy
+        .proxy()
         .on(conversions(is_downgrade))
         .nth(1)
         .swallow_reply_then_reset();
@@ -98,7 +98,11 @@ async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecesso
     let keeper = warm(&bed, Keeper::builder().response_limit(limit)).await;
     let other = bed.direct().await.rwlock("back");
     let reader = keeper.rwlock("back").read().await.unwrap();
-    let lost = bed.proxy.on(conversions(is_upgrade)).nth(1).swallow_reply_then_reset();
+    let lost = bed
+        .proxy()
+        .on(conversions(is_upgrade))
+        .nth(1)
+        .swallow_reply_then_reset();
     let writer = soon("the upgrade", reader.try_upgrade()).await.unwrap();
     lost.fired().await;
     let writer = writer.downgrade().await.unwrap().try_upgrade().await.unwrap();
@@ -128,7 +132,7 @@ async fn an_unanswered_conversion_leaves_nothing() {
         let keeper = warm(&bed, limits()).await;
         let lock = keeper.rwlock("unknown").lease(lease);
         let predicate = if upgrade { is_upgrade } else { is_downgrade };
-        let unanswered = bed.proxy.on(conversions(predicate)).hold_replies();
+        let unanswered = bed.proxy().on(conversions(predicate)).hold_replies();
         let error = if upgrade {
             let reader = lock.read().await.unwrap();
             let (reader, error) = soon("an error", reader.try_upgrade()).await.unwrap_err();
@@ -154,7 +158,7 @@ async fn a_cancelled_conversion_leaves_nothing() {
     for (upgrade, replies) in [(true, true), (true, false), (false, true), (false, false)] {
         let lock = keeper.rwlock("cancelled");
         let predicate = if upgrade { is_upgrade } else { is_downgrade };
-        let faults = bed.proxy.on(conversions(predicate));
+        let faults = bed.proxy().on(conversions(predicate));
         let held_back = if replies {
             faults.hold_replies()
         } else {
@@ -194,9 +198,9 @@ async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
     let lock = keeper.rwlock("crossing").lease(Lease::renewed(Duration::from_secs(3)));
     let reader = lock.read().await.unwrap();
     let stale = reader.handle();
-    let crossing = bed.proxy.on(conversions(is_read_renewal)).nth(1).hold_requests();
+    let crossing = bed.proxy().on(conversions(is_read_renewal)).nth(1).hold_requests();
     crossing.fired().await;
-    let answers = bed.proxy.on(conversions(is_upgrade)).nth(1).hold_replies();
+    let answers = bed.proxy().on(conversions(is_upgrade)).nth(1).hold_replies();
     let upgrading = tokio::spawn(reader.try_upgrade());
     answers.fired().await;
     // Now the renewal finds no reader, while the upgrade is not answered yet.
@@ -220,7 +224,7 @@ async fn nothing_is_renewed_after_the_last_release() {
     let lease = ms(300);
     let lock = keeper.rwlock("twice").lease(Lease::renewed(lease));
     let renewals = |bed: &Bed| {
-        let log = bed.proxy.log();
+        let log = bed.proxy().log();
         log.iter()
             .filter(|request| is_read_renewal(request) || is_renewal(request))
             .count()

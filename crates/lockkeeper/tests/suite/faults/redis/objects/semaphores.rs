@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, HoldState, LatchEnd, Layout, Lease, LossReason, Semaphore, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 
-use crate::fixture::bed::{Bed, SOON, soon};
 use crate::fixture::scripts::{acquires, releases};
+use crate::fixture::{Bed, SOON, soon};
 
 /// Returns the available and the held permits. Their sum must equal the configured total.
 async fn counts(semaphore: &Semaphore) -> (i64, i64) {
@@ -96,7 +96,7 @@ async fn a_late_message_still_wakes_the_waiter() {
     bed.somebody_listens("redisson_sc:{late}").await;
     bed.somebody_listens("redisson_sc:{late too}").await;
     let slow = bed
-        .proxy
+        .proxy()
         .on(Matcher::subscribers())
         .delay_replies(Duration::from_millis(300));
     permit.unlock().await.unwrap();
@@ -114,7 +114,7 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
     keeper.semaphore("leased").try_set_permits(1).await.unwrap();
     keeper.counting_semaphore("plain").try_set_permits(1).await.unwrap();
     let slow = bed
-        .proxy
+        .proxy()
         .on(Matcher::scripts())
         .delay_replies(Duration::from_millis(20));
     let zero = Duration::ZERO;
@@ -136,7 +136,7 @@ async fn a_lost_reply_costs_no_permit() {
     leased.try_set_permits(2).await.unwrap();
     plain.try_set_permits(2).await.unwrap();
     for _ in 0..10 {
-        let lost = bed.proxy.on(acquires("lost")).times(2).swallow_reply_then_reset();
+        let lost = bed.proxy().on(acquires("lost")).times(2).swallow_reply_then_reset();
         // The retry uses the same ids and gets the first request's result.
         let permit = soon("the permit", keeper.semaphore("lost").acquire_many(2))
             .await
@@ -166,7 +166,7 @@ async fn a_cancelled_acquire_releases_its_permits() {
     leased.acquire().await.unwrap().unlock().await.unwrap();
     plain.acquire(1).await.unwrap();
     plain.release(1).await.unwrap();
-    let held_back = bed.proxy.on(acquires("gone")).hold_replies();
+    let held_back = bed.proxy().on(acquires("gone")).hold_replies();
     let calls = [
         tokio::spawn({
             let semaphore = keeper.semaphore("gone");
@@ -197,7 +197,7 @@ async fn a_cancelled_acquire_releases_its_permits() {
 async fn a_repeated_request_has_one_effect() {
     let bed = bed();
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let _twice = bed.proxy.on(Matcher::scripts()).repeat_request();
+    let _twice = bed.proxy().on(Matcher::scripts()).repeat_request();
     let leased = keeper.semaphore("twice");
     leased.try_set_permits(3).await.unwrap();
     leased.add_permits(2).await.unwrap();
@@ -224,7 +224,7 @@ async fn a_lost_reply_counts_down_once() {
     other.latch("lost").try_set_count(30).await.unwrap();
     for left in (20..30).rev() {
         let lost = bed
-            .proxy
+            .proxy()
             .on(Matcher::scripts().containing("lost"))
             .times(1)
             .swallow_reply_then_reset();
@@ -248,7 +248,7 @@ async fn permits_of_dead_holders_return_within_a_lease() {
         permits.push(keeper.semaphore("dead").lease(lease).acquire().await.unwrap());
     }
     assert_eq!(counts(&semaphore).await, (0, 3));
-    let hole = bed.proxy.on(Matcher::any()).black_hole();
+    let hole = bed.proxy().on(Matcher::any()).black_hole();
     let died = Instant::now();
     let all = soon("all permits", semaphore.acquire_many(3)).await.unwrap();
     assert!(
@@ -264,10 +264,10 @@ async fn permits_of_dead_holders_return_within_a_lease() {
     }
     // Late releases from the former holders change nothing.
     hole.remove();
-    bed.proxy.reset_all();
+    bed.proxy().reset_all();
     drop(permits);
     wait_until("their releases", SOON, async || {
-        bed.proxy
+        bed.proxy()
             .log()
             .iter()
             .filter(|request| crate::fixture::scripts::is_release(request) && request.contains("dead"))
@@ -289,7 +289,7 @@ async fn a_lost_release_takes_effect_once() {
     semaphore.try_set_permits(2).await.unwrap();
     for cut in [true, false] {
         let permit = keeper.semaphore("release").acquire_many(2).await.unwrap();
-        let faults = bed.proxy.on(releases("release")).times(1);
+        let faults = bed.proxy().on(releases("release")).times(1);
         let lost = if cut {
             faults.cut_after_request()
         } else {
@@ -326,7 +326,7 @@ async fn names_used_once_leave_only_keys_that_end() {
     }
     bed.every_key_ends().await;
     wait_until("the end of all semaphores", SOON, async || {
-        let keys = bed.server.keys().await;
+        let keys = bed.server().keys().await;
         let left: Vec<_> = keys
             .into_iter()
             .filter(|key| key.contains("once ") && !key.starts_with("lockkeeper_result:"))

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use lockkeeper::{Error, Layout, ObjectKind, Unlocked};
 use lockkeeper_testkit::wait_until;
+use redis::cmd;
 
-use crate::fixture::lifecycle::{SOON, Stage, ms, soon};
-use crate::in_both_layouts;
+use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
 
 in_both_layouts!(
     a_key_of_another_kind_is_refused_and_kept,
@@ -33,13 +33,13 @@ fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
 
 /// From redisson/redisson#4023.
 async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(layout);
+    let keeper = bed.cold().await;
     for maker in makers(layout) {
-        let _: redis::Value = stage.ask(&maker).await;
-        let _: () = stage.ask(&["PEXPIRE", "K", "60000"]).await;
-        let before: redis::Value = stage.ask(&["DUMP", "K"]).await;
-        let mutex = stage.mutex(&keeper, "K");
+        let _: redis::Value = bed.ask(&maker).await;
+        let _: () = bed.ask(cmd("PEXPIRE").arg("K").arg("60000")).await;
+        let before: redis::Value = bed.ask(cmd("DUMP").arg("K")).await;
+        let mutex = bed.mutex(&keeper, "K");
         for refused in [
             soon("a try", mutex.try_lock()).await.map(drop),
             soon("a lock", mutex.lock()).await.map(drop),
@@ -52,27 +52,27 @@ async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
             assert_eq!((name.as_str(), wanted), ("K", ObjectKind::Mutex));
             assert_ne!(found, ObjectKind::Mutex);
         }
-        let after: redis::Value = stage.ask(&["DUMP", "K"]).await;
+        let after: redis::Value = bed.ask(cmd("DUMP").arg("K")).await;
         assert_eq!(before, after, "{maker:?}");
-        assert!(stage.left("K").await > 50_000);
-        assert_eq!(stage.server.keys().await, ["K"], "nothing beside it");
-        let _: () = stage.ask(&["DEL", "K"]).await;
+        assert!(bed.ttl("K").await > 50_000);
+        assert_eq!(bed.server().keys().await, ["K"], "nothing beside it");
+        let _: () = bed.ask(cmd("DEL").arg("K")).await;
         // The handle works again once the key is gone.
         let guard = soon("the lock without the key", mutex.lock()).await.unwrap();
         assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-        let _: () = stage.ask(&["FLUSHALL"]).await;
+        let _: () = bed.ask(&cmd("FLUSHALL")).await;
     }
 }
 
 /// From redisson/redisson#4023.
 async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
-    let stage = Stage::new(layout);
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
-    let guard = stage.mutex(&keeper, "K").lock().await.unwrap();
-    let waiter = stage.mutex(&other, "K");
+    let bed = Bed::new(layout);
+    let (keeper, other) = (bed.cold().await, bed.cold().await);
+    let guard = bed.mutex(&keeper, "K").lock().await.unwrap();
+    let waiter = bed.mutex(&other, "K");
     let waiting = tokio::spawn(async move { waiter.lock().await });
     wait_until("a subscriber", SOON, async || {
-        !stage.server.pubsub_channels().await.is_empty()
+        !bed.server().pubsub_channels().await.is_empty()
     })
     .await;
     let mut replaced = redis::pipe();
@@ -83,7 +83,7 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
         },
         "0",
     );
-    let mut connection = stage.server.connection().await;
+    let mut connection = bed.server().connection().await;
     let _: () = replaced.query_async(&mut connection).await.unwrap();
     let ended = tokio::time::timeout(Duration::from_secs(10), waiting)
         .await
@@ -92,24 +92,27 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
     assert!(matches!(ended, Err(Error::WrongKind { .. })), "{ended:?}");
     let unlocked = guard.unlock().await;
     assert!(unlocked.is_err(), "{unlocked:?}");
-    assert_eq!(stage.ask::<Vec<String>>(&["LRANGE", "K", "0", "-1"]).await, ["a"]);
+    assert_eq!(
+        bed.ask::<Vec<String>>(cmd("LRANGE").arg("K").arg("0").arg("-1")).await,
+        ["a"]
+    );
 }
 
 /// From redisson/redisson#4023.
 async fn the_other_layout_is_refused_and_kept(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(layout);
+    let keeper = bed.cold().await;
     let other_layout = match layout {
         Layout::Plain => Layout::Redisson,
         _ => Layout::Plain,
     };
-    let guard = stage.mutex(&keeper, "shared").lock().await.unwrap();
+    let guard = bed.mutex(&keeper, "shared").lock().await.unwrap();
     let twin = keeper.mutex("shared").layout(other_layout);
     for refused in [twin.try_lock().await, twin.clone().wait(ms(200)).lock().await] {
         assert!(matches!(refused, Err(Error::WrongKind { .. })), "{refused:?}");
     }
     assert!(matches!(twin.force_unlock().await, Err(Error::WrongKind { .. })));
-    assert_eq!(stage.holder("shared").await.as_deref(), Some(guard.owner()));
+    assert_eq!(bed.holder("shared").await.as_deref(), Some(guard.owner()));
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     let next = twin.lock().await.unwrap();
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));

@@ -5,8 +5,8 @@ use std::time::Duration;
 use lockkeeper::{Barrier, Error, Layout};
 use lockkeeper_testkit::wait_until;
 
-use crate::fixture::lifecycle::{SOON, Stage, ms, soon};
 use crate::fixture::worker::Worker;
+use crate::fixture::{Bed, SOON, ms, soon};
 
 /// The lease of the participant that dies. The others wait this long for it.
 const SHORT: Duration = ms(1_500);
@@ -15,9 +15,9 @@ const SHORT: Duration = ms(1_500);
 const LONG: Duration = Duration::from_secs(60);
 
 /// Starts a participant process and waits until it has arrived at the barrier.
-async fn came(stage: &Stage, barrier: &Barrier, parties: u32, lease: Duration) -> Worker {
+async fn came(bed: &Bed, barrier: &Barrier, parties: u32, lease: Duration) -> Worker {
     let before = barrier.waiting().await.unwrap();
-    let mut worker = Worker::start(&stage.server.url(), Layout::Redisson);
+    let mut worker = Worker::start(&bed.server().url(), Layout::Redisson);
     worker.send(&format!("meet night {parties} {}", lease.as_millis()));
     wait_until("a participant more", SOON, async || {
         barrier.waiting().await.unwrap() == before + 1
@@ -29,11 +29,11 @@ async fn came(stage: &Stage, barrier: &Barrier, parties: u32, lease: Duration) -
 /// A killed participant breaks the round within its lease. The next round is not affected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_participant_breaks_the_round_within_its_lease() {
-    let stage = Stage::new(Layout::Redisson);
-    let barrier = stage.keeper().await.barrier("night", 4).lease(LONG);
-    let mut first = came(&stage, &barrier, 4, LONG).await;
-    let mut dead = came(&stage, &barrier, 4, SHORT).await;
-    let mut third = came(&stage, &barrier, 4, LONG).await;
+    let bed = Bed::new(Layout::Redisson);
+    let barrier = bed.direct().await.barrier("night", 4).lease(LONG);
+    let mut first = came(&bed, &barrier, 4, LONG).await;
+    let mut dead = came(&bed, &barrier, 4, SHORT).await;
+    let mut third = came(&bed, &barrier, 4, LONG).await;
     dead.0.kill().unwrap();
     assert_eq!(first.answer().await, "broken");
     assert_eq!(third.answer().await, "broken");
@@ -55,10 +55,10 @@ async fn a_killed_participant_breaks_the_round_within_its_lease() {
 /// A participant frozen past its lease counts as dead. It finds the round broken when it resumes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_participant_finds_the_round_broken() {
-    let stage = Stage::new(Layout::Redisson);
-    let barrier = stage.keeper().await.barrier("night", 3).lease(LONG);
-    let mut frozen = came(&stage, &barrier, 3, SHORT).await;
-    let mut other = came(&stage, &barrier, 3, LONG).await;
+    let bed = Bed::new(Layout::Redisson);
+    let barrier = bed.direct().await.barrier("night", 3).lease(LONG);
+    let mut frozen = came(&bed, &barrier, 3, SHORT).await;
+    let mut other = came(&bed, &barrier, 3, LONG).await;
     frozen.0.freeze();
     assert_eq!(other.answer().await, "broken");
     frozen.0.thaw();
@@ -68,16 +68,16 @@ async fn a_frozen_participant_finds_the_round_broken() {
 /// Live participants may wait for longer than their leases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn living_participants_outlast_their_leases() {
-    let stage = Stage::new(Layout::Redisson);
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = bed.direct().await;
     let barrier = keeper.barrier("night", 3).lease(LONG);
     let mut parties = [
-        came(&stage, &barrier, 3, SHORT).await,
-        came(&stage, &barrier, 3, SHORT).await,
+        came(&bed, &barrier, 3, SHORT).await,
+        came(&bed, &barrier, 3, SHORT).await,
     ];
     // Measure two leases on the server's clock with an expiring key.
-    stage.ask::<()>(&["SET", "clock", "1", "PX", "3000"]).await;
-    wait_until("the end of two leases", SOON, async || !stage.exists("clock").await).await;
+    bed.ask::<()>(&["SET", "clock", "1", "PX", "3000"]).await;
+    wait_until("the end of two leases", SOON, async || !bed.is_locked("clock").await).await;
     let round = soon("the parties", barrier.wait()).await.unwrap().round;
     for participant in &mut parties {
         assert_eq!(participant.answer().await, format!("met {round}"));

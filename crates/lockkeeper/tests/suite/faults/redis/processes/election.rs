@@ -4,21 +4,21 @@ use std::time::{Duration, Instant};
 
 use lockkeeper::{Layout, Lease};
 
-use crate::fixture::lifecycle::{SOON, Stage, ms, soon};
 use crate::fixture::worker::Worker;
+use crate::fixture::{Bed, SOON, ms, soon};
 
 /// A new leader follows within the lease plus a re-check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_costs_its_lease() {
-    let stage = Stage::new(Layout::Redisson);
+    let bed = Bed::new(Layout::Redisson);
     let lease = ms(1_200);
     let mut workers = Vec::new();
     for number in 0..3 {
-        let mut worker = Worker::start(&stage.server.url(), Layout::Redisson);
+        let mut worker = Worker::start(&bed.server().url(), Layout::Redisson);
         worker.send(&format!("campaign jobs node-{number} {}", lease.as_millis()));
         workers.push(Some(worker));
     }
-    let observer = stage.keeper().await;
+    let observer = bed.direct().await;
     let mut observation = observer.election("jobs").observe();
     let (mut last, mut killed) = (None, None);
     for _ in 0..3 {
@@ -47,9 +47,9 @@ async fn a_killed_leader_costs_its_lease() {
 /// A leader frozen past its lease sees the loss at its first check after resuming.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_leader_finds_itself_deposed() {
-    let stage = Stage::new(Layout::Redisson);
-    let keeper = stage.keeper().await;
-    let mut worker = Worker::start(&stage.server.url(), Layout::Redisson);
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = bed.direct().await;
+    let mut worker = Worker::start(&bed.server().url(), Layout::Redisson);
     let term: u64 = worker.ask("campaign jobs old 800").await.parse().unwrap();
     worker.0.freeze();
     let election = keeper.election("jobs").candidate("new").wait(SOON);

@@ -4,9 +4,8 @@ use std::time::{Duration, Instant};
 
 use lockkeeper::{Layout, Lease, Unlocked};
 
-use crate::fixture::lifecycle::{Stage, ms, soon};
 use crate::fixture::worker::Worker;
-use crate::in_both_layouts;
+use crate::fixture::{Bed, in_both_layouts, ms, soon};
 
 in_both_layouts!(
     an_exit_with_a_guard_costs_the_lease,
@@ -22,8 +21,8 @@ async fn locked(worker: &mut Worker, name: &str, lease: Duration) {
 }
 
 /// Asserts that the lock is available once the dead holder's lease expires.
-async fn next_within_the_lease(stage: &Stage, name: &str, how: &str) {
-    let mutex = stage.mutex(&stage.keeper().await, name);
+async fn next_within_the_lease(bed: &Bed, name: &str, how: &str) {
+    let mutex = bed.mutex(&bed.direct().await, name);
     let started = Instant::now();
     let next = soon(how, mutex.lock()).await.unwrap();
     let waited = started.elapsed();
@@ -32,10 +31,10 @@ async fn next_within_the_lease(stage: &Stage, name: &str, how: &str) {
 }
 
 async fn an_exit_with_a_guard_costs_the_lease(layout: Layout) {
-    let stage = Stage::new(layout);
+    let bed = Bed::new(layout);
     // A guard in a variable, and one in a static: neither is ever dropped.
     for keep in [false, true] {
-        let mut worker = Worker::start(&stage.server.url(), layout);
+        let mut worker = Worker::start(&bed.server().url(), layout);
         locked(&mut worker, "exit", LEASE).await;
         if keep {
             worker.ask("keep").await;
@@ -43,18 +42,18 @@ async fn an_exit_with_a_guard_costs_the_lease(layout: Layout) {
         worker.send("exit");
         let status = worker.0.wait(Duration::from_secs(10)).await.unwrap();
         assert!(status.success(), "{status}");
-        assert!(stage.exists("exit").await, "nobody could free it");
-        next_within_the_lease(&stage, "exit", "the lock of an exited process").await;
+        assert!(bed.is_locked("exit").await, "nobody could free it");
+        next_within_the_lease(&bed, "exit", "the lock of an exited process").await;
     }
 }
 
 async fn an_exit_after_releasing_costs_nothing(layout: Layout) {
-    let stage = Stage::new(layout);
-    let mutex = stage.mutex(&stage.keeper().await, "flushed");
+    let bed = Bed::new(layout);
+    let mutex = bed.mutex(&bed.direct().await, "flushed");
     // The worker calls `close` or drops its last handle. The lease is much longer than the test.
     for orders in [&["close", "exit"][..], &["leave"]] {
         for _ in 0..3 {
-            let mut worker = Worker::start(&stage.server.url(), layout);
+            let mut worker = Worker::start(&bed.server().url(), layout);
             locked(&mut worker, "flushed", Duration::from_secs(600)).await;
             for order in orders {
                 worker.send(order);
@@ -69,13 +68,13 @@ async fn an_exit_after_releasing_costs_nothing(layout: Layout) {
 }
 
 async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
-    let stage = Stage::new(layout);
-    let mutex = stage
-        .mutex(&stage.keeper().await, "killed")
+    let bed = Bed::new(layout);
+    let mutex = bed
+        .mutex(&bed.direct().await, "killed")
         .lease(Lease::renewed(Duration::from_secs(20)));
     let mut last = None;
     for _ in 0..3 {
-        let mut worker = Worker::start(&stage.server.url(), layout);
+        let mut worker = Worker::start(&bed.server().url(), layout);
         locked(&mut worker, "killed", LEASE).await;
         let waiter = mutex.clone();
         let waiting = tokio::spawn(async move { waiter.lock().await });
@@ -91,19 +90,19 @@ async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
         last = Some(next.token());
         assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
     }
-    stage.nothing_left().await;
+    bed.nothing_left().await;
 }
 
 async fn a_forked_child_holds_nothing(layout: Layout) {
-    let stage = Stage::new(layout);
-    let mut worker = Worker::start(&stage.server.url(), layout);
+    let bed = Bed::new(layout);
+    let mut worker = Worker::start(&bed.server().url(), layout);
     let held = worker.ask("lock forked 60000").await;
     let owner = held.split(' ').nth(1).unwrap().to_owned();
     // The child reports the guard's state, re-entry, unlock, and whether a new lock gets a new owner id.
     let seen = worker.ask("fork other").await;
     assert_eq!(seen, "Lost(Forked) false Err(Lost(Forked)) Ok(true)");
     assert_eq!(
-        stage.holder("forked").await.as_deref(),
+        bed.holder("forked").await.as_deref(),
         Some(owner.as_str()),
         "the child frees nothing of its parent's"
     );

@@ -5,15 +5,14 @@ use std::time::Instant;
 use lockkeeper::Layout;
 use lockkeeper_testkit::wait_until;
 
-use crate::fixture::lifecycle::{SOON, Stage, ms};
 use crate::fixture::worker::Worker;
-use crate::in_both_layouts;
+use crate::fixture::{Bed, SOON, in_both_layouts, ms};
 
 in_both_layouts!(processes_race_and_one_begins, a_killed_run_keeps_its_period);
 
 async fn processes_race_and_one_begins(layout: Layout) {
-    let stage = Stage::new(layout);
-    let mut workers: Vec<_> = (0..3).map(|_| Worker::start(&stage.server.url(), layout)).collect();
+    let bed = Bed::new(layout);
+    let mut workers: Vec<_> = (0..3).map(|_| Worker::start(&bed.server().url(), layout)).collect();
     let least = ms(400);
     let mut last: Option<(Instant, u64)> = None;
     let mut rounds = 0;
@@ -43,9 +42,9 @@ async fn processes_race_and_one_begins(layout: Layout) {
 }
 
 async fn a_killed_run_keeps_its_period(layout: Layout) {
-    let stage = Stage::new(layout);
-    let other = stage.keeper().await;
-    let mut worker = Worker::start(&stage.server.url(), layout);
+    let bed = Bed::new(layout);
+    let other = bed.direct().await;
+    let mut worker = Worker::start(&bed.server().url(), layout);
     let (least, most) = (ms(3_000), ms(1_500));
     let before = Instant::now();
     let work = format!("work job {} {}", least.as_millis(), most.as_millis());

@@ -5,22 +5,21 @@ use std::time::Duration;
 use lockkeeper::{HoldState, Layout, Lease};
 use lockkeeper_testkit::register::RegisterServer;
 
-use crate::fixture::lifecycle::{Stage, ms, soon};
 use crate::fixture::worker::Worker;
-use crate::in_both_layouts;
+use crate::fixture::{Bed, in_both_layouts, ms, soon};
 
 in_both_layouts!(a_frozen_holder_finds_its_hold_lost_and_its_write_refused);
 
 /// From swarthy/redis-semaphore#24.
 async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layout) {
-    let stage = Stage::new(layout);
+    let bed = Bed::new(layout);
     let register = RegisterServer::start();
     let address = register.address();
     let lease = ms(800);
-    let mutex = stage
-        .mutex(&stage.keeper().await, "frozen")
+    let mutex = bed
+        .mutex(&bed.direct().await, "frozen")
         .lease(Lease::renewed(Duration::from_secs(30)));
-    let mut worker = Worker::start(&stage.server.url(), layout);
+    let mut worker = Worker::start(&bed.server().url(), layout);
     for round in 1..=3 {
         let held = worker.ask(&format!("lock frozen {}", lease.as_millis())).await;
         let token: u64 = held.split(' ').next().unwrap().parse().unwrap();
@@ -50,7 +49,7 @@ async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layou
         assert_eq!(worker.answer().await, reason);
         assert_eq!(worker.answer().await, format!("Err({state})"));
         assert_eq!(next.state(), HoldState::Held, "its late unlock changes nothing");
-        assert_eq!(stage.holder("frozen").await.as_deref(), Some(next.owner()));
+        assert_eq!(bed.holder("frozen").await.as_deref(), Some(next.owner()));
         assert_eq!(register.register().read().value, round);
         assert_eq!(register.register().tally().refused_stale, u64::try_from(round).unwrap());
         next.unlock().await.unwrap();

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 
-use crate::fixture::masters::{Bed, SOON, ms, on_quorums, soon};
+use super::on_quorums;
+use crate::fixture::{Bed, SOON, ms, soon};
 
 on_quorums! {
     a_request_still_unsent_at_the_decision_is_revoked_too,
@@ -18,7 +19,7 @@ const LONG: Lease = Lease::fixed(Duration::from_secs(60));
 
 /// A request that waits for its node's connection may still be sent after the attempt has ended.
 async fn a_request_still_unsent_at_the_decision_is_revoked_too(bed: Bed) {
-    let (first, second) = (bed.keeper().await, bed.keeper().await);
+    let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     let guard = bed.mutex(&first, "a").lease(LONG).lock().await.unwrap();
     bed.everywhere("a", bed.servers.len()).await;
     // Stall new connections to this node.
@@ -62,7 +63,7 @@ async fn a_release_that_depends_on_a_dead_node_holds_up_nobody(bed: Bed) {
 /// A wait too short for any reply times out. After a longer silence, even short waits report the outage.
 /// From leandromoreira/redlock-rb#108.
 async fn a_short_wait_on_slow_nodes_is_no_outage(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let mutex = bed.mutex(&keeper, "a").wait(ms(10));
     for proxy in &bed.proxies {
         proxy.on(Matcher::any()).delay_replies(ms(100));
@@ -82,7 +83,7 @@ async fn a_short_wait_on_slow_nodes_is_no_outage(bed: Bed) {
 ///
 /// Without that node, neither "freed" nor "not held" can reach a majority.
 async fn bare_majority(bed: &Bed) -> (Keeper, Mutex, MutexGuard) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let mutex = bed.mutex(&keeper, "a").lease(LONG);
     let others = bed.servers.len() / 2 + 1..bed.servers.len();
     for node in others.clone() {
@@ -99,7 +100,7 @@ async fn bare_majority(bed: &Bed) -> (Keeper, Mutex, MutexGuard) {
 /// A node that never received a request needs no clean-up, so `close` does not wait for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closing_does_not_wait_for_a_node_that_was_never_reached() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     bed.servers[2].freeze();
     let keeper = Keeper::connect(&bed.url()).await.unwrap();
     let guard = bed.mutex(&keeper, "a").lock().await.unwrap();

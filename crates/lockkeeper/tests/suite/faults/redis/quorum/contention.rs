@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use lockkeeper::{Lease, Mutex};
 
-use crate::fixture::masters::{Bed, ms, on_quorums, soon};
+use super::on_quorums;
 use crate::fixture::scripts::is_acquire;
+use crate::fixture::{Bed, ms, soon};
 
 on_quorums! {
     eight_contenders_all_get_their_turns,
@@ -34,7 +35,7 @@ async fn eight_contenders_all_get_their_turns(bed: Bed) {
     let counter = Arc::new(AtomicU64::new(0));
     let mut contenders = Vec::new();
     for _ in 0..8 {
-        let keeper = bed.keeper().await;
+        let keeper = bed.behind_proxy().await;
         let mutex = bed.mutex(&keeper, "a").wait(ms(60_000));
         contenders.push(tokio::spawn(take_turns(mutex, TURNS, Arc::clone(&counter))));
     }
@@ -48,7 +49,7 @@ async fn eight_contenders_all_get_their_turns(bed: Bed) {
 async fn tries_that_split_the_nodes_leave_them_free(bed: Bed) {
     let mut mutexes = Vec::new();
     for _ in 0..6 {
-        let keeper = bed.keeper().await;
+        let keeper = bed.behind_proxy().await;
         mutexes.push(bed.mutex(&keeper, "a"));
     }
     for _ in 0..30 {
@@ -75,14 +76,14 @@ async fn tries_that_split_the_nodes_leave_them_free(bed: Bed) {
 /// A refused attempt releases its minority grant without a signal. Otherwise each such release would wake all waiters,
 /// which would repeat the cycle for as long as the lock is held.
 async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let lease = Lease::fixed(ms(60_000));
     let guard = bed.mutex(&keeper, "a").lease(lease).lock().await.unwrap();
     bed.everywhere("a", bed.servers.len()).await;
     bed.remove(0, "a").await;
     let mut waiters = Vec::new();
     for _ in 0..4 {
-        let keeper = bed.keeper().await;
+        let keeper = bed.behind_proxy().await;
         let mutex = bed.mutex(&keeper, "a").wait(ms(2_000));
         waiters.push(tokio::spawn(async move { mutex.lock().await }));
     }

@@ -5,8 +5,9 @@ use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, NodeOutcom
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use crate::fixture::masters::{Bed, SOON, assert_unreachable, ms, on_quorums, soon};
+use super::on_quorums;
 use crate::fixture::scripts::{acquires, releases};
+use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon};
 
 on_quorums! {
     one_holder_on_all_nodes_and_nothing_left_afterwards,
@@ -26,11 +27,11 @@ on_quorums! {
 }
 
 async fn one_holder_on_all_nodes_and_nothing_left_afterwards(bed: Bed) {
-    let (first, second) = (bed.keeper().await, bed.keeper().await);
+    let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     let guard = bed.mutex(&first, "a").lock().await.unwrap();
     bed.everywhere("a", bed.servers.len()).await;
     for node in 0..bed.servers.len() {
-        let ttl = bed.ttl(node, "a").await;
+        let ttl = bed.ttl_on(node, "a").await;
         assert!((1..=30_000).contains(&ttl), "node {node}: {ttl}");
     }
     assert!(matches!(
@@ -45,7 +46,7 @@ async fn one_holder_on_all_nodes_and_nothing_left_afterwards(bed: Bed) {
 }
 
 async fn tokens_rise_whichever_majority_grants(bed: Bed) {
-    let keepers = [bed.keeper().await, bed.keeper().await];
+    let keepers = [bed.behind_proxy().await, bed.behind_proxy().await];
     let nodes = bed.servers.len();
     let minority = nodes / 2;
     let mut last = 0;
@@ -76,7 +77,7 @@ async fn tokens_rise_whichever_majority_grants(bed: Bed) {
 }
 
 async fn a_waiter_is_woken_by_a_release(bed: Bed) {
-    let (first, second) = (bed.keeper().await, bed.keeper().await);
+    let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     for _ in 0..5 {
         let guard = bed.mutex(&first, "a").lock().await.unwrap();
         let mutex = bed.mutex(&second, "a");
@@ -98,7 +99,7 @@ async fn a_waiter_is_woken_by_a_release(bed: Bed) {
 }
 
 async fn a_refused_attempt_leaves_nothing_behind(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let majority = bed.servers.len() / 2 + 1;
     for node in 0..majority {
         bed.occupy(node, "a", None).await;
@@ -122,7 +123,7 @@ async fn a_refused_attempt_leaves_nothing_behind(bed: Bed) {
 
 /// From redisson/redisson#1175.
 async fn busy_members_do_not_matter_while_a_majority_is_free(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let nodes = bed.servers.len();
     for first in 0..nodes {
         let name = format!("busy-{first}");
@@ -137,7 +138,7 @@ async fn busy_members_do_not_matter_while_a_majority_is_free(bed: Bed) {
 }
 
 async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let lives = [60_000, 20_000, 40_000, 5_000, 5_000];
     let occupied = bed.servers.len() / 2 + 2;
     for (node, ttl) in lives.into_iter().enumerate().take(occupied.min(bed.servers.len())) {
@@ -157,9 +158,9 @@ async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(bed: Be
 /// Held, all down, majority down. From leandromoreira/redlock-rb#108.
 async fn too_few_nodes_are_an_outage_and_not_a_holder(bed: Bed) {
     let builder = Keeper::builder().response_limit(ms(300)).unreachable_after(ms(600));
-    let keeper = bed.keeper_with(builder).await;
+    let keeper = bed.behind_proxy_with(builder).await;
     let majority = bed.servers.len() / 2 + 1;
-    let holder = bed.keeper().await;
+    let holder = bed.behind_proxy().await;
     let held = bed.mutex(&holder, "held").lock().await.unwrap();
     let busy = bed.mutex(&keeper, "held").wait(ms(200)).lock().await.unwrap_err();
     assert!(busy.is_contention() && !busy.is_unreachable(), "{busy:?}");
@@ -214,7 +215,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(bed: Bed) {
 /// A guard knows its own deadline, and the release of an expired hold is not retried.
 /// From go-redsync/redsync#72 and mike-marcacci/node-redlock#313.
 async fn a_release_of_an_expired_hold_reports_it_at_once(bed: Bed) {
-    let (first, second) = (bed.keeper().await, bed.keeper().await);
+    let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     let mutex = bed.mutex(&first, "a").lease(Lease::fixed(ms(300)));
     for taken in [false, true] {
         let guard = mutex.lock().await.unwrap();
@@ -250,7 +251,7 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(bed: Bed) {
 }
 
 async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(bed: Bed) {
-    let (first, second) = (bed.keeper().await, bed.keeper().await);
+    let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     let lease = Lease::renewed(ms(900));
     let guard = bed.mutex(&first, "a").lease(lease).lock().await.unwrap();
     bed.everywhere("a", bed.servers.len()).await;
@@ -261,7 +262,7 @@ async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(bed: Bed) {
 }
 
 async fn inspection_reports_what_a_majority_has_and_what_each_node_has(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     bed.occupy(0, "a", Some(60_000)).await;
     let guard = soon("a majority", bed.mutex(&keeper, "a").lock()).await.unwrap();
     bed.everywhere("a", bed.servers.len()).await;
@@ -300,7 +301,7 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(bed: Bed)
 }
 
 async fn unsupported_objects_are_refused_before_anything_is_sent(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let sent = keeper.round_trips();
     for mutex in [keeper.fair_mutex("a"), keeper.fenced_mutex("a")] {
         let error = mutex.lock().await.unwrap_err();
@@ -340,7 +341,7 @@ async fn unsupported_objects_are_refused_before_anything_is_sent(bed: Bed) {
 }
 
 async fn closing_the_keeper_frees_all_nodes(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let guard = bed.mutex(&keeper, "a").lock().await.unwrap();
     let report = soon("closing", keeper.close()).await;
     assert_eq!((report.freed.len(), report.unconfirmed.len()), (1, 0), "{report:?}");
@@ -349,7 +350,7 @@ async fn closing_the_keeper_frees_all_nodes(bed: Bed) {
 }
 
 async fn a_wait_of_zero_is_one_full_attempt(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let _slow: Vec<_> = bed
         .proxies
         .iter()
@@ -360,7 +361,7 @@ async fn a_wait_of_zero_is_one_full_attempt(bed: Bed) {
 }
 
 async fn another_kind_of_key_on_a_majority_is_reported(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let majority = bed.servers.len() / 2 + 1;
     for server in &bed.servers[..majority] {
         let _: i64 = server.query(cmd("RPUSH").arg("a").arg("x")).await;
@@ -383,7 +384,7 @@ async fn another_kind_of_key_on_a_majority_is_reported(bed: Bed) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_make_no_majority_are_refused() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let node = |index: usize| RedisConfig::from_url(&bed.proxies[index].url()).unwrap();
     for nodes in [
         vec![],
@@ -411,7 +412,7 @@ async fn nodes_that_make_no_majority_are_refused() {
 /// One server with two addresses must not form a majority. The duplicate may be found long after connecting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_by_two_addresses_has_one_vote() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let node = |url: &str| RedisConfig::from_url(url).unwrap();
     let nodes = || {
         vec![
@@ -475,7 +476,7 @@ async fn credentials_and_the_database_apply_to_all_nodes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connecting_needs_a_majority_and_no_more() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     bed.servers[1].kill();
     let keeper = Keeper::connect(&bed.url()).await.unwrap();
     let guard = soon("a majority", keeper.mutex("a").lock()).await.unwrap();
@@ -486,8 +487,8 @@ async fn connecting_needs_a_majority_and_no_more() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_write_is_reported_by_each_node() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
-    let keeper = bed.keeper().await;
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
+    let keeper = bed.behind_proxy().await;
     let held = keeper.mutex("held").lock().await.unwrap();
     for server in &bed.servers[..2] {
         let _: () = server.query(cmd("CONFIG").arg("SET").arg("maxmemory").arg(1)).await;
@@ -510,8 +511,8 @@ async fn a_failed_write_is_reported_by_each_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unlock_counts_what_earlier_requests_freed() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
-    let keeper = bed.keeper_with(Keeper::builder().response_limit(ms(400))).await;
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
+    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(ms(400))).await;
     // Only two nodes store the lock. One releases it, but its reply is lost.
     bed.occupy(2, "a", Some(60_000)).await;
     let guard = keeper.mutex("a").lock().await.unwrap();

@@ -4,8 +4,9 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, NodeOutcome, Unloc
 use lockkeeper_testkit::{Proxy, RedisServer, Rule, wait_until};
 use redis::cmd;
 
-use crate::fixture::masters::{Bed, SOON, assert_unreachable, ms, on_quorums, soon};
+use super::on_quorums;
 use crate::fixture::scripts::{acquires, releases, renewals, write_backs};
+use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon};
 
 on_quorums! {
     a_silent_minority_costs_nothing,
@@ -33,7 +34,7 @@ fn majority(bed: &Bed) -> usize {
 
 /// The calls finish while the proxies still hold the minority's traffic. From leandromoreira/redlock-rb#134.
 async fn a_silent_minority_costs_nothing(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let held: Vec<Rule> = bed.proxies[..minority(&bed)]
         .iter()
         .map(|proxy| proxy.on(lockkeeper_testkit::Matcher::scripts()).hold_replies())
@@ -54,7 +55,7 @@ async fn a_silent_minority_costs_nothing(bed: Bed) {
 
 /// From leandromoreira/redlock-rb#134.
 async fn a_dead_minority_costs_nothing(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     bed.servers[..minority(&bed)].iter().for_each(RedisServer::kill);
     for turn in 0..100 {
         let guard = soon("a grant", bed.mutex(&keeper, "a").lock()).await.unwrap();
@@ -71,7 +72,7 @@ async fn a_dead_minority_costs_nothing(bed: Bed) {
 }
 
 async fn a_late_grant_belongs_to_the_hold(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let late = bed.proxies[0].on(acquires("a")).hold_requests();
     let lease = Lease::renewed(ms(900));
     let guard = soon("a majority", bed.mutex(&keeper, "a").lease(lease).lock())
@@ -93,7 +94,7 @@ async fn a_late_grant_belongs_to_the_hold(bed: Bed) {
 }
 
 async fn a_grant_that_comes_after_the_release_is_revoked(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let command = if bed.layout == lockkeeper::Layout::Plain {
         "set"
     } else {
@@ -113,7 +114,7 @@ async fn a_grant_that_comes_after_the_release_is_revoked(bed: Bed) {
 
 /// From redisson/redisson#2714 and leandromoreira/redlock-rb#76.
 async fn lost_answers_are_no_second_hold(bed: Bed) {
-    let keepers = [bed.keeper().await, bed.keeper().await];
+    let keepers = [bed.behind_proxy().await, bed.behind_proxy().await];
     for proxy in &bed.proxies[..majority(&bed)] {
         proxy.on(acquires("a")).swallow_reply_then_reset();
     }
@@ -136,7 +137,7 @@ async fn lost_answers_are_no_second_hold(bed: Bed) {
 }
 
 async fn a_cancelled_attempt_is_revoked_everywhere(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     for rounds in [acquires("a"), write_backs("a")] {
         let held: Vec<Rule> = bed
             .proxies
@@ -161,7 +162,7 @@ async fn a_cancelled_attempt_is_revoked_everywhere(bed: Bed) {
 }
 
 async fn tokens_that_cannot_be_written_back_are_not_given_out(bed: Bed) {
-    let keeper = bed.keeper_with(Keeper::builder().response_limit(ms(300))).await;
+    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(ms(300))).await;
     let held: Vec<Rule> = bed
         .proxies
         .iter()
@@ -176,7 +177,7 @@ async fn tokens_that_cannot_be_written_back_are_not_given_out(bed: Bed) {
 }
 
 async fn a_hold_is_renewed_while_a_majority_answers_and_no_longer(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let guard = bed
         .mutex(&keeper, "a")
         .lease(Lease::renewed(ms(900)))
@@ -199,7 +200,7 @@ async fn a_hold_is_renewed_while_a_majority_answers_and_no_longer(bed: Bed) {
 }
 
 async fn a_node_that_lost_the_record_is_given_it_again(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let guard = bed
         .mutex(&keeper, "a")
         .lease(Lease::renewed(ms(900)))
@@ -210,7 +211,7 @@ async fn a_node_that_lost_the_record_is_given_it_again(bed: Bed) {
     for node in 0..bed.servers.len() {
         bed.remove(node, "a").await;
         bed.everywhere("a", bed.servers.len()).await;
-        assert!(bed.ttl(node, "a").await <= 900);
+        assert!(bed.ttl_on(node, "a").await <= 900);
     }
     let found = keeper.inspect("a").await.unwrap();
     assert_eq!(found.holders.len(), 1);
@@ -220,7 +221,7 @@ async fn a_node_that_lost_the_record_is_given_it_again(bed: Bed) {
 }
 
 async fn a_hold_is_gone_only_when_a_majority_reports_it(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let guard = bed
         .mutex(&keeper, "a")
         .lease(Lease::fixed(ms(20_000)))
@@ -245,7 +246,7 @@ async fn a_hold_is_gone_only_when_a_majority_reports_it(bed: Bed) {
 }
 
 async fn no_record_is_given_again_after_the_release(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let guard = bed.mutex(&keeper, "a").lock().await.unwrap();
     bed.everywhere("a", bed.servers.len()).await;
     bed.remove(0, "a").await;
@@ -269,7 +270,7 @@ async fn no_record_is_given_again_after_the_release(bed: Bed) {
 
 /// From go-redsync/redsync#72.
 async fn an_answer_that_took_longer_than_the_lease_is_worth_nothing(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     let guard = bed
         .mutex(&keeper, "a")
         .lease(Lease::fixed(ms(700)))
@@ -291,7 +292,7 @@ async fn an_answer_that_took_longer_than_the_lease_is_worth_nothing(bed: Bed) {
 
 /// The majority refuses, and the node that granted is temporarily unreachable for the release.
 async fn a_failed_attempt_is_undone_on_a_node_that_was_away(bed: Bed) {
-    let keeper = bed.keeper().await;
+    let keeper = bed.behind_proxy().await;
     for node in 1..=majority(&bed) {
         bed.occupy(node, "a", None).await;
     }
@@ -307,9 +308,9 @@ async fn a_failed_attempt_is_undone_on_a_node_that_was_away(bed: Bed) {
 /// Some nodes refuse while others are unreachable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_node_reports_its_own_outcome() {
-    let bed = Bed::new(5, lockkeeper::Layout::Redisson);
+    let bed = Bed::quorum(5, lockkeeper::Layout::Redisson);
     // One node never answers, and the others may take long on a busy machine.
-    let keeper = bed.keeper_with(Keeper::builder().response_limit(ms(2_000))).await;
+    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(ms(2_000))).await;
     let _: () = bed.servers[0]
         .query(cmd("CONFIG").arg("SET").arg("maxmemory").arg(1))
         .await;
@@ -344,8 +345,8 @@ async fn each_node_reports_its_own_outcome() {
 /// Waiting goes on while any majority of the subscriptions works.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_remaining_nodes_wake_a_waiter() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
-    let (first, second) = (bed.keeper().await, bed.keeper().await);
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
+    let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     for unreachable in 0..3 {
         let guard = first.mutex("a").lock().await.unwrap();
         let mutex = second.mutex("a");

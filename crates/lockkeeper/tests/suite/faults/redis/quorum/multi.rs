@@ -5,16 +5,16 @@ use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 
 use crate::conformance::multi::overlap;
-use crate::fixture::masters::{Bed, SOON, ms, soon};
 use crate::fixture::scripts::{is_several, is_write_back};
+use crate::fixture::{Bed, SOON, ms, soon};
 
 fn steps(name: &str) -> Matcher {
     Matcher::scripts().containing(name).when(is_several)
 }
 
 async fn bed_with_keeper() -> (Bed, Keeper) {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
-    let keeper = bed.keeper().await;
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
+    let keeper = bed.behind_proxy().await;
     (bed, keeper)
 }
 
@@ -61,7 +61,7 @@ async fn all_names_are_one_step_a_node() {
         assert_eq!(taking.count(), 1);
     }
     assert_eq!(guard.names().collect::<Vec<_>>(), ["a", "b", "c"]);
-    let other = bed.keeper().await;
+    let other = bed.behind_proxy().await;
     let refused = other.multi_mutex(["c", "z"]).try_lock().await.unwrap_err();
     assert!(matches!(refused, Error::Busy { .. }), "{refused:?}");
     let refused = other.mutex("a").try_lock().await.unwrap_err();
@@ -188,8 +188,13 @@ async fn a_name_of_another_kind_is_reported_by_its_name() {
 /// A waiter must release its minority grants. Callers that each kept some would deadlock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overlapping_sets_all_finish_and_lose_no_update() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
-    overlap([bed.keeper().await, bed.keeper().await, bed.keeper().await]).await;
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
+    overlap([
+        bed.behind_proxy().await,
+        bed.behind_proxy().await,
+        bed.behind_proxy().await,
+    ])
+    .await;
     let names = [
         "overlap:0",
         "overlap:1",

@@ -9,7 +9,7 @@ use lockkeeper::{Error, Layout};
 use redis::aio::MultiplexedConnection;
 use redis::{Script, cmd};
 
-use crate::fixture::masters::{Bed, ms, soon};
+use crate::fixture::{Bed, ms, soon};
 
 /// A minimal Redlock client.
 struct Redlock {
@@ -66,8 +66,8 @@ impl Redlock {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_keeps_the_other_out() {
     for nodes in [3, 5] {
-        let bed = Bed::new(nodes, Layout::Plain);
-        let keeper = bed.keeper().await;
+        let bed = Bed::quorum(nodes, Layout::Plain);
+        let keeper = bed.behind_proxy().await;
         let peer = Redlock::new(&bed).await;
         let guard = bed.mutex(&keeper, "a").lock().await.unwrap();
         assert!(!peer.try_lock("a", 10_000).await);
@@ -91,7 +91,7 @@ async fn each_keeps_the_other_out() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_take_turns_and_never_meet() {
     const TURNS: u64 = 10;
-    let bed = Bed::new(3, Layout::Plain);
+    let bed = Bed::quorum(3, Layout::Plain);
     let counter = Arc::new(AtomicU64::new(0));
     let mut tasks = Vec::new();
     for _ in 0..2 {
@@ -106,7 +106,7 @@ async fn both_take_turns_and_never_meet() {
                 assert!(peer.unlock("a").await >= 2);
             }
         }));
-        let keeper = bed.keeper().await;
+        let keeper = bed.behind_proxy().await;
         let mutex = bed.mutex(&keeper, "a").wait(ms(60_000));
         let counter = Arc::clone(&counter);
         tasks.push(tokio::spawn(async move {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Keeper, Lease, MutexGuard, NodeOutcome, Refusal};
 use lockkeeper_testkit::wait_until;
 
-use crate::fixture::masters::{Bed, SOON, assert_unreachable, ms, soon};
+use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon};
 
 const LEASE: Duration = Duration::from_millis(2_500);
 
@@ -31,7 +31,7 @@ async fn hold_two_of_three(bed: &Bed, first: &Keeper) -> MutexGuard {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let first = Keeper::connect(&bed.forgetful_url()).await.unwrap();
     let second = Keeper::connect(&bed.forgetful_url()).await.unwrap();
     let mutex = bed.mutex(&second, "a").lease(Lease::fixed(LEASE));
@@ -60,9 +60,9 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
 /// Shows why the uptime rule is needed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_the_rule_there_are_two_holders() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     // The URL declares these nodes durable, but they are not.
-    let (first, second) = (bed.keeper().await, bed.keeper().await);
+    let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     let guard = hold_two_of_three(&bed, &first).await;
     let mutex = bed.mutex(&second, "a").lease(Lease::fixed(LEASE));
     let next = soon("a second holder", mutex.lock()).await.unwrap();
@@ -72,8 +72,8 @@ async fn without_the_rule_there_are_two_holders() {
 /// Without the uptime rule, a holder of four out of five nodes survives one empty restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_five_that_forgets_does_no_harm_to_a_holder_of_four() {
-    let bed = Bed::new(5, lockkeeper::Layout::Redisson);
-    let (first, second) = (bed.keeper().await, bed.keeper().await);
+    let bed = Bed::quorum(5, lockkeeper::Layout::Redisson);
+    let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
     let lease = Lease::fixed(ms(60_000));
     let guard = bed.mutex(&first, "a").lease(lease).lock().await.unwrap();
     bed.everywhere("a", 5).await;
@@ -99,7 +99,7 @@ async fn one_of_five_that_forgets_does_no_harm_to_a_holder_of_four() {
 /// The hold survives while each node in turn restarts without data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_hold_outlives_a_rolling_restart() {
-    let bed = Bed::new(3, lockkeeper::Layout::Plain);
+    let bed = Bed::quorum(3, lockkeeper::Layout::Plain);
     let first = Keeper::connect(&bed.forgetful_url()).await.unwrap();
     let second = Keeper::connect(&bed.forgetful_url()).await.unwrap();
     let lease = Lease::renewed(ms(1_500));
@@ -141,7 +141,7 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_that_have_only_just_started_count_after_the_quarantine() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let url = bed.forgetful_url().replace("quarantine=1ms", "quarantine=3s");
     let keeper = Keeper::connect(&url).await.unwrap();
     let mutex = keeper.mutex("a").lease(Lease::fixed(ms(500)));
@@ -194,8 +194,8 @@ async fn a_node_that_does_not_report_its_uptime_does_not_count() {
 /// Nodes that may not vote still inspect and release existing holds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_does_not_count_still_frees_and_inspects() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
-    let holder = bed.keeper().await;
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
+    let holder = bed.behind_proxy().await;
     let guard = bed.mutex(&holder, "a").lock().await.unwrap();
     bed.everywhere("a", 3).await;
     let keeper = Keeper::connect(&bed.forgetful_url().replace("quarantine=1ms", "quarantine=10m"))
@@ -213,7 +213,7 @@ async fn a_node_that_does_not_count_still_frees_and_inspects() {
 /// No node granted anything, so `close` has no clean-up to wait for.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closing_does_not_wait_for_nodes_that_do_not_count() {
-    let bed = Bed::new(3, lockkeeper::Layout::Redisson);
+    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let url = bed.forgetful_url().replace("quarantine=1ms", "quarantine=10m");
     for wait in [0, 300] {
         let keeper = Keeper::connect(&url).await.unwrap();

@@ -8,7 +8,8 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason};
 use lockkeeper_testkit::{RedisServer, ReplicatedGroup, wait_until};
 use redis::cmd;
 
-use crate::fixture::group::{SOON, is_copied, keeper, ms, soon};
+use crate::fixture::ms;
+use crate::fixture::sentinel::{SOON, is_copied, keeper, soon};
 
 const MINUTE: i64 = 60_000;
 

@@ -5,7 +5,8 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason};
 use lockkeeper_testkit::{ReplicatedGroup, wait_until};
 use redis::cmd;
 
-use crate::fixture::group::{SOON, has, keeper_with, ms, soon};
+use crate::fixture::ms;
+use crate::fixture::sentinel::{SOON, has, keeper_with, soon};
 
 async fn cuttable() -> ReplicatedGroup {
     ReplicatedGroup::builder().sentinels(0).proxied_links().start().await

@@ -6,7 +6,8 @@ use lockkeeper_testkit::replicated::MASTER_NAME;
 use lockkeeper_testkit::{ReplicatedGroup, wait_until};
 use redis::cmd;
 
-use crate::fixture::group::{SOON, keeper, ms, soon};
+use crate::fixture::ms;
+use crate::fixture::sentinel::{SOON, keeper, soon};
 
 /// The URL and the builder both support a database and separate credentials for master and sentinels.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

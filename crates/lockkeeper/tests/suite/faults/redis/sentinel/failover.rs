@@ -7,7 +7,8 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Refusal};
 use lockkeeper_testkit::{Proxy, ReplicatedGroup, wait_until};
 use redis::cmd;
 
-use crate::fixture::group::{SOON, has, is_copied, keeper, ms, soon};
+use crate::fixture::ms;
+use crate::fixture::sentinel::{SOON, has, is_copied, keeper, soon};
 
 /// The master dies. A replicated hold is doubtful until the new master confirms it. Other holds are reported lost.
 /// From redisson/redisson#775.

@@ -4,7 +4,8 @@ use lockkeeper::{Error, Keeper, Lease, Refusal};
 use lockkeeper_testkit::{RedisServer, ReplicatedGroup};
 use redis::cmd;
 
-use crate::fixture::group::{SOON, ms, soon};
+use crate::fixture::ms;
+use crate::fixture::sentinel::{SOON, soon};
 
 /// What a mutex needs; see the guide's chapter on security.
 const MUTEX: &str = "~* &* +evalsha +script|load +time +ping +subscribe +unsubscribe +client|setname \

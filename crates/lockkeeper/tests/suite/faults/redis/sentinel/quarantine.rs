@@ -6,7 +6,8 @@ use lockkeeper::{Effect, Error, HoldState, Keeper, KeeperBuilder, Lease};
 use lockkeeper_testkit::{RedisServer, ReplicatedGroup, wait_until};
 use redis::cmd;
 
-use crate::fixture::group::{SOON, has, keeper_with, ms, soon};
+use crate::fixture::ms;
+use crate::fixture::sentinel::{SOON, has, keeper_with, soon};
 
 const LONGEST: Duration = Duration::from_secs(3);
 

@@ -6,7 +6,7 @@ use lockkeeper::{Error, Keeper, Lease, LossReason};
 use lockkeeper_testkit::{Matcher, Proxy, RedisServer, wait_until};
 use redis::cmd;
 
-use crate::fixture::stage::soon;
+use crate::fixture::soon;
 
 /// An attempt that is answered "busy" after the keeper was closed must not queue up and wait.
 #[tokio::test]

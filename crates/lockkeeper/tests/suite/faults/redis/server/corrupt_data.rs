@@ -8,7 +8,7 @@ use lockkeeper::{Error, Keeper, Unlocked};
 use lockkeeper_testkit::RedisServer;
 use redis::{Cmd, cmd};
 
-use crate::fixture::stage::soon;
+use crate::fixture::soon;
 
 const NAME: &str = "n";
 

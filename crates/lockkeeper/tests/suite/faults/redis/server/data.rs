@@ -6,8 +6,8 @@ use lockkeeper::{Error, HoldState, Layout, Lease, LossReason, ObjectKind, Unlock
 use lockkeeper_testkit::wait_until;
 use redis::{Cmd, cmd};
 
-use crate::fixture::bed::{Bed, SOON, locking, soon, traffic};
-use crate::in_both_layouts;
+use crate::fixture::bed::{locking, traffic};
+use crate::fixture::{Bed, SOON, in_both_layouts, soon};
 
 in_both_layouts!(
     a_flush_while_held_is_reported_and_tokens_rise,
@@ -87,7 +87,7 @@ async fn a_name_of_another_kind_is_refused_and_untouched(layout: Layout) {
         assert_eq!(bed.ttl(&name).await, -1, "{kind}");
     }
     // No helper keys were written either.
-    let keys = bed.server.keys().await;
+    let keys = bed.server().keys().await;
     assert!(
         keys.iter().all(|key| key.starts_with("kind:") || key.contains("warm")),
         "{keys:?}"
@@ -109,11 +109,11 @@ async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
             None
         };
         let asked = Instant::now();
-        bed.proxy.clear_log();
+        bed.proxy().clear_log();
         assert_eq!(guard.unlock().await, Err(Error::Lost(LossReason::DeadlinePassed)));
         assert!(asked.elapsed() < Duration::from_millis(300), "{:?}", asked.elapsed());
         wait_until("the one release", SOON, async || {
-            traffic(&bed.proxy, "expired").releases == 1
+            traffic(bed.proxy(), "expired").releases == 1
         })
         .await;
         if let Some(next) = next {
@@ -122,7 +122,7 @@ async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
         }
     }
     soon("all clean-up", keeper.close()).await;
-    assert_eq!(traffic(&bed.proxy, "expired").releases, 1, "no release was repeated");
+    assert_eq!(traffic(bed.proxy(), "expired").releases, 1, "no release was repeated");
 }
 
 /// A corrupt token record causes an error, never a grant with a lower token.

@@ -7,9 +7,8 @@ use lockkeeper::{Error, Keeper, Layout, Lease, Refusal, Unlocked};
 use lockkeeper_testkit::{RedisServer, assert_invalid, wait_until};
 use redis::cmd;
 
-use crate::fixture::lifecycle::{SOON, Stage, ms, owners_and_numbers, soon};
-use crate::fixture::scripts::{is_acquire, is_renewal};
-use crate::in_both_layouts;
+use crate::fixture::scripts::{is_acquire, is_renewal, owners_and_numbers};
+use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
 
 in_both_layouts!(
     durations_that_are_no_lease_are_refused_before_anything_is_sent,
@@ -22,9 +21,9 @@ in_both_layouts!(
 
 /// From redis/redis-py#4279.
 async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout: Layout) {
-    let stage = Stage::new(layout);
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
-    let mutex = stage.mutex(&keeper, "lease");
+    let bed = Bed::new(layout);
+    let (keeper, other) = (bed.cold().await, bed.cold().await);
+    let mutex = bed.mutex(&keeper, "lease");
     let refused = [
         Duration::ZERO,
         Duration::from_nanos(1),
@@ -67,18 +66,18 @@ async fn durations_that_are_no_lease_are_refused_before_anything_is_sent(layout:
         );
     }
     assert_eq!(keeper.round_trips(), sent, "nothing was sent");
-    let left = stage.left("lease").await;
+    let left = bed.ttl("lease").await;
     assert!((15_000..=20_000).contains(&left), "{left}");
     assert!(matches!(
-        stage.mutex(&other, "lease").try_lock().await,
+        bed.mutex(&other, "lease").try_lock().await,
         Err(Error::Busy { .. })
     ));
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
 async fn accepted_leases_reach_the_server_whole(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.far_keeper(ms(2000)).await;
+    let bed = Bed::new(layout);
+    let keeper = bed.far_keeper(ms(2000)).await;
     let day = Duration::from_secs(24 * 60 * 60);
     let accepted = [
         (Duration::from_micros(100_001), 101_u64),
@@ -87,32 +86,32 @@ async fn accepted_leases_reach_the_server_whole(layout: Layout) {
         (day, 86_400_000),
     ];
     for (duration, expected) in accepted {
-        stage.proxy.clear_log();
-        let mutex = stage.mutex(&keeper, "whole").lease(Lease::fixed(duration));
+        bed.proxy().clear_log();
+        let mutex = bed.mutex(&keeper, "whole").lease(Lease::fixed(duration));
         let guard = mutex.lock().await.unwrap();
         assert!(guard.remaining() < duration);
-        let log = stage.proxy.log();
+        let log = bed.proxy().log();
         let acquire = log.iter().find(|request| is_acquire(request)).unwrap();
         let (_, numbers) = owners_and_numbers(acquire);
         assert_eq!(numbers[0], expected.to_string(), "{duration:?}");
-        let left = stage.left("whole").await;
+        let left = bed.ttl("whole").await;
         assert!(left <= i64::try_from(expected).unwrap(), "{left} for {duration:?}");
         // A call during an unanswered release would count as contended, and ask for the hand-off budget on top.
         guard.unlock().await.unwrap();
-        stage.nothing_left().await;
+        bed.nothing_left().await;
     }
 }
 
 async fn numbers_travel_as_decimal_text(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.far_keeper(ms(2000)).await;
+    let bed = Bed::new(layout);
+    let keeper = bed.far_keeper(ms(2000)).await;
     let lease = Lease::renewed(ms(600));
-    let guard = stage.mutex(&keeper, "digits").lease(lease).lock().await.unwrap();
+    let guard = bed.mutex(&keeper, "digits").lease(lease).lock().await.unwrap();
     guard.extend(Duration::from_micros(1_234_567)).await.unwrap();
-    wait_until("a renewal", SOON, async || stage.renewals_of(guard.owner()).len() >= 2).await;
+    wait_until("a renewal", SOON, async || bed.renewals_of(guard.owner()).len() >= 2).await;
     let is_decimal = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let mut checked = 0;
-    for request in stage.proxy.log() {
+    for request in bed.proxy().log() {
         if is_acquire(&request) || is_renewal(&request) {
             let (owners, mut numbers) = owners_and_numbers(&request);
             assert_eq!(owners, [guard.owner()]);
@@ -131,8 +130,8 @@ async fn numbers_travel_as_decimal_text(layout: Layout) {
 const LAST: u64 = (1 << 53) - 1;
 
 async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.keeper().await;
+    let bed = Bed::new(layout);
+    let keeper = bed.cold().await;
     // Our own record, and Redisson's counter, which is a floor.
     for (name, key, start) in [
         (
@@ -142,14 +141,14 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
         ),
         ("peer", "redisson_lock_token:{peer}", (LAST - 3).to_string()),
     ] {
-        let _: () = stage.ask(&["SET", key, &start, "PX", "600000"]).await;
-        let mutex = stage.mutex(&keeper, name);
+        let _: () = bed.ask(cmd("SET").arg(key).arg(&start).arg("PX").arg("600000")).await;
+        let mutex = bed.mutex(&keeper, name);
         for expected in LAST - 2..=LAST {
             let guard = mutex.lock().await.unwrap();
             assert_eq!(guard.token().get(), expected, "each number is exact");
             assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
         }
-        let before: String = stage.ask(&["GET", key]).await;
+        let before: String = bed.ask(cmd("GET").arg(key)).await;
         for refused in [mutex.try_lock().await, mutex.clone().wait(ms(500)).lock().await] {
             assert!(
                 matches!(
@@ -162,15 +161,19 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
                 "{refused:?}"
             );
         }
-        assert!(!stage.exists(name).await, "nothing is taken");
-        assert_eq!(stage.ask::<String>(&["GET", key]).await, before, "nothing is written");
+        assert!(!bed.is_locked(name).await, "nothing is taken");
+        assert_eq!(
+            bed.ask::<String>(cmd("GET").arg(key)).await,
+            before,
+            "nothing is written"
+        );
     }
 }
 
 async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout) {
-    let stage = Stage::new(layout);
-    let keeper = stage.keeper().await;
-    let mutex = stage.mutex(&keeper, "odd");
+    let bed = Bed::new(layout);
+    let keeper = bed.cold().await;
+    let mutex = bed.mutex(&keeper, "odd");
     let record = "lockkeeper_token:{odd}";
     let peer = "redisson_lock_token:{odd}";
     for (key, text) in [
@@ -187,7 +190,7 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
         (peer, "9007199254740993"),
         (peer, "99999999999999999999999"),
     ] {
-        let _: () = stage.ask(&["SET", key, text]).await;
+        let _: () = bed.ask(cmd("SET").arg(key).arg(text)).await;
         let refused = mutex.try_lock().await;
         assert!(
             matches!(
@@ -199,24 +202,24 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
             ),
             "{text:?}: {refused:?}"
         );
-        assert_eq!(stage.server.keys().await, [key], "nothing is written for {text:?}");
-        assert_eq!(stage.ask::<String>(&["GET", key]).await, text);
-        let _: () = stage.ask(&["DEL", key]).await;
+        assert_eq!(bed.server().keys().await, [key], "nothing is written for {text:?}");
+        assert_eq!(bed.ask::<String>(cmd("GET").arg(key)).await, text);
+        let _: () = bed.ask(cmd("DEL").arg(key)).await;
     }
     // A record of another type is no token either.
     for key in [record, peer] {
-        let _: () = stage.ask(&["RPUSH", key, "1"]).await;
+        let _: () = bed.ask(cmd("RPUSH").arg(key).arg("1")).await;
         assert!(matches!(mutex.try_lock().await, Err(Error::Refused { .. })));
-        assert_eq!(stage.server.keys().await, [key]);
-        let _: () = stage.ask(&["DEL", key]).await;
+        assert_eq!(bed.server().keys().await, [key]);
+        let _: () = bed.ask(cmd("DEL").arg(key)).await;
     }
     drop(mutex.try_lock().await.unwrap());
 }
 
 async fn strange_names_work_or_are_refused(layout: Layout) {
-    let stage = Stage::new(layout);
+    let bed = Bed::new(layout);
     let slots = RedisServer::builder().config("cluster-enabled", "yes").start();
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    let (keeper, other) = (bed.cold().await, bed.cold().await);
     let long = "n".repeat(512);
     let wide = "é".repeat(256);
     let names = [
@@ -237,18 +240,18 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
         wide.as_str(),
     ];
     for name in names {
-        let (first, second) = (stage.mutex(&keeper, name), stage.mutex(&other, name));
+        let (first, second) = (bed.mutex(&keeper, name), bed.mutex(&other, name));
         let guard = soon("a strange lock", first.lock())
             .await
             .unwrap_or_else(|error| panic!("{name:?}: {error}"));
-        assert_eq!(stage.holder(name).await.as_deref(), Some(guard.owner()), "{name:?}");
+        assert_eq!(bed.holder(name).await.as_deref(), Some(guard.owner()), "{name:?}");
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
         assert!(other.inspect(name).await.unwrap().is_held());
         let waiting = tokio::spawn(async move { second.lock().await });
         // Lock key, token key, channel, the queue, its channel and the process channel.
         let keys = wait_until("a waiter", SOON, async || {
-            let mut keys = stage.server.keys().await;
-            keys.extend(stage.server.pubsub_channels().await);
+            let mut keys = bed.server().keys().await;
+            keys.extend(bed.server().pubsub_channels().await);
             if keys.len() == 6 { Ok(keys) } else { Err(keys) }
         })
         .await;
@@ -261,13 +264,13 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
         assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
         let next = soon("the strange lock's waiter", waiting).await.unwrap().unwrap();
         assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
-        stage.nothing_left().await;
-        let _: () = stage.ask(&["FLUSHALL"]).await;
+        bed.nothing_left().await;
+        let _: () = bed.ask(&cmd("FLUSHALL")).await;
     }
     let sent = keeper.round_trips();
     let too_long = "n".repeat(513);
     for name in ["", "a{b", "}x", "a}b{c}", "{}", "{}x", too_long.as_str()] {
-        let refused = stage.mutex(&keeper, name).lock().await;
+        let refused = bed.mutex(&keeper, name).lock().await;
         assert!(
             matches!(refused, Err(Error::Invalid { what: "name", .. })),
             "{name:?}: {refused:?}"
@@ -287,8 +290,8 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
 /// Names that look like another name's helper keys are still other locks.
 #[tokio::test]
 async fn names_like_helper_keys_do_not_collide() {
-    let stage = Stage::new(Layout::Redisson);
-    let keeper: Keeper = stage.keeper().await;
+    let bed = Bed::new(Layout::Redisson);
+    let keeper: Keeper = bed.cold().await;
     let guard = keeper.mutex("a").lock().await.unwrap();
     let twin = keeper.mutex("lockkeeper_token:{a}").try_lock().await;
     assert!(

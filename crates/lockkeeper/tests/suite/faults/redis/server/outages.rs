@@ -9,8 +9,8 @@ use lockkeeper_testkit::{Matcher, Rule, wait_until};
 use redis::cmd;
 use tokio::time::sleep;
 
-use crate::fixture::bed::{Bed, SOON, assert_unreachable, ends_on_time, locking, soon, traffic};
-use crate::in_both_layouts;
+use crate::fixture::bed::{locking, traffic};
+use crate::fixture::{Bed, SOON, assert_unreachable, ends_on_time, in_both_layouts, soon};
 
 in_both_layouts!(
     waits_end_on_time_with_a_dead_server,
@@ -41,12 +41,12 @@ enum Fault {
 impl Fault {
     async fn begin(self, bed: &Bed) -> Option<Rule> {
         match self {
-            Self::Killed => bed.server.kill(),
-            Self::Frozen => bed.server.freeze(),
-            Self::BlackHole => return Some(bed.proxy.on(Matcher::any()).black_hole()),
+            Self::Killed => bed.server().kill(),
+            Self::Frozen => bed.server().freeze(),
+            Self::BlackHole => return Some(bed.proxy().on(Matcher::any()).black_hole()),
             Self::Refusing => {
-                bed.proxy.refuse_connections();
-                bed.proxy.reset_all();
+                bed.proxy().refuse_connections();
+                bed.proxy().reset_all();
             }
             Self::Paused => {
                 let () = bed.ask(cmd("CLIENT").arg("PAUSE").arg(20_000).arg("WRITE")).await;
@@ -57,10 +57,10 @@ impl Fault {
 
     async fn end(self, bed: &Bed, rule: Option<Rule>) {
         match self {
-            Self::Killed => bed.server.restart_empty(),
-            Self::Frozen => bed.server.thaw(),
+            Self::Killed => bed.server().restart_empty(),
+            Self::Frozen => bed.server().thaw(),
             Self::BlackHole => rule.unwrap().remove(),
-            Self::Refusing => bed.proxy.accept_connections(),
+            Self::Refusing => bed.proxy().accept_connections(),
             Self::Paused => {
                 let () = bed.ask(cmd("CLIENT").arg("UNPAUSE")).await;
             }
@@ -110,7 +110,7 @@ async fn waits_end_on_time(layout: Layout, fault: Fault) {
     again.unlock().await.unwrap();
     drop(guard);
     // The proxy keeps black-holed connections open on the server's side, including a subscription.
-    bed.proxy.reset_all();
+    bed.proxy().reset_all();
     for name in ["held", "free", "tried", "zero", "polled"] {
         bed.nothing_is_left_of(name).await;
     }
@@ -172,9 +172,9 @@ async fn a_black_hole_without_a_reset_is_found_out(layout: Layout) {
     let lease = Lease::renewed(Duration::from_secs(3));
     let guard = bed.mutex(&keeper, "kept").lease(lease).lock().await.unwrap();
     // Black-hole only the open connections. New ones work.
-    let connections = bed.proxy.connections();
+    let connections = bed.proxy().connections();
     let hole = bed
-        .proxy
+        .proxy()
         .on(Matcher::any().when(move |request| request.connection <= connections))
         .black_hole();
     let call = bed.mutex(&keeper, "found-out").wait(Duration::from_secs(4));
@@ -182,10 +182,10 @@ async fn a_black_hole_without_a_reset_is_found_out(layout: Layout) {
         .await
         .expect("within its wait");
     hole.fired().await;
-    assert!(bed.proxy.connections() > connections);
+    assert!(bed.proxy().connections() > connections);
     // The renewal connection is replaced in time too.
     wait_until("a renewal on a new connection", SOON, async || {
-        let log = bed.proxy.log();
+        let log = bed.proxy().log();
         log.iter()
             .any(|request| request.connection > connections && request.contains("kept"))
     })
@@ -207,7 +207,7 @@ async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
     let _guard = bed.mutex(&holder, "polled").lock().await.unwrap();
     let slow = bed
-        .proxy
+        .proxy()
         .on(Matcher::scripts())
         .delay_replies(Duration::from_millis(50));
     let budget = Duration::from_millis(700);
@@ -217,7 +217,7 @@ async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
     let error = ends_on_time(budget, mutex.lock()).await;
     assert!(matches!(error, Error::TimedOut { .. }), "{error:?}");
     assert!(started.elapsed() >= budget);
-    assert!(slow.times_fired() >= 3 && traffic(&bed.proxy, "polled").acquires < 10);
+    assert!(slow.times_fired() >= 3 && traffic(bed.proxy(), "polled").acquires < 10);
 }
 
 /// A cancelled wait returns no guard and does not disturb the holder. From etcd-io/etcd#10111.
@@ -239,14 +239,14 @@ async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
             .effect(),
         Effect::None
     );
-    let before = traffic(&bed.proxy, "left").acquires;
+    let before = traffic(bed.proxy(), "left").acquires;
     guard.unlock().await.unwrap();
     drop(
         soon("the freed lock", bed.mutex(&holder, "left").try_lock())
             .await
             .expect("nobody else took it"),
     );
-    assert_eq!(traffic(&bed.proxy, "left").acquires, before);
+    assert_eq!(traffic(bed.proxy(), "left").acquires, before);
 }
 
 /// `close` has its own time limit and reports what it could not release. From etcd-io/etcd#10111.
@@ -255,7 +255,7 @@ async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
     let guard = bed.mutex(&keeper, "stuck").lock().await.unwrap();
-    let _hole = bed.proxy.on(Matcher::any()).black_hole();
+    let _hole = bed.proxy().on(Matcher::any()).black_hole();
     let started = Instant::now();
     let report = soon("the end of closing", keeper.close_within(Duration::from_millis(400))).await;
     assert!(
@@ -289,7 +289,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     assert_eq!(bed.mutex(&other, "forced").force_unlock().await, Ok(true));
     assert_eq!(forced.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
 
-    let hole = bed.proxy.on(Matcher::any()).black_hole();
+    let hole = bed.proxy().on(Matcher::any()).black_hole();
     assert_unreachable(&mutex.lock().await.unwrap_err());
     assert_unreachable(&mutex.try_lock().await.unwrap_err());
     assert_unreachable(&keeper.inspect("typed").await.unwrap_err());
@@ -310,7 +310,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     assert!(release.is_err(), "{release:?}");
     hole.remove();
     // The black hole also swallowed disconnects, so the server still has the old connections and their subscriptions.
-    bed.proxy.reset_all();
+    bed.proxy().reset_all();
     bed.nothing_is_left_of("doomed").await;
     held.unlock().await.unwrap();
     soon("the lock on the same keeper", mutex.wait(SOON).lock())
@@ -366,7 +366,7 @@ async fn a_sleeping_server_costs_the_hold_and_reports_it(layout: Layout) {
     let lease = Lease::renewed(Duration::from_millis(800));
     let guard = bed.mutex(&keeper, "asleep").lease(lease).lock().await.unwrap();
     let started = Instant::now();
-    let mut connection = bed.server.connection().await;
+    let mut connection = bed.server().connection().await;
     let asleep = tokio::spawn(async move { cmd("DEBUG").arg("SLEEP").arg("1.6").exec_async(&mut connection).await });
     assert!(matches!(
         soon("the loss", guard.lost()).await,
@@ -420,13 +420,13 @@ async fn a_restart_is_no_storm_of_connections() {
         })
         .collect();
     bed.somebody_listens("storm").await;
-    let before = bed.proxy.connections();
+    let before = bed.proxy().connections();
     let away = Instant::now();
-    bed.server.kill();
+    bed.server().kill();
     sleep(Duration::from_millis(2_000)).await;
-    let attempts = bed.proxy.connections() - before;
+    let attempts = bed.proxy().connections() - before;
     let away = away.elapsed();
-    bed.server.restart_empty();
+    bed.server().restart_empty();
     // The backoff doubles from 10 ms to 1 s, and jitter may halve it. That allows about 11 attempts in two seconds for
     // each of three connections.
     let most = KEEPERS * 3 * (12 + away.as_secs().saturating_sub(2) * 2);

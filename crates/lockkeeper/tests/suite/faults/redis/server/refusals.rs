@@ -7,9 +7,9 @@ use lockkeeper::{Effect, Error, HoldState, Keeper, Layout, Lease, MutexGuard, Re
 use lockkeeper_testkit::{RedisServer, wait_until};
 use redis::cmd;
 
-use crate::fixture::bed::{Bed, SOON, locking, soon, traffic};
+use crate::fixture::bed::{locking, traffic};
 use crate::fixture::scripts::{acquires, releases};
-use crate::in_both_layouts;
+use crate::fixture::{Bed, SOON, in_both_layouts, soon};
 
 in_both_layouts!(
     out_of_memory_refuses_acquires_and_nothing_else,
@@ -64,9 +64,9 @@ async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
     assert_eq!(refused_at_once(other.try_lock()).await, Refusal::OutOfMemory);
     assert_eq!(refused_at_once(other.lock()).await, Refusal::OutOfMemory);
     assert!(!bed.is_locked("other").await);
-    let renewed = traffic(&bed.proxy, "full").renewals;
+    let renewed = traffic(bed.proxy(), "full").renewals;
     wait_until("five renewals", SOON, async || {
-        traffic(&bed.proxy, "full").renewals >= renewed + 5
+        traffic(bed.proxy(), "full").renewals >= renewed + 5
     })
     .await;
     assert_eq!(
@@ -98,13 +98,13 @@ async fn passes_by_itself(bed: &Bed, keeper: &Keeper, held: MutexGuard, refusal:
     );
     let waiting = locking(&bed.mutex(keeper, "patient").wait(SOON));
     wait_until("two refusals", SOON, async || {
-        traffic(&bed.proxy, "patient").acquires >= 2
+        traffic(bed.proxy(), "patient").acquires >= 2
     })
     .await;
-    let renewals = traffic(&bed.proxy, "held").renewals;
+    let renewals = traffic(bed.proxy(), "held").renewals;
     let extending = tokio::spawn(async move { held.extend(Duration::from_secs(40)).await.map(|()| held) });
     wait_until("two refused extensions", SOON, async || {
-        traffic(&bed.proxy, "held").renewals >= renewals + 2
+        traffic(bed.proxy(), "held").renewals >= renewals + 2
     })
     .await;
     assert!(!waiting.is_finished() && !extending.is_finished());
@@ -161,8 +161,8 @@ async fn a_loading_server_is_waited_for() {
     let () = bed.ask(cmd("EVAL").arg(fill).arg(0)).await;
     configure(&bed, "loading-process-events-interval-bytes", "2048").await;
     configure(&bed, "key-load-delay", "400").await;
-    let mut connection = bed.server.connection().await;
-    let mut probe = bed.server.connection().await;
+    let mut connection = bed.server().connection().await;
+    let mut probe = bed.server().connection().await;
     let reload = tokio::spawn(async move { cmd("DEBUG").arg("RELOAD").exec_async(&mut connection).await });
     wait_until("a loading server", SOON, async || {
         let reported = cmd("GET").arg("x").query_async::<Option<String>>(&mut probe).await;
@@ -179,7 +179,7 @@ async fn a_loading_server_is_waited_for() {
     let guard = soon("the lock afterwards", bed.mutex(&keeper, "loaded").wait(SOON).lock())
         .await
         .unwrap();
-    assert!(traffic(&bed.proxy, "loaded").acquires >= 2, "it was refused before");
+    assert!(traffic(bed.proxy(), "loaded").acquires >= 2, "it was refused before");
     guard.unlock().await.unwrap();
     soon("the end of the reload", reload).await.unwrap().unwrap();
 }
@@ -192,12 +192,12 @@ async fn too_few_replicas_are_waited_for(layout: Layout) {
     configure(&bed, "min-replicas-to-write", "1").await;
     let tried = bed.mutex(&keeper, "tried");
     assert_eq!(refused_at_once(tried.try_lock()).await, Refusal::Durability);
-    assert_eq!(traffic(&bed.proxy, "tried").acquires, 1);
+    assert_eq!(traffic(bed.proxy(), "tried").acquires, 1);
     passes_by_itself(&bed, &keeper, held, Refusal::Durability, async || {
         configure(&bed, "min-replicas-to-write", "0").await;
     })
     .await;
-    assert!(traffic(&bed.proxy, "short").acquires < 12, "no storm");
+    assert!(traffic(bed.proxy(), "short").acquires < 12, "no storm");
 }
 
 /// MISCONF, until a snapshot succeeds. A folder blocks the snapshot's path.
@@ -215,11 +215,11 @@ async fn a_server_that_cannot_persist_is_waited_for(layout: Layout) {
 }
 
 async fn break_persistence(bed: &Bed) {
-    fs::create_dir(bed.server.folder().join("dump.rdb")).unwrap();
+    fs::create_dir(bed.server().folder().join("dump.rdb")).unwrap();
     configure(bed, "save", "3600 1000000").await;
     let () = bed.ask(&cmd("BGSAVE")).await;
     wait_until("a failed snapshot", SOON, async || {
-        bed.server.info_field("persistence", "rdb_last_bgsave_status").await == "err"
+        bed.server().info_field("persistence", "rdb_last_bgsave_status").await == "err"
     })
     .await;
 }
@@ -231,7 +231,7 @@ async fn a_release_that_was_refused_is_repeated(layout: Layout) {
     let lease = Lease::fixed(Duration::from_secs(60));
     let dropped = bed.mutex(&keeper, "dropped").lease(lease).lock().await.unwrap();
     let unlocked = bed.mutex(&keeper, "unlocked").lease(lease).lock().await.unwrap();
-    let seen = bed.proxy.on(releases("dropped")).delay_requests(Duration::ZERO);
+    let seen = bed.proxy().on(releases("dropped")).delay_requests(Duration::ZERO);
     configure(&bed, "min-replicas-to-write", "1").await;
     drop(dropped);
     let unlocking = tokio::spawn(unlocked.unlock());
@@ -262,11 +262,11 @@ async fn a_missing_permission_is_reported_at_once(layout: Layout) {
     // Loads the scripts.
     drop(bed.direct().await);
     for user in ["mute", "weak", "blind"] {
-        let url = format!("redis://{user}:{CANARY}@{}/", bed.proxy.address());
+        let url = format!("redis://{user}:{CANARY}@{}/", bed.proxy().address());
         let keeper = Keeper::connect(&url).await.unwrap();
         let mutex = bed.mutex(&keeper, "denied").wait(SOON);
-        bed.proxy.clear_log();
-        let asked = bed.proxy.on(acquires("denied")).delay_requests(Duration::ZERO);
+        bed.proxy().clear_log();
+        let asked = bed.proxy().on(acquires("denied")).delay_requests(Duration::ZERO);
         for call in [mutex.try_lock().await, mutex.lock().await] {
             let error = call.map(drop).unwrap_err();
             let shown = format!("{error} {error:?}");
@@ -320,12 +320,12 @@ async fn a_user_that_was_disabled_is_reported_at_once() {
         .user("gone", &format!("on >{CANARY} ~* &* +@all"))
         .start();
     let bed = Bed::on(server, Layout::Redisson);
-    let keeper = Keeper::connect(&format!("redis://gone:{CANARY}@{}/", bed.proxy.address()))
+    let keeper = Keeper::connect(&format!("redis://gone:{CANARY}@{}/", bed.proxy().address()))
         .await
         .unwrap();
     drop(bed.mutex(&keeper, "before").lock().await.unwrap());
     let () = bed.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("off")).await;
-    bed.proxy.reset_all();
+    bed.proxy().reset_all();
     let mutex = bed.mutex(&keeper, "after").wait(SOON);
     // The reset may have hit an in-flight request, so the effect may be unknown.
     let error = fails_at_once(mutex.lock()).await;
@@ -339,8 +339,8 @@ async fn a_user_that_was_disabled_is_reported_at_once() {
 async fn a_full_server_is_reported_and_waited_for() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
-    let mut admin = bed.server.connection().await;
-    let connected: usize = bed.server.client_list().await.len();
+    let mut admin = bed.server().connection().await;
+    let connected: usize = bed.server().client_list().await.len();
     let limit = async |connection: &mut redis::aio::MultiplexedConnection, most: usize| {
         let mut command = cmd("CONFIG");
         command.arg("SET").arg("maxclients").arg(most);
@@ -354,7 +354,7 @@ async fn a_full_server_is_reported_and_waited_for() {
     let list: String = cmd("CLIENT").arg("LIST").query_async(&mut admin).await.unwrap();
     limit(&mut admin, list.lines().count()).await;
     let asked = Instant::now();
-    let error = Keeper::connect(&bed.server.url()).await.unwrap_err();
+    let error = Keeper::connect(&bed.server().url()).await.unwrap_err();
     assert!(asked.elapsed() < FAST && !error.is_contention(), "{error:?}");
     // The server closes the connection right after its error reply, which may get lost.
     let reported = matches!(
@@ -367,12 +367,12 @@ async fn a_full_server_is_reported_and_waited_for() {
     assert!(reported, "{error:?}");
     drop(bed.mutex(&keeper, "inside").lock().await.expect("who is in stays in"));
     // Break the keeper's connections and leave no room for new ones.
-    bed.proxy.reset_all();
+    bed.proxy().reset_all();
     limit(&mut admin, 1).await;
     let waiting = locking(&bed.mutex(&keeper, "outside").wait(SOON));
-    let before = bed.proxy.connections();
+    let before = bed.proxy().connections();
     wait_until("two attempts to connect", SOON, async || {
-        bed.proxy.connections() >= before + 2
+        bed.proxy().connections() >= before + 2
     })
     .await;
     assert!(!waiting.is_finished());

@@ -7,8 +7,8 @@ use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Refusal, Unlocked};
 use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 use redis::cmd;
 
-use crate::fixture::bed::{Bed, SOON, locking, soon, traffic};
-use crate::in_both_layouts;
+use crate::fixture::bed::{locking, traffic};
+use crate::fixture::{Bed, SOON, in_both_layouts, soon};
 
 in_both_layouts!(
     calls_carry_hashes_and_few_bytes,
@@ -25,19 +25,19 @@ async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
     let mutex = bed.mutex(&keeper, "bytes");
-    bed.proxy.clear_log();
-    let is_native = layout == Layout::Plain && bed.server.version().compare_and_delete().is_some();
+    bed.proxy().clear_log();
+    let is_native = layout == Layout::Plain && bed.server().version().compare_and_delete().is_some();
     let per_pair = 2 + u64::from(is_native);
-    let requests = bed.proxy.requests();
+    let requests = bed.proxy().requests();
     for _ in 0..100 {
         mutex.lock().await.unwrap().unlock().await.unwrap();
     }
-    assert_eq!(bed.proxy.requests() - requests, 100 * per_pair);
+    assert_eq!(bed.proxy().requests() - requests, 100 * per_pair);
     let guard = mutex.lock().await.unwrap();
     guard.extend(Duration::from_secs(40)).await.unwrap();
     guard.unlock().await.unwrap();
-    assert_eq!(bed.proxy.requests() - requests, 101 * per_pair + 1);
-    for request in bed.proxy.log() {
+    assert_eq!(bed.proxy().requests() - requests, 101 * per_pair + 1);
+    for request in bed.proxy().log() {
         assert!(is_native || request.command == "EVALSHA", "{request:?}");
         let bytes: usize = request.arguments.iter().map(Vec::len).sum();
         assert!(bytes < 300, "{bytes} bytes");
@@ -89,7 +89,7 @@ async fn flushes_all_the_time_are_not_noticed(layout: Layout) {
         }
     };
     tokio::pin!(work);
-    let mut connection = bed.server.connection().await;
+    let mut connection = bed.server().connection().await;
     let mut flushes = 0;
     loop {
         tokio::select! {
@@ -109,19 +109,19 @@ async fn flushes_all_the_time_are_not_noticed(layout: Layout) {
 async fn a_flush_right_before_the_call_every_time_is_not_noticed(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
-    let mut connection = bed.server.connection().await;
+    let mut connection = bed.server().connection().await;
     let mut flushes = 0;
     cmd("SCRIPT").arg("FLUSH").exec_async(&mut connection).await.unwrap();
     // Hold the reply to the load, so that the flush runs before the client's next request.
     let hold_next_load = || {
         let loads = bed
-            .proxy
+            .proxy()
             .log()
             .into_iter()
             .filter(|request| request.command == "SCRIPT");
         let last = loads.map(|request| request.number).max().unwrap_or_default();
         let later = Matcher::command("SCRIPT").when(move |request| request.number > last);
-        bed.proxy.on(later).nth(1).hold_replies()
+        bed.proxy().on(later).nth(1).hold_replies()
     };
     let mut load = hold_next_load();
     let call = locking(&bed.mutex(&keeper, "worst").wait(SOON));
@@ -148,8 +148,8 @@ async fn a_busy_server_is_waited_for(layout: Layout) {
     for script in lockkeeper::redis::scripts() {
         let _: String = bed.ask(cmd("SCRIPT").arg("LOAD").arg(&script.text)).await;
     }
-    let mut killer = bed.server.connection().await;
-    let mut culprit = bed.server.connection().await;
+    let mut killer = bed.server().connection().await;
+    let mut culprit = bed.server().connection().await;
     let () = bed.ask(cmd("CONFIG").arg("SET").arg("lua-time-limit").arg(50)).await;
     let endless = tokio::spawn(async move {
         cmd("EVAL")
@@ -163,9 +163,9 @@ async fn a_busy_server_is_waited_for(layout: Layout) {
         reported.is_err_and(|error| error.code() == Some("BUSY"))
     })
     .await;
-    let calls = bed.proxy.requests_of("SCRIPT");
+    let calls = bed.proxy().requests_of("SCRIPT");
     let waiting = locking(&bed.mutex(&keeper, "busy").wait(SOON));
-    wait_until("repeats", SOON, async || traffic(&bed.proxy, "busy").acquires >= 3).await;
+    wait_until("repeats", SOON, async || traffic(bed.proxy(), "busy").acquires >= 3).await;
     assert!(!waiting.is_finished());
     let short = bed.mutex(&keeper, "busy-too").wait(Duration::from_millis(200));
     let refused = short.lock().await.unwrap_err();
@@ -182,7 +182,7 @@ async fn a_busy_server_is_waited_for(layout: Layout) {
     let (guard, _) = soon("the lock after the script", waiting).await.unwrap().unwrap();
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     assert_eq!(
-        bed.proxy.requests_of("SCRIPT"),
+        bed.proxy().requests_of("SCRIPT"),
         calls,
         "the keeper killed or loaded nothing"
     );
@@ -197,7 +197,7 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
     let mut complete = false;
     for prefix in 1..=40 {
         // A new proxy, which clients of earlier rounds cannot use.
-        let proxy = Proxy::start(bed.server.address());
+        let proxy = Proxy::start(bed.server().address());
         let cut = proxy.on(Matcher::any()).nth(prefix).cut_after_request();
         let name = format!("prefix{prefix}");
         let client_run = async {
@@ -224,7 +224,7 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
             }
         }
         drop(proxy);
-        for key in bed.server.keys().await {
+        for key in bed.server().keys().await {
             let ttl = bed.ttl(&key).await;
             assert!(ttl != -1, "{key} never ends after {prefix} requests");
             if ttl > 0 && key.contains(&name) {

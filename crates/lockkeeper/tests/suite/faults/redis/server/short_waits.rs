@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper, Layout};
 use lockkeeper_testkit::Matcher;
 
-use crate::fixture::bed::{Bed, assert_unreachable, soon};
+use crate::fixture::{Bed, assert_unreachable, soon};
 
 type Call = Pin<Box<dyn Future<Output = Result<(), Error>>>>;
 
@@ -37,13 +37,13 @@ fn calls(keeper: &Keeper, wait: Duration) -> Vec<(&'static str, Call)> {
 async fn a_wait_without_time_for_an_answer_is_no_outage() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
-    let slow = bed.proxy.on(Matcher::any()).delay_replies(Duration::from_millis(100));
+    let slow = bed.proxy().on(Matcher::any()).delay_replies(Duration::from_millis(100));
     for (what, call) in calls(&keeper, Duration::from_millis(10)) {
         let ended = soon(what, call).await;
         assert!(matches!(ended, Err(Error::TimedOut { .. })), "{what}: {ended:?}");
     }
     slow.remove();
-    bed.server.freeze();
+    bed.server().freeze();
     for (what, call) in calls(&keeper, Duration::from_millis(600)) {
         assert_unreachable(&soon(what, call).await.unwrap_err());
     }
@@ -51,5 +51,5 @@ async fn a_wait_without_time_for_an_answer_is_no_outage() {
     for (what, call) in calls(&keeper, Duration::from_millis(10)) {
         assert_unreachable(&soon(what, call).await.unwrap_err());
     }
-    bed.server.thaw();
+    bed.server().thaw();
 }

@@ -11,8 +11,8 @@ use redis::cmd;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::fixture::bed::{Bed, SOON, ends_on_time, locking, soon, taking_a_turn, traffic};
-use crate::in_both_layouts;
+use crate::fixture::bed::{locking, taking_a_turn, traffic};
+use crate::fixture::{Bed, SOON, ends_on_time, in_both_layouts, soon};
 
 in_both_layouts!(
     a_release_before_the_subscription_is_seen_at_once,
@@ -36,7 +36,7 @@ async fn a_release_before_the_subscription_is_seen_at_once(layout: Layout) {
     let bed = Bed::new(layout);
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
     let guard = bed.mutex(&holder, "early").lock().await.unwrap();
-    let held_back = bed.proxy.on(Matcher::command("SUBSCRIBE")).hold_requests();
+    let held_back = bed.proxy().on(Matcher::command("SUBSCRIBE")).hold_requests();
     let waiting = locking(&bed.mutex(&waiter, "early").wait(Duration::from_secs(20)));
     held_back.fired().await;
     guard.unlock().await.unwrap();
@@ -58,12 +58,12 @@ async fn releases_before_many_subscriptions_are_all_seen(layout: Layout) {
     for number in 0..NAMES {
         guards.push(bed.mutex(&holder, &name(number)).lock().await.unwrap());
     }
-    let held_back = bed.proxy.on(Matcher::command("SUBSCRIBE")).hold_requests();
+    let held_back = bed.proxy().on(Matcher::command("SUBSCRIBE")).hold_requests();
     let waiting: Vec<_> = (0..NAMES)
         .map(|number| locking(&bed.mutex(&waiter, &name(number))))
         .collect();
     wait_until("an attempt for each name", SOON, async || {
-        let attempts = traffic(&bed.proxy, "gap").acquires;
+        let attempts = traffic(bed.proxy(), "gap").acquires;
         if attempts >= NAMES { Ok(()) } else { Err(attempts) }
     })
     .await;
@@ -93,7 +93,7 @@ async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
     let waiter = bed.behind_proxy_beating(Duration::from_millis(150)).await;
     let guard = bed.mutex(&holder, "poison").lock().await.unwrap();
     // The heartbeat times out, so the connection is dropped with its subscription unconfirmed.
-    let stuck = bed.proxy.on(Matcher::command("SUBSCRIBE")).black_hole();
+    let stuck = bed.proxy().on(Matcher::command("SUBSCRIBE")).black_hole();
     let budget = Duration::from_millis(500);
     let error = ends_on_time(budget, bed.mutex(&waiter, "poison").wait(budget).lock()).await;
     assert!(matches!(error, Error::TimedOut { .. }), "{error:?}");
@@ -118,13 +118,13 @@ async fn a_refused_subscription_only_costs_speed() {
         .start();
     let bed = Bed::on(server, Layout::Redisson);
     let holder = bed.direct().await;
-    let config = RedisConfig::from_url(&format!("redis://deaf:x@{}/", bed.server.address())).unwrap();
+    let config = RedisConfig::from_url(&format!("redis://deaf:x@{}/", bed.server().address())).unwrap();
     let waiter = Keeper::builder().connect_with(config).await.unwrap();
     let guard = bed.mutex(&holder, "deaf-name").lock().await.unwrap();
     let lease = Lease::renewed(Duration::from_secs(1));
     let waiting = locking(&bed.mutex(&waiter, "deaf-name").lease(lease));
     wait_until("the refusal", SOON, async || {
-        bed.server
+        bed.server()
             .command_stats()
             .await
             .get("subscribe")
@@ -143,7 +143,7 @@ async fn a_refused_subscription_only_costs_speed() {
     let waiting = locking(&bed.mutex(&waiter, "deaf-name"));
     let () = bed.ask(cmd("ACL").arg("SETUSER").arg("deaf").arg("allchannels")).await;
     wait_until("the subscription that is allowed now", SOON, async || {
-        bed.server
+        bed.server()
             .client_list()
             .await
             .iter()
@@ -162,7 +162,7 @@ async fn many_contended_names_share_one_connection(layout: Layout) {
     let channels = 3;
     let bed = Bed::new(layout);
     let holder = bed.direct().await;
-    let config = RedisConfig::from_url(&bed.server.url()).unwrap().client_name("crowd");
+    let config = RedisConfig::from_url(&bed.server().url()).unwrap().client_name("crowd");
     let waiter = Keeper::builder().connect_with(config).await.unwrap();
     let name = |number: usize| format!("crowd{number}");
     let mut guards = Vec::new();
@@ -173,7 +173,7 @@ async fn many_contended_names_share_one_connection(layout: Layout) {
         .map(|number| locking(&bed.mutex(&waiter, &name(number))))
         .collect();
     let subscriptions = async || {
-        let clients = bed.server.client_list().await;
+        let clients = bed.server().client_list().await;
         let ours: Vec<_> = clients
             .iter()
             .filter(|client| client.name().starts_with("crowd@"))
@@ -228,7 +228,7 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
     bed.nobody_listens().await;
     guard.unlock().await.unwrap();
     let guard = bed.mutex(&holder, "stale").lock().await.unwrap();
-    bed.proxy.clear_log();
+    bed.proxy().clear_log();
     let waiting = locking(&bed.mutex(&waiter, "stale"));
     bed.somebody_listens("stale").await;
     // Long enough for a stale wake-up, or for spinning, to show.
@@ -237,14 +237,14 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
             .await
             .is_err()
     );
-    let checks = traffic(&bed.proxy, "stale").acquires;
+    let checks = traffic(bed.proxy(), "stale").acquires;
     guard.unlock().await.unwrap();
     let freed = Instant::now();
     let (guard, got) = soon("the freed lock", waiting).await.unwrap().unwrap();
     assert!(got - freed < MOMENT, "{:?}", got - freed);
     if layout == Layout::Redisson {
         assert_eq!(checks, 2, "one on arrival, one after the subscription");
-        assert_eq!(traffic(&bed.proxy, "stale").acquires, 2, "the release handed it off");
+        assert_eq!(traffic(bed.proxy(), "stale").acquires, 2, "the release handed it off");
     } else {
         assert!(checks <= 8, "{checks} attempts in 400 ms");
     }
@@ -267,7 +267,7 @@ impl Listening {
         let guard = bed.mutex(&holder, name).lock().await.unwrap();
         let waiting = locking(&bed.mutex(&waiter, name).wait(Duration::from_secs(60)));
         bed.somebody_listens(name).await;
-        let log = bed.proxy.log();
+        let log = bed.proxy().log();
         let connection = log
             .iter()
             .find(|request| request.command == "SUBSCRIBE")
@@ -284,7 +284,7 @@ impl Listening {
     /// Waits until a new connection has resubscribed, while the lock is still held.
     async fn is_replaced(&self, bed: &Bed) {
         wait_until("another subscription", SOON, async || {
-            let log = bed.proxy.log();
+            let log = bed.proxy().log();
             let subscribe = |request: &&Arc<Request>| request.command == "SUBSCRIBE";
             log.iter()
                 .filter(subscribe)
@@ -296,7 +296,7 @@ impl Listening {
 
     /// Closes the server's side of the black-holed connection, which still has the subscription.
     fn bury(&self, bed: &Bed) {
-        bed.proxy.reset(&Matcher::any().on_connection(self.connection));
+        bed.proxy().reset(&Matcher::any().on_connection(self.connection));
     }
 
     /// Asserts that a release wakes the waiter promptly, and that the next wait has a working subscription.
@@ -307,7 +307,7 @@ impl Listening {
         let (guard, got) = soon("the freed lock", self.waiting).await.unwrap().unwrap();
         assert!(got - freed < Duration::from_secs(2), "{:?}", got - freed);
         guard.unlock().await.unwrap();
-        bed.proxy.reset(&Matcher::any().on_connection(connection));
+        bed.proxy().reset(&Matcher::any().on_connection(connection));
         let other = bed.direct().await;
         let guard = bed.mutex(&other, name).lock().await.unwrap();
         let waiting = locking(&bed.mutex(&self.waiter, name));
@@ -326,7 +326,7 @@ async fn a_silent_signal_connection_is_found_out(layout: Layout) {
     let bed = Bed::new(layout);
     let listening = Listening::on(&bed, "silent").await;
     let hole = bed
-        .proxy
+        .proxy()
         .on(Matcher::any().on_connection(listening.connection))
         .black_hole();
     hole.fired().await;
@@ -340,7 +340,7 @@ async fn a_release_during_a_black_hole_is_found_within_two_probes() {
     let bed = Bed::new(Layout::Redisson);
     let listening = Listening::on(&bed, "dark").await;
     let hole = bed
-        .proxy
+        .proxy()
         .on(Matcher::any().on_connection(listening.connection))
         .black_hole();
     hole.fired().await;
@@ -355,7 +355,7 @@ async fn a_signal_connection_closed_by_its_output_limit_is_replaced(layout: Layo
     let () = bed
         .ask(cmd("CONFIG").arg("SET").arg("client-output-buffer-limit").arg(limit))
         .await;
-    let channel = bed.server.pubsub_channels().await.remove(0);
+    let channel = bed.server().pubsub_channels().await.remove(0);
     let reported: u64 = bed.ask(cmd("PUBLISH").arg(channel).arg("x".repeat(4 << 20))).await;
     assert_eq!(reported, 1);
     listening.is_replaced(&bed).await;
@@ -366,7 +366,7 @@ async fn a_signal_connection_closed_by_its_output_limit_is_replaced(layout: Layo
 async fn a_reset_signal_connection_is_replaced(layout: Layout) {
     let bed = Bed::new(layout);
     let listening = Listening::on(&bed, "reset").await;
-    assert_eq!(bed.proxy.reset(&Matcher::subscribers()), 1);
+    assert_eq!(bed.proxy().reset(&Matcher::subscribers()), 1);
     listening.is_replaced(&bed).await;
     listening.recovers(&bed, "reset").await;
 }
@@ -414,13 +414,13 @@ async fn polling_makes_no_signal_traffic(layout: Layout) {
     let polling = Polling::every(Duration::from_millis(5));
     for _ in 0..10 {
         let guard = bed.mutex(&holder, "polled").lock().await.unwrap();
-        let checks = traffic(&bed.proxy, "polled").acquires;
+        let checks = traffic(bed.proxy(), "polled").acquires;
         let waiting = locking(&bed.mutex(&waiter, "polled").polling(polling));
         wait_until("three attempts", SOON, async || {
-            traffic(&bed.proxy, "polled").acquires >= checks + 3
+            traffic(bed.proxy(), "polled").acquires >= checks + 3
         })
         .await;
-        assert!(bed.server.pubsub_channels().await.is_empty());
+        assert!(bed.server().pubsub_channels().await.is_empty());
         guard.unlock().await.unwrap();
         soon("the polled lock", waiting)
             .await
@@ -431,12 +431,12 @@ async fn polling_makes_no_signal_traffic(layout: Layout) {
             .await
             .unwrap();
     }
-    let counts = bed.proxy.request_counts();
+    let counts = bed.proxy().request_counts();
     assert!(
         !counts.contains_key("SUBSCRIBE") && !counts.contains_key("SSUBSCRIBE"),
         "{counts:?}"
     );
-    let clients = bed.server.client_list().await;
+    let clients = bed.server().client_list().await;
     assert!(clients.iter().all(|client| client.subscriptions() == 0), "{clients:?}");
 }
 

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use lockkeeper::{HoldState, Keeper, Layout, Lease, Mutex, MutexGuard, Unlocked};
 use lockkeeper_testkit::{Matcher, Rule, free_address, wait_until};
 
-use crate::fixture::bed::{Bed, SOON, soon};
-use crate::in_both_layouts;
+use crate::fixture::in_both_layouts;
+use crate::fixture::{Bed, SOON, ms, soon};
 
 in_both_layouts!(
     holds_outlive_silent_connections,
@@ -15,19 +15,15 @@ in_both_layouts!(
     a_silent_connection_is_replaced_though_nobody_waits_long,
 );
 
-const fn ms(count: u64) -> Duration {
-    Duration::from_millis(count)
-}
-
 /// Black-holes all open connections.
 fn silence(bed: &Bed) -> Rule {
-    silence_until(bed, bed.proxy.connections())
+    silence_until(bed, bed.proxy().connections())
 }
 
 /// Black-holes all connections up to number `connections`.
 fn silence_until(bed: &Bed, connections: u64) -> Rule {
     let old = Matcher::any().when(move |request| request.connection <= connections);
-    bed.proxy.on(old).black_hole()
+    bed.proxy().on(old).black_hole()
 }
 
 /// A hold whose connections are black-holed, and a control hold on healthy connections.
@@ -73,7 +69,7 @@ async fn holds_outlive_silent_connections(layout: Layout) {
     let started = Instant::now();
     for round in 1..=3 {
         // The first new connection hangs too, as after a lost packet.
-        let silent = silence_until(&bed, bed.proxy.connections() + 1);
+        let silent = silence_until(&bed, bed.proxy().connections() + 1);
         while started.elapsed() < ms(3_000) * round {
             for held in &mut held {
                 held.check().await;
@@ -104,21 +100,21 @@ async fn the_next_hold_after_an_outage_survives(layout: Layout) {
 ///
 /// The pause before the next attempt has then grown beyond `lease`.
 async fn the_next_hold_survives(bed: &Bed, outage: impl FnOnce(), length: Duration, lease: Duration) {
-    let keeper = Keeper::connect(&format!("{}?connect-limit=30s", bed.proxy.url())).await;
+    let keeper = Keeper::connect(&format!("{}?connect-limit=30s", bed.proxy().url())).await;
     let (keeper, other) = (keeper.unwrap(), bed.direct().await);
     let guard = bed.mutex(&keeper, "before").lock().await.unwrap();
     outage();
     drop(guard);
     tokio::time::sleep(length).await;
-    let hellos = || bed.proxy.requests_of("HELLO");
-    let (attempts, before) = (bed.proxy.connections(), hellos());
-    let has_failed = || hellos() > before || bed.proxy.open_connections() == 0;
+    let hellos = || bed.proxy().requests_of("HELLO");
+    let (attempts, before) = (bed.proxy().connections(), hellos());
+    let has_failed = || hellos() > before || bed.proxy().open_connections() == 0;
     wait_until("an attempt", SOON, async || {
-        bed.proxy.connections() > attempts && has_failed()
+        bed.proxy().connections() > attempts && has_failed()
     })
     .await;
-    bed.proxy.clear();
-    bed.proxy.set_upstream(bed.server.address());
+    bed.proxy().clear();
+    bed.proxy().set_upstream(bed.server().address());
 
     let mutex = |keeper, name| bed.mutex(keeper, name).lease(Lease::renewed(lease));
     let mut next = Held::take(mutex(&keeper, "next"), mutex(&other, "calm").margin(lease * 2 / 5)).await;
@@ -132,7 +128,7 @@ async fn the_next_hold_survives(bed: &Bed, outage: impl FnOnce(), length: Durati
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_does_not_wait_for_an_attempt_from_an_outage() {
     let bed = Bed::new(Layout::Redisson);
-    let outage = || drop(bed.proxy.on(Matcher::any()).black_hole());
+    let outage = || drop(bed.proxy().on(Matcher::any()).black_hole());
     the_next_hold_survives(&bed, outage, ms(3_000), ms(1_500)).await;
 }
 
@@ -140,8 +136,8 @@ async fn a_renewal_does_not_wait_for_an_attempt_from_an_outage() {
 async fn a_renewal_does_not_wait_for_the_backoff_from_an_outage() {
     let bed = Bed::new(Layout::Redisson);
     let outage = || {
-        bed.proxy.set_upstream(free_address());
-        bed.proxy.reset_all();
+        bed.proxy().set_upstream(free_address());
+        bed.proxy().reset_all();
     };
     the_next_hold_survives(&bed, outage, ms(2_000), ms(500)).await;
 }
@@ -200,13 +196,13 @@ async fn a_silent_connection_is_replaced_though_nobody_waits_long(layout: Layout
     })
     .await;
 
-    let slow = bed.proxy.on(Matcher::any()).delay_replies(ms(15));
-    let connections = bed.proxy.connections();
+    let slow = bed.proxy().on(Matcher::any()).delay_replies(ms(15));
+    let connections = bed.proxy().connections();
     for _ in 0..60 {
         drop(brief.lock().await);
         drop(tokio::time::timeout(ms(5), dropped.lock()).await);
     }
     assert!(slow.times_fired() > 0);
-    let made = bed.proxy.connections() - connections;
+    let made = bed.proxy().connections() - connections;
     assert!(made < 5, "it is slow, and well: {made}");
 }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Effect, HoldState, Keeper, Layout, Lease, Mutex, Unlocked};
 use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 
-use crate::fixture::bed::{Bed, SOON, Traffic, assert_unreachable, locking, soon, token_key, traffic};
+use crate::fixture::bed::{Traffic, locking, token_key, traffic};
 use crate::fixture::scripts::{acquires, releases, renewals};
-use crate::in_both_layouts;
+use crate::fixture::{Bed, SOON, assert_unreachable, in_both_layouts, soon};
 
 in_both_layouts!(
     a_cancelled_acquire_is_released_and_not_renewed,
@@ -33,7 +33,7 @@ in_both_layouts!(
 async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let held_back = bed.proxy.on(acquires("cancelled")).hold_replies();
+    let held_back = bed.proxy().on(acquires("cancelled")).hold_replies();
     let lease = Lease::renewed(Duration::from_millis(600));
     let call = locking(&bed.mutex(&keeper, "cancelled").lease(lease));
     held_back.fired().await;
@@ -53,7 +53,7 @@ async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
         tokio::time::sleep_until((gone + Duration::from_millis(700)).into()),
     )
     .await;
-    assert_eq!(traffic(&bed.proxy, "cancelled").renewals, 0);
+    assert_eq!(traffic(bed.proxy(), "cancelled").renewals, 0);
     assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     bed.nothing_is_left_of("cancelled").await;
@@ -64,11 +64,11 @@ async fn a_slow_reply_leaves_one_hold(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(250);
     let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
-    let slow = bed.proxy.on(acquires("slow")).times(1).delay_replies(limit * 2);
+    let slow = bed.proxy().on(acquires("slow")).times(1).delay_replies(limit * 2);
     let mutex = bed.mutex(&keeper, "slow").wait(SOON);
     let guard = soon("the lock", mutex.lock()).await.unwrap();
     slow.fired().await;
-    assert!(traffic(&bed.proxy, "slow").acquires >= 2, "sent again");
+    assert!(traffic(bed.proxy(), "slow").acquires >= 2, "sent again");
     let other = bed.direct().await;
     let seen = other.inspect("slow").await.unwrap();
     assert_eq!((seen.holders.len(), seen.holders[0].holds), (1, 1));
@@ -89,7 +89,7 @@ async fn an_acquire_answered_too_late_is_released(layout: Layout) {
     let limit = Duration::from_millis(100);
     let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
     let other = bed.direct().await;
-    let slow = bed.proxy.on(acquires("late")).delay_replies(limit * 3);
+    let slow = bed.proxy().on(acquires("late")).delay_replies(limit * 3);
     let lease = Lease::fixed(Duration::from_secs(60));
     let error = bed.mutex(&keeper, "late").lease(lease).try_lock().await.unwrap_err();
     assert_unreachable(&error);
@@ -106,10 +106,10 @@ async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(200);
     let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
-    bed.server.freeze();
+    bed.server().freeze();
     let refused = bed.mutex(&keeper, "frozen").try_lock().await;
     let error = refused.unwrap_err();
-    bed.server.thaw();
+    bed.server().thaw();
     assert_unreachable(&error);
     assert_eq!(error.effect(), Effect::Possible);
     bed.nothing_is_left_of("frozen").await;
@@ -126,17 +126,17 @@ async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(200);
     let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
-    let ran = bed.server.calls("evalsha").await;
+    let ran = bed.server().calls("evalsha").await;
     // Discard the clean-up requests.
-    let buried = bed.proxy.on(releases("dead")).black_hole();
-    bed.server.freeze();
+    let buried = bed.proxy().on(releases("dead")).black_hole();
+    bed.server().freeze();
     let error = bed.mutex(&keeper, "dead").try_lock().await.unwrap_err();
     assert_unreachable(&error);
     buried.fired().await;
     // Wait well past the use-by time, since the estimate of the server's clock is rough on a busy machine.
     tokio::time::sleep(limit).await;
-    bed.server.thaw();
-    wait_until("the late run", SOON, async || bed.server.calls("evalsha").await > ran).await;
+    bed.server().thaw();
+    wait_until("the late run", SOON, async || bed.server().calls("evalsha").await > ran).await;
     assert_eq!(bed.grants("dead"), 0);
     assert!(!bed.is_locked("dead").await);
 }
@@ -145,7 +145,7 @@ async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
 async fn a_lost_reply_costs_no_token(layout: Layout) {
     let bed = Bed::recorded(layout);
     let keeper = bed.behind_proxy().await;
-    let lost = bed.proxy.on(acquires("lost")).swallow_reply_then_reset();
+    let lost = bed.proxy().on(acquires("lost")).swallow_reply_then_reset();
     let asked = Instant::now();
     let guard = soon("the lock", bed.mutex(&keeper, "lost").lock()).await.unwrap();
     assert!(
@@ -167,17 +167,17 @@ async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(150);
     let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
-    let stuck = bed.proxy.on(acquires("stuck")).nth(1).hold_requests();
+    let stuck = bed.proxy().on(acquires("stuck")).nth(1).hold_requests();
     let guard = soon("the lock", bed.mutex(&keeper, "stuck").wait(SOON).lock())
         .await
         .unwrap();
     stuck.fired().await;
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     soon("all clean-up", keeper.close()).await;
-    let ran = bed.server.calls("evalsha").await;
+    let ran = bed.server().calls("evalsha").await;
     stuck.release();
     wait_until("the late request", SOON, async || {
-        bed.server.calls("evalsha").await > ran
+        bed.server().calls("evalsha").await > ran
     })
     .await;
     assert_eq!(bed.grants("stuck"), 1, "only the request that was answered");
@@ -189,10 +189,10 @@ async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
 async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout) {
     let bed = Bed::recorded(layout);
     // Chain two proxies: the near one resets the connection, the far one delays the request.
-    let near = Proxy::start(bed.proxy.address());
+    let near = Proxy::start(bed.proxy().address());
     let keeper = Keeper::connect(&near.url()).await.unwrap();
     drop(bed.mutex(&keeper, "warm-up").lock().await.unwrap());
-    let slow = bed.proxy.on(acquires("fresh")).nth(1).hold_requests();
+    let slow = bed.proxy().on(acquires("fresh")).nth(1).hold_requests();
     let cut = near.on(acquires("fresh")).cut_after_request();
     let lease = Lease::fixed(Duration::from_secs(60));
     let guard = soon("the lock", bed.mutex(&keeper, "fresh").lease(lease).lock())
@@ -217,14 +217,14 @@ async fn a_lost_reply_of_a_release_is_no_theft(layout: Layout) {
     let bed = Bed::new(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
     let guard = bed.mutex(&keeper, "theft").lock().await.unwrap();
-    let lost = bed.proxy.on(releases("theft")).swallow_reply_then_reset();
+    let lost = bed.proxy().on(releases("theft")).swallow_reply_then_reset();
     assert_eq!(soon("the release", guard.unlock()).await, Ok(Unlocked::Ended));
     lost.fired().await;
     // The same without a reset, where the retry is sent on another connection.
     let guard = bed.mutex(&keeper, "theft").lock().await.unwrap();
-    let connections = bed.proxy.connections();
+    let connections = bed.proxy().connections();
     let old = releases("theft").when(move |request| request.connection <= connections);
-    let silent = bed.proxy.on(old).hold_replies();
+    let silent = bed.proxy().on(old).hold_replies();
     assert_eq!(soon("the release", guard.unlock()).await, Ok(Unlocked::Ended));
     silent.fired().await;
     let guard = soon("the freed lock", bed.mutex(&other, "theft").try_lock())
@@ -241,7 +241,7 @@ async fn a_lost_release_is_repeated(layout: Layout) {
     let limit = Duration::from_millis(200);
     let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
     let guard = bed.mutex(&keeper, "swallowed").lock().await.unwrap();
-    let hole = bed.proxy.on(releases("swallowed")).nth(1).black_hole();
+    let hole = bed.proxy().on(releases("swallowed")).nth(1).black_hole();
     let outcome = soon("the release", guard.unlock()).await;
     hole.fired().await;
     assert_eq!(outcome, Ok(Unlocked::Freed));
@@ -252,11 +252,11 @@ async fn a_lost_release_is_repeated(layout: Layout) {
 async fn a_repeated_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let native = bed.server.version().compare_and_delete().unwrap_or_default();
-    let steps = async || bed.server.calls("evalsha").await + bed.server.calls(native).await;
+    let native = bed.server().version().compare_and_delete().unwrap_or_default();
+    let steps = async || bed.server().calls("evalsha").await + bed.server().calls(native).await;
     let ran = steps().await;
     let twice = bed
-        .proxy
+        .proxy()
         .on(Matcher::scripts().containing("twice"))
         .times(1_000)
         .repeat_request();
@@ -280,7 +280,7 @@ async fn a_cut_request_has_one_effect(layout: Layout) {
     let keeper = bed.behind_proxy().await;
     let mut token = None;
     for round in 1..=5 {
-        let cut = bed.proxy.on(acquires("cut")).cut_after_request();
+        let cut = bed.proxy().on(acquires("cut")).cut_after_request();
         let guard = soon("the lock", bed.mutex(&keeper, "cut").lock()).await.unwrap();
         cut.fired().await;
         assert_eq!(bed.grants("cut"), round);
@@ -355,7 +355,7 @@ async fn dropped_calls_never_mix_replies_up(layout: Layout) {
     let report = soon("all clean-up", keeper.close()).await;
     assert!(report.unconfirmed.is_empty(), "{report:?}");
     wait_until("all locks free", SOON, async || {
-        let keys = bed.server.keys().await;
+        let keys = bed.server().keys().await;
         let left: Vec<_> = keys.into_iter().filter(|key| key.starts_with("mixed")).collect();
         if left.is_empty() { Ok(()) } else { Err(left) }
     })
@@ -387,11 +387,11 @@ fn seed_of_this_run() -> u64 {
 async fn a_reply_slower_than_the_drivers_default_is_awaited(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
-    let slow = bed.proxy.on(Matcher::any()).delay_replies(Duration::from_millis(700));
+    let slow = bed.proxy().on(Matcher::any()).delay_replies(Duration::from_millis(700));
     let guard = bed.mutex(&keeper, "patient").try_lock().await.unwrap();
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     assert!(slow.times_fired() >= 2);
-    let Traffic { acquires, releases, .. } = traffic(&bed.proxy, "patient");
+    let Traffic { acquires, releases, .. } = traffic(bed.proxy(), "patient");
     assert_eq!((acquires, releases), (1, 1), "neither was sent again");
 }
 
@@ -402,11 +402,11 @@ async fn a_renewal_without_answer_is_repeated_and_never_takes_again(layout: Layo
     let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
     let lease = Lease::renewed(Duration::from_millis(1500));
     let guard = bed.mutex(&keeper, "renewed").lease(lease).lock().await.unwrap();
-    let lost = bed.proxy.on(renewals("renewed")).swallow_reply_then_reset();
+    let lost = bed.proxy().on(renewals("renewed")).swallow_reply_then_reset();
     lost.fired().await;
-    let renewed = traffic(&bed.proxy, "renewed").renewals;
+    let renewed = traffic(bed.proxy(), "renewed").renewals;
     wait_until("the repeat", SOON, async || {
-        traffic(&bed.proxy, "renewed").renewals > renewed
+        traffic(bed.proxy(), "renewed").renewals > renewed
     })
     .await;
     wait_until("a hold beyond doubt", SOON, async || {
