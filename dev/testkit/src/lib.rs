@@ -20,6 +20,7 @@
 //! | [`history`] | record which process held which lock when, and check the record |
 //! | [`register`] | the resource that a lock protects, with or without fencing |
 //! | [`port`] | choose a port that no other test gets |
+//! | [`skip`] | skip the tests of a server or tool that is not installed |
 //! | [`wait`] | wait for an observable state instead of sleeping |
 //! | [`real_time`] | time limits that hold while tokio's clock is paused |
 //! | [`clock`] | the clock that timestamps histories |
@@ -43,6 +44,7 @@ pub mod register;
 pub mod relay;
 pub mod replicated;
 pub mod server;
+pub mod skip;
 pub mod wait;
 
 mod invalid;
@@ -63,4 +65,5 @@ pub use proxy::{Matcher, Proxy, Rule};
 pub use relay::Relay;
 pub use replicated::ReplicatedGroup;
 pub use server::{RedisServer, ServerBuilder, ServerVersion};
+pub use skip::Need;
 pub use wait::wait_until;

@@ -5,8 +5,14 @@ use std::time::{Duration, Instant};
 
 use crate::real_time;
 
-/// The pause between two checks.
+/// The pause between the first checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
+
+/// The pause after a wait has lasted for `elapsed`. It grows, so that a long wait costs little processor time.
+#[must_use]
+pub fn pause_after(elapsed: Duration) -> Duration {
+    (elapsed / 10).clamp(POLL_INTERVAL, Duration::from_millis(30))
+}
 
 /// The result of one check.
 ///
@@ -85,6 +91,6 @@ pub async fn wait_until<O: Observation>(
             "waited {limit:?} for {description}: last seen {seen:?}"
         );
         last = Some(seen);
-        real_time::sleep(POLL_INTERVAL).await;
+        real_time::sleep(pause_after(start.elapsed())).await;
     }
 }

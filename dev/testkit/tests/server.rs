@@ -259,6 +259,7 @@ async fn inspection_works_while_the_clock_is_paused() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_shifted_clock_shortens_and_lengthens_ttls() {
+    lockkeeper_testkit::needs!(lockkeeper_testkit::Need::CCompiler);
     let server = RedisServer::builder().own_clock().start();
     let time = async || server.query::<(u64, u64)>(&cmd("TIME")).await.0;
     let left = async || server.query::<i64>(cmd("PTTL").arg("a")).await;

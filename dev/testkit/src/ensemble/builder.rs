@@ -148,8 +148,7 @@ impl EnsembleBuilder {
     fn zookeeper(&self, members: &[Member], index: usize) -> Command {
         let own = &members[index];
         let write = |name, text: String| fs::write(own.folder().join(name), text).expect("the folder is writable");
-        let mut command =
-            Command::new(env::var_os("JAVA_HOME").map_or("java".into(), |home| Path::new(&home).join("bin/java")));
+        let mut command = java();
         command.args([
             "-XX:-UsePerfData",
             "-Djava.net.preferIPv4Stack=true",
@@ -213,6 +212,10 @@ impl EnsembleBuilder {
         command.args(["org.apache.zookeeper.server.quorum.QuorumPeerMain", "./zoo.cfg"]);
         command
     }
+}
+
+pub(super) fn java() -> Command {
+    Command::new(env::var_os("JAVA_HOME").map_or("java".into(), |home| Path::new(&home).join("bin/java")))
 }
 
 pub(super) fn etcd_program() -> PathBuf {

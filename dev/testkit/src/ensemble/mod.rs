@@ -8,6 +8,7 @@ mod member;
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,7 @@ pub(crate) use builder::stores_folder;
 pub use lossy::LossyRelay;
 use member::Member;
 
+use crate::skip::is_available;
 use crate::{Process, Relay, free_address, real_time, signal, wait_until};
 
 /// Time limit for starting and for electing a leader.
@@ -34,6 +36,20 @@ pub enum Store {
 }
 
 impl Store {
+    /// Whether its server is installed. See [`is_available`] for what happens if not.
+    #[must_use]
+    pub fn is_available(self) -> bool {
+        static HAS_JAVA: LazyLock<bool> = LazyLock::new(|| {
+            let output = builder::java().arg("-version").output();
+            output.is_ok_and(|output| output.status.success())
+        });
+        let has = |name| stores_folder().join(name).exists();
+        match self {
+            Self::Etcd => is_available("etcd", has("etcd") && has("etcdctl")),
+            Self::ZooKeeper => is_available("ZooKeeper", has("zookeeper") && *HAS_JAVA),
+        }
+    }
+
     /// The URL scheme without TLS.
     #[must_use]
     pub fn scheme(self) -> &'static str {

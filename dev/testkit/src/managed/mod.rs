@@ -3,12 +3,12 @@
 mod gateway;
 
 use std::fs;
-use std::io::{self, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 use self::gateway::{Gateway, Quirk};
 use crate::ensemble::stores_folder;
+use crate::skip::is_available;
 use crate::{Process, RedisCluster, RedisServer, free_address, wait_until};
 
 /// The commands that one provider or another withholds, although locks need none of them.
@@ -100,17 +100,14 @@ impl ManagedRedis {
 
 /// Starts twemproxy in front of a server, and returns its process and URL.
 ///
-/// Returns `None`, with a notice that bypasses output capture, if `.ci/stores` could not install it.
+/// Returns `None` unless it [is available](is_available).
 ///
 /// # Panics
 ///
 /// If it does not start.
 pub async fn twemproxy(server: &RedisServer) -> Option<(Process, String)> {
     let program = stores_folder().join("nutcracker");
-    if !program.exists() {
-        let _ = writeln!(io::stderr(), "SKIPPED: twemproxy is not installed");
-        return None;
-    }
+    is_available("twemproxy", program.exists()).then_some(())?;
     let (address, file) = (free_address(), server.folder().join("twemproxy.yml"));
     let pool = format!(
         "pool:\n  listen: {address}\n  redis: true\n  servers:\n   - {}:1\n",

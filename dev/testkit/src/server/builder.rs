@@ -2,7 +2,7 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 
 use super::RedisServer;
@@ -84,18 +84,10 @@ impl ServerBuilder {
 
     /// Whether the server was built with TLS.
     ///
-    /// If not, prints a notice that bypasses output capture, so that a skipped test does not go unnoticed.
+    /// See [`is_available`](crate::skip::is_available) for what happens if not.
     #[must_use]
     pub fn can_speak_tls(&self) -> bool {
-        let able = supports_tls(&self.binary);
-        if !able {
-            let _ = writeln!(
-                io::stderr(),
-                "SKIPPED: {} was built without TLS, so nothing about TLS is tested",
-                self.binary.display()
-            );
-        }
-        able
+        crate::skip::is_available("a Redis server with TLS", supports_tls(&self.binary))
     }
 
     /// Adds a user with ACL rules: `user("bob", "on >secret ~lock:* +@all")`.

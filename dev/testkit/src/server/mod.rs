@@ -23,6 +23,7 @@ use tempfile::TempDir;
 pub use builder::{BINARY_VARIABLE, ServerBuilder};
 pub use inspect::{CommandStatistics, ConnectedClient};
 pub use version::{ServerKind, ServerVersion};
+pub(crate) use wall_clock::has_c_compiler;
 
 use crate::signal;
 use crate::watchdog::Watchdog;

@@ -21,13 +21,20 @@ fn library(folder: &Path) -> PathBuf {
     folder.join("wall_clock.so")
 }
 
+fn compiler() -> Command {
+    Command::new(env::var_os("CC").unwrap_or_else(|| OsString::from("cc")))
+}
+
+pub(crate) fn has_c_compiler() -> bool {
+    compiler().arg("--version").output().is_ok()
+}
+
 /// Builds the library and sets the offset to zero.
 pub(super) fn prepare(folder: &Path) -> io::Result<()> {
     set(folder, 0)?;
     let source = folder.join("wall_clock.c");
     fs::write(&source, SOURCE)?;
-    let compiler = env::var_os("CC").unwrap_or_else(|| OsString::from("cc"));
-    let made = Command::new(compiler)
+    let made = compiler()
         .args(["-shared", "-fPIC", "-O1", "-o"])
         .arg(library(folder))
         .arg(&source)

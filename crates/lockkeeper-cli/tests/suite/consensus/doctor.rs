@@ -108,6 +108,7 @@ async fn the_console_is_healthy(url: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restricted_user_of_etcd_is_tested_with_a_lock() {
+    lockkeeper_testkit::needs!(Store::Etcd);
     let ensemble = Ensemble::builder(Store::Etcd).option("bcrypt-cost", 4).start().await;
     for line in [
         "user add root:secret",
@@ -130,6 +131,7 @@ async fn a_restricted_user_of_etcd_is_tested_with_a_lock() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restricted_user_of_zookeeper_is_tested_with_a_lock() {
+    lockkeeper_testkit::needs!(Store::ZooKeeper);
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;
     let (root, client) = (ensemble.fresh_root(), zookeeper_client(ensemble).await);
     client.auth("digest", b"app:canary").await.unwrap();
@@ -145,6 +147,7 @@ async fn a_restricted_user_of_zookeeper_is_tested_with_a_lock() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_alarm_of_etcd_is_serious() {
+    lockkeeper_testkit::needs!(Store::Etcd);
     let ensemble = Ensemble::builder(Store::Etcd)
         .option("quota-backend-bytes", 100_000)
         .start()

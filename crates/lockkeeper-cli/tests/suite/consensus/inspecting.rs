@@ -77,6 +77,7 @@ async fn is_shown_and_unlocked(url: &str, holder: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_is_shown_with_its_lease() {
+    lockkeeper_testkit::needs!(Store::Etcd);
     let ensemble = Ensemble::shared(Store::Etcd).await;
     let root = ensemble.fresh_root();
     let lock = || {
@@ -95,6 +96,7 @@ async fn etcdctl_is_shown_with_its_lease() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_nodes_of_curator_are_shown_with_session_and_address() {
+    lockkeeper_testkit::needs!(Store::ZooKeeper);
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;
     let (root, client) = (ensemble.fresh_root(), zookeeper_client(ensemble).await);
     for (parent, marker) in [("job", "lock"), ("job", "lock"), ("pool/leases", "lease")] {

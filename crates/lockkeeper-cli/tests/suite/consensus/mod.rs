@@ -10,10 +10,16 @@ macro_rules! on_both_stores {
     ($($(#[$attribute:meta])* $case:ident),* $(,)?) => {$(
         mod $case {
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn etcd() { super::$case(super::Store::Etcd).await; }
+            async fn etcd() {
+                lockkeeper_testkit::needs!(super::Store::Etcd);
+                super::$case(super::Store::Etcd).await;
+            }
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             $(#[$attribute])*
-            async fn zookeeper() { super::$case(super::Store::ZooKeeper).await; }
+            async fn zookeeper() {
+                lockkeeper_testkit::needs!(super::Store::ZooKeeper);
+                super::$case(super::Store::ZooKeeper).await;
+            }
         }
     )*};
 }

@@ -11,8 +11,8 @@ use lockkeeper_testkit::history::{Attempt, History, Recorder, Sharing};
 use lockkeeper_testkit::{Store, boot_time_ns, wait_until};
 use tokio::time::{sleep, timeout};
 
-use crate::faults::session::PATIENCE;
 use crate::faults::session::members::{MemberFault, quick_to_elect, url_from};
+use crate::fixture::PATIENCE;
 
 crate::faults::session::on_both_stores!(
     no_holds_overlap_when_the_leader_is_killed,

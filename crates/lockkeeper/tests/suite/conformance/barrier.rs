@@ -1,16 +1,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::poll_immediate;
 use lockkeeper::{Barrier, BarrierRound, Error, Keeper, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
-use lockkeeper_testkit::wait_until;
 use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::Instant;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{ALL_ROUNDS, SOON, soon};
+use crate::fixture::{ALL_ROUNDS, soon, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -50,7 +50,7 @@ fn coming(barrier: &Barrier) -> Waiting {
 }
 
 async fn becomes(barrier: &Barrier, waiting: u32) {
-    wait_until(&format!("{waiting} parties"), SOON, async || {
+    until(&format!("{waiting} parties"), async || {
         let state = barrier.state().await.unwrap();
         if state.waiting == waiting { Ok(()) } else { Err(state) }
     })

@@ -11,6 +11,8 @@ pub(crate) enum Capability {
     CountingSemaphore,
     /// The remaining objects, other than the mutex and the multi mutex.
     OtherObjects,
+    /// Threads that block. The embedded engine then runs in real time.
+    RealTime,
 }
 
 on_both_engines!(a_stage_refuses_exactly_what_it_lacks);

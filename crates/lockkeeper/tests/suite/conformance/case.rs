@@ -1,7 +1,5 @@
 //! Runs one case on one stage.
 
-use std::fmt;
-
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use lockkeeper::Layout;
@@ -12,13 +10,35 @@ use super::blocking::Pair;
 use super::capability::Capability;
 use crate::fixture::deployment::Topology;
 
+/// Where a case runs.
+#[derive(Clone, Copy)]
+pub(crate) struct Setting {
+    topology: Option<Topology>,
+    layout: Layout,
+    in_virtual_time: bool,
+}
+
+impl Setting {
+    fn prepare(self) -> (Runtime, Stage) {
+        let runtime = if self.in_virtual_time {
+            Builder::new_current_thread().enable_all().start_paused(true).build()
+        } else {
+            Builder::new_multi_thread().worker_threads(2).enable_all().build()
+        };
+        let runtime = runtime.expect("a runtime");
+        let stage = runtime.block_on(Stage::on(self.topology, self.layout));
+        (runtime, stage)
+    }
+}
+
 /// The function of a case. `Style` tells the async ones from the blocking ones.
 pub(crate) trait Body<Style> {
-    fn run(self, stage: Stage, runtime: &Runtime);
+    fn run(self, setting: Setting);
 }
 
 impl<F: FnOnce(Stage) -> R, R: Future<Output = ()>> Body<Stage> for F {
-    fn run(self, stage: Stage, runtime: &Runtime) {
+    fn run(self, setting: Setting) {
+        let (runtime, stage) = setting.prepare();
         // Boxed, so that tokio's code is compiled once for all cases.
         let case: LocalBoxFuture<'_, ()> = self(stage).boxed_local();
         runtime.block_on(case);
@@ -26,29 +46,27 @@ impl<F: FnOnce(Stage) -> R, R: Future<Output = ()>> Body<Stage> for F {
 }
 
 impl<F: FnOnce(&Pair)> Body<Pair> for F {
-    fn run(self, stage: Stage, _: &Runtime) {
+    fn run(self, mut setting: Setting) {
+        setting.in_virtual_time = false;
+        let (_runtime, stage) = setting.prepare();
         self(&Pair::on(stage));
     }
 }
 
 /// Runs `body` on a topology, or without one on the embedded engine. Skips it if the stage lacks what it `needs`.
-pub(crate) fn run(topology: Option<Topology>, layout: Layout, needs: &[&[Capability]], body: fn(Stage, &Runtime)) {
+pub(crate) fn run(topology: Option<Topology>, layout: Layout, needs: &[&[Capability]], body: fn(Setting)) {
     let mut needs = needs.concat();
     needs.extend((layout == Layout::Plain).then_some(Capability::PlainLayout));
     if let Some(topology) = topology {
         if let Some(lacked) = needs.iter().find(|need| topology.lacks().contains(need)) {
-            return skip(format_args!("{topology:?} lacks {lacked:?}"));
+            return println!("skipped: {topology:?} lacks {lacked:?}");
         }
-        if !topology.is_possible() {
-            assert_ne!(topology, Topology::chosen(), "the server program cannot be run so");
-            return skip(format_args!("the server program cannot be run as {topology:?}"));
-        }
+        lockkeeper_testkit::needs!(topology);
     }
-    let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let runtime = runtime.expect("a runtime");
-    body(runtime.block_on(Stage::on(topology, layout)), &runtime);
-}
-
-fn skip(reason: fmt::Arguments<'_>) {
-    println!("skipped: {reason}");
+    let in_virtual_time = topology.is_none() && !needs.contains(&Capability::RealTime);
+    body(Setting {
+        topology,
+        layout,
+        in_virtual_time,
+    });
 }

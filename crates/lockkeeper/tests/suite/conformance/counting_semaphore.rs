@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use lockkeeper::{CountingSemaphore, Error, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
-use lockkeeper_testkit::wait_until;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{ALL_ROUNDS, SOON, soon};
+use crate::fixture::{ALL_ROUNDS, SOON, soon, until};
 
 on_both_engines!(
     #![needs(CountingSemaphore)]
@@ -85,7 +84,7 @@ async fn permits_are_set_once_and_expire_with_their_ttl(stage: Stage) {
     let ttl = Duration::from_millis(400);
     assert_eq!(semaphore.try_set_permits_for(1, ttl).await, Ok(true));
     assert_eq!(available(&semaphore).await, 1);
-    wait_until("its end", SOON, async || available(&semaphore).await == 0).await;
+    until("its end", async || available(&semaphore).await == 0).await;
     assert_eq!(keeper.inspect("set").await.unwrap().kind, None);
 }
 
@@ -273,7 +272,7 @@ async fn dropped_waits_take_nothing(stage: Stage) {
         if taken {
             here.release(1).await.unwrap();
         }
-        wait_until("the permit", SOON, async || {
+        until("the permit", async || {
             let found = available(&here).await;
             if found == 1 { Ok(()) } else { Err(found) }
         })

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
+use tokio::time::Instant;
 
 use super::{Stage, on_both_engines, on_every_topology};
 use crate::fixture::{SOON, soon};

@@ -1,13 +1,13 @@
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Inspection, Keeper, Layout, Lease, MutexGuard, Unlocked};
 use lockkeeper_testkit::assert_invalid;
-use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{ALL_ROUNDS, SOON, soon};
+use crate::fixture::{ALL_ROUNDS, soon, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -32,7 +32,7 @@ on_every_topology!(
 );
 
 async fn queued(keeper: &Keeper, name: &str, count: usize) -> Inspection {
-    wait_until(&format!("{count} queued"), SOON, async || {
+    until(&format!("{count} queued"), async || {
         let found = keeper.inspect(name).await.unwrap();
         if found.waiting.len() == count {
             Ok(())
@@ -259,7 +259,7 @@ async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
             // Kept until it is lost.
             guard.lost().await;
         }));
-        wait_until("a queue entry or the lock", SOON, async || {
+        until("a queue entry or the lock", async || {
             let found = keepers[0].inspect("lapse").await.unwrap();
             let known = found.waiting.len() + served.lock().unwrap().len();
             if known > number { Ok(()) } else { Err(found) }

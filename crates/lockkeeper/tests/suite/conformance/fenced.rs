@@ -2,6 +2,7 @@ use lockkeeper::{Error, Layout, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_both_engines, on_every_topology};
+use crate::fixture::soon;
 
 on_both_engines!(
     #[needs(FencedMutex)]
@@ -64,9 +65,6 @@ async fn a_spin_mutex_excludes_and_waits_by_asking(stage: Stage) {
     let waiting = tokio::spawn(async move { second.spin_mutex("spin").lock().await });
     tokio::task::yield_now().await;
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    let guard = crate::fixture::stage::soon("the spinning waiter", waiting)
-        .await
-        .unwrap()
-        .unwrap();
+    let guard = soon("the spinning waiter", waiting).await.unwrap().unwrap();
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }

@@ -2,10 +2,9 @@
 
 use lockkeeper::{Error, Lease, LossReason};
 use lockkeeper_testkit::assert_invalid;
-use lockkeeper_testkit::wait_until;
 
 use super::{Stage, on_both_engines};
-use crate::fixture::{SOON, soon};
+use crate::fixture::{soon, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -50,7 +49,7 @@ async fn all_permits_are_released_and_counted(stage: Stage) {
     drop((many, one));
     let again = semaphore.acquire_many(130).await.unwrap();
     // Releases by the former holders must not add permits.
-    wait_until("their clean-up", SOON, async || {
+    until("their clean-up", async || {
         semaphore.available_permits().await == Ok(0) && semaphore.acquired_permits().await == Ok(130)
     })
     .await;

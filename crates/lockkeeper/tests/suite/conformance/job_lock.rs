@@ -1,12 +1,12 @@
 //! The job lock keeps `at_least` and `at_most`, however a run ends.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, JobLock, Keeper, Layout, Lease, LossReason, ObjectKind, Unlocked};
-use lockkeeper_testkit::wait_until;
+use tokio::time::Instant;
 
 use super::{Stage, on_every_stage, on_every_topology};
-use crate::fixture::{SOON, soon};
+use crate::fixture::{SOON, soon, until};
 
 on_every_stage!(
     #![needs(OtherObjects)]
@@ -161,7 +161,7 @@ async fn a_guard_that_outlives_its_lease_keeps_the_period(stage: Stage) {
     assert_eq!(run.state(), HoldState::Lost(LossReason::DeadlinePassed));
     is_none("a run after the lease", &job(&second)).await;
     drop(run);
-    wait_until("the cooldown", SOON, async || {
+    until("the cooldown", async || {
         let found = second.inspect("overdue").await.unwrap();
         found.cooldown.is_some_and(|left| left > HOUR / 2)
     })

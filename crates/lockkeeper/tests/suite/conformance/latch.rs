@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use lockkeeper::{CountDownLatch, Error, Keeper, LatchEnd, ObjectKind};
-use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{SOON, soon};
+use crate::fixture::{SOON, soon, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
     it_counts_down_to_zero_and_no_further,
     the_count_is_set_once_and_a_removed_latch_is_none,
+    #[needs(RealTime)]
     every_local_waiter_continues_with_the_last_count_down,
     as_many_count_downs_as_waiters_open_it_for_all,
     a_timed_wait_ends_with_the_latch_or_on_time,
@@ -53,9 +53,9 @@ async fn all_sleep(stage: &Stage, keeper: &Keeper, name: &str, before: u64, wait
         // The waiters of a process share their requests here, and one check is enough. This call runs after it.
         keeper.latch(name).count().await.unwrap();
         let has_entry = async || keeper.inspect(name).await.unwrap().waiting.len() == 1;
-        return wait_until("the waiters' entry", SOON, has_entry).await;
+        return until("the waiters' entry", has_entry).await;
     }
-    wait_until("sleeping waiters", SOON, async || {
+    until("sleeping waiters", async || {
         let checks = keeper.round_trips() - before;
         if checks >= 2 * waits { Ok(()) } else { Err(checks) }
     })

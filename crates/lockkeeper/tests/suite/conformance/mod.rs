@@ -1,4 +1,6 @@
 //! Behaviour that all engines and layouts share. Each case is written once and runs on every stage.
+//!
+//! On the embedded engine the cases run in virtual time, so they measure and wait by tokio's clock.
 
 mod barrier;
 mod blocking;
@@ -107,7 +109,7 @@ macro_rules! declare {
             const NEEDS: &[Capability] = &[$($(Capability::$all),*)?];
             $(pub(super) fn $case(topology: Option<Topology>, layout: lockkeeper::Layout) {
                 let needs = [NEEDS, &[$($(Capability::$own),*)?]];
-                case::run(topology, layout, &needs, |stage, runtime| case::Body::run(super::$case, stage, runtime));
+                case::run(topology, layout, &needs, |setting| case::Body::run(super::$case, setting));
             })*
         }
         $crate::conformance::tests!($stages [$($case)*]);

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, Token, Unlocked};
 use lockkeeper_testkit::assert_invalid;
-use lockkeeper_testkit::wait_until;
 use tokio::task::JoinSet;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{ALL_ROUNDS, SOON, soon};
+use crate::fixture::{ALL_ROUNDS, soon, until};
 
 on_both_engines!(
     all_names_are_locked_and_freed,
@@ -43,10 +42,7 @@ async fn is_free(keeper: &Keeper, name: &str) -> bool {
 }
 
 async fn becomes_free(keeper: &Keeper, name: &str) {
-    wait_until(&format!("{name} to be free"), SOON, async || {
-        is_free(keeper, name).await
-    })
-    .await;
+    until(&format!("{name} to be free"), async || is_free(keeper, name).await).await;
 }
 
 /// Starts a waiter for the multi mutex and returns after its first refusal.
@@ -57,7 +53,7 @@ async fn waiting(
     let mutex = keeper.multi_mutex(names);
     let before = keeper.round_trips();
     let waiting = tokio::spawn(async move { mutex.lock().await });
-    wait_until("a refusal before and one behind the subscription", SOON, async || {
+    until("a refusal before and one behind the subscription", async || {
         keeper.round_trips() >= before + 2
     })
     .await;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::assert_invalid;
+use tokio::time::Instant;
 
 use super::{Stage, on_every_stage, on_every_topology};
 use crate::fixture::{SOON, soon};
@@ -112,7 +113,7 @@ async fn a_counter_under_the_lock_loses_no_update(stage: Stage) {
 
 async fn a_fixed_lease_ends_and_the_holder_knows(stage: Stage) {
     let (first, second) = stage.two("fixed").await;
-    let started = std::time::Instant::now();
+    let started = Instant::now();
     let guard = first.lease(Lease::fixed(stage.ms(300))).lock().await.unwrap();
     let lost = guard.lost();
     let next = soon("the lock after its lease", second.lock()).await.unwrap();

@@ -1,10 +1,10 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, RwLock, Unlocked};
-use lockkeeper_testkit::wait_until;
+use tokio::time::Instant;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{ALL_ROUNDS, SOON, ms, soon};
+use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -200,7 +200,7 @@ async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
 
 /// Waits until `writers` writers are registered as waiting.
 async fn waits(keeper: &Keeper, name: &str, writers: usize) {
-    wait_until("writers that wait", SOON, async || {
+    until("writers that wait", async || {
         let waiting = keeper.inspect(name).await.unwrap().waiting.len();
         if waiting == writers { Ok(()) } else { Err(waiting) }
     })

@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Polling, RwLock};
-use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
 
 use super::{Stage, on_both_engines};
-use crate::fixture::{SOON, ms, soon};
+use crate::fixture::{ms, soon, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -27,7 +26,7 @@ fn is_busy<T>(result: &Result<T, Error>) -> bool {
 
 /// Waits until `wanted` writers are registered as waiting.
 async fn notices(keeper: &Keeper, name: &str, wanted: usize) {
-    wait_until("the writers' notices", SOON, async || {
+    until("the writers' notices", async || {
         let waiting = keeper.inspect(name).await.unwrap().waiting.len();
         if waiting == wanted { Ok(()) } else { Err(waiting) }
     })
@@ -57,7 +56,7 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
         })
         .collect();
     let watcher = stage.keeper().await;
-    wait_until("the crowd", SOON, async || entered.load(Ordering::SeqCst) > READERS).await;
+    until("the crowd", async || entered.load(Ordering::SeqCst) > READERS).await;
     let lock = stage.keeper().await.rwlock("crowd");
     for write in 0..WRITES {
         let writing = tokio::spawn({
@@ -67,7 +66,7 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
                 (entered.load(Ordering::SeqCst), guard)
             }
         });
-        wait_until("a notice, or the writer itself", SOON, async || {
+        until("a notice, or the writer itself", async || {
             writing.is_finished() || !watcher.inspect("crowd").await.unwrap().waiting.is_empty()
         })
         .await;
@@ -78,7 +77,7 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
         guard.unlock().await.unwrap();
         // Readers make progress between the writes.
         let seen = entered.load(Ordering::SeqCst);
-        wait_until("readers again", SOON, async || entered.load(Ordering::SeqCst) > seen).await;
+        until("readers again", async || entered.load(Ordering::SeqCst) > seen).await;
     }
     over.store(true, Ordering::SeqCst);
     for reader in readers {

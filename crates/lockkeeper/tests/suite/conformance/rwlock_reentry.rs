@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, Unlocked};
 use lockkeeper_testkit::assert_invalid;
-use lockkeeper_testkit::wait_until;
 
 use super::blocking::Pair;
 use super::{Stage, on_both_engines};
-use crate::fixture::{SOON, soon};
+use crate::fixture::{SOON, soon, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -79,7 +78,7 @@ async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(stage: Stage) 
         .scope(async |scope| {
             let outer = scope.read(&lock).await.unwrap();
             let writing = tokio::spawn(async move { other.rwlock("deep").write().await });
-            wait_until("the writer", SOON, async || {
+            until("the writer", async || {
                 !keeper.inspect("deep").await.unwrap().waiting.is_empty()
             })
             .await;

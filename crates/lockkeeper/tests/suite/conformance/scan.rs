@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use lockkeeper::{Error, Inspection, Keeper, Layout};
 
 use super::Stage;
-use crate::fixture::soon;
+use crate::fixture::{soon, until};
 
 /// Collects a whole scan by name. Fails on a duplicate.
 async fn listed(keeper: &Keeper, pattern: &str) -> BTreeMap<String, Inspection> {
@@ -44,7 +44,7 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
     let waiting = tokio::spawn(async move { second.lock().await });
     let barrier = other.barrier("all:barrier", 2);
     let participant = tokio::spawn(async move { barrier.wait().await });
-    lockkeeper_testkit::wait_until("a waiter and a participant", crate::fixture::stage::SOON, async || {
+    until("a waiter and a participant", async || {
         let fair = keeper.inspect("all:fair").await.unwrap();
         let barrier = keeper.inspect("all:barrier").await.unwrap();
         fair.waiting.len() == 1 && barrier.waiting.len() == 1

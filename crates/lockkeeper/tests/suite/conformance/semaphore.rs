@@ -8,10 +8,9 @@ use std::time::Duration;
 use futures_util::future::poll_immediate;
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, Semaphore, Unlocked};
 use lockkeeper_testkit::assert_invalid;
-use lockkeeper_testkit::wait_until;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{ALL_ROUNDS, SOON, soon};
+use crate::fixture::{ALL_ROUNDS, SOON, soon, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -61,7 +60,7 @@ async fn with_permits(keeper: &Keeper, name: &str, permits: u32) -> Semaphore {
 }
 
 async fn counts_become(semaphore: &Semaphore, wanted: (i64, i64, i64)) {
-    wait_until("the counts", SOON, async || {
+    until("the counts", async || {
         let found = counts(semaphore).await;
         if found == wanted { Ok(()) } else { Err(found) }
     })
@@ -229,7 +228,7 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
         })
         .collect();
     // Each keeper was refused, and retried after subscribing.
-    wait_until("all to wait", SOON, async || {
+    until("all to wait", async || {
         let asked = [&first, &second].map(Keeper::round_trips);
         let sleeps = begun.load(Ordering::SeqCst) == 6 && (0..2).all(|keeper| asked[keeper] >= before[keeper] + 2);
         if sleeps { Ok(()) } else { Err(asked) }

@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use lockkeeper::{Keeper, Lease};
-use lockkeeper_testkit::{Ensemble, RedisServer, Relay, Store};
+use lockkeeper_testkit::{RedisServer, Relay, Store};
+
+use crate::fixture::Site;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -51,11 +53,13 @@ async fn closing_keeps_its_limit_on_redis() {
 }
 
 async fn closing_keeps_its_limit_on(store: Store) {
-    let ensemble = Ensemble::shared(store).await;
-    let (relay, root) = (ensemble.relay(0), ensemble.fresh_root() + "?session-timeout=4m");
-    let keeper = Keeper::connect(&(ensemble.url_of(&[relay.address()]) + &root)).await;
-    let other = Keeper::connect(&(ensemble.url() + &root)).await;
-    closes_within_its_limit(keeper.unwrap(), other.unwrap(), 600, Some(relay)).await;
+    lockkeeper_testkit::needs!(store);
+    let site = Site::on(store).await;
+    let (keeper, other) = (
+        site.relayed("session-timeout=4m").await,
+        site.direct("session-timeout=4m").await,
+    );
+    closes_within_its_limit(keeper, other, 600, Some(site.relay)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

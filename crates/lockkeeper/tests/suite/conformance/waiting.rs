@@ -1,6 +1,7 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockkeeper::{Error, Polling};
+use tokio::time::Instant;
 
 use super::{Stage, on_every_stage, on_every_topology};
 use crate::fixture::soon;

@@ -188,6 +188,7 @@ async fn lose_each_reply(procedures: &[Procedure], routes: &[(String, Network)],
 }
 
 async fn in_sessions(store: Store) {
+    lockkeeper_testkit::needs!(store);
     let ensemble = Ensemble::shared(store).await;
     let path = ensemble.fresh_root() + "?session-timeout=10m&connect-limit=20s";
     let routes = join_all((0..ROUTES).map(async |_| {

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{Ensemble, Relay, Store, wait_until};
+use lockkeeper_testkit::{Store, needs, wait_until};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::PATIENCE;
+use crate::fixture::Site;
 
 super::on_both_stores!(
     fair_waiters_do_not_each_read_the_queue,
@@ -25,37 +26,28 @@ const CALLERS: usize = 300;
 /// One listing of all callers is three to five times as long.
 const MAX_BYTES_PER_CALLER: usize = 8_000;
 
-/// A keeper whose traffic is counted, and one for everything else.
-struct Crowd {
-    keeper: Keeper,
-    other: Keeper,
-    relay: Relay,
+/// A site, a keeper whose traffic its relay counts, and a keeper for everything else.
+async fn two_keepers(store: Store, more: &str) -> (Site, Keeper, Keeper) {
+    let (site, parameters) = (
+        Site::on(store).await,
+        format!("response-limit=2s&connect-limit=30s{more}"),
+    );
+    let (keeper, other) = tokio::join!(site.relayed(&parameters), site.direct(&parameters));
+    (site, keeper, other)
 }
 
-impl Crowd {
-    async fn on(store: Store, parameters: &str) -> Self {
-        let ensemble = Ensemble::shared(store).await;
-        let (root, relay) = (ensemble.fresh_root(), ensemble.relay(0));
-        let url = |members: String| format!("{members}{root}?response-limit=2s&connect-limit=30s{parameters}");
-        let (relayed, direct) = (url(ensemble.url_of(&[relay.address()])), url(ensemble.url()));
-        let (keeper, other) = tokio::try_join!(Keeper::connect(&relayed), Keeper::connect(&direct)).unwrap();
-        Self { keeper, other, relay }
-    }
+async fn has_waiters(keeper: &Keeper, count: usize) {
+    wait_until("the waiters", PATIENCE, async || {
+        sleep(Duration::from_millis(100)).await;
+        keeper.inspect("hot").await.unwrap().waiting.len() == count
+    })
+    .await;
+}
 
-    async fn has_waiters(&self, count: usize) {
-        wait_until("the waiters", PATIENCE, async || {
-            sleep(Duration::from_millis(100)).await;
-            self.other.inspect("hot").await.unwrap().waiting.len() == count
-        })
-        .await;
-    }
-
-    #[track_caller]
-    fn assert_cheap(&self) {
-        let bytes = self.relay.reply_bytes() / CALLERS;
-        println!("{bytes} bytes for each caller");
-        assert!(bytes < MAX_BYTES_PER_CALLER);
-    }
+#[track_caller]
+fn assert_cheap(site: &Site) {
+    let bytes = site.relay.reply_bytes() / CALLERS;
+    assert!(bytes < MAX_BYTES_PER_CALLER, "{bytes} bytes for each caller");
 }
 
 /// Counts the readers inside a lock, and panics if a writer meets any other holder.
@@ -77,19 +69,19 @@ impl Inside {
 }
 
 /// Queues fair waiters, calls `disturb`, and checks that they are served one at a time and in their order.
-async fn serve_fair_waiters(crowd: &Crowd, count: usize, disturb: impl Fn()) {
-    let guard = crowd.other.fair_mutex("hot").lock().await.unwrap();
+async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, disturb: impl Fn()) {
+    let guard = other.fair_mutex("hot").lock().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
     for _ in 0..count {
-        let (mutex, inside) = (crowd.keeper.fair_mutex("hot").wait(PATIENCE * 2), inside.clone());
+        let (mutex, inside) = (keeper.fair_mutex("hot").wait(PATIENCE * 2), inside.clone());
         waiters.spawn(async move {
             let guard = mutex.lock().await.unwrap();
             inside.write().await;
             (guard.token(), guard.owner().to_owned())
         });
     }
-    crowd.has_waiters(count).await;
-    let queue = crowd.other.inspect("hot").await.unwrap().waiting;
+    has_waiters(other, count).await;
+    let queue = other.inspect("hot").await.unwrap().waiting;
     disturb();
     assert!(waiters.try_join_next().is_none());
     guard.unlock().await.unwrap();
@@ -100,50 +92,49 @@ async fn serve_fair_waiters(crowd: &Crowd, count: usize, disturb: impl Fn()) {
 }
 
 async fn fair_waiters_do_not_each_read_the_queue(store: Store) {
-    let crowd = Crowd::on(store, "").await;
-    serve_fair_waiters(&crowd, CALLERS, || {}).await;
-    crowd.assert_cheap();
+    let (site, keeper, other) = two_keepers(store, "").await;
+    serve_fair_waiters(&keeper, &other, CALLERS, || {}).await;
+    assert_cheap(&site);
 }
 
 async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: Store) {
-    let crowd = Crowd::on(store, "").await;
-    serve_fair_waiters(&crowd, 40, || crowd.relay.cut()).await;
+    let (site, keeper, other) = two_keepers(store, "").await;
+    serve_fair_waiters(&keeper, &other, 40, || site.relay.cut()).await;
 }
 
 /// The first writer downgrades, so that a new entry takes a position ahead of all waiters.
 async fn readers_do_not_each_read_the_queue(store: Store) {
-    let crowd = Crowd::on(store, "").await;
-    let guard = crowd.other.rwlock("hot").write().await.unwrap();
+    let (site, keeper, other) = two_keepers(store, "").await;
+    let guard = other.rwlock("hot").write().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
-    let (lock, writer) = (crowd.keeper.rwlock("hot").wait(PATIENCE * 2), inside.clone());
+    let (lock, writer) = (keeper.rwlock("hot").wait(PATIENCE * 2), inside.clone());
     waiters.spawn(async move {
         let _guard = lock.write().await.unwrap();
         writer.write().await;
     });
-    crowd.has_waiters(1).await;
+    has_waiters(&other, 1).await;
     for _ in 1..CALLERS {
-        let (lock, inside) = (crowd.keeper.rwlock("hot").wait(PATIENCE * 2), inside.clone());
+        let (lock, inside) = (keeper.rwlock("hot").wait(PATIENCE * 2), inside.clone());
         waiters.spawn(async move {
             let _guard = lock.read().await.unwrap();
             inside.read().await;
         });
     }
-    crowd.has_waiters(CALLERS).await;
+    has_waiters(&other, CALLERS).await;
     let guard = guard.downgrade().await.unwrap();
-    crowd.has_waiters(CALLERS).await;
+    has_waiters(&other, CALLERS).await;
     assert!(waiters.try_join_next().is_none());
     guard.unlock().await.unwrap();
     timeout(PATIENCE * 2, waiters.join_all()).await.unwrap();
-    crowd.assert_cheap();
+    assert_cheap(&site);
 }
 
 async fn multi_mutexes_do_not_each_read_the_queue(store: Store) {
-    let crowd = Crowd::on(store, "").await;
-    let guard = crowd.other.mutex("hot").lock().await.unwrap();
+    let (site, keeper, other) = two_keepers(store, "").await;
+    let guard = other.mutex("hot").lock().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
     for number in 0..CALLERS {
-        let mutex = crowd
-            .keeper
+        let mutex = keeper
             .multi_mutex(["hot".to_owned(), format!("own{number}")])
             .wait(PATIENCE * 2);
         let inside = inside.clone();
@@ -152,15 +143,15 @@ async fn multi_mutexes_do_not_each_read_the_queue(store: Store) {
             inside.write().await;
         });
     }
-    crowd.has_waiters(CALLERS).await;
+    has_waiters(&other, CALLERS).await;
     guard.unlock().await.unwrap();
     timeout(PATIENCE * 2, waiters.join_all()).await.unwrap();
-    crowd.assert_cheap();
+    assert_cheap(&site);
 }
 
 async fn permits_do_not_each_read_all_others(store: Store) {
-    let crowd = Crowd::on(store, "").await;
-    let semaphore = crowd.keeper.semaphore("hot").permits(u32::try_from(CALLERS).unwrap());
+    let (site, keeper, _other) = two_keepers(store, "").await;
+    let semaphore = keeper.semaphore("hot").permits(u32::try_from(CALLERS).unwrap());
     let mut permits = Vec::new();
     for _ in 0..CALLERS {
         permits.push(semaphore.acquire().await.unwrap());
@@ -169,13 +160,14 @@ async fn permits_do_not_each_read_all_others(store: Store) {
         semaphore.try_acquire().await,
         Err(lockkeeper::Error::Busy { .. })
     ));
-    crowd.assert_cheap();
+    assert_cheap(&site);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_heartbeat_on_etcd_does_not_share_the_fate_of_other_requests() {
-    let crowd = Crowd::on(Store::Etcd, "&session-timeout=12s").await;
-    let guard = crowd.keeper.mutex("held").lock().await.unwrap();
+    needs!(Store::Etcd);
+    let (site, keeper, _other) = two_keepers(Store::Etcd, "&session-timeout=12s").await;
+    let guard = keeper.mutex("held").lock().await.unwrap();
     let next_heartbeat = async || {
         let mut least = guard.remaining();
         wait_until("a heartbeat", PATIENCE / 2, async || {
@@ -185,8 +177,8 @@ async fn a_heartbeat_on_etcd_does_not_share_the_fate_of_other_requests() {
         .await;
     };
     next_heartbeat().await;
-    crowd.relay.jam_connections_with("jammed");
-    let jammed = crowd.keeper.mutex("jammed").wait(PATIENCE);
+    site.relay.jam_connections_with("jammed");
+    let jammed = keeper.mutex("jammed").wait(PATIENCE);
     tokio::select! {
         result = jammed.lock() => panic!("{result:?}"),
         () = async { next_heartbeat().await; next_heartbeat().await } => {}
@@ -196,27 +188,20 @@ async fn a_heartbeat_on_etcd_does_not_share_the_fate_of_other_requests() {
 /// A session has only one connection, whose requests are answered in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
-    let crowd = Crowd::on(Store::ZooKeeper, "").await;
-    crowd
-        .keeper
-        .mutex("first")
-        .lock()
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
-    crowd.relay.hold_requests();
+    needs!(Store::ZooKeeper);
+    let (site, keeper, _other) = two_keepers(Store::ZooKeeper, "").await;
+    keeper.mutex("first").lock().await.unwrap().unlock().await.unwrap();
+    site.relay.hold_requests();
     let name = |number| format!("{number:0400}");
-    let callers = join_all((0..CALLERS).map(async |number| crowd.keeper.mutex(name(number)).lock().await.unwrap()));
+    let callers = join_all((0..CALLERS).map(async |number| keeper.mutex(name(number)).lock().await.unwrap()));
     let (_guards, sent) = tokio::join!(callers, async {
         wait_until("the first requests", PATIENCE, async || {
-            crowd.relay.held_bytes() > 20_000
+            site.relay.held_bytes() > 20_000
         })
         .await;
         sleep(Duration::from_millis(500)).await;
-        let sent = crowd.relay.held_bytes();
-        crowd.relay.release();
+        let sent = site.relay.held_bytes();
+        site.relay.release();
         sent
     });
     // Each request has the name twice.

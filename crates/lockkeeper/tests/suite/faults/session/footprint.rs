@@ -4,67 +4,52 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::{Error, Keeper, Refusal};
-use lockkeeper_testkit::{Ensemble, Store, wait_until};
+use lockkeeper_testkit::{Ensemble, Store, needs, wait_until};
 use tokio::sync::OnceCell;
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::PATIENCE;
+use crate::fixture::Site;
 
 super::on_both_stores!(a_later_keeper_sweeps_what_has_ended_and_nothing_else);
 
-/// A path on a ZooKeeper that never deletes a container by itself, and a plain client for looking at it.
-struct Tree {
-    ensemble: &'static Ensemble,
-    root: String,
-    client: Client,
+/// A site on a ZooKeeper that never deletes a container by itself, and a plain client for looking at it.
+async fn lazy_site() -> (Site, Client) {
+    static SERVER: OnceCell<Ensemble> = OnceCell::const_new();
+    let builder = Ensemble::builder(Store::ZooKeeper).option("-Dznode.container.checkIntervalMs", 36_000_000);
+    let site = Site::of(SERVER.get_or_init(|| builder.start()).await);
+    let client = site.zookeeper_client().await;
+    (site, client)
 }
 
-impl Tree {
-    async fn new() -> Self {
-        static SERVER: OnceCell<Ensemble> = OnceCell::const_new();
-        let builder = Ensemble::builder(Store::ZooKeeper).option("-Dznode.container.checkIntervalMs", 36_000_000);
-        let ensemble = SERVER.get_or_init(|| builder.start()).await;
-        let connector = Client::connector().with_session_timeout(PATIENCE);
-        Self {
-            ensemble,
-            root: ensemble.fresh_root(),
-            client: connector.connect(&ensemble.address(0).to_string()).await.unwrap(),
-        }
-    }
+async fn patient_keeper(url: &str) -> Keeper {
+    let builder = Keeper::builder().record_process(false).unreachable_after(PATIENCE);
+    builder
+        .connect(&format!("{url}?response-limit=2s&connect-limit=30s"))
+        .await
+        .unwrap()
+}
 
-    async fn keeper(&self, members: &str) -> Keeper {
-        let url = format!("{members}{}?response-limit=2s&connect-limit=30s", self.root);
-        Keeper::builder()
-            .record_process(false)
-            .unreachable_after(PATIENCE)
-            .connect(&url)
-            .await
-            .unwrap()
-    }
+async fn children(client: &Client, parent: &str) -> Vec<String> {
+    let mut names = client.list_children(parent).await.unwrap_or_default();
+    names.sort();
+    names
+}
 
-    async fn names(&self) -> Vec<String> {
-        let mut names = self.client.list_children(&self.root).await.unwrap_or_default();
-        names.sort();
-        names
-    }
-
-    async fn has_only(&self, expected: &[&str]) {
-        wait_until("the clean-up", PATIENCE, async || {
-            let names = self.names().await;
-            if names == expected { Ok(()) } else { Err(names) }
-        })
-        .await;
-    }
-
-    /// The paths of all entries.
-    async fn entries(&self) -> Vec<String> {
-        let below = async |name| {
-            let parent = format!("{}/{name}", self.root);
-            let children = self.client.list_children(&parent).await.unwrap_or_default();
-            Vec::from_iter(children.iter().map(|child| format!("{parent}/{child}")))
-        };
-        join_all(self.names().await.into_iter().map(below)).await.concat()
-    }
+/// The paths of all entries.
+async fn entries(site: &Site, client: &Client) -> Vec<String> {
+    let below = async |name: String| {
+        let parent = site.path(&name);
+        Vec::from_iter(
+            children(client, &parent)
+                .await
+                .iter()
+                .map(|child| format!("{parent}/{child}")),
+        )
+    };
+    join_all(children(client, &site.root).await.into_iter().map(below))
+        .await
+        .concat()
 }
 
 /// Fifty names whose entries take about 30,000 bytes.
@@ -90,9 +75,10 @@ fn assert_session_full(error: &Error) {
 /// No reply arrives until all calls have started, so the keeper must also count what it has only sent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
-    let tree = Tree::new().await;
-    let relay = tree.ensemble.relay(0);
-    let keeper = tree.keeper(&tree.ensemble.url_of(&[relay.address()])).await;
+    needs!(Store::ZooKeeper);
+    let (site, client) = lazy_site().await;
+    let relay = &site.relay;
+    let keeper = patient_keeper(&site.relayed_url()).await;
     let lock = async |group| keeper.multi_mutex(long_names(group)).lock().await;
     lock(0).await.unwrap().unlock().await.unwrap();
     relay.hold_replies();
@@ -107,7 +93,7 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
             break;
         }
     }
-    let entries = tree.entries().await;
+    let entries = entries(&site, &client).await;
     let bytes: usize = entries.iter().map(|path| path.len() + 4).sum();
     assert!((900_000..=1_000_000).contains(&bytes), "{bytes}");
     let (mut guards, errors): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
@@ -123,23 +109,21 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
     assert_session_full(&lock(51).await.unwrap_err());
 
     // So do nodes that another client deletes, once the keeper has counted again.
-    join_all(entries[..150].iter().map(|path| tree.client.delete(path, None))).await;
+    join_all(entries[..150].iter().map(|path| client.delete(path, None))).await;
     wait_until("room in the session", PATIENCE, async || lock(51).await.is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent() {
-    let tree = Tree::new().await;
+    needs!(Store::ZooKeeper);
+    let (site, client) = lazy_site().await;
     for (name, mode) in [("curator", CreateMode::Container), ("kazoo", CreateMode::Persistent)] {
-        let (path, options) = (format!("{}/{name}", tree.root), mode.with_acls(Acls::anyone_all()));
+        let (path, options) = (site.path(name), mode.with_acls(Acls::anyone_all()));
         let root = CreateMode::Persistent.with_acls(Acls::anyone_all());
-        tree.client.mkdir(&tree.root, &root).await.unwrap();
-        tree.client.create(&path, &[], &options).await.unwrap();
+        client.mkdir(&site.root, &root).await.unwrap();
+        client.create(&path, &[], &options).await.unwrap();
     }
-    let (keeper, other) = (
-        tree.keeper(&tree.ensemble.url()).await,
-        tree.keeper(&tree.ensemble.url()).await,
-    );
+    let (keeper, other) = (patient_keeper(&site.url()).await, patient_keeper(&site.url()).await);
     let use_once = async |name: String| keeper.mutex(name).lock().await.unwrap().unlock().await.unwrap();
     let names = (0..300).map(|number| format!("row{number}"));
     join_all(
@@ -154,55 +138,49 @@ async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent
     semaphore.remove().await.unwrap();
     keeper.latch("latch").try_set_count(1).await.unwrap();
     keeper.latch("latch").count_down().await.unwrap();
-    tree.has_only(&["curator", "held", "kazoo"]).await;
+    wait_until("the clean-up", PATIENCE, async || {
+        let names = children(&client, &site.root).await;
+        if names == ["curator", "held", "kazoo"] {
+            Ok(())
+        } else {
+            Err(names)
+        }
+    })
+    .await;
 
     // The last user deletes a container, even if it closes right after its release.
     drop(guard);
     other.close().await;
-    assert_eq!(tree.names().await, ["curator", "kazoo"]);
+    assert_eq!(children(&client, &site.root).await, ["curator", "kazoo"]);
 }
 
 async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: Store) {
-    let tree = match store {
-        Store::Etcd => None,
-        Store::ZooKeeper => Some(Tree::new().await),
-    };
-    let (ensemble, root) = if let Some(tree) = &tree {
-        let (path, options) = (
-            format!("{}/foreign", tree.root),
-            CreateMode::Persistent.with_acls(Acls::anyone_all()),
-        );
-        tree.client.mkdir(&path, &options).await.unwrap();
-        (tree.ensemble, tree.root.clone())
-    } else {
-        let ensemble = Ensemble::shared(store).await;
-        let root = ensemble.fresh_root();
-        let put = ensemble
+    let (site, client) = if store == Store::Etcd {
+        let site = Site::on(store).await;
+        let put = site
+            .ensemble
             .etcdctl()
-            .args(["put", &format!("{root}/foreign/key"), "value"])
+            .args(["put", &site.path("foreign/key"), "value"])
             .output();
         assert!(put.unwrap().status.success());
-        (ensemble, root)
+        (site, None)
+    } else {
+        let (site, client) = lazy_site().await;
+        let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
+        client.mkdir(&site.path("foreign"), &options).await.unwrap();
+        (site, Some(client))
     };
     // A keeper's own listing would remove expired records.
     let names = async || {
-        if let Some(tree) = &tree {
-            return tree.names().await;
+        if let Some(client) = &client {
+            return children(client, &site.root).await;
         }
-        let prefix = format!("{root}/");
-        let listed = ensemble
-            .etcdctl()
-            .args(["get", "--prefix", "--keys-only", &prefix])
-            .output();
-        let keys = String::from_utf8(listed.unwrap().stdout).unwrap();
-        let name_of = |key: &str| Some(key.strip_prefix(&prefix)?.split_once('/')?.0.to_owned());
-        keys.lines().filter_map(name_of).collect::<Vec<_>>()
+        let prefix = site.path("");
+        let name_of = |key: &String| Some(key.strip_prefix(&prefix)?.split_once('/')?.0.to_owned());
+        site.etcd_keys(&prefix).iter().filter_map(name_of).collect()
     };
     let connect = async |session_timeout: &str, records_process: bool| {
-        let url = format!(
-            "{}{root}?connect-limit=30s&session-timeout={session_timeout}",
-            ensemble.url()
-        );
+        let url = format!("{}?connect-limit=30s&session-timeout={session_timeout}", site.url());
         Keeper::builder()
             .record_process(records_process)
             .connect(&url)

@@ -1,6 +1,4 @@
-//! Tests on real etcd and ZooKeeper servers.
-//!
-//! The ignored ones are slow. `.ci/run` runs those in `members`, and `./test --consensus` runs all.
+//! etcd and ZooKeeper. The ignored tests are slow.
 
 mod crowds;
 mod etcd;
@@ -14,14 +12,11 @@ mod periods;
 mod sessions;
 mod zookeeper;
 
-use std::time::Duration;
-
 use lockkeeper::{Error, Keeper, MutexGuard};
 use lockkeeper_testkit::wait_until;
 use tokio::task::JoinHandle;
 
-/// A generous time limit whose only purpose is to fail a hung test.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+use crate::fixture::PATIENCE;
 
 /// Starts to lock a mutex, and returns once its queue has grown.
 async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>> {
@@ -38,12 +33,18 @@ macro_rules! on_both_stores {
         mod etcd { $(
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             $(#[$attribute])*
-            async fn $case() { super::$case(lockkeeper_testkit::Store::Etcd).await; }
+            async fn $case() {
+                lockkeeper_testkit::needs!(lockkeeper_testkit::Store::Etcd);
+                super::$case(lockkeeper_testkit::Store::Etcd).await;
+            }
         )* }
         mod zookeeper { $(
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             $(#[$attribute])*
-            async fn $case() { super::$case(lockkeeper_testkit::Store::ZooKeeper).await; }
+            async fn $case() {
+                lockkeeper_testkit::needs!(lockkeeper_testkit::Store::ZooKeeper);
+                super::$case(lockkeeper_testkit::Store::ZooKeeper).await;
+            }
         )* }
     };
 }

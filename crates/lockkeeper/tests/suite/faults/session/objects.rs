@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::{Error, Keeper, LatchEnd};
-use lockkeeper_testkit::{Ensemble, Relay, Store, wait_until};
+use lockkeeper_testkit::{Store, wait_until};
 
 use super::PATIENCE;
+use crate::fixture::Site;
 
 super::on_both_stores!(
     a_count_down_whose_reply_is_lost_counts_once,
@@ -33,80 +34,16 @@ const WRITE: &str = "process-";
 /// The start of the names under which a keeper stores the receipts for those writes.
 const RECEIPTS: &str = "lockkeeper_result";
 
-/// A path of its own on the shared server, which keepers reach directly or through a relay.
-struct Site {
-    ensemble: &'static Ensemble,
-    root: String,
-    relay: Relay,
-}
-
-impl Site {
-    async fn on(store: Store) -> Self {
-        let ensemble = Ensemble::shared(store).await;
-        let (root, relay) = (ensemble.fresh_root(), ensemble.relay(0));
-        Self { ensemble, root, relay }
-    }
-
-    async fn keeper(&self) -> Keeper {
-        Keeper::connect(&(self.ensemble.url() + &self.root)).await.unwrap()
-    }
-
-    async fn keepers(&self, count: usize) -> Vec<Keeper> {
-        join_all((0..count).map(|_| self.keeper())).await
-    }
-
-    async fn relayed(&self, session_timeout: &str) -> Keeper {
-        let url = self.ensemble.url_of(&[self.relay.address()]);
-        let url = format!("{url}{}?session-timeout={session_timeout}&connect-limit=20s", self.root);
-        let keeper = Keeper::connect(&url).await.unwrap();
-        // On ZooKeeper the first write under a name may fail, and only teach the client which nodes exist.
-        keeper.latch("first").try_set_count(1).await.unwrap();
-        keeper.latch("first").remove().await.unwrap();
-        self.is_without(RECEIPTS).await;
-        keeper
-    }
-
-    fn lose_replies(&self) {
-        self.relay.cut();
-        self.relay.release();
-    }
-
-    /// Waits until nothing is stored under the names that start with `prefix`.
-    async fn is_without(&self, prefix: &str) {
-        let path = format!("{}/{prefix}", self.root);
-        wait_until("the clean-up", PATIENCE, async || {
-            let keys = match self.ensemble.store() {
-                Store::Etcd => self.etcd_keys(&path),
-                Store::ZooKeeper => self.zookeeper_nodes(&path).await,
-            };
-            if keys.is_empty() { Ok(()) } else { Err(keys) }
-        })
+/// A keeper that uses the relay, and whose next write is the one that a test means.
+async fn warm_relayed(site: &Site, session_timeout: &str) -> Keeper {
+    let keeper = site
+        .relayed(&format!("session-timeout={session_timeout}&connect-limit=20s"))
         .await;
-    }
-
-    fn etcd_keys(&self, prefix: &str) -> Vec<String> {
-        let arguments = ["get", "--prefix", "--keys-only", prefix];
-        let output = self.ensemble.etcdctl().args(arguments).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        let keys = String::from_utf8_lossy(&output.stdout);
-        keys.split_whitespace().map(str::to_owned).collect()
-    }
-
-    /// Leaves out nodes that have had children. Those are containers, which the server deletes later.
-    async fn zookeeper_nodes(&self, prefix: &str) -> Vec<String> {
-        let address = self.ensemble.address(0).to_string();
-        let client = zookeeper_client::Client::connect(&address).await.unwrap();
-        let (mut paths, mut found) = (vec![self.root.clone()], Vec::new());
-        while let Some(path) = paths.pop() {
-            let (children, stat) = match client.get_children(&path).await {
-                Err(zookeeper_client::Error::NoNode) => continue,
-                listed => listed.unwrap(),
-            };
-            paths.extend(children.iter().map(|child| format!("{path}/{child}")));
-            found.extend((stat.cversion == 0 && path.starts_with(prefix)).then_some(path));
-        }
-        found
-    }
+    // On ZooKeeper the first write under a name may fail, and only teach the client which nodes exist.
+    keeper.latch("first").try_set_count(1).await.unwrap();
+    keeper.latch("first").remove().await.unwrap();
+    site.is_without(RECEIPTS).await;
+    keeper
 }
 
 async fn soon<F: Future>(future: F) -> F::Output {
@@ -121,7 +58,10 @@ async fn has_waiters(keeper: &Keeper, name: &str, count: usize) {
 /// The record is deleted and created again before the retry, so it cannot say what happened.
 async fn a_count_down_whose_reply_is_lost_counts_once(store: Store) {
     let site = Site::on(store).await;
-    let (latch, other) = (site.relayed("30s").await.latch("l"), site.keeper().await.latch("l"));
+    let (latch, other) = (
+        warm_relayed(&site, "30s").await.latch("l"),
+        site.keeper().await.latch("l"),
+    );
     other.try_set_count(2).await.unwrap();
     site.relay.hold_replies_from(WRITE);
     let (left, ()) = tokio::join!(latch.count_down(), async {
@@ -136,7 +76,10 @@ async fn a_count_down_whose_reply_is_lost_counts_once(store: Store) {
 
 async fn a_count_down_is_not_repeated_in_a_new_session(store: Store) {
     let site = Site::on(store).await;
-    let (latch, other) = (site.relayed("3s").await.latch("l"), site.keeper().await.latch("l"));
+    let (latch, other) = (
+        warm_relayed(&site, "3s").await.latch("l"),
+        site.keeper().await.latch("l"),
+    );
     other.try_set_count(5).await.unwrap();
     site.relay.hold_replies_from(WRITE);
     let (left, ()) = tokio::join!(latch.count_down(), async {
@@ -152,7 +95,7 @@ async fn a_count_down_is_not_repeated_in_a_new_session(store: Store) {
 /// The late request expects no record, and finds none again.
 async fn a_change_that_arrives_after_its_retry_has_no_effect(store: Store) {
     let site = Site::on(store).await;
-    let semaphore = site.relayed("30s").await.semaphore("s");
+    let semaphore = warm_relayed(&site, "30s").await.semaphore("s");
     site.relay.hold_requests_from(WRITE);
     let (added, ()) = tokio::join!(semaphore.add_permits(3), async {
         wait_until("the request", PATIENCE, async || site.relay.held_bytes() > 0).await;
@@ -169,7 +112,7 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(store: Store) {
 async fn an_arrival_whose_reply_is_lost_takes_one_seat(store: Store) {
     let site = Site::on(store).await;
     let keeper = site.keeper().await;
-    let (barrier, other) = (site.relayed("30s").await.barrier("b", 2), keeper.barrier("b", 2));
+    let (barrier, other) = (warm_relayed(&site, "30s").await.barrier("b", 2), keeper.barrier("b", 2));
     other.reset().await.unwrap();
     for index in [0, 1] {
         site.is_without(RECEIPTS).await;
@@ -192,7 +135,7 @@ async fn an_arrival_whose_reply_is_lost_takes_one_seat(store: Store) {
 
 async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(store: Store) {
     let site = Site::on(store).await;
-    let barrier = site.relayed("30s").await.barrier("b", 2);
+    let barrier = warm_relayed(&site, "30s").await.barrier("b", 2);
     site.relay.hold_requests();
     assert!(barrier.wait_timeout(Duration::from_millis(200)).await.is_err());
     site.relay.release();
@@ -201,7 +144,7 @@ async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(stor
 
 async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(store: Store) {
     let site = Site::on(store).await;
-    let semaphore = site.relayed("2m").await.semaphore("s").permits(3);
+    let semaphore = warm_relayed(&site, "2m").await.semaphore("s").permits(3);
     let other = site.keeper().await.semaphore("s");
     site.relay.hold_replies_from("permit");
     tokio::select! {
@@ -253,7 +196,7 @@ async fn competing_processes_never_exceed_the_total(store: Store) {
 
 async fn a_permit_is_either_drained_or_granted(store: Store) {
     let site = Site::on(store).await;
-    let semaphore = site.relayed("30s").await.semaphore("s");
+    let semaphore = warm_relayed(&site, "30s").await.semaphore("s");
     let other = site.keeper().await.semaphore("s");
     other.set_permits(5).await.unwrap();
     site.relay.hold_requests_from("total=0");
@@ -312,7 +255,7 @@ async fn a_large_barrier_opens_and_ends_with_its_keepers(store: Store) {
 
 async fn a_dead_process_breaks_its_round_and_returns_its_permits(store: Store) {
     let site = Site::on(store).await;
-    let (dying, keeper) = (site.relayed("3s").await, site.keeper().await);
+    let (dying, keeper) = (warm_relayed(&site, "3s").await, site.keeper().await);
     let _permit = dying.semaphore("s").permits(1).acquire().await.unwrap();
     let (barrier, other) = (dying.barrier("b", 3), keeper.barrier("b", 3));
     let mut wait = Box::pin(barrier.wait());
@@ -327,7 +270,7 @@ async fn a_dead_process_breaks_its_round_and_returns_its_permits(store: Store) {
 
 async fn an_expired_semaphore_frees_its_name_without_its_creator(store: Store) {
     let site = Site::on(store).await;
-    let (creator, keeper) = (site.relayed("30s").await, site.keeper().await);
+    let (creator, keeper) = (warm_relayed(&site, "30s").await, site.keeper().await);
     for name in ["listed", "reused"] {
         let ttl = Duration::from_millis(500);
         assert_eq!(creator.semaphore(name).try_set_permits_for(1, ttl).await, Ok(true));

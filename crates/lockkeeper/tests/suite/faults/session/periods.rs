@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use lockkeeper::{JobLock, Keeper, Unlocked};
-use lockkeeper_testkit::{Ensemble, Relay, Store, wait_until};
+use lockkeeper_testkit::{Relay, Store, wait_until};
 
 use super::{PATIENCE, enqueue};
+use crate::fixture::Site;
 
 super::on_both_stores!(
     a_run_whose_session_ends_keeps_its_period,
@@ -18,12 +19,13 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 /// A keeper that reaches the shared server directly, and an hourly job of one that uses the relay.
 async fn observer_and_job(store: Store, session_timeout: &str) -> (Keeper, JobLock, Relay) {
-    let ensemble = Ensemble::shared(store).await;
-    let (root, relay) = (ensemble.fresh_root(), ensemble.relay(0));
-    let relayed = ensemble.url_of(&[relay.address()]) + &root + "?session-timeout=" + session_timeout;
-    let job = Keeper::connect(&relayed).await.unwrap().job_lock("a").at_least(HOUR);
-    let observer = Keeper::connect(&(ensemble.url() + &root)).await.unwrap();
-    (observer, job.wait(PATIENCE), relay)
+    let site = Site::on(store).await;
+    let runner = site.relayed(&format!("session-timeout={session_timeout}")).await;
+    (
+        site.keeper().await,
+        runner.job_lock("a").at_least(HOUR).wait(PATIENCE),
+        site.relay,
+    )
 }
 
 async fn wait_until_free(observer: &Keeper) {

@@ -8,6 +8,7 @@ use lockkeeper_testkit::{Ensemble, Relay, Store, wait_until};
 use tokio::time::sleep;
 
 use super::{PATIENCE, enqueue};
+use crate::fixture::Site;
 
 super::on_both_stores!(
     a_waiter_does_not_rely_on_its_entry_in_a_lost_session,
@@ -27,11 +28,13 @@ async fn connect(url: &str, session_timeout: &str) -> Keeper {
 
 /// A keeper that reaches the shared server directly, and one that uses the relay.
 async fn direct_and_relayed(store: Store, session_timeout: &str) -> (Keeper, Keeper, Relay) {
-    let ensemble = Ensemble::shared(store).await;
-    let (root, relay) = (ensemble.fresh_root(), ensemble.relay(0));
-    let direct = connect(&(ensemble.url() + &root), "5m").await;
-    let relayed = connect(&(ensemble.url_of(&[relay.address()]) + &root), session_timeout).await;
-    (direct, relayed, relay)
+    let site = Site::on(store).await;
+    let direct = site.direct("session-timeout=5m").await;
+    (
+        direct,
+        site.relayed(&format!("session-timeout={session_timeout}")).await,
+        site.relay,
+    )
 }
 
 async fn waiters(keeper: &Keeper, count: usize) {

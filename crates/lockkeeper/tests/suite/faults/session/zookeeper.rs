@@ -3,56 +3,38 @@
 use std::time::Duration;
 
 use lockkeeper::{Credentials, Effect, Error, HoldState, Keeper, MutexGuard, Refusal};
-use lockkeeper_testkit::{Authority, Ensemble, Store, free_address, wait_until};
+use lockkeeper_testkit::{Authority, Ensemble, Store, free_address, needs, wait_until};
 use tokio::sync::OnceCell;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error as DriverError, Permission};
 
 use super::PATIENCE;
+use crate::fixture::Site;
 
-/// A path on a shared server that deletes empty containers at once, and a plain client for looking at it.
-struct Bed {
-    ensemble: &'static Ensemble,
-    root: String,
-    client: Client,
+/// A site on a server that deletes empty containers at once, and a plain client for looking at it.
+async fn eager_site() -> (Site, Client) {
+    static SERVER: OnceCell<Ensemble> = OnceCell::const_new();
+    let builder = Ensemble::builder(Store::ZooKeeper).option("-Dznode.container.checkIntervalMs", 20);
+    let builder = builder.option("-Dzookeeper.enforceQuota", true);
+    let mut site = Site::of(SERVER.get_or_init(|| builder.start()).await);
+    site.root += "/locks";
+    let client = site.zookeeper_client().await;
+    (site, client)
 }
 
-impl Bed {
-    async fn new() -> Self {
-        static SERVER: OnceCell<Ensemble> = OnceCell::const_new();
-        let builder = Ensemble::builder(Store::ZooKeeper).option("-Dznode.container.checkIntervalMs", 20);
-        let builder = builder.option("-Dzookeeper.enforceQuota", true);
-        let ensemble = SERVER.get_or_init(|| builder.start()).await;
-        let connector = Client::connector().with_session_timeout(PATIENCE);
-        Self {
-            ensemble,
-            root: ensemble.fresh_root() + "/locks",
-            client: connector.connect(&ensemble.address(0).to_string()).await.unwrap(),
-        }
-    }
+fn url_with(site: &Site, login: &str) -> String {
+    site.url().replace("://", &format!("://{login}"))
+}
 
-    fn url(&self, login: &str) -> String {
-        format!("zookeeper://{login}{}{}", self.ensemble.address(0), self.root)
-    }
+async fn wait_for_no_nodes(site: &Site, client: &Client) {
+    let is_empty = async || client.list_children(&site.root).await.unwrap().is_empty();
+    wait_until("the root is empty", PATIENCE, is_empty).await;
+}
 
-    async fn keeper(&self) -> Keeper {
-        connect(&self.url("")).await
-    }
-
-    fn path(&self, rest: &str) -> String {
-        format!("{}/{rest}", self.root)
-    }
-
-    async fn wait_for_no_nodes(&self) {
-        let is_empty = async || self.client.list_children(&self.root).await.unwrap().is_empty();
-        wait_until("the root is empty", PATIENCE, is_empty).await;
-    }
-
-    async fn wait_for_watches(&self, count: usize) {
-        let agrees = async || self.ensemble.ask(0, "wchp").await.matches(&self.root).count() == count;
-        wait_until("the server has the expected watches", PATIENCE, agrees).await;
-    }
+async fn wait_for_watches(site: &Site, count: usize) {
+    let agrees = async || site.ensemble.ask(0, "wchp").await.matches(&site.root).count() == count;
+    wait_until("the server has the expected watches", PATIENCE, agrees).await;
 }
 
 async fn connect(url: &str) -> Keeper {
@@ -82,27 +64,29 @@ fn assert_forbidden(error: &Error) {
 
 #[tokio::test]
 async fn tokens_rise_although_a_deleted_container_restarts_its_numbers() {
-    let bed = Bed::new().await;
-    let (keeper, mut last) = (bed.keeper().await, None);
+    needs!(Store::ZooKeeper);
+    let (site, client) = eager_site().await;
+    let (keeper, mut last) = (connect(&site.url()).await, None);
     for _ in 0..3 {
         let guard = keeper.mutex("a").try_lock().await.unwrap();
-        let children = bed.client.list_children(&bed.path("a")).await.unwrap();
+        let children = client.list_children(&site.path("a")).await.unwrap();
         assert!(
             matches!(&children[..], [only] if only.ends_with("-lock-0000000000")),
             "{children:?}"
         );
         assert!(last.replace(guard.token()) < Some(guard.token()));
         guard.unlock().await.unwrap();
-        bed.wait_for_no_nodes().await;
+        wait_for_no_nodes(&site, &client).await;
     }
 }
 
 #[tokio::test]
 async fn the_next_number_under_a_new_container_does_not_grant_the_lock() {
-    let bed = Bed::new().await;
-    let (keeper, other) = (bed.keeper().await, bed.keeper().await);
+    needs!(Store::ZooKeeper);
+    let (site, client) = eager_site().await;
+    let (keeper, other) = (connect(&site.url()).await, connect(&site.url()).await);
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
-    bed.wait_for_no_nodes().await;
+    wait_for_no_nodes(&site, &client).await;
     let _guard = other.mutex("a").try_lock().await.unwrap();
     assert!(matches!(keeper.mutex("a").try_lock().await, Err(Error::Busy { .. })));
 }
@@ -110,6 +94,7 @@ async fn the_next_number_under_a_new_container_does_not_grant_the_lock() {
 #[tokio::test]
 #[ignore = "needs a server of its own"]
 async fn an_uncontended_name_takes_one_request_to_lock_and_one_to_unlock() {
+    needs!(Store::ZooKeeper);
     let builder = Ensemble::builder(Store::ZooKeeper).option("-Dznode.container.checkIntervalMs", 600_000);
     let ensemble = builder.start().await;
     let keeper = connect(&(ensemble.url() + "?session-timeout=600s")).await;
@@ -130,8 +115,9 @@ async fn an_uncontended_name_takes_one_request_to_lock_and_one_to_unlock() {
 
 #[tokio::test]
 async fn odd_names_are_separate_locks() {
-    let bed = Bed::new().await;
-    let (keeper, other) = (bed.keeper().await, bed.keeper().await);
+    needs!(Store::ZooKeeper);
+    let (site, _) = eager_site().await;
+    let (keeper, other) = (connect(&site.url()).await, connect(&site.url()).await);
     let mut names = [
         "a",
         "a/locks",
@@ -159,41 +145,44 @@ async fn odd_names_are_separate_locks() {
 
 #[tokio::test]
 async fn waiters_and_observers_leave_no_watch_and_no_node() {
-    let bed = Bed::new().await;
-    let (keeper, other) = (bed.keeper().await, bed.keeper().await);
+    needs!(Store::ZooKeeper);
+    let (site, client) = eager_site().await;
+    let (keeper, other) = (connect(&site.url()).await, connect(&site.url()).await);
     let guard = keeper.mutex("a").lock().await.unwrap();
-    let third = bed.keeper().await;
+    let third = connect(&site.url()).await;
     let (cancelled, granted) = (spawn_waiter(&third, "a"), spawn_waiter(&other, "a"));
-    bed.wait_for_watches(3).await;
+    wait_for_watches(&site, 3).await;
     cancelled.abort();
-    bed.wait_for_watches(2).await;
+    wait_for_watches(&site, 2).await;
     guard.unlock().await.unwrap();
     granted.await.unwrap().unlock().await.unwrap();
-    bed.wait_for_watches(0).await;
+    wait_for_watches(&site, 0).await;
 
     let mut observation = other.election("b").observe();
     let observer = tokio::spawn(async move { (observation.changed().await, observation.changed().await) });
-    bed.wait_for_watches(1).await;
+    wait_for_watches(&site, 1).await;
     observer.abort();
-    bed.wait_for_watches(0).await;
-    bed.wait_for_no_nodes().await;
+    wait_for_watches(&site, 0).await;
+    wait_for_no_nodes(&site, &client).await;
 }
 
 #[tokio::test]
 async fn a_node_of_another_program_keeps_its_data_and_children() {
-    let bed = Bed::new().await;
+    needs!(Store::ZooKeeper);
+    let (site, client) = eager_site().await;
     let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
-    bed.client.mkdir(&bed.path("a/settings"), &options).await.unwrap();
-    bed.client.set_data(&bed.path("a"), b"data", None).await.unwrap();
-    let keeper = bed.keeper().await;
+    client.mkdir(&site.path("a/settings"), &options).await.unwrap();
+    client.set_data(&site.path("a"), b"data", None).await.unwrap();
+    let keeper = connect(&site.url()).await;
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
-    let (data, stat) = bed.client.get_data(&bed.path("a")).await.unwrap();
+    let (data, stat) = client.get_data(&site.path("a")).await.unwrap();
     assert_eq!((&data[..], stat.version, stat.num_children), (&b"data"[..], 1, 1));
 }
 
 #[tokio::test]
 async fn nodes_past_the_last_sequence_number_are_ordered_by_creation() {
-    let bed = Bed::new().await;
+    needs!(Store::ZooKeeper);
+    let (site, client) = eager_site().await;
     let children = [
         "z-lock-2147483646",
         "y-lock-2147483647",
@@ -202,12 +191,9 @@ async fn nodes_past_the_last_sequence_number_are_ordered_by_creation() {
     ];
     let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
     for child in children {
-        bed.client
-            .mkdir(&bed.path(&format!("a/{child}")), &options)
-            .await
-            .unwrap();
+        client.mkdir(&site.path(&format!("a/{child}")), &options).await.unwrap();
     }
-    let found = bed.keeper().await.inspect("a").await.unwrap();
+    let found = connect(&site.url()).await.inspect("a").await.unwrap();
     assert_eq!(
         found.waiting.iter().map(|waiter| &*waiter.owner).collect::<Vec<_>>(),
         children[1..]
@@ -216,8 +202,9 @@ async fn nodes_past_the_last_sequence_number_are_ordered_by_creation() {
 
 #[tokio::test]
 async fn a_cooldown_outlives_its_keeper_and_then_ends() {
-    let bed = Bed::new().await;
-    let (keeper, other) = (bed.keeper().await, bed.keeper().await);
+    needs!(Store::ZooKeeper);
+    let (site, _) = eager_site().await;
+    let (keeper, other) = (connect(&site.url()).await, connect(&site.url()).await);
     for (name, seconds) in [("long", 3_600), ("short", 1)] {
         let job = keeper.job_lock(name).at_least(Duration::from_secs(seconds));
         job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
@@ -240,13 +227,14 @@ async fn a_cooldown_outlives_its_keeper_and_then_ends() {
 
 #[tokio::test]
 async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
-    let bed = Bed::new().await;
-    let relays = [bed.ensemble.relay(0), bed.ensemble.relay(0)];
+    needs!(Store::ZooKeeper);
+    let (site, _) = eager_site().await;
+    let relays = [site.ensemble.relay(0), site.ensemble.relay(0)];
     relays[1].hold();
-    let members = bed.ensemble.url_of(&[relays[0].address(), relays[1].address()]);
-    let keeper = connect(&format!("{members}{}?session-timeout=4s", bed.root)).await;
+    let members = site.ensemble.url_of(&[relays[0].address(), relays[1].address()]);
+    let keeper = connect(&format!("{members}{}?session-timeout=4s", site.root)).await;
     let guard = keeper.mutex("a").lock().await.unwrap();
-    let other = bed.keeper().await;
+    let other = connect(&site.url()).await;
     let waiter = spawn_waiter(&other, "a");
 
     relays[1].release();
@@ -263,18 +251,20 @@ async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
 
 #[tokio::test]
 async fn a_short_session_timeout_is_raised_to_six_ticks() {
-    let bed = Bed::new().await;
-    let keeper = connect(&(bed.url("") + "?session-timeout=1s&tick=4s")).await;
+    needs!(Store::ZooKeeper);
+    let (site, _) = eager_site().await;
+    let keeper = connect(&(site.url() + "?session-timeout=1s&tick=4s")).await;
     let left = keeper.mutex("a").lock().await.unwrap().remaining();
     assert!((12..24).contains(&left.as_secs()), "{left:?}");
 
-    let error = Keeper::connect(&(bed.url("") + "?tick=1800s")).await.unwrap_err();
+    let error = Keeper::connect(&(site.url() + "?tick=1800s")).await.unwrap_err();
     assert!(error.to_string().contains("maxSessionTimeout"), "{error}");
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
+    needs!(Store::ZooKeeper);
     let ensemble = Ensemble::builder(Store::ZooKeeper)
         .tick(Duration::from_secs(1))
         .start()
@@ -291,12 +281,13 @@ async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
 
 #[tokio::test]
 async fn each_unusable_member_is_named_with_its_reason() {
-    let (bed, dead) = (Bed::new().await, free_address());
-    let silent = bed.ensemble.relay(0);
+    needs!(Store::ZooKeeper);
+    let ((site, _), dead) = (eager_site().await, free_address());
+    let silent = site.ensemble.relay(0);
     silent.hold();
-    let members = [dead, silent.address(), bed.ensemble.address(0)];
-    connect(&bed.ensemble.url_of(&members)).await;
-    let url = bed.ensemble.url_of(&members[..2]) + "?connect-limit=300ms";
+    let members = [dead, silent.address(), site.ensemble.address(0)];
+    connect(&site.ensemble.url_of(&members)).await;
+    let url = site.ensemble.url_of(&members[..2]) + "?connect-limit=300ms";
     let text = Keeper::connect(&url).await.unwrap_err().to_string();
     assert!(text.contains(&format!("{dead}: Connection refused")), "{text}");
     assert!(text.contains(&format!("{}: timed out", silent.address())), "{text}");
@@ -304,40 +295,42 @@ async fn each_unusable_member_is_named_with_its_reason() {
 
 #[tokio::test]
 async fn a_new_root_belongs_to_the_user_who_created_it() {
-    let bed = Bed::new().await;
-    let keeper = connect(&bed.url("shop:sesame@")).await;
+    needs!(Store::ZooKeeper);
+    let (site, client) = eager_site().await;
+    let keeper = connect(&url_with(&site, "shop:sesame@")).await;
     let _guard = keeper.mutex("a").lock().await.unwrap();
-    assert_eq!(bed.client.list_children(&bed.path("a")).await, Err(DriverError::NoAuth));
+    assert_eq!(client.list_children(&site.path("a")).await, Err(DriverError::NoAuth));
     for login in ["", "shop:sesame2@"] {
-        assert_forbidden(&Keeper::connect(&bed.url(login)).await.unwrap_err());
+        assert_forbidden(&Keeper::connect(&url_with(&site, login)).await.unwrap_err());
     }
     let builder = Keeper::builder().credentials(async || Ok(Credentials::password("sesame")));
-    let other = builder.connect(&bed.url("shop@")).await.unwrap();
+    let other = builder.connect(&url_with(&site, "shop@")).await.unwrap();
     assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
 }
 
 #[tokio::test]
 async fn new_nodes_get_the_acl_of_the_root() {
-    let bed = Bed::new().await;
+    needs!(Store::ZooKeeper);
+    let (site, client) = eager_site().await;
     for login in ["shop:sesame", "office:sesame"] {
-        bed.client.auth("digest", login.as_bytes()).await.unwrap();
+        client.auth("digest", login.as_bytes()).await.unwrap();
     }
     let acl = [
         Acl::new(Permission::ALL, AuthId::authed()),
         Acl::new(Permission::READ, AuthId::anyone()),
     ];
-    bed.client
-        .mkdir(&bed.root, &CreateMode::Persistent.with_acls(Acls::new(&acl)))
+    client
+        .mkdir(&site.root, &CreateMode::Persistent.with_acls(Acls::new(&acl)))
         .await
         .unwrap();
     let (shop, office) = (
-        connect(&bed.url("shop:sesame@")).await,
-        connect(&bed.url("office:sesame@")).await,
+        connect(&url_with(&site, "shop:sesame@")).await,
+        connect(&url_with(&site, "office:sesame@")).await,
     );
     let job = shop.job_lock("a").at_least(Duration::from_secs(3_600));
     job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
 
-    let reader = Keeper::connect(&bed.url("")).await.unwrap();
+    let reader = Keeper::connect(&site.url()).await.unwrap();
     assert!(reader.inspect("a").await.unwrap().cooldown.is_some());
     assert_eq!(reader.scan("a").unwrap().next().await.unwrap().unwrap().name, "a");
     assert_forbidden(&reader.mutex("a").force_unlock().await.unwrap_err());
@@ -347,26 +340,27 @@ async fn new_nodes_get_the_acl_of_the_root() {
 
 #[tokio::test]
 async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
-    let bed = Bed::new().await;
-    let keeper = bed.keeper().await;
+    needs!(Store::ZooKeeper);
+    let (site, client) = eager_site().await;
+    let keeper = connect(&site.url()).await;
     let _guard = keeper.mutex("a").lock().await.unwrap();
     let job = keeper.job_lock("b").at_least(Duration::from_secs(3_600));
     job.try_start().await.unwrap().unwrap().unlock().await.unwrap();
     // These are the nodes that `setquota -N 1` creates.
     let (quota, options) = (
-        format!("/zookeeper/quota{}", bed.root),
+        format!("/zookeeper/quota{}", site.root),
         CreateMode::Persistent.with_acls(Acls::anyone_all()),
     );
-    bed.client.mkdir(&quota, &options).await.unwrap();
+    client.mkdir(&quota, &options).await.unwrap();
     for (node, text) in [
         ("limits", "count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit=1"),
         ("stats", "count=0,bytes=0"),
     ] {
         let path = format!("{quota}/zookeeper_{node}");
-        bed.client.create(&path, text.as_bytes(), &options).await.unwrap();
+        client.create(&path, text.as_bytes(), &options).await.unwrap();
     }
 
-    let operator = Keeper::connect(&bed.url("")).await.unwrap();
+    let operator = Keeper::connect(&site.url()).await.unwrap();
     let error = operator.mutex("c").try_lock().await.unwrap_err();
     assert!(error.to_string().contains("quota"), "{error}");
     for name in ["a", "b"] {
@@ -377,6 +371,7 @@ async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
 
 #[tokio::test]
 async fn tls_checks_both_certificates() {
+    needs!(Store::ZooKeeper);
     let (authority, stranger) = (Authority::new(), Authority::new());
     let (server, client) = (authority.issue(&["127.0.0.1"]), authority.issue(&["client"]));
     let ensemble = Ensemble::builder(Store::ZooKeeper)
@@ -405,7 +400,7 @@ async fn tls_checks_both_certificates() {
             "{error:?}"
         );
     }
-    let plain = Bed::new().await.ensemble.address(0).to_string();
+    let plain = eager_site().await.0.ensemble.address(0).to_string();
     for (url, advice) in [
         (ensemble.url(), "tls-ca"),
         (good.clone() + "&tls-server-name=a", "tls-server-name"),

@@ -108,6 +108,7 @@ async fn the_sentinels_of_a_master_are_checked() {
 /// After a failover, the replica's clock would expire leases and determine tokens.
 #[tokio::test]
 async fn a_replica_with_another_clock_is_found() {
+    lockkeeper_testkit::needs!(lockkeeper_testkit::Need::CCompiler);
     let group = ReplicatedGroup::builder()
         .replicas(1)
         .sentinels(0)

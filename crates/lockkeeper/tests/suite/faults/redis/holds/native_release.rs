@@ -61,7 +61,7 @@ async fn a_key_of_another_owner_or_kind_stays() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forbidden_or_unknown_command_is_tried_once() {
     let forbidden = Bed::new(Layout::Plain);
-    let command = forbidden.server.version().compare_and_delete().unwrap_or("getdel");
+    let command = forbidden.server().version().compare_and_delete().unwrap_or("getdel");
     let () = forbidden
         .ask(cmd("ACL").arg(&["SETUSER", "default", &format!("-{command}")]))
         .await;

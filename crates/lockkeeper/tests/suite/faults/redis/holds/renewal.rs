@@ -207,8 +207,11 @@ async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
     let _: () = bed.ask(cmd("DEL").arg("batch:8").arg("batch:9")).await;
     let _: () = bed.ask(cmd("RPUSH").arg("batch:8").arg("x")).await;
     match layout {
-        Layout::Plain => bed.ask::<()>(&["SET", "batch:9", "somebody", "PX", "60000"]).await,
-        _ => bed.ask::<()>(&["HSET", "batch:9", "somebody", "1"]).await,
+        Layout::Plain => {
+            bed.ask::<()>(cmd("SET").arg(&["batch:9", "somebody", "PX", "60000"]))
+                .await
+        }
+        _ => bed.ask::<()>(cmd("HSET").arg(&["batch:9", "somebody", "1"])).await,
     }
     let bad = [7_usize, 8, 9];
     for index in bad {
@@ -301,7 +304,7 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
         .await
         .unwrap();
     // A backward step of the server's clock has the same effect as a longer TTL.
-    let far = || bed.ask::<()>(&["PEXPIRE", "stepped", "3600000"]);
+    let far = async || bed.ask::<()>(cmd("PEXPIRE").arg(&["stepped", "3600000"])).await;
     let cut_to = async |longest: i64| {
         wait_until("a capped TTL", SOON, async || {
             let left = bed.ttl("stepped").await;
@@ -326,9 +329,12 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
     let waiter = bed.mutex(&builder.connect(&bed.server().url()).await.unwrap(), "stepped");
     drop(guard);
     match layout {
-        Layout::Plain => bed.ask::<()>(&["SET", "stepped", "dead", "PX", "3600000"]).await,
+        Layout::Plain => {
+            bed.ask::<()>(cmd("SET").arg(&["stepped", "dead", "PX", "3600000"]))
+                .await
+        }
         _ => {
-            bed.ask::<()>(&["HSET", "stepped", "dead", "1"]).await;
+            bed.ask::<()>(cmd("HSET").arg(&["stepped", "dead", "1"])).await;
             far().await;
         }
     }

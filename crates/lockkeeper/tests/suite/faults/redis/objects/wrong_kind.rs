@@ -36,7 +36,7 @@ async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.cold().await;
     for maker in makers(layout) {
-        let _: redis::Value = bed.ask(&maker).await;
+        let _: redis::Value = bed.ask(cmd(maker[0]).arg(&maker[1..])).await;
         let _: () = bed.ask(cmd("PEXPIRE").arg("K").arg("60000")).await;
         let before: redis::Value = bed.ask(cmd("DUMP").arg("K")).await;
         let mutex = bed.mutex(&keeper, "K");

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lockkeeper::{Barrier, Error, Layout};
 use lockkeeper_testkit::wait_until;
+use redis::cmd;
 
 use crate::fixture::worker::Worker;
 use crate::fixture::{Bed, SOON, ms, soon};
@@ -76,7 +77,7 @@ async fn living_participants_outlast_their_leases() {
         came(&bed, &barrier, 3, SHORT).await,
     ];
     // Measure two leases on the server's clock with an expiring key.
-    bed.ask::<()>(&["SET", "clock", "1", "PX", "3000"]).await;
+    bed.ask::<()>(cmd("SET").arg(&["clock", "1", "PX", "3000"])).await;
     wait_until("the end of two leases", SOON, async || !bed.is_locked("clock").await).await;
     let round = soon("the parties", barrier.wait()).await.unwrap().round;
     for participant in &mut parties {

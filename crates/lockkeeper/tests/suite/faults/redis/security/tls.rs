@@ -74,14 +74,14 @@ async fn a_lock_is_held_and_waited_for_over_tls() {
 
     let waiting = tokio::spawn(async move { second.mutex("a").wait(PATIENCE).lock().await });
     wait_until("a subscriber", PATIENCE, async || {
-        match bed.server().pubsub_channels().await {
+        match bed.server.pubsub_channels().await {
             channels if channels.len() == 3 => Ok(()),
             channels => Err(channels),
         }
     })
     .await;
-    let port = format!(":{}", bed.server().tls_address().port());
-    let clients = bed.server().client_list().await;
+    let port = format!(":{}", bed.server.tls_address().port());
+    let clients = bed.server.client_list().await;
     let ours: Vec<_> = clients
         .iter()
         .filter(|client| client.name().contains(":lockkeeper-"))
@@ -178,7 +178,7 @@ async fn a_missing_or_untrusted_client_certificate_is_reported() {
     let again = Keeper::connect(&bed.good_url()).await.unwrap_err();
     assert!(matches!(again, Error::Tls { .. }), "{again:?}");
     bed.client.replace_by(&bed.authority.issue(&["renewed"]));
-    let mut admin = bed.server().connection().await;
+    let mut admin = bed.server.connection().await;
     let _: u64 = redis::cmd("CLIENT")
         .arg(&["KILL", "TYPE", "normal", "SKIPME", "yes"])
         .query_async(&mut admin)
@@ -198,13 +198,13 @@ async fn a_missing_or_untrusted_client_certificate_is_reported() {
 #[tokio::test]
 async fn plain_text_and_tls_are_not_mistaken_for_each_other() {
     let Some(bed) = Bed::new() else { return };
-    let plain = bed.server().address().port();
+    let plain = bed.server.address().port();
     let url = format!("rediss://:{SECRET}@localhost:{plain}/?{}", bed.ca());
     let (fault, text) = bed.fault(&url).await;
     assert_eq!(fault, "not TLS", "{text}");
     assert!(text.contains("redis://"), "{text}");
 
-    let url = format!("redis://:{SECRET}@localhost:{}", bed.server().tls_address().port());
+    let url = format!("redis://:{SECRET}@localhost:{}", bed.server.tls_address().port());
     let error = Keeper::connect(&url).await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
     let text = format!("{error} {error:?}");
@@ -214,15 +214,15 @@ async fn plain_text_and_tls_are_not_mistaken_for_each_other() {
 #[tokio::test]
 async fn a_dead_tls_server_is_unreachable_and_no_fault_of_tls() {
     let Some(bed) = Bed::new() else { return };
-    bed.server().freeze();
+    bed.server.freeze();
     let config = RedisConfig::from_url(&bed.good_url())
         .unwrap()
         .connect_limit(Duration::from_millis(300))
         .unwrap();
     let error = Keeper::builder().connect_with(config).await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
-    bed.server().thaw();
-    bed.server().kill();
+    bed.server.thaw();
+    bed.server.kill();
     let error = Keeper::connect(&bed.good_url()).await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
 }

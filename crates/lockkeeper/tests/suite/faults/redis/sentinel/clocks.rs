@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason};
-use lockkeeper_testkit::{RedisServer, ReplicatedGroup, wait_until};
+use lockkeeper_testkit::{Need, RedisServer, ReplicatedGroup, needs, wait_until};
 use redis::cmd;
 
 use crate::fixture::ms;
@@ -16,6 +16,7 @@ const MINUTE: i64 = 60_000;
 /// All leases expire at once and another client gets the lock. The holder notices at its next renewal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
+    needs!(Need::CCompiler);
     let server = RedisServer::builder().own_clock().start();
     let (first, second) = (
         Keeper::connect(&server.url()).await.unwrap(),
@@ -41,6 +42,7 @@ async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
 /// Holds survive without getting longer, and tokens rise although the clock went back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_that_is_put_back_lengthens_nothing_that_is_held() {
+    needs!(Need::CCompiler);
     let server = RedisServer::builder().own_clock().start();
     let (first, second) = (
         Keeper::connect(&server.url()).await.unwrap(),
@@ -86,6 +88,7 @@ async fn follows_its_clock(group: &ReplicatedGroup) {
 /// The replica that takes over is ahead by more than a lease, or behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_master_with_another_clock_is_no_silent_loss() {
+    needs!(Need::CCompiler);
     for ahead in [45_000, -45_000] {
         let group = ReplicatedGroup::builder().replicas(1).own_clocks().start().await;
         let (holder, other) = (keeper(&group).await, keeper(&group).await);

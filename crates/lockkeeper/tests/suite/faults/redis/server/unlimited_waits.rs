@@ -7,7 +7,7 @@ use lockkeeper_testkit::{Matcher, Proxy, RedisServer, real_time};
 
 const PATIENCE: Duration = Duration::from_secs(2);
 
-async fn stage() -> (RedisServer, Proxy, Keeper) {
+async fn impatient_keeper() -> (RedisServer, Proxy, Keeper) {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
     let builder = Keeper::builder()
@@ -30,7 +30,7 @@ async fn fails_in_time(mutex: &lockkeeper::Mutex) {
 /// The queue waits for an earlier release that gets no reply, but not for the whole lease.
 #[tokio::test]
 async fn behind_a_release_that_is_never_answered() {
-    let (_server, proxy, keeper) = stage().await;
+    let (_server, proxy, keeper) = impatient_keeper().await;
     let mutex = keeper.mutex("seat").lease(Lease::fixed(Duration::from_secs(60)));
     let guard = mutex.lock().await.unwrap();
     let _hole = proxy.on(Matcher::any()).black_hole();
@@ -40,7 +40,7 @@ async fn behind_a_release_that_is_never_answered() {
 
 #[tokio::test]
 async fn at_a_lock_that_nobody_asked_for_before() {
-    let (_server, proxy, keeper) = stage().await;
+    let (_server, proxy, keeper) = impatient_keeper().await;
     let _hole = proxy.on(Matcher::any()).black_hole();
     fails_in_time(&keeper.mutex("seat").lease(Lease::renewed(Duration::from_secs(6)))).await;
 }
@@ -48,7 +48,7 @@ async fn at_a_lock_that_nobody_asked_for_before() {
 /// An outage that an earlier caller saw must not fail a later caller.
 #[tokio::test]
 async fn long_after_an_outage() {
-    let (_server, proxy, keeper) = stage().await;
+    let (_server, proxy, keeper) = impatient_keeper().await;
     let mutex = keeper.mutex("seat").lease(Lease::renewed(Duration::from_secs(3)));
     let hole = proxy.on(Matcher::any()).black_hole();
     let early = mutex
@@ -75,7 +75,7 @@ async fn long_after_an_outage() {
 /// While the queue waits for its subscription, `try_lock` must not return a stale "busy".
 #[tokio::test]
 async fn a_try_asks_while_a_subscription_hangs() {
-    let (server, proxy, keeper) = stage().await;
+    let (server, proxy, keeper) = impatient_keeper().await;
     let other = Keeper::connect(&server.url()).await.unwrap();
     let _held = other.mutex("seat").lock().await.unwrap();
     let hanging = proxy.on(Matcher::command("SUBSCRIBE")).black_hole();

@@ -48,6 +48,7 @@ fn assert_denied(error: &Error, advice: &str) {
 
 #[tokio::test]
 async fn a_user_needs_only_its_prefixes() {
+    needs!(Store::Etcd);
     let server = with_user(&["/locks/", "a/", "lockkeeper_"]).await;
     let url = |login, path| format!("etcd://{login}{}{path}", server.address(0));
     let [early] = keepers(&url("shop:hunter2@", "")).await;
@@ -76,6 +77,7 @@ async fn a_user_needs_only_its_prefixes() {
 
 #[tokio::test]
 async fn a_user_who_may_only_read_inspects_without_a_lease() {
+    needs!(Store::Etcd);
     let server = with_user(&[]).await;
     etcdctl(&server, "role grant-permission locks --prefix read /locks/");
     etcdctl(&server, "user grant-role root root");
@@ -95,6 +97,7 @@ async fn a_user_who_may_only_read_inspects_without_a_lease() {
 
 #[tokio::test]
 async fn an_invalid_token_is_replaced_with_current_credentials() {
+    needs!(Store::Etcd);
     let server = with_user(&["/locks/"]).await;
     etcdctl(&server, "auth enable");
     let password = Arc::new(Mutex::new("hunter2"));
@@ -134,6 +137,7 @@ async fn an_invalid_token_is_replaced_with_current_credentials() {
 
 #[tokio::test]
 async fn tls_checks_both_certificates() {
+    needs!(Store::Etcd);
     let (authority, stranger) = (Authority::new(), Authority::new());
     let (identity, client) = (authority.issue(&["etcd.test"]), authority.issue(&["shop"]));
     let server = Ensemble::builder(Store::Etcd)
@@ -183,6 +187,7 @@ async fn tls_checks_both_certificates() {
 
 #[tokio::test]
 async fn a_wrong_port_is_explained() {
+    needs!(Store::Etcd);
     let (redis, plain, authority) = (
         RedisServer::start(),
         Ensemble::shared(Store::Etcd).await,

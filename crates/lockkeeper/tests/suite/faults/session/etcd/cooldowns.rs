@@ -9,6 +9,7 @@ const SKEW_ALLOWANCE: Duration = Duration::from_secs(2);
 
 #[tokio::test]
 async fn an_election_does_not_start_a_cooldown_again() {
+    needs!(Store::Etcd);
     let server = Ensemble::start(Store::Etcd, 1).await;
     let ([runner], before) = (keepers(&server.url()).await, Instant::now());
     runner.job_lock("a").at_least(HOUR).run(async |_| ()).await.unwrap();
@@ -26,6 +27,7 @@ async fn an_election_does_not_start_a_cooldown_again() {
 
 #[tokio::test]
 async fn a_clock_ends_a_cooldown_only_after_an_election() {
+    needs!(Store::Etcd);
     let server = Ensemble::start(Store::Etcd, 1).await;
     let [runner] = keepers(&server.url()).await;
     runner.job_lock("a").at_least(HOUR).run(async |_| ()).await.unwrap();

@@ -16,6 +16,7 @@ pub(super) async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> 
 
 #[tokio::test]
 async fn try_lock_and_a_multi_mutex_are_one_transaction() {
+    needs!(Store::Etcd);
     let server = Ensemble::start(Store::Etcd, 1).await;
     let [holder, other] = keepers(&server.url()).await;
     let transactions = async || metric(&server, &["grpc_server_started_total", "\"Txn\""]).await;
@@ -42,6 +43,7 @@ async fn try_lock_and_a_multi_mutex_are_one_transaction() {
 
 #[tokio::test]
 async fn odd_names_are_independent_and_listed() {
+    needs!(Store::Etcd);
     let (server, root, [keeper]) = shared().await;
     let names = [
         "a/b",
@@ -73,6 +75,7 @@ async fn odd_names_are_independent_and_listed() {
 
 #[tokio::test]
 async fn a_scan_continues_after_its_first_page() {
+    needs!(Store::Etcd);
     let (_, _, [keeper]) = shared().await;
     let mut guards = Vec::new();
     for group in 0..11 {
@@ -84,6 +87,7 @@ async fn a_scan_continues_after_its_first_page() {
 
 #[tokio::test]
 async fn unrelated_data_is_neither_waited_for_nor_removed() {
+    needs!(Store::Etcd);
     let (server, root, [keeper]) = shared().await;
     etcdctl(server, &format!("put {root}/config/1 precious"));
     let mutex = keeper.mutex("config").wait(PATIENCE);
@@ -103,6 +107,7 @@ async fn unrelated_data_is_neither_waited_for_nor_removed() {
 
 #[tokio::test]
 async fn locks_with_a_longer_path_are_neither_waited_for_nor_removed() {
+    needs!(Store::Etcd);
     let (server, root, [outer]) = shared().await;
     let [inner] = keepers(&format!("{}{root}/team", server.url())).await;
     for name in ["x", "read"] {
@@ -118,6 +123,7 @@ async fn locks_with_a_longer_path_are_neither_waited_for_nor_removed() {
 
 #[tokio::test]
 async fn a_full_server_says_what_to_do_and_still_releases() {
+    needs!(Store::Etcd);
     let server = Ensemble::builder(Store::Etcd)
         .option("quota-backend-bytes", 100_000)
         .start()
@@ -152,6 +158,7 @@ async fn a_full_server_says_what_to_do_and_still_releases() {
 
 #[tokio::test]
 async fn an_operator_inspects_and_unlocks_on_a_full_server() {
+    needs!(Store::Etcd);
     let builder = Ensemble::builder(Store::Etcd).option("quota-backend-bytes", 100_000);
     let server = builder.start().await;
     let [holder] = keepers(&server.url()).await;

@@ -1,0 +1,60 @@
+//! Skips the tests of a server or tool that is not installed.
+
+use std::collections::BTreeSet;
+use std::env;
+use std::io::{self, Write};
+use std::sync::{Mutex, PoisonError};
+
+/// Returns `is_installed`. If it is false, prints a notice, once for each `what`, that bypasses output capture.
+///
+/// # Panics
+///
+/// If `what` is missing and the environment has `CI=true`, because nothing may be skipped there.
+#[must_use]
+pub fn is_available(what: &str, is_installed: bool) -> bool {
+    static NAMED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if !is_installed {
+        assert!(
+            !env::var("CI").is_ok_and(|value| value == "true"),
+            "{what} is missing, and CI=true allows no skipping: install it, as .ci/stores does"
+        );
+        if NAMED
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(what.to_owned())
+        {
+            let _ = writeln!(io::stderr(), "SKIPPED: the tests that need {what}, which is missing");
+        }
+    }
+    is_installed
+}
+
+/// Returns from a test unless a [`Store`](crate::Store) or another [`Need`] is available.
+#[macro_export]
+macro_rules! needs {
+    ($need:expr) => {
+        if !$need.is_available() {
+            return;
+        }
+    };
+}
+
+/// What a test may need besides a Redis server or a [`Store`](crate::Store).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// A Redis server that was built with TLS.
+    Tls,
+    /// The compiler for [a server's own clock](crate::ServerBuilder::own_clock).
+    CCompiler,
+}
+
+impl Need {
+    /// Whether it is installed. See [`is_available`] for what happens if not.
+    #[must_use]
+    pub fn is_available(self) -> bool {
+        match self {
+            Self::Tls => crate::RedisServer::builder().can_speak_tls(),
+            Self::CCompiler => is_available("a C compiler", crate::server::has_c_compiler()),
+        }
+    }
+}
