@@ -126,10 +126,9 @@ pub use base::kind::ObjectKind;
 pub use base::lease::Lease;
 pub use base::process::Process;
 pub use base::token::Token;
+pub use connect::credentials::Credentials;
 pub use engine::diagnosis::{Diagnosis, Finding, Guarantee, Severity, Trial, Verdict};
-pub use engine::{
-    BarrierState, Credentials, CredentialsResult, Holder, Inspection, Layout, NodeInspection, QueuedWaiter,
-};
+pub use engine::{BarrierState, Holder, Inspection, Layout, NodeInspection, QueuedWaiter};
 pub use error::{Effect, Error, LossReason, NodeOutcome, Refusal};
 pub use keeper::{CloseReport, Keeper, KeeperBuilder, Scan, Stats};
 pub use object::*;

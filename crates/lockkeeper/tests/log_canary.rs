@@ -6,7 +6,6 @@ use std::io::Write;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Credentials, Keeper, Lease};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use tracing_subscriber::fmt::MakeWriter;
@@ -71,8 +70,7 @@ async fn a_refused_subscription(lines: &Lines, owners: &mut Vec<String>) {
         .start();
     let address = server.address();
     let holder = Keeper::connect(&format!("redis://{address}")).await.unwrap();
-    let config = RedisConfig::from_url(&format!("redis://deaf:x@{address}")).unwrap();
-    let waiter = Keeper::builder().connect_with(config).await.unwrap();
+    let waiter = Keeper::connect(&format!("redis://deaf:x@{address}")).await.unwrap();
     let guard = holder.fair_mutex("queued").lock().await.unwrap();
     owners.push(guard.owner().to_owned());
     let mutex = waiter.fair_mutex("queued");
@@ -95,7 +93,7 @@ async fn connecting_lazily(lines: &Lines) {
     logged("not connected yet").await;
     server.restart_empty();
     logged("connected after failed attempts").await;
-    let builder = Keeper::builder().credentials(|| async { Ok(Credentials::password("hunter2").user("hunter3")) });
+    let builder = Keeper::builder().credentials(|_| async { Ok(Credentials::password("hunter2").user("hunter3")) });
     let refused = builder.clone().connect_lazy(&url).unwrap();
     logged("cannot connect").await;
     let text = format!("{} {builder:?} {refused:?}", lines.text());

@@ -50,6 +50,7 @@ pub mod wait;
 mod invalid;
 mod resp;
 mod signal;
+mod url;
 mod watchdog;
 
 pub use certificates::{Authority, Identity};
@@ -66,4 +67,5 @@ pub use relay::Relay;
 pub use replicated::ReplicatedGroup;
 pub use server::{RedisServer, ServerBuilder, ServerVersion};
 pub use skip::Need;
+pub use url::with_parameters;
 pub use wait::wait_until;

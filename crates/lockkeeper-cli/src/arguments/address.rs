@@ -2,8 +2,8 @@
 
 use super::Secret;
 
-/// Query parameters that hold a password: of a Unix socket, and of sentinels.
-const SECRET_PARAMETERS: [&str; 2] = ["pass", "sentinel_password"];
+/// The query parameter that holds the password of sentinels.
+const SECRET_PARAMETER: &str = "sentinel-login";
 
 /// A server URL and its password.
 pub(super) struct Address {
@@ -17,12 +17,8 @@ pub(super) struct Address {
 impl Address {
     /// Parses a URL. Returns `None` if it is malformed.
     pub(super) fn read(address: &str) -> Option<Self> {
-        let (scheme, rest) = address.split_once(':')?;
-        let (url, password) = if scheme.ends_with("unix") {
-            split_query_password(address)?
-        } else {
-            split_login_password(address, scheme, rest.strip_prefix("//")?)?
-        };
+        let (scheme, rest) = address.split_once("://")?;
+        let (url, password) = split_login_password(address, scheme, rest)?;
         Some(Self {
             redacted: without_parameters(&without_logins(&url)),
             url,
@@ -54,7 +50,7 @@ fn split_login_password(address: &str, scheme: &str, rest: &str) -> Option<(Stri
     }
     let Some((login, host)) = hosts.rsplit_once('@') else {
         // A later `@` means that an unescaped character in the password ended the authority early.
-        return (!tail.contains('@')).then(|| (address.to_owned(), None));
+        return (hosts.is_empty() || !tail.contains('@')).then(|| (address.to_owned(), None));
     };
     let Some((user, password)) = login.split_once(':') else {
         return Some((address.to_owned(), None));
@@ -66,17 +62,6 @@ fn split_login_password(address: &str, scheme: &str, rest: &str) -> Option<(Stri
     };
     let password = Secret::new(decoded(password)?);
     Some((format!("{scheme}://{user}{host}{tail}"), Some(password)))
-}
-
-/// Unix sockets carry the password in the query.
-fn split_query_password(address: &str) -> Option<(String, Option<Secret>)> {
-    let (_, query) = address.split_once('?').unwrap_or((address, ""));
-    let password = query.split('&').rev().find_map(|pair| pair.strip_prefix("pass="));
-    let password = match password {
-        Some(text) => Some(Secret::new(decoded(text)?)),
-        None => None,
-    };
-    Some((with_parameters(address, |name| name != "pass"), password))
 }
 
 fn without_logins(url: &str) -> String {
@@ -101,9 +86,7 @@ fn without_logins(url: &str) -> String {
 }
 
 fn without_parameters(url: &str) -> String {
-    with_parameters(url, |name| {
-        decoded(name).is_some_and(|name| !SECRET_PARAMETERS.contains(&&*name))
-    })
+    with_parameters(url, |name| decoded(name).is_some_and(|name| name != SECRET_PARAMETER))
 }
 
 /// Whether the URL sets a query parameter.
@@ -170,16 +153,16 @@ mod tests {
                 Some("a,b"),
             ),
             (
-                "unix:///run/redis.sock?db=1&pass=canary",
+                "unix://:canary@/run/redis.sock?db=1",
                 "unix:///run/redis.sock?db=1",
                 Some("canary"),
             ),
             (
-                "redis+unix:///run/r.sock?pass=canary",
-                "redis+unix:///run/r.sock",
+                "redis+unix://user:canary@/run/r.sock",
+                "redis+unix://user@/run/r.sock",
                 Some("canary"),
             ),
-            ("unix:/run/r.sock", "unix:/run/r.sock", None),
+            ("unix:///run/r@1.sock", "unix:///run/r@1.sock", None),
         ];
         for (address, url, password) in table {
             let url = url.to_owned();
@@ -199,11 +182,11 @@ mod tests {
                 "quorum://a@one,b@two:7,three/2?durable=true",
             ),
             (
-                "redis+sentinel://one,two/m?sentinel_user=u&sentinel_password=canary&replicas=2",
-                "redis+sentinel://one,two/m?sentinel_user=u&replicas=2",
+                "redis+sentinel://one,two/m?sentinel-login=u:canary&replicas=2",
+                "redis+sentinel://one,two/m?replicas=2",
             ),
             (
-                "redis+sentinel://one/m?sentinel%5Fpassword=canary",
+                "redis+sentinel://one/m?sentinel%2Dlogin=:canary",
                 "redis+sentinel://one/m",
             ),
         ];

@@ -3,12 +3,15 @@
 use super::address::{Address, has_parameter};
 use super::secret::Secret;
 use clap::Args;
-use lockkeeper::{Credentials, CredentialsResult};
+use lockkeeper::Credentials;
 use std::ffi::OsString;
 use std::fmt;
 use std::future::{Ready, ready};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+type CredentialsResult = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Environment variable for the password, which `ps` must not show.
 pub const PASSWORD_VARIABLE: &str = "LOCKKEEPER_PASSWORD";
@@ -119,17 +122,21 @@ impl Server {
         matches!(&*scheme, "etcd" | "etcds" | "zookeeper" | "zookeepers")
     }
 
-    /// Whether the URL has the parameter `session-timeout`.
-    pub(crate) fn sets_session_timeout(&self) -> bool {
-        has_parameter(&self.url, "session-timeout")
+    /// The URL, with `default` as its session timeout if the store has sessions and the URL sets none.
+    pub(crate) fn url_with_session_timeout(&self, default: Duration) -> String {
+        if !self.has_sessions() || has_parameter(&self.url, "session-timeout") {
+            return self.url.clone();
+        }
+        let separator = if self.url.contains('?') { '&' } else { '?' };
+        format!("{}{separator}session-timeout={}ms", self.url, default.as_millis())
     }
 
     /// Returns a credentials function that reads the password file again, or `None` if the password is fixed.
     ///
     /// If the file was removed or is being rewritten, the function returns the last password.
-    pub(crate) fn credentials(&self) -> Option<impl Fn() -> Ready<CredentialsResult> + use<>> {
+    pub(crate) fn credentials(&self) -> Option<impl Fn(String) -> Ready<CredentialsResult> + use<>> {
         let (path, last) = (self.password_file.clone()?, Mutex::new(self.password.clone()?));
-        Some(move || {
+        Some(move |_| {
             let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
             if let Ok(password) = read_password(&path) {
                 *last = password;
@@ -237,7 +244,7 @@ mod tests {
         for address in [
             "redis://:canary@host",
             "quorum://a:canary@one,b:canary@two,c:canary@three",
-            "redis+sentinel://one/m?sentinel_password=canary",
+            "redis+sentinel://one/m?sentinel-login=:canary",
             "etcd://u:canary@one,two/locks",
             "zookeepers://u:canary@one,two?session-timeout=9s",
         ] {
@@ -260,7 +267,7 @@ mod tests {
     fn passwords_on_the_command_line_are_hidden_and_the_commands_words_left_alone() {
         let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
         let sharded = "quorum://a:canary@one,b:canary@two,three";
-        let sentinels = "redis+sentinel://:canary@one/m?sentinel_password=canary";
+        let sentinels = "redis+sentinel://:canary@one/m?sentinel-login=:canary";
         for (typed, clean, variable, secret) in [
             (
                 "lockkeeper run --url redis://:canary@host n -- x --url redis://:kept@host".to_owned(),

@@ -2,9 +2,9 @@
 
 use std::io::{self, Write};
 
-use lockkeeper::redis::{LuaScript, load_scripts_everywhere, scripts as all_scripts};
+use lockkeeper::redis::{LuaScript, scripts as all_scripts};
 
-use super::server::{exit_for, nodes, resolve, run_request};
+use super::server::{exit_for, resolve, run_request, settings};
 use super::{exit_for_output, print_error};
 use crate::arguments::{ScriptsArguments, ScriptsTask, ServerArguments};
 use crate::exit::Exit;
@@ -36,22 +36,18 @@ fn load(arguments: &ServerArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
-    if server.has_sessions() {
-        print_error("only Redis and Valkey run scripts; etcd and ZooKeeper need none");
-        return Exit::Usage;
-    }
-    let servers = match run_request(async { load_scripts_everywhere(nodes(&server)?).await }) {
+    let servers = match run_request(settings(&server).load_scripts(&server.url)) {
         Ok(servers) => servers,
         Err(exit) => return exit,
     };
     let mut outcome = Exit::Success;
-    for server in &servers {
-        if let Some(error) = &server.error {
-            print_error(format_args!("{}: {error}", server.server));
+    for (address, result) in &servers {
+        if let Err(error) = result {
+            print_error(format_args!("{address}: {error}"));
             outcome = exit_for(error);
         }
     }
-    let loaded = servers.iter().filter(|server| server.error.is_none()).count();
+    let loaded = servers.iter().filter(|(_, result)| result.is_ok()).count();
     let printed = writeln!(
         io::stdout().lock(),
         "loaded {} scripts on {loaded} {}",

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Error, Keeper, KeeperBuilder, Lease};
 
 use super::print_error;
@@ -62,26 +61,13 @@ pub(super) async fn connect_eventually(server: &Server) -> Result<Keeper, Error>
 ///
 /// The lease also serves as the session timeout, which frees the lock after a crash on etcd and ZooKeeper.
 pub(super) async fn connect_for(server: &Server, wait: Option<Duration>, lease: Lease) -> Result<Keeper, Error> {
-    let mut settings = match wait {
+    let settings = match wait {
         Some(Duration::ZERO) => settings(server).unreachable_after(REPLY_TIMEOUT),
         Some(wait) => settings(server).unreachable_after(wait),
         None => settings(server),
     };
-    if !server.sets_session_timeout() {
-        settings = settings.session_timeout(lease.duration().clamp(MIN_SESSION_TIMEOUT, MAX_SESSION_TIMEOUT));
-    }
-    settings.connect(&server.url).await
-}
-
-/// The configuration of each server in the URL, including its password.
-pub(super) fn nodes(server: &Server) -> Result<Vec<RedisConfig>, Error> {
-    let nodes = RedisConfig::all_from_url(&server.url)?.into_iter();
-    let with_password = nodes.map(|node| match (server.credentials(), &server.password) {
-        (Some(function), _) => node.credentials(function),
-        (None, Some(password)) => node.password(password.reveal()),
-        (None, None) => node,
-    });
-    Ok(with_password.collect())
+    let timeout = lease.duration().clamp(MIN_SESSION_TIMEOUT, MAX_SESSION_TIMEOUT);
+    settings.connect(&server.url_with_session_timeout(timeout)).await
 }
 
 /// A builder with the server's password.

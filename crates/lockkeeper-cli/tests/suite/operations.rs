@@ -58,7 +58,7 @@ fn doctor_reports_guarantee_findings_and_exit_code() {
 
     weak.kill();
     assert_eq!(code(&run(&weak.url(), &["doctor"])), 69);
-    assert_eq!(code(&run("redis://cache.example?require-auth=yes", &["doctor"])), 64);
+    assert_eq!(code(&run("redis://cache.example?require-auth=true", &["doctor"])), 64);
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn an_administrator_loads_the_scripts_for_a_user_who_may_not() {
     let server = RedisServer::builder()
         .user("app", "on >hunter2 ~* &* +@all -eval -script")
         .start();
-    let app = format!("redis://app:hunter2@{}?scripts=preloaded", server.address());
+    let app = format!("redis://app:hunter2@{}", server.address());
     let output = run(&app, &["run", "job", "--", "true"]);
     assert_eq!(code(&output), 1, "{output:?}");
     let printed = text(&output);

@@ -17,7 +17,7 @@ const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 /// *fixed* lease is never renewed, so the work must finish within it.
 ///
 /// etcd and ZooKeeper expire only whole sessions, so there the keeper enforces the lease itself. After a crash, the
-/// session's [timeout](crate::KeeperBuilder::session_timeout) frees the lock, however short or long the lease is. A
+/// session's [timeout](crate::guide::consensus#sessions) frees the lock, however short or long the lease is. A
 /// guard's deadline is limited by both.
 ///
 /// ```

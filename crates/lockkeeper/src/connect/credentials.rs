@@ -1,5 +1,6 @@
 //! Credentials that change, and the thread that runs the user's function for them.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fmt, io, thread};
@@ -53,8 +54,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The result of a [credentials function](crate::KeeperBuilder::credentials). `?` converts other errors to it.
-pub type CredentialsResult = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>;
+type CredentialsResult = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>;
 
 type CredentialsQueue = mpsc::Sender<BoxFuture<'static, ()>>;
 
@@ -62,7 +62,7 @@ type CredentialsQueue = mpsc::Sender<BoxFuture<'static, ()>>;
 ///
 /// It runs on a thread of its own. On the keeper's thread, a function that blocks would stop all renewals.
 pub(crate) struct CredentialsSource {
-    function: Arc<dyn Fn() -> BoxFuture<'static, CredentialsResult> + Send + Sync>,
+    function: Arc<dyn Fn(String) -> BoxFuture<'static, CredentialsResult> + Send + Sync>,
     state: Mutex<CredentialsState>,
 }
 
@@ -70,35 +70,38 @@ pub(crate) struct CredentialsSource {
 struct CredentialsState {
     /// The thread starts with the first call, and ends when its queue is dropped.
     queue: Option<CredentialsQueue>,
-    last_user: Option<String>,
+    /// The user of the latest credentials for each server.
+    users: HashMap<String, String>,
 }
 
 impl CredentialsSource {
-    pub(crate) fn new<F>(function: impl Fn() -> F + Send + Sync + 'static) -> Arc<Self>
+    pub(crate) fn new<F>(function: impl Fn(String) -> F + Send + Sync + 'static) -> Arc<Self>
     where
         F: Future<Output = CredentialsResult> + Send + 'static,
     {
         Arc::new(Self {
-            function: Arc::new(move || Box::pin(function())),
+            function: Arc::new(move |server| Box::pin(function(server))),
             state: Mutex::default(),
         })
     }
 
     /// Calls the function, and cancels it after `limit` or when this future is dropped. All errors are transient.
-    pub(crate) async fn fetch(&self, limit: Duration) -> Result<Credentials, StepError> {
-        let result = timeout(limit, self.call()).await;
+    pub(crate) async fn fetch(&self, server: &str, limit: Duration) -> Result<Credentials, StepError> {
+        let result = timeout(limit, self.call(server.to_owned())).await;
         let result = result.unwrap_or_else(|_| Err(format!("timed out after {limit:?}")));
         let credentials = result.map_err(|why| StepError::not_sent(format!("the credentials function {why}")))?;
-        self.state().last_user.clone_from(&credentials.user);
+        if let Some(user) = &credentials.user {
+            self.state().users.insert(server.to_owned(), user.clone());
+        }
         Ok(credentials)
     }
 
-    /// The user of the latest credentials, whom the server may name in an error.
-    pub(crate) fn last_user(&self) -> Option<String> {
-        self.state().last_user.clone()
+    /// The users of the latest credentials, whom a server may name in an error.
+    pub(crate) fn users(&self) -> Vec<String> {
+        self.state().users.values().cloned().collect()
     }
 
-    async fn call(&self) -> Result<Credentials, String> {
+    async fn call(&self, server: String) -> Result<Credentials, String> {
         let queue = self.queue().map_err(|error| format!("could not be started: {error}"))?;
         let (function, (mut sender, result)) = (Arc::clone(&self.function), oneshot::channel());
         let call = async move {
@@ -106,7 +109,7 @@ impl CredentialsSource {
                 biased;
                 () = sender.closed() => {}
                 // The block defers the call, so that a cancelled one never starts.
-                result = async { function().await } => drop(sender.send(result.map_err(|error| describe(&*error)))),
+                result = async { function(server).await } => drop(sender.send(result.map_err(|error| describe(&*error)))),
             }
         };
         drop(queue.send(Box::pin(call)).await);

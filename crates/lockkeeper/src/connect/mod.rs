@@ -1,9 +1,13 @@
-//! Opens the streams of all engines: resolves a host, connects to one of its addresses, and encrypts.
+//! Where and how all engines connect.
+//!
+//! [`url`] splits a URL, and [`ConnectOptions`] has the settings that all stores share. This module opens the streams:
+//! it resolves a host, connects to one of its addresses, and encrypts.
 //!
 //! The drivers only speak their protocols on these streams. On their own they would wait for an address that accepts
 //! connections but is frozen, and would install a cryptography provider for the whole process.
 
 pub(crate) mod credentials;
+mod options;
 mod search;
 #[cfg(test)]
 mod tests;
@@ -18,6 +22,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
+pub(crate) use self::options::ConnectOptions;
 pub(crate) use self::search::HostSearch;
 pub(crate) use self::tls::TlsSettings;
 

@@ -1,119 +1,201 @@
-//! The syntax and the settings that the URLs of all engines share.
+//! The syntax of all URLs: `scheme://user:password@host:port,host/path?name=value&name=value`.
 //!
 //! Error messages never quote the input. Any part of a mistyped URL may be a password.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::error::UrlError;
+use percent_encoding::percent_decode_str;
 
-/// The longest time after sending in which a request may still take effect on the server.
-pub(crate) const MAX_RESPONSE_LIMIT: Duration = Duration::from_secs(2);
+use crate::error::Error;
 
-pub(crate) const DEFAULT_CONNECT_LIMIT: Duration = Duration::from_secs(2);
+/// The parameters of all stores. [`ConnectOptions`](super::ConnectOptions) reads them.
+pub(crate) const COMMON_PARAMETERS: [&str; 8] = [
+    "response-limit",
+    "connect-limit",
+    "client-name",
+    "require-auth",
+    "tls-ca",
+    "tls-cert",
+    "tls-key",
+    "tls-server-name",
+];
 
-/// The names and decoded values of the parameters in a URL.
-pub(crate) struct UrlParameters(pub(crate) Vec<(&'static str, String)>);
+/// A URL in parts, which are still percent-encoded.
+#[derive(Clone)]
+pub(crate) struct ServerUrl<'a> {
+    /// In lower case.
+    pub(crate) scheme: String,
+    /// The logins and hosts.
+    authority: &'a str,
+    /// Empty, or with a leading slash.
+    pub(crate) path: &'a str,
+    pub(crate) parameters: UrlParameters,
+}
 
-impl UrlParameters {
-    /// Splits off the query string and parses it. The names in `unlisted` are accepted but never suggested.
-    pub(crate) fn split<'a>(
-        url: &'a str,
-        known: &[&'static str],
-        unlisted: &[&'static str],
-    ) -> Result<(&'a str, Self), UrlError> {
-        let (url, fragment) = url.split_once('#').unwrap_or((url, ""));
+impl<'a> ServerUrl<'a> {
+    /// Splits a URL whose store has `own_parameters` beside the common ones.
+    pub(crate) fn parse(url: &'a str, own_parameters: &[&'static str]) -> Result<Self, Error> {
+        let scheme = scheme_of(url)?;
+        let (_, rest) = url.trim().split_once("://").unwrap_or_default();
+        let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
         if fragment == "insecure" {
-            return Err(unreadable(
+            return Err(invalid(
                 "certificates are always verified; trust your own certificate authority with tls-ca=FILE",
             ));
         }
         if !fragment.is_empty() {
-            return Err(unreadable("nothing may follow a #; in a password, write it as %23"));
+            return Err(invalid("nothing may follow a #; in a password, write it as %23"));
         }
-        let (address, query) = url.split_once('?').unwrap_or((url, ""));
-        let unknown = || invalid(&format!("unknown parameter; the known ones are {}", known.join(", ")));
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        Ok(Self {
+            scheme,
+            authority,
+            path,
+            parameters: UrlParameters::parse(query, own_parameters)?,
+        })
+    }
+
+    /// Returns what precedes the last `@`, and the hosts after it.
+    pub(crate) fn login_and_hosts(&self) -> (&'a str, &'a str) {
+        self.authority.rsplit_once('@').unwrap_or(("", self.authority))
+    }
+
+    /// Returns the login, with user and password decoded.
+    pub(crate) fn login(&self) -> Result<Login, Error> {
+        let Login { user, password } = Login::parse(self.login_and_hosts().0);
+        Ok(Login {
+            user: user.as_deref().map(decode).transpose()?,
+            password: password.as_deref().map(decode).transpose()?,
+        })
+    }
+
+    /// Returns at least one host with its port.
+    pub(crate) fn hosts(&self, default_port: u16) -> Result<Vec<(String, u16)>, Error> {
+        let (_, hosts) = self.login_and_hosts();
+        if self.path.starts_with("//") && hosts.ends_with(':') {
+            return Err(invalid("a server is host:port, without http:// or https://"));
+        }
+        if self.path.contains('@') {
+            return Err(invalid("the path contains an @; in a password, write / as %2F"));
+        }
+        let hosts: Option<_> = hosts.split(',').map(|host| host_and_port(host, default_port)).collect();
+        hosts.ok_or_else(|| invalid("a server address has the form host, host:port or [::1]:port"))
+    }
+
+    /// Returns one URL for each host, if the hosts have logins of their own, as in `a:1@one,b:2@two`.
+    ///
+    /// Otherwise returns this URL alone. In `a:1,2@one,two` the password has a comma.
+    pub(crate) fn split_by_login(self) -> Vec<Self> {
+        let (parts, logins) = (self.authority.split(','), |part: &str| part.matches('@').count());
+        if logins(self.authority) < 2 || parts.clone().any(|part| logins(part) > 1) {
+            return vec![self];
+        }
+        let of_host = |authority| Self {
+            authority,
+            ..self.clone()
+        };
+        parts.map(of_host).collect()
+    }
+}
+
+/// A user and a password, each of which may be missing.
+#[derive(Clone, Default)]
+pub(crate) struct Login {
+    pub(crate) user: Option<String>,
+    pub(crate) password: Option<String>,
+}
+
+impl Login {
+    /// Splits `user:password`, `user` or `:password`.
+    pub(crate) fn parse(text: &str) -> Self {
+        let (user, password) = text.split_once(':').unwrap_or((text, ""));
+        let [user, password] = [user, password].map(|part| (!part.is_empty()).then(|| part.to_owned()));
+        Self { user, password }
+    }
+}
+
+/// The names and decoded values in a query string.
+#[derive(Clone)]
+pub(crate) struct UrlParameters(Vec<(&'static str, String)>);
+
+impl UrlParameters {
+    /// Rejects a name that is repeated, or neither common nor one of `own`.
+    pub(crate) fn parse(query: &str, own: &[&'static str]) -> Result<Self, Error> {
+        let known = [&COMMON_PARAMETERS, own].concat();
+        let unknown = || invalid(format!("unknown parameter; the known ones are {}", known.join(", ")));
         let mut parameters = Self(Vec::new());
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
-            let name = known.iter().chain(unlisted).find(|known| **known == name);
-            let name = *name.ok_or_else(unknown)?;
+            let name = *known.iter().find(|known| **known == name).ok_or_else(unknown)?;
             if parameters.get(name).is_some() {
-                return Err(invalid(&format!("{name} is given twice")));
+                return Err(invalid(format!("{name} is given twice")));
             }
             parameters.0.push((name, value.into_owned()));
         }
-        if parameters.get("tls-cert").is_some() != parameters.get("tls-key").is_some() {
-            return Err(UrlError::Tls("tls-cert and tls-key belong together: give both or none"));
-        }
-        Ok((address, parameters))
+        Ok(parameters)
     }
 
     pub(crate) fn get(&self, wanted: &str) -> Option<&str> {
         let (_, value) = self.0.iter().find(|(name, _)| *name == wanted)?;
         Some(value)
     }
-}
 
-/// Parses the value of a parameter that is a time.
-pub(crate) fn time(name: &str, value: &str) -> Result<Duration, UrlError> {
-    duration(value).ok_or_else(|| {
-        invalid(&format!(
-            "{name} must be a number with a unit, as in 250ms, 2s, 5m or 1h"
-        ))
-    })
-}
-
-/// Parses the value of a parameter that is a flag.
-pub(crate) fn flag(name: &str, value: &str) -> Result<bool, UrlError> {
-    match value {
-        "yes" | "true" => Ok(true),
-        "no" | "false" => Ok(false),
-        _ => Err(invalid(&format!("{name} must be yes, no, true or false"))),
+    /// Converts the value of a parameter, if it is present. The error says that it must be `expected`.
+    pub(crate) fn read<T>(
+        &self,
+        name: &str,
+        expected: &str,
+        convert: fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, Error> {
+        let read = |value| convert(value).ok_or_else(|| invalid(format!("{name} must be {expected}")));
+        self.get(name).map(read).transpose()
     }
-}
 
-pub(crate) fn check_response_limit(limit: Duration) -> Result<Duration, UrlError> {
-    if limit < Duration::from_millis(1) || limit > MAX_RESPONSE_LIMIT {
-        return Err(UrlError::Limit(
-            "the response limit must be between 1 millisecond and 2 seconds",
-        ));
+    /// Reads a time, which is at least a millisecond.
+    pub(crate) fn time(&self, name: &str) -> Result<Option<Duration>, Error> {
+        let expected = "a number above zero with a unit, as in 250ms, 2s, 5m or 1h";
+        self.read(name, expected, duration)
     }
-    Ok(limit)
-}
 
-pub(crate) fn check_connect_limit(limit: Duration) -> Result<Duration, UrlError> {
-    if limit.is_zero() {
-        return Err(UrlError::Limit("the connect limit must not be zero"));
+    /// Reads a flag, which is off by default.
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, Error> {
+        Ok(self.read(name, "true or false", |value| value.parse().ok())? == Some(true))
     }
-    Ok(limit)
-}
-
-/// Warns that the client connects to another machine without credentials.
-pub(crate) fn warn_of_anonymous(server: &str) {
-    tracing::warn!(
-        %server,
-        "connecting without a password: any client that reaches this server can acquire and release every lock"
-    );
 }
 
 /// Returns the scheme in lower case, if it is valid. In a mistyped URL the part before `://` could be a password.
-pub(crate) fn scheme_of(url: &str) -> Option<String> {
-    let (scheme, _) = url.split_once("://")?;
+pub(crate) fn scheme_of(url: &str) -> Result<String, Error> {
+    let (scheme, _) = url.trim().split_once("://").unwrap_or_default();
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
     let starts_with_letter = scheme.starts_with(|first: char| first.is_ascii_alphabetic());
-    (scheme.len() <= 24 && starts_with_letter && scheme.bytes().all(is_allowed)).then(|| scheme.to_ascii_lowercase())
+    if scheme.len() <= 24 && starts_with_letter && scheme.bytes().all(is_allowed) {
+        return Ok(scheme.to_ascii_lowercase());
+    }
+    Err(invalid("not a URL; the form is redis://host:port"))
 }
 
-/// Returns the credentials with their `@`, the list of hosts, and everything after it.
-pub(crate) fn split_at_hosts(url: &str) -> (&str, &str, &str) {
-    let (_, rest) = url.split_once("://").unwrap_or_default();
-    let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let (credentials, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
-    (credentials, hosts, path)
+/// Returns the nodes in `quorum:URL URL URL`, or `None` for any other form.
+pub(crate) fn quorum_urls(url: &str) -> Option<&str> {
+    url.trim().strip_prefix("quorum:").filter(|urls| !urls.starts_with('/'))
+}
+
+/// Returns the store that a URL names, as the name of its cargo feature.
+pub(crate) fn store_of(url: &str) -> Result<&'static str, Error> {
+    if quorum_urls(url).is_some() {
+        return Ok("redis");
+    }
+    let scheme = scheme_of(url)?;
+    match scheme.split('+').next().unwrap_or_default() {
+        "redis" | "rediss" | "valkey" | "valkeys" | "unix" | "quorum" => Ok("redis"),
+        _ if matches!(&*scheme, "etcd" | "etcds") => Ok("etcd"),
+        _ if matches!(&*scheme, "zookeeper" | "zookeepers") => Ok("zookeeper"),
+        _ => Err(unknown_scheme(&scheme)),
+    }
 }
 
 /// Parses `host`, `host:port` or `[::1]:port`.
-pub(crate) fn host_and_port(address: &str, default_port: u16) -> Option<(String, u16)> {
+fn host_and_port(address: &str, default_port: u16) -> Option<(String, u16)> {
     let (host, port) = match address.strip_prefix('[') {
         Some(rest) => match rest.split_once(']')? {
             (host, "") => (host, ""),
@@ -121,7 +203,7 @@ pub(crate) fn host_and_port(address: &str, default_port: u16) -> Option<(String,
         },
         None => address.split_once(':').unwrap_or((address, "")),
     };
-    let is_host = !host.is_empty() && !host.contains(|sign: char| sign.is_whitespace() || sign == '/' || sign == '@');
+    let is_host = !host.is_empty() && !host.contains(char::is_whitespace);
     let port = if port.is_empty() {
         default_port
     } else {
@@ -137,7 +219,7 @@ pub(crate) fn is_loopback(host: &str) -> bool {
     }
 }
 
-/// Parses `250ms`, `2s`, `5m` or `1h`. A number without a unit is ambiguous, and is rejected.
+/// Parses `250ms`, `2s`, `5m` or `1h`. A number without a unit is ambiguous, and is rejected. So is zero.
 fn duration(value: &str) -> Option<Duration> {
     let (number, unit) = value.split_at(value.bytes().take_while(u8::is_ascii_digit).count());
     let unit_ms: u64 = match unit {
@@ -147,13 +229,31 @@ fn duration(value: &str) -> Option<Duration> {
         "h" => 3_600_000,
         _ => return None,
     };
-    unit_ms.checked_mul(number.parse().ok()?).map(Duration::from_millis)
+    let ms = unit_ms.checked_mul(number.parse().ok()?)?;
+    (ms > 0).then(|| Duration::from_millis(ms))
 }
 
-pub(crate) fn invalid(message: &str) -> UrlError {
-    UrlError::Parameter(message.to_owned())
+/// Resolves percent escapes.
+pub(crate) fn decode(text: &str) -> Result<String, Error> {
+    let decoded = percent_decode_str(text).decode_utf8().map(String::from);
+    decoded.map_err(|_| invalid("a percent escape is not valid UTF-8"))
 }
 
-pub(crate) fn unreadable(message: &str) -> UrlError {
-    UrlError::Unreadable(message.to_owned())
+/// The error for any invalid URL or setting.
+pub(crate) fn invalid(detail: impl std::fmt::Display) -> Error {
+    Error::invalid("configuration", detail.to_string())
+}
+
+pub(crate) fn unknown_scheme(scheme: &str) -> Error {
+    invalid(format!(
+        "the scheme \"{scheme}\" is not supported here; use redis://, unix://, redis+sentinel://, redis+cluster://, \
+         quorum://, etcd:// or zookeeper://, or for TLS rediss://, rediss+sentinel://, rediss+cluster://, \
+         rediss+quorum://, etcds:// or zookeepers://"
+    ))
+}
+
+pub(crate) fn missing_feature(feature: &str) -> Error {
+    invalid(format!(
+        "this program was built without support for the scheme; enable Lockkeeper's cargo feature \"{feature}\""
+    ))
 }

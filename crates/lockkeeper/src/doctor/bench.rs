@@ -18,9 +18,6 @@ pub(super) const CALL_LIMIT: Duration = Duration::from_secs(4);
 /// Short, so that the first renewal is soon.
 pub(super) const LEASE: Lease = Lease::renewed(Duration::from_secs(5));
 
-/// Short, so that the first heartbeat is soon.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
-
 /// Short, so that a waiter which misses its signal still succeeds.
 pub(super) const RECHECK: Duration = Duration::from_millis(2_500);
 
@@ -45,8 +42,7 @@ impl Bench {
         let mut builder = builder
             .record_process(false)
             .recheck(RECHECK)
-            .unreachable_after(CALL_LIMIT)
-            .session_timeout(SESSION_TIMEOUT);
+            .unreachable_after(CALL_LIMIT);
         builder.trial = Some(Arc::clone(&log));
         let (first, second) = try_join(builder.clone().connect(url), builder.connect(url)).await?;
         Ok(Self {

@@ -28,7 +28,7 @@ impl KeeperBuilder {
     /// member follows, if there are several. This takes a few seconds. Must be called on a tokio runtime.
     ///
     /// The trials add a random suffix to `name`, so pass a name that the user may use. They remove all that they have
-    /// stored, and they neither start a [quarantine](Self::quarantine) nor wait for one.
+    /// stored, and they neither start a quarantine nor wait for one. Without a name there are no trials.
     ///
     /// # Errors
     /// [`Error::Invalid`], and those of [`connect`](Self::connect). If the URL names several servers, an unreachable one
@@ -39,19 +39,26 @@ impl KeeperBuilder {
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), lockkeeper::Error> {
-    /// let diagnoses = lockkeeper::Keeper::builder().diagnose("etcd://one,two,three", "shop:order").await?;
+    /// let diagnoses = lockkeeper::Keeper::builder().diagnose("etcd://one,two,three", Some("shop:order")).await?;
     /// for trial in &diagnoses[0].trials {
     ///     println!("{}: {} ({})", trial.what, trial.verdict.as_str(), trial.detail);
     /// }
     /// # Ok(()) }
     /// ```
-    pub async fn diagnose(self, url: &str, name: &str) -> Result<Vec<Diagnosis>, Error> {
+    pub async fn diagnose(self, url: &str, name: Option<&str>) -> Result<Vec<Diagnosis>, Error> {
         diagnose(self, url, name).await
     }
 }
 
-fn diagnose<'a>(builder: KeeperBuilder, url: &'a str, name: &'a str) -> BoxFuture<'a, Result<Vec<Diagnosis>, Error>> {
+fn diagnose<'a>(
+    builder: KeeperBuilder,
+    url: &'a str,
+    name: Option<&'a str>,
+) -> BoxFuture<'a, Result<Vec<Diagnosis>, Error>> {
     Box::pin(async move {
+        let Some(name) = name else {
+            return builder.check_settings(url).await;
+        };
         let marker = format!("doctor-{}", ProcessId::random());
         let prefix = format!("{}:{marker}:", Name::new(name)?.as_str());
         Name::new(&(prefix.clone() + &"x".repeat(MAX_SUFFIX_BYTES)))?;

@@ -28,8 +28,6 @@ use crate::base::clock::{Clock, Moment};
 use crate::base::name::Name;
 use crate::error::Error;
 
-pub(crate) use crate::connect::credentials::CredentialsSource;
-pub use crate::connect::credentials::{Credentials, CredentialsResult};
 pub(crate) use failure::{Cause, NO_REPLY_AFTER, NoQuorum, RenewalRecord, StepError, no_reply};
 pub(crate) use handoff::{HandoffMessage, RemoteGrant};
 pub use inspection::{Holder, Inspection, NodeInspection, QueuedWaiter};

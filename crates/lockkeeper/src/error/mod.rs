@@ -1,6 +1,5 @@
 //! Typed errors. Each has one meaning, and says whether the call may have taken effect.
 
-mod argument;
 mod format;
 mod loss;
 mod node;
@@ -9,7 +8,6 @@ mod tls;
 
 use std::time::Duration;
 
-pub(crate) use argument::UrlError;
 pub(crate) use format::rounded;
 use format::{holder_suffix, with_article};
 pub use loss::LossReason;
@@ -135,7 +133,7 @@ pub enum Error {
     /// Too few replicas confirmed the grant in time.
     ///
     /// A failover could silently undo such a grant, so it is released in the background. See
-    /// [`KeeperBuilder::replicas`](crate::KeeperBuilder::replicas).
+    /// [`replicas`](crate::guide::failover#replica-confirmation).
     #[error("only {confirmed} of {wanted} replicas confirmed the grant in time, so it is being released")]
     Unconfirmed {
         /// The number of replicas that confirmed.
@@ -147,7 +145,7 @@ pub enum Error {
     /// The server is in quarantine after a data loss or a failover.
     ///
     /// Earlier holders may still rely on their locks, so nothing is granted until the longest lease has expired. See
-    /// [`KeeperBuilder::quarantine`](crate::KeeperBuilder::quarantine).
+    /// [`quarantine`](crate::guide::failover#quarantine-after-data-loss).
     #[error("the server is quarantined for another {:?} because it lost its data or was replaced", rounded(*left))]
     Quarantined {
         /// The time until the quarantine ends.
@@ -215,12 +213,6 @@ pub enum Error {
     /// The keeper was closed.
     #[error("the keeper is closed")]
     Closed,
-}
-
-impl From<UrlError> for Error {
-    fn from(error: UrlError) -> Self {
-        Self::invalid("configuration", error.to_string())
-    }
 }
 
 /// Whether a failed call may have taken effect on the server.

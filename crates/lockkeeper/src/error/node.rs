@@ -41,7 +41,7 @@ pub enum NodeOutcome {
         /// The time until the node counts towards a majority again.
         counts_in: Duration,
     },
-    /// The node performed the request, but too few of its [replicas](crate::KeeperBuilder::replicas) confirmed it.
+    /// The node performed the request, but too few of its [replicas](crate::guide::failover#replica-confirmation) confirmed it.
     Unconfirmed {
         /// The number of replicas that confirmed.
         confirmed: u32,

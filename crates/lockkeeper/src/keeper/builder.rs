@@ -4,22 +4,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Keeper;
-use super::servers::ServerConfigs;
 use crate::backend::embedded::EmbeddedEngine;
-use crate::backend::redis::{QuorumConfig, RedisConfig, TrialLog};
+use crate::backend::redis::TrialLog;
 use crate::base::clock::Clock;
 use crate::base::process::ProcessId;
-use crate::engine::{Credentials, CredentialsSource};
+use crate::connect::credentials::{Credentials, CredentialsSource};
 use crate::error::Error;
 use crate::service::{HandoffBudget, Settings};
 
 /// Configures and creates a [`Keeper`].
 ///
+/// The builder sets how the client behaves. The [URL](crate::guide::choosing#connecting) says where and how to connect.
+///
 /// ```
 /// use std::time::Duration;
 ///
 /// let keeper = lockkeeper::Keeper::builder()
-///     .response_limit(Duration::from_millis(500))
+///     .unreachable_after(Duration::from_secs(3))
 ///     .local_handoff(false)
 ///     .embedded();
 /// # let _ = keeper;
@@ -32,10 +33,7 @@ pub struct KeeperBuilder {
     pub(super) flush: Option<Duration>,
     pub(super) password: Option<Credentials>,
     pub(super) credentials: Option<Arc<CredentialsSource>>,
-    pub(super) response_limit: Option<Duration>,
-    pub(super) replicas: Option<u32>,
-    pub(super) quarantine: Option<Duration>,
-    pub(super) session_timeout: Option<Duration>,
+    pub(super) heartbeat: Option<Duration>,
     /// Chosen when connecting, because a builder can be cloned.
     pub(super) process: ProcessId,
     /// Set if the keeper runs the trials of a diagnosis.
@@ -43,18 +41,6 @@ pub struct KeeperBuilder {
 }
 
 impl KeeperBuilder {
-    /// Sets the time limit of one request. The default and maximum is 2 seconds.
-    ///
-    /// After this time the outcome counts as unknown and the request is retried. The limit is also sent to Redis,
-    /// which rejects a request that arrives too late.
-    ///
-    /// This setting overrides the URL and [`RedisConfig`].
-    pub const fn response_limit(mut self, limit: Duration) -> Self {
-        self.settings.response_limit = limit;
-        self.response_limit = Some(limit);
-        self
-    }
-
     /// Sets how long a call retries an unreachable server. The default is 10 seconds.
     ///
     /// It applies to calls that have no [wait limit](crate::Mutex::wait) of their own.
@@ -105,6 +91,15 @@ impl KeeperBuilder {
         self
     }
 
+    /// Sets how often the keeper pings its pub/sub connection to Redis while callers wait.
+    ///
+    /// The reply must arrive within the same period, or the keeper reconnects. The default is 1 second. The value is
+    /// clamped to between 10 milliseconds and an hour.
+    pub fn heartbeat(mut self, period: Duration) -> Self {
+        self.heartbeat = Some(period.clamp(Duration::from_millis(10), Duration::from_secs(60 * 60)));
+        self
+    }
+
     /// Sets how long a [fair mutex](crate::Keeper::fair_mutex) keeps the queue entry of a silent waiter.
     ///
     /// A crashed process delays the waiters behind it by about this time. A stalled one may also be handed the lock,
@@ -113,7 +108,7 @@ impl KeeperBuilder {
     ///
     /// The default is 5 seconds. The value is clamped to between 2 seconds and a day.
     ///
-    /// On etcd and ZooKeeper, the [session timeout](Self::session_timeout) applies instead.
+    /// On etcd and ZooKeeper, the [session timeout](crate::guide::consensus#sessions) applies instead.
     pub const fn fair_grace(mut self, grace: Duration) -> Self {
         const MAX_GRACE_SECS: u64 = 24 * 60 * 60;
         self.settings.fair_grace = match grace.as_secs() {
@@ -139,55 +134,6 @@ impl KeeperBuilder {
         self
     }
 
-    /// Sets how many replicas must confirm each grant and each renewal.
-    ///
-    /// The default is the URL parameter `replicas`, or else zero.
-    ///
-    /// Redis replicates asynchronously. A master can grant a lock, crash, and be replaced by a replica that never
-    /// received the grant. Confirmation by *all* promotable replicas prevents this, under the conditions in the
-    /// [guide](crate::guide::failover).
-    ///
-    /// Pass the number of replicas in the deployment, not the number connected at the moment. While one is missing,
-    /// acquiring fails with [`Error::Unconfirmed`], and held locks expire because they cannot be renewed.
-    ///
-    /// Requests that await confirmation use separate connections, so they do not delay others. The embedded engine,
-    /// etcd and ZooKeeper ignore this setting.
-    pub const fn replicas(mut self, count: u32) -> Self {
-        self.replicas = Some(count);
-        self
-    }
-
-    /// Suspends grants for `longest_lease` after a data loss or a failover.
-    ///
-    /// By then all earlier holds have expired, including those that the server no longer has on record. This is off by
-    /// default.
-    ///
-    /// `longest_lease` must cover the leases of *every* client of this database, and every client should set it. The
-    /// keeper rejects longer leases of its own, but cannot check those of other clients.
-    ///
-    /// During the quarantine, calls wait if their time limit allows, and otherwise fail with [`Error::Quarantined`]. A
-    /// server that has never been used with this setting is treated as if it had lost its data.
-    ///
-    /// The setting works on a single server and with Sentinel, but not on a cluster. The embedded engine, etcd and
-    /// ZooKeeper ignore it.
-    ///
-    /// On a [quorum](Self::connect_quorum), it sets how long a *restarted node* is excluded while the other nodes
-    /// continue. The default there is 32 seconds. If this keeper has requested a longer lease, that lease applies
-    /// instead. Mark nodes that persist every write with [`RedisConfig::durable`], and they count again at once.
-    pub const fn quarantine(mut self, longest_lease: Duration) -> Self {
-        self.quarantine = Some(longest_lease);
-        self
-    }
-
-    /// Sets how long etcd or ZooKeeper keeps the locks of a keeper that has gone silent.
-    ///
-    /// A crashed holder blocks others for this long, whatever its lease. The default is the URL parameter
-    /// `session-timeout`, or else 30 seconds. The servers may adjust the value. Other engines ignore it.
-    pub const fn session_timeout(mut self, timeout: Duration) -> Self {
-        self.session_timeout = Some(timeout);
-        self
-    }
-
     /// Sets whether the keeper stores its host, pid and program name on the server. The default is `true`.
     ///
     /// The [record](crate::guide::observing#who-holds-it) lets other clients name this process as a holder, even after
@@ -210,77 +156,11 @@ impl KeeperBuilder {
     /// Connects to the deployment at `url`. See [`Keeper::connect`].
     ///
     /// # Errors
-    /// The errors of [`Keeper::connect`], and [`Error::Invalid`] for a limit that is zero or too long.
+    /// The errors of [`Keeper::connect`].
     ///
     /// # Cancelling
     /// Nothing is left behind.
     pub async fn connect(self, url: &str) -> Result<Keeper, Error> {
-        self.open(ServerConfigs::from_url(url)?).await
-    }
-
-    /// Connects to a cluster through the given seed nodes.
-    ///
-    /// The other nodes are discovered. The credentials and limits of the first seed apply to all nodes.
-    ///
-    /// # Errors
-    /// The errors of [`connect`](Self::connect), if none of the nodes answers.
-    ///
-    /// # Cancelling
-    /// Nothing is left behind.
-    pub async fn connect_cluster(self, nodes: Vec<RedisConfig>) -> Result<Keeper, Error> {
-        self.open(ServerConfigs::Cluster(nodes)).await
-    }
-
-    /// Connects to a quorum: independent masters, of which a majority decides.
-    ///
-    /// The number of nodes must be odd and at least three. A quorum supports mutexes and multi mutexes. Other objects
-    /// fail with [`Error::Unsupported`]. See the guide's chapter on [failover](crate::guide::failover).
-    ///
-    /// Each node has its own address, credentials and settings. A name must refer to the same lock on every node, so
-    /// use the same database number.
-    ///
-    /// ```no_run
-    /// use lockkeeper::Keeper;
-    /// use lockkeeper::redis::RedisConfig;
-    ///
-    /// # async fn example() -> Result<(), lockkeeper::Error> {
-    /// let hosts = ["redis://one.example", "redis://two.example", "redis://three.example:6380"];
-    /// let nodes = hosts.map(RedisConfig::from_url).into_iter().collect::<Result<Vec<_>, _>>()?;
-    /// let keeper = Keeper::builder().connect_quorum(nodes).await?;
-    /// let guard = keeper.mutex("order:1001").lock().await?;
-    /// # drop(guard); Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// - [`Error::NoQuorum`] if no majority of the nodes is reachable.
-    /// - [`Error::Invalid`] for an even number of nodes, fewer than three, or the same server twice.
-    ///
-    /// # Cancelling
-    /// Nothing is left behind.
-    pub async fn connect_quorum(self, nodes: Vec<RedisConfig>) -> Result<Keeper, Error> {
-        self.open(ServerConfigs::Quorum(QuorumConfig::new(nodes)?)).await
-    }
-
-    /// Connects with Redis-specific settings, such as heartbeat, connect limit and client name.
-    ///
-    /// # Errors
-    /// The errors of [`connect`](Self::connect).
-    ///
-    /// # Cancelling
-    /// Nothing is left behind.
-    pub async fn connect_with(self, config: RedisConfig) -> Result<Keeper, Error> {
-        self.open(ServerConfigs::One(Box::new(config))).await
-    }
-
-    /// Connects with the address and credentials of an existing `redis::Client`.
-    ///
-    /// It needs the cargo feature `redis-1`, and version 1 of the `redis` crate.
-    ///
-    /// # Errors
-    /// The errors of [`Keeper::connect`].
-    #[cfg(feature = "redis-1")]
-    pub async fn connect_client(self, client: &::redis::Client) -> Result<Keeper, Error> {
-        let config = RedisConfig::from_client_info(client.get_connection_info().clone())?;
-        self.connect_with(config).await
+        self.build(url)?.connected().await
     }
 }

@@ -1,7 +1,8 @@
 //! The builder's settings for authentication.
 
 use super::KeeperBuilder;
-use crate::engine::{Credentials, CredentialsResult, CredentialsSource};
+use crate::connect::ConnectOptions;
+use crate::connect::credentials::{Credentials, CredentialsSource};
 
 impl KeeperBuilder {
     /// Sets the password. Prefer this to a password in the URL, since URLs often end up in logs.
@@ -19,13 +20,14 @@ impl KeeperBuilder {
     /// sentinels. Open connections are not authenticated again: if the server closes one, the keeper opens another.
     ///
     /// The keeper calls the function before each attempt to connect. Calls may overlap, and there are several a second
-    /// during an outage. So cache a token that is expensive to get.
+    /// during an outage. So cache a token that is expensive to get. The argument is the server's address: `host:port`
+    /// for one Redis server or one node of a quorum or cluster, and otherwise the list of members or sentinels.
     ///
     /// The function runs on a thread with its own tokio runtime, so it also works with the
     /// [blocking keeper](crate::blocking::Keeper::connect_with). If it blocks, it delays only new connections.
     ///
     /// An attempt fails if the function returns an error, panics, or exceeds the
-    /// [connect limit](crate::redis::RedisConfig::connect_limit), which cancels it. The keeper treats that like an
+    /// [`connect-limit`](crate::guide::choosing#connecting), which cancels it. The keeper treats that like an
     /// [unreachable](crate::Error::is_unreachable) server. It never logs the credentials. It does report the
     /// function's error, so keep secrets out of that.
     ///
@@ -33,18 +35,26 @@ impl KeeperBuilder {
     /// use lockkeeper::{Credentials, Keeper};
     ///
     /// let keeper = Keeper::builder()
-    ///     .credentials(|| async {
+    ///     .credentials(|_server| async {
     ///         let token = tokio::fs::read_to_string("/run/secrets/redis-token").await?;
     ///         Ok(Credentials::password(token.trim()).user("shop"))
     ///     })
     ///     .connect_lazy("redis://127.0.0.1:6379")?;
     /// # drop(keeper); Ok::<(), lockkeeper::Error>(())
     /// ```
-    pub fn credentials<F>(mut self, function: impl Fn() -> F + Send + Sync + 'static) -> Self
+    pub fn credentials<F>(mut self, function: impl Fn(String) -> F + Send + Sync + 'static) -> Self
     where
-        F: Future<Output = CredentialsResult> + Send + 'static,
+        F: Future<Output = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
     {
         self.credentials = Some(CredentialsSource::new(function));
         self
+    }
+
+    /// Overrides the credentials of the URL.
+    pub(super) fn add_credentials(&self, options: &mut ConnectOptions) {
+        if let Some(fixed) = &self.password {
+            options.login.password = Some(fixed.password.clone());
+        }
+        options.credentials.clone_from(&self.credentials);
     }
 }

@@ -2,9 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use super::servers::ServerConfigs;
 use super::{Keeper, KeeperBuilder};
-use crate::backend::redis::{QuorumConfig, RedisConfig};
 use crate::base::backoff::Backoff;
 use crate::error::Error;
 use crate::service::Core;
@@ -41,37 +39,9 @@ impl KeeperBuilder {
     /// Creates a keeper at once, and connects in the background. See [`Keeper::connect_lazy`].
     ///
     /// # Errors
-    /// The errors of [`Keeper::connect_lazy`], and [`Error::Invalid`] for a limit that is zero or too long.
+    /// The errors of [`Keeper::connect_lazy`].
     pub fn connect_lazy(self, url: &str) -> Result<Keeper, Error> {
-        self.open_lazily(ServerConfigs::from_url(url)?)
-    }
-
-    /// Like [`connect_with`](Self::connect_with), but connects [in the background](Keeper::connect_lazy).
-    ///
-    /// # Errors
-    /// The errors of [`connect_lazy`](Self::connect_lazy).
-    pub fn connect_lazy_with(self, config: RedisConfig) -> Result<Keeper, Error> {
-        self.open_lazily(ServerConfigs::One(Box::new(config)))
-    }
-
-    /// Like [`connect_cluster`](Self::connect_cluster), but connects [in the background](Keeper::connect_lazy).
-    ///
-    /// # Errors
-    /// The errors of [`connect_lazy`](Self::connect_lazy).
-    pub fn connect_lazy_cluster(self, nodes: Vec<RedisConfig>) -> Result<Keeper, Error> {
-        self.open_lazily(ServerConfigs::Cluster(nodes))
-    }
-
-    /// Like [`connect_quorum`](Self::connect_quorum), but connects [in the background](Keeper::connect_lazy).
-    ///
-    /// # Errors
-    /// The errors of [`connect_lazy`](Self::connect_lazy).
-    pub fn connect_lazy_quorum(self, nodes: Vec<RedisConfig>) -> Result<Keeper, Error> {
-        self.open_lazily(ServerConfigs::Quorum(QuorumConfig::new(nodes)?))
-    }
-
-    fn open_lazily(self, servers: ServerConfigs) -> Result<Keeper, Error> {
-        let keeper = self.build(servers)?;
+        let keeper = self.build(url)?;
         let core = Arc::downgrade(&keeper.core);
         keeper.core.executor.spawn(async move {
             connect_in_background(&core).await;

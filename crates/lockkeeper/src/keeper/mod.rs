@@ -4,11 +4,12 @@ mod assembly;
 mod builder;
 mod closing;
 mod credentials;
-mod diagnosis;
 mod inspection;
 mod lazy;
+mod redis;
 mod scan;
-mod servers;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+mod session;
 mod stats;
 
 use std::sync::Arc;
@@ -17,7 +18,6 @@ use std::time::Duration;
 use closing::FlushOnDrop;
 
 use crate::backend::embedded::EmbeddedEngine;
-use crate::backend::redis::optimistic::Updates;
 use crate::error::Error;
 use crate::service::executor::Executor;
 use crate::service::parking::block_on;
@@ -44,6 +44,8 @@ pub use stats::Stats;
 pub struct Keeper {
     pub(crate) core: Arc<Core>,
     extras: Arc<KeeperExtras>,
+    /// Optimistic updates, which need a single Redis master.
+    optimistic: Option<crate::redis::Updates>,
 }
 
 /// The parts of a keeper that the services do not need.
@@ -51,8 +53,6 @@ pub struct Keeper {
 struct KeeperExtras {
     /// The embedded engine, which other keepers may share.
     embedded: Option<Arc<EmbeddedEngine>>,
-    /// Optimistic updates, which need a single Redis master.
-    optimistic: Option<Updates>,
     _flush: Option<FlushOnDrop>,
 }
 
@@ -80,11 +80,12 @@ impl Keeper {
     /// - One server: `redis://user:password@host:port/database`, `rediss://` for TLS, or `unix:///path?db=1`
     /// - Sentinel: `redis+sentinel://host1,host2,host3/master-name/database`
     /// - Cluster: `redis+cluster://host1,host2`
-    /// - Quorum: `quorum://host1,host2,host3`
+    /// - Quorum: `quorum://host1,host2,host3`, or `quorum:URL URL URL` if the nodes differ in their settings
+    /// - etcd and ZooKeeper: `etcd://host1,host2,host3/path`, `zookeeper://host1,host2,host3/path`
     ///
-    /// [`RedisConfig::from_url`](crate::redis::RedisConfig::from_url) describes the full syntax.
+    /// The [guide](crate::guide::choosing#connecting) has the full syntax and the parameters, such as time limits and
+    /// certificates. [`KeeperBuilder`] sets how the client behaves.
     ///
-    /// The server must be Redis 6.2, Valkey 7.2, or later. See [`KeeperBuilder`] for limits and other settings.
     /// A service that may start before its server uses [`connect_lazy`](Self::connect_lazy).
     ///
     /// # Errors
@@ -137,21 +138,19 @@ impl Keeper {
         }
         let renewal = Arc::downgrade(&core.renewal);
         engine.enroll(renewal);
-        Self::new(core, Some(engine), None, flush)
+        Self::new(core, Some(engine), flush)
     }
 
-    fn new(
-        core: Arc<Core>,
-        embedded: Option<Arc<EmbeddedEngine>>,
-        optimistic: Option<Updates>,
-        flush: Option<Duration>,
-    ) -> Self {
+    fn new(core: Arc<Core>, embedded: Option<Arc<EmbeddedEngine>>, flush: Option<Duration>) -> Self {
         let extras = Arc::new(KeeperExtras {
             embedded,
-            optimistic,
             _flush: flush.map(|limit| FlushOnDrop::new(&core, limit)),
         });
-        Self { core, extras }
+        Self {
+            core,
+            extras,
+            optimistic: None,
+        }
     }
 
     /// Blocks the calling thread until `future` completes. Intended for synchronous programs.
@@ -168,14 +167,6 @@ impl Keeper {
     /// The errors of the future, and [`Error::Invalid`] inside async code on a thread that runs async tasks. Use `.await` there.
     pub fn block_on<T, E: From<Error>>(&self, future: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         block_on(&self.core, future)?
-    }
-
-    /// Returns the API for optimistic updates of keys on this keeper's server.
-    ///
-    /// Returns `None` on a cluster, a quorum, etcd, ZooKeeper or the embedded engine.
-    #[must_use]
-    pub fn optimistic(&self) -> Option<Updates> {
-        self.extras.optimistic.clone()
     }
 
     /// The number of requests that this keeper has sent to its server or embedded engine.

@@ -36,7 +36,7 @@ const MAX_PARTIES: u32 = 10_000;
 /// to a replica that had not received an arrival, the round is broken.
 ///
 /// On **etcd and ZooKeeper**, a round survives the loss of any minority of the members. A crashed participant breaks
-/// the barrier after its session's [timeout](crate::KeeperBuilder::session_timeout).
+/// the barrier after its session's [timeout](crate::guide::consensus#sessions).
 ///
 /// A barrier expires after an hour without use. On etcd and ZooKeeper, an intact barrier without participants
 /// expires after a minute, or earlier with the session of the keeper that used it last.

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::redis::{RedisConfig, load_scripts};
 use lockkeeper::{HoldState, Layout, Lease, MutexGuard};
 use redis::Value;
 use tokio::task::JoinSet;
@@ -121,8 +120,12 @@ async fn renewal(stage: &Stage, layout: Layout, number: usize, lease: Duration, 
     let server = &stage.server;
     let period = lease / 3;
     // A script that the server lacks is sent twice.
-    let config = RedisConfig::from_url(&server.url()).expect("the URL is valid");
-    load_scripts(config).await.expect("the server answers");
+    let loaded = lockkeeper::Keeper::builder().load_scripts(&server.url()).await;
+    loaded
+        .expect("the URL is valid")
+        .remove(0)
+        .1
+        .expect("the server answers");
     let client = Lockkeeper::connect(&server.url(), layout, true).await;
     let taking = Instant::now();
     let guards = acquire(

@@ -145,7 +145,7 @@ impl RedisServer {
     pub fn unix_url(&self) -> String {
         let socket = launch::socket_path(self.folder.path());
         match &self.builder.password {
-            Some(password) => format!("redis+unix://{}?pass={}", socket.display(), percent_encoded(password)),
+            Some(password) => format!("redis+unix://:{}@{}", percent_encoded(password), socket.display()),
             None => format!("redis+unix://{}", socket.display()),
         }
     }

@@ -32,11 +32,12 @@ use crate::backend::redis::QuorumConfig;
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
 use crate::base::task;
+use crate::connect::url::invalid;
 use crate::engine::{
     Answer, Cause, Cursor, Engine, Lane, Listing, ObjectSpec, ProcessFuture, ProcessRequest, Reply, SignalTable, Step,
     StepError, StepFuture, Subscription, Target, Topic,
 };
-use crate::error::{Error, UrlError};
+use crate::error::Error;
 
 /// Minimum wait for the remaining nodes once a majority is connected, so that duplicate nodes are detected at once.
 const CONNECT_GRACE: Duration = Duration::from_millis(50);
@@ -82,11 +83,11 @@ struct QuorumCall {
 
 impl QuorumEngine {
     /// Creates an engine that connects on first use.
-    pub(crate) fn new(config: QuorumConfig, clock: Arc<dyn Clock>, keeper: Handle) -> Result<Arc<Self>, Error> {
+    pub(crate) fn new(config: QuorumConfig, clock: Arc<dyn Clock>, keeper: Handle) -> Arc<Self> {
         let node = |config| QuorumNode::new(config, &clock, &keeper);
         let quorum = Arc::new(Quorum {
             majority: config.nodes.len() / 2 + 1,
-            nodes: config.nodes.into_iter().map(node).collect::<Result<_, _>>()?,
+            nodes: config.nodes.into_iter().map(node).collect(),
             clock,
             keeper,
             owners: OwnerStates::default(),
@@ -96,7 +97,7 @@ impl QuorumEngine {
             has_tried_connecting: AtomicBool::new(false),
         });
         let signals = signals::start(&quorum);
-        Ok(Arc::new(Self { quorum, signals }))
+        Arc::new(Self { quorum, signals })
     }
 }
 
@@ -199,7 +200,7 @@ impl Engine for QuorumEngine {
             let connected = task::request_on(&quorum.keeper, Arc::clone(quorum).connect()).await;
             connected.map_err(|error| error.into_nameless_error("connecting"))?;
             if (0..quorum.nodes.len()).any(|node| quorum.is_duplicate(node)) {
-                return Err(UrlError::Limit(DUPLICATE_NODE).into());
+                return Err(invalid(DUPLICATE_NODE));
             }
             Ok(())
         })

@@ -8,7 +8,6 @@ use super::QuorumCall;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::{Clock, Moment};
 use crate::engine::{Cause, StepError};
-use crate::error::Error;
 
 /// The run number of a durable node, whose restarts are not tracked.
 const UNTRACKED_RUN: u64 = 0;
@@ -21,11 +20,11 @@ pub(super) struct QuorumNode {
 }
 
 impl QuorumNode {
-    pub(super) fn new(config: RedisConfig, clock: &Arc<dyn Clock>, keeper: &Handle) -> Result<Self, Error> {
-        Ok(Self {
+    pub(super) fn new(config: RedisConfig, clock: &Arc<dyn Clock>, keeper: &Handle) -> Self {
+        Self {
             name: config.server(),
-            engine: RedisEngine::new(config, Arc::clone(clock), keeper.clone())?,
-        })
+            engine: RedisEngine::new(config, Arc::clone(clock), keeper.clone()),
+        }
     }
 
     /// The `run_id` of the server process, if it is known.

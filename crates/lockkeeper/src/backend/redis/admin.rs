@@ -19,7 +19,7 @@ use crate::error::{Error, Refusal};
 pub(super) async fn connect(mut config: RedisConfig) -> Result<Connection, Error> {
     // With a quarantine configured, connecting could start one on the server.
     config.quarantine = None;
-    let server = Arc::new(Server::new(config, Arc::new(SystemClock))?);
+    let server = Arc::new(Server::new(config, Arc::new(SystemClock)));
     Connection::open(&server).await.map_err(connecting_error)
 }
 
@@ -36,7 +36,7 @@ pub(crate) async fn delete_keys(log: &TrialLog) -> Result<(), Error> {
 }
 
 async fn delete_on(config: RedisConfig, keys: BTreeSet<Vec<u8>>) -> Result<(), Error> {
-    let limit = config.response_limit;
+    let limit = config.options.response_limit;
     let connection = &connect(config).await?;
     let delete = |key: Vec<u8>| async move {
         match request(connection, cmd("EXISTS").arg(&key), limit).await {

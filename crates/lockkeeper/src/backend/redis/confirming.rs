@@ -101,11 +101,13 @@ impl PoolCheckout<'_> {
     }
 }
 
-/// The `WAIT` that follows a grant or renewal, if confirmation is configured. It times out before `until`.
+/// The `WAIT` that follows a grant or renewal, if confirmation is configured.
+///
+/// It times out after half of the response limit, and before `until`.
 pub(super) fn wait_command(config: &RedisConfig, until: Instant) -> Option<Cmd> {
     (config.replicas > 0).then(|| {
         let left = until.saturating_duration_since(Instant::now());
-        let limit = config.replica_limit.min(left - left / 8);
+        let limit = (config.options.response_limit / 2).min(left - left / 8);
         // A timeout of 0 would wait forever.
         let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1);
         let mut command = redis::cmd("WAIT");

@@ -17,7 +17,6 @@ use super::config::RedisConfig;
 use super::refusal::{is_dropped, not_connected, without_resp3};
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::StepError;
-use crate::error::UrlError;
 
 /// The address of a server. A failover retires the endpoint of the old master.
 pub(super) struct Endpoint {
@@ -27,15 +26,12 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Validates credentials and TLS files, so that a bad configuration fails before the first connection.
-    pub(super) fn new(config: RedisConfig) -> Result<Arc<Self>, UrlError> {
-        config.check_credentials()?;
-        config.check_tls()?;
-        Ok(Arc::new(Self {
+    pub(super) fn new(config: RedisConfig) -> Arc<Self> {
+        Arc::new(Self {
             config,
             is_retired: AtomicBool::new(false),
             retirement: Notify::new(),
-        }))
+        })
     }
 
     /// Whether another server has become the master. The client then ignores replies from this one.
@@ -141,9 +137,9 @@ async fn open(
     address: &HostAddress,
     settings: AsyncConnectionConfig,
 ) -> RedisResult<DriverConnection> {
-    let stream = address.open(target.tls.as_ref()).await?;
+    let stream = address.open(target.options.tls.as_ref()).await?;
     let (connection, task) =
-        MultiplexedConnection::new_with_config(target.info.redis_settings(), stream, settings).await?;
+        MultiplexedConnection::new_with_config(&target.driver_settings(), stream, settings).await?;
     let task = Some(tokio::spawn(task.boxed()).abort_handle());
     Ok(DriverConnection { connection, task })
 }
@@ -151,7 +147,7 @@ async fn open(
 /// Whether the server replies to `PING`, but closes the same connection at `HELLO`, as twemproxy does.
 async fn closes_at_hello(target: &RedisConfig, address: &HostAddress) -> bool {
     let probe = async {
-        let mut stream = BufReader::new(address.open(target.tls.as_ref()).await.ok()?);
+        let mut stream = BufReader::new(address.open(target.options.tls.as_ref()).await.ok()?);
         let mut reply = String::new();
         stream.write_all(&cmd("PING").get_packed_command()).await.ok()?;
         (&mut stream).take(1_024).read_line(&mut reply).await.ok()?;
@@ -159,12 +155,12 @@ async fn closes_at_hello(target: &RedisConfig, address: &HostAddress) -> bool {
         stream.write_all(&cmd("HELLO").arg(3).get_packed_command()).await.ok()?;
         stream.read_u8().await.err()
     };
-    matches!(timeout(target.connect_limit / 2, probe).await, Ok(Some(_)))
+    matches!(timeout(target.options.connect_limit / 2, probe).await, Ok(Some(_)))
 }
 
 /// Connects to a Unix socket, or with the certificates in a user's `redis::Client`, which only the driver can read.
 async fn open_by_driver(target: &RedisConfig, settings: &AsyncConnectionConfig) -> RedisResult<DriverConnection> {
-    let client = Client::open(target.info.clone())?;
+    let client = Client::open(target.info.clone().set_redis_settings(target.driver_settings()))?;
     let connection = client.get_multiplexed_async_connection_with_config(settings).await?;
     Ok(DriverConnection { connection, task: None })
 }

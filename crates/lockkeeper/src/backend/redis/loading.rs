@@ -8,7 +8,7 @@ use redis::cmd;
 use tokio::time::Instant;
 
 use super::cluster::ClusterSurvey;
-use super::config::RedisConfig;
+use super::config::Deployment;
 use super::connection::Connection;
 use super::connection::quarantine::QUARANTINE_SCRIPT;
 use super::connection::sharding::PROBE;
@@ -59,7 +59,8 @@ impl fmt::Debug for LuaScript {
 
 /// Returns all scripts of this version of the library.
 ///
-/// An administrator loads them where keepers may not: see [`RedisConfig::preloaded_scripts`].
+/// An administrator loads them where keepers may not: see
+/// [`KeeperBuilder::load_scripts`](crate::KeeperBuilder::load_scripts).
 ///
 /// ```
 /// let scripts = lockkeeper::redis::scripts();
@@ -83,91 +84,40 @@ pub fn scripts() -> Vec<LuaScript> {
     scripts
 }
 
-/// Loads all [`scripts`] into one server, and returns them.
-///
-/// A server loses its scripts when it restarts, and a promoted replica never had them. [`load_scripts_everywhere`]
-/// covers a whole deployment. Must be called on a tokio runtime.
-///
-/// # Errors
-/// Those of [`Keeper::connect`](crate::Keeper::connect); [`Error::Refused`] if the user may not run `SCRIPT LOAD`.
-///
-/// # Cancelling
-/// Some scripts may have been loaded.
-pub async fn load_scripts(config: RedisConfig) -> Result<Vec<LuaScript>, Error> {
-    load_server(config).await
-}
+/// The address of each server, and whether it has the scripts now.
+type LoadResults = Vec<(String, Result<(), Error>)>;
 
-/// The result of loading the scripts into one server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Loaded {
-    /// The server's address, without credentials.
-    pub server: String,
-    /// Why loading failed, or `None` if it succeeded.
-    pub error: Option<Error>,
-}
-
-/// Loads all [`scripts`] into every server of a deployment.
+/// Loads all [`scripts`] into each master and its connected replicas.
 ///
-/// `nodes` comes from [`RedisConfig::all_from_url`]. The scripts go to each master, including all masters of a cluster,
-/// and to its connected replicas. A failure on one server does not stop the others. Must be called on a tokio runtime.
-///
-/// # Errors
-/// Those of [`Keeper::connect`](crate::Keeper::connect), if the master behind sentinels or all given nodes of a cluster
-/// are unreachable.
-///
-/// # Cancelling
-/// Some scripts may have been loaded.
-///
-/// ```no_run
-/// # async fn example() -> Result<(), lockkeeper::Error> {
-/// use lockkeeper::redis::{RedisConfig, load_scripts_everywhere};
-///
-/// let nodes = RedisConfig::all_from_url("redis+sentinel://one.example,two.example,three.example/the-master")?;
-/// for loaded in load_scripts_everywhere(nodes).await? {
-///     println!("{}: {:?}", loaded.server, loaded.error);
-/// }
-/// # Ok(()) }
-/// ```
-pub async fn load_scripts_everywhere(nodes: Vec<RedisConfig>) -> Result<Vec<Loaded>, Error> {
-    load_deployment(nodes).await
-}
-
-// The next two futures are boxed so that they are compiled here, and not again in each crate that awaits them.
-
+/// The future is boxed so that it is compiled here, and not again in each crate that awaits it.
 #[inline(never)]
-fn load_server(config: RedisConfig) -> BoxFuture<'static, Result<Vec<LuaScript>, Error>> {
-    Box::pin(async move { load_into(&admin::connect(config).await?).await })
-}
-
-#[inline(never)]
-fn load_deployment(mut nodes: Vec<RedisConfig>) -> BoxFuture<'static, Result<Vec<Loaded>, Error>> {
+pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Result<LoadResults, Error>> {
     Box::pin(async move {
-        if nodes.iter().any(|node| node.of_cluster) {
-            nodes = ClusterSurvey::of(&nodes).await?.masters;
-        }
+        let masters = match &deployment {
+            Deployment::Cluster(seeds) => ClusterSurvey::of(seeds).await?.masters,
+            _ => deployment.nodes().to_vec(),
+        };
         let mut results = Vec::new();
-        let mut report = |server, error| results.push(Loaded { server, error });
-        for node in nodes {
+        for node in masters {
             match admin::connect(node.clone()).await {
                 Ok(master) => {
-                    report(master.endpoint.config.server(), load_into(&master).await.err());
+                    results.push((master.endpoint.config.server(), load_into(&master).await));
                     for replica in replicas(&master).await {
-                        report(replica.server(), load_server(replica).await.err());
+                        let server = replica.server();
+                        results.push((server, async { load_into(&admin::connect(replica).await?).await }.await));
                     }
                 }
                 Err(error) if node.has_sentinels() => return Err(error),
-                Err(error) => report(node.server(), Some(error)),
+                Err(error) => results.push((node.server(), Err(error))),
             }
         }
         Ok(results)
     })
 }
 
-async fn load_into(connection: &Connection) -> Result<Vec<LuaScript>, Error> {
+async fn load_into(connection: &Connection) -> Result<(), Error> {
     let began = Instant::now();
-    let scripts = scripts();
-    for script in &scripts {
+    for script in scripts() {
         let limit = LOAD_TIMEOUT.saturating_sub(began.elapsed());
         let reply = admin::request(connection, cmd("SCRIPT").arg("LOAD").arg(&script.text), limit).await?;
         if text(&reply) != Some(&script.hash) {
@@ -175,5 +125,5 @@ async fn load_into(connection: &Connection) -> Result<Vec<LuaScript>, Error> {
             return Err(connecting_error(StepError::none(Cause::Unreachable(detail))));
         }
     }
-    Ok(scripts)
+    Ok(())
 }

@@ -57,13 +57,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::admin::delete_keys;
-pub use self::config::RedisConfig;
-pub(crate) use self::config::{Deployment, QuorumConfig, TrialLog};
+pub(crate) use self::config::{Deployment, QuorumConfig, RedisConfig, TrialLog};
 use self::confirming::ConfirmingPool;
 use self::connection::sharding::{Sharding, is_cross_slot};
-pub use self::diagnosis::{diagnose, diagnose_all};
+pub(crate) use self::diagnosis::diagnose;
 use self::hedging::perform;
-pub use self::loading::{Loaded, LuaScript, load_scripts, load_scripts_everywhere, scripts};
+pub(crate) use self::loading::load_scripts;
+pub use self::loading::{LuaScript, scripts};
 use self::reconnecting::ReconnectingConnection;
 use self::server::Server;
 use self::uptime::ServerRun;
@@ -91,8 +91,8 @@ pub(crate) struct RedisEngine {
 
 impl RedisEngine {
     /// Creates an engine that connects on first use. Its background work runs on `keeper`.
-    pub(crate) fn new(config: RedisConfig, clock: Arc<dyn Clock>, keeper: Handle) -> Result<Arc<Self>, Error> {
-        let server = Arc::new(Server::new(config, clock)?);
+    pub(crate) fn new(config: RedisConfig, clock: Arc<dyn Clock>, keeper: Handle) -> Arc<Self> {
+        let server = Arc::new(Server::new(config, clock));
         let engine = Arc::new(Self {
             background: ReconnectingConnection::new(&server, keeper.clone()),
             foreground: RwLock::default(),
@@ -105,7 +105,7 @@ impl RedisEngine {
             engine.server.watch(&keeper);
             spawn(&keeper, reset_after_failovers(failovers, Arc::downgrade(&engine)));
         }
-        Ok(engine)
+        engine
     }
 
     /// Creates an engine and connects.
@@ -115,14 +115,14 @@ impl RedisEngine {
         clock: Arc<dyn Clock>,
         keeper: Handle,
     ) -> Result<Arc<Self>, Error> {
-        let engine = Self::new(config, clock, keeper)?;
+        let engine = Self::new(config, clock, keeper);
         engine.ready().await?;
         Ok(engine)
     }
 
     /// Starts opening the background connection, if there is none. The caller needs no tokio runtime.
     pub(crate) fn reach(&self) -> BoxFuture<'static, Result<(), StepError>> {
-        let (background, limit) = (Arc::clone(&self.background), self.server.config.connect_limit);
+        let (background, limit) = (Arc::clone(&self.background), self.server.config.options.connect_limit);
         self.on_keeper(async move { background.connection(Instant::now() + limit * 2).await.map(drop) })
     }
 
@@ -172,7 +172,7 @@ impl RedisEngine {
         if config.has_sentinels() || config.replicas == 0 && config.quarantine.is_none() {
             return Ok(());
         }
-        let (background, limit) = (Arc::clone(&self.background), config.response_limit);
+        let (background, limit) = (Arc::clone(&self.background), config.options.response_limit);
         let sharding = self.on_keeper(async move {
             let until = Instant::now() + limit;
             Ok(timeout_at(until, background.connection(until).await?.sharding()).await)
@@ -196,7 +196,7 @@ impl RedisEngine {
         spawn(&self.background.runtime, async move {
             let mut command = ::redis::cmd("CONFIG");
             command.arg("GET").arg("min-replicas-*");
-            let until = Instant::now() + server.config.response_limit;
+            let until = Instant::now() + server.config.options.response_limit;
             // A user without permission for `CONFIG GET` gets no warning.
             if let Ok(connection) = background.connection(until).await
                 && let Ok(reply) = connection.request(&command, until).await

@@ -8,7 +8,10 @@ const ID_PREFIX: &str = ":lockkeeper-";
 
 pub(super) fn connection_name(config: &RedisConfig) -> String {
     let Process { host, pid, .. } = Process::current();
-    format!("{}@{host}:{pid}{ID_PREFIX}{}", config.client_name, config.process)
+    format!(
+        "{}@{host}:{pid}{ID_PREFIX}{}",
+        config.options.client_name, config.process
+    )
 }
 
 pub(super) fn parse_name(name: &str) -> Option<(ProcessId, Process)> {

@@ -159,7 +159,7 @@ pub(super) fn is_replica(cause: &Cause) -> bool {
 /// plain `PING`, without credentials.
 pub(super) async fn plain_text_port(config: &RedisConfig, delay: Duration) -> StepError {
     let probe = async {
-        let advice = config.tls.as_ref()?.plain_text_advice();
+        let advice = config.options.tls.as_ref()?.plain_text_advice();
         tokio::time::sleep(delay).await;
         let mut stream = TcpStream::connect(config.host_and_port()?).await.ok()?;
         stream.write_all(b"PING\r\n").await.ok()?;
@@ -175,7 +175,11 @@ pub(super) async fn plain_text_port(config: &RedisConfig, delay: Duration) -> St
 fn tls_cause(config: &RedisConfig, error: &RedisError) -> Option<Cause> {
     // The driver reports its `Arc` as the source, rather than the error inside.
     let shared: &Arc<dyn Error + Send + Sync> = error.source()?.downcast_ref()?;
-    config.tls.as_ref()?.cause(&config.server(), shared.downcast_ref()?)
+    config
+        .options
+        .tls
+        .as_ref()?
+        .cause(&config.server(), shared.downcast_ref()?)
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ use super::sentinel::Sentinels;
 use super::uptime::Uptime;
 use crate::base::clock::{Clock, Moment};
 use crate::engine::StepError;
-use crate::error::Error;
 
 /// A logical server: a fixed address, or the current master of a Sentinel deployment.
 pub(super) struct Server {
@@ -39,12 +38,12 @@ enum Locator {
 }
 
 impl Server {
-    pub(super) fn new(config: RedisConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
+    pub(super) fn new(config: RedisConfig, clock: Arc<dyn Clock>) -> Self {
         let locator = match config.sentinels() {
-            Some(sentinels) => Locator::Sentinels(Arc::new(Sentinels::new(&config, sentinels)?)),
-            None => Locator::Fixed(Endpoint::new(config.clone())?),
+            Some(sentinels) => Locator::Sentinels(Arc::new(Sentinels::new(&config, sentinels))),
+            None => Locator::Fixed(Endpoint::new(config.clone())),
         };
-        Ok(Self {
+        Self {
             config,
             clock,
             uptime: Uptime::default(),
@@ -53,7 +52,7 @@ impl Server {
             round_trips: AtomicU64::new(0),
             silent_since: AtomicU64::new(0),
             demotions: AtomicU64::new(0),
-        })
+        }
     }
 
     /// Starts watching for failovers, on the keeper's runtime.

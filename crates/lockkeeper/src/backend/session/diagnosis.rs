@@ -16,7 +16,7 @@ impl SessionEngine {
     pub(super) async fn diagnose_members(self: Arc<Self>) -> Result<Vec<Diagnosis>, StepError> {
         let (addresses, limit) = (
             self.config.addresses(),
-            self.config.connect_limit + self.config.response_limit,
+            self.config.options.connect_limit + self.config.options.response_limit,
         );
         let surveys = (0..addresses.len()).map(|member| self.within(limit, self.ensemble.survey(member)));
         let (members, session) = join(join_all(surveys), self.session()).await;
@@ -132,12 +132,12 @@ fn check_unity(serving: &[&MemberFacts], out: &mut Findings) {
 }
 
 fn check_security(config: &ConsensusConfig, out: &mut Findings) {
-    if !config.is_local() && !config.has_credentials() {
+    if !config.is_local() && !config.options.has_credentials() {
         out.add(Warning, "no-password", "the client has no credentials")
             .why("Any client that reaches the servers can acquire and release the same locks.")
-            .remedy("Use a password or a client certificate, and add require-auth=yes to the URL.");
+            .remedy("Use a password or a client certificate, and add require-auth=true to the URL.");
     }
-    if !config.is_local() && config.tls.is_none() {
+    if !config.is_local() && config.options.tls.is_none() {
         out.add(Warning, "plain-text", "the connection is not encrypted")
             .why("An eavesdropper can read passwords, and use them to release locks.")
             .remedy("Use etcds:// or zookeepers://.");

@@ -9,7 +9,7 @@ use super::{SessionEngine, barrier, latch, semaphore};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
-use crate::base::process::{Process, ProcessId, label};
+use crate::base::process::{Process, ProcessId};
 use crate::base::token::Token;
 use crate::engine::{Holder, Inspection, ProcessList, QueuedWaiter, StepError, Target};
 
@@ -110,8 +110,8 @@ pub(super) async fn force_release(
 /// Stores the description of this process, which then lasts as long as the session's holds.
 pub(super) async fn record_process(engine: &SessionEngine, session: &dyn Session) {
     let Some(id) = engine.recorded_process else { return };
-    let Process { host, pid, program, .. } = Process::current();
-    let program = engine.config.client_name.as_deref().map_or(program, label);
+    let Process { host, pid, .. } = Process::current();
+    let program = &engine.config.options.client_name;
     let mut change = NameChange::of(&record_name(id));
     change.add.push(NewEntry {
         text: Some(format!("{host} {pid} {program}").into()),

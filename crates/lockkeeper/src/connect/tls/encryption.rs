@@ -13,12 +13,13 @@ use tokio_rustls::TlsConnector;
 
 use super::TlsSettings;
 use crate::connect::ServerStream;
+use crate::connect::url::invalid;
 use crate::engine::Cause;
-use crate::error::{TlsFault, UrlError};
+use crate::error::{Error, TlsFault};
 
 impl TlsSettings {
     /// Checks the files and the provider, so that a bad configuration fails before the first connection.
-    pub(crate) fn check(&self) -> Result<(), UrlError> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         // The system's certificates take long to read, and are not needed here.
         self.client_config(Vec::new).map(drop)
     }
@@ -32,7 +33,7 @@ impl TlsSettings {
         Ok(Box::new(connector.connect(name, stream).await?))
     }
 
-    fn client_config(&self, system_roots: fn() -> Vec<CertificateDer<'static>>) -> Result<ClientConfig, UrlError> {
+    fn client_config(&self, system_roots: fn() -> Vec<CertificateDer<'static>>) -> Result<ClientConfig, Error> {
         let mut roots = RootCertStore::empty();
         match &self.ca {
             Some(ca) if roots.add_parsable_certificates(certificates(ca)?).0 == 0 => {
@@ -43,7 +44,7 @@ impl TlsSettings {
         }
         let builder = ClientConfig::builder_with_provider(provider()?)
             .with_safe_default_protocol_versions()
-            .map_err(|_| UrlError::Tls("the process's rustls provider supports neither TLS 1.2 nor TLS 1.3"))?
+            .map_err(|_| invalid("the process's rustls provider supports neither TLS 1.2 nor TLS 1.3"))?
             .with_root_certificates(roots);
         let mut config = match &self.identity {
             Some((certificate, file)) => {
@@ -75,7 +76,7 @@ impl TlsSettings {
 }
 
 /// The process's own provider if it has installed one, or else that of the cargo feature. This installs none.
-fn provider() -> Result<Arc<CryptoProvider>, UrlError> {
+fn provider() -> Result<Arc<CryptoProvider>, Error> {
     let built_in: &[fn() -> CryptoProvider] = &[
         #[cfg(feature = "tls-ring")]
         rustls::crypto::ring::default_provider,
@@ -84,22 +85,22 @@ fn provider() -> Result<Arc<CryptoProvider>, UrlError> {
     ];
     let installed = CryptoProvider::get_default().cloned();
     let provider = installed.or_else(|| built_in.first().map(|provider| Arc::new(provider())));
-    provider.ok_or(UrlError::Tls(
+    provider.ok_or_else(|| invalid(
         "TLS has no cryptography provider: call rustls's CryptoProvider::install_default before connecting, or enable \
          Lockkeeper's cargo feature \"tls\" or \"tls-ring\"",
     ))
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, UrlError> {
+fn read(file: &Path) -> Result<Vec<u8>, Error> {
     std::fs::read(file).map_err(|error| unusable(file, &error.to_string()))
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, UrlError> {
+fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     Ok(CertificateDer::pem_slice_iter(&read(file)?).flatten().collect())
 }
 
-fn unusable(file: &Path, problem: &str) -> UrlError {
-    UrlError::Certificate(format!("the TLS file {} cannot be used: {problem}", file.display()))
+fn unusable(file: &Path, problem: &str) -> Error {
+    invalid(format!("the TLS file {} cannot be used: {problem}", file.display()))
 }
 
 fn classify(error: &rustls::Error) -> TlsFault {

@@ -8,7 +8,8 @@ mod encryption;
 
 use std::path::PathBuf;
 
-use crate::error::UrlError;
+use super::url::{UrlParameters, invalid, missing_feature};
+use crate::error::Error;
 
 /// The files and names for TLS.
 #[derive(Clone, Debug)]
@@ -30,18 +31,35 @@ pub(crate) struct TlsSettings {
 }
 
 impl TlsSettings {
-    /// Trusts the system's certificate authorities, and presents no certificate.
-    pub(crate) const fn new(plain_scheme: &'static str) -> Result<Self, UrlError> {
-        if !cfg!(feature = "tls-no-provider") {
-            return Err(UrlError::MissingFeature("tls"));
+    /// Reads the parameters `tls-*`. Returns `None` for a connection in plain text, which must not have any.
+    pub(super) fn read(
+        parameters: &UrlParameters,
+        plain_scheme: &'static str,
+        is_encrypted: bool,
+    ) -> Result<Option<Self>, Error> {
+        let values = ["tls-ca", "tls-cert", "tls-key", "tls-server-name"].map(|name| parameters.get(name));
+        let [ca, certificate, key, server_name] = values;
+        if !is_encrypted {
+            let advice = || {
+                invalid(format!(
+                    "TLS settings need a URL with {plain_scheme}s://, but this one is in plain text"
+                ))
+            };
+            return values.iter().all(Option::is_none).then_some(None).ok_or_else(advice);
         }
-        Ok(Self {
-            ca: None,
-            identity: None,
-            server_name: None,
+        if !cfg!(feature = "tls-no-provider") {
+            return Err(missing_feature("tls"));
+        }
+        if certificate.is_some() != key.is_some() {
+            return Err(invalid("tls-cert and tls-key belong together: give both or none"));
+        }
+        Ok(Some(Self {
+            ca: ca.map(PathBuf::from),
+            identity: certificate.map(PathBuf::from).zip(key.map(PathBuf::from)),
+            server_name: server_name.map(str::to_owned),
             alpn: None,
             plain_scheme,
-        })
+        }))
     }
 
     /// What to do about a port that does not speak TLS.
@@ -53,15 +71,15 @@ impl TlsSettings {
     }
 }
 
-/// In this build [`TlsSettings::new`] fails, so nothing calls these.
+/// In this build [`TlsSettings::read`] fails, so nothing calls these.
 #[cfg(not(feature = "tls-no-provider"))]
 impl TlsSettings {
-    pub(crate) const fn check(&self) -> Result<(), UrlError> {
-        Err(UrlError::MissingFeature("tls"))
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        Err(missing_feature("tls"))
     }
 
     pub(super) async fn encrypt(&self, _: &str, _: tokio::net::TcpStream) -> std::io::Result<super::ServerStream> {
-        Err(std::io::Error::other(UrlError::MissingFeature("tls")))
+        Err(std::io::Error::other(missing_feature("tls")))
     }
 
     pub(crate) const fn cause(&self, _: &str, _: &std::io::Error) -> Option<crate::engine::Cause> {

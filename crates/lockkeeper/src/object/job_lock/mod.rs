@@ -43,7 +43,7 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 /// grant, another run may start.
 ///
 /// On **etcd and ZooKeeper**, a run and its period survive the loss of any minority of the members. The session's
-/// [timeout](crate::KeeperBuilder::session_timeout) replaces the lease of a crashed run. **etcd** restarts its timers
+/// [timeout](crate::guide::consensus#sessions) replaces the lease of a crashed run. **etcd** restarts its timers
 /// with each election or restart. After one, a period ends two seconds late by the clients' wall clocks, so these
 /// must agree to within two seconds.
 ///

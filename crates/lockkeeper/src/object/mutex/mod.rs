@@ -85,7 +85,7 @@ impl Keeper {
     /// the queue. There is no local hand-off, so every unlock sends a request.
     ///
     /// On etcd and ZooKeeper, a crashed waiter keeps its position until its session's
-    /// [timeout](crate::KeeperBuilder::session_timeout).
+    /// [timeout](crate::guide::consensus#sessions).
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {

@@ -32,7 +32,7 @@ use crate::keeper::Keeper;
 ///
 /// On **etcd and ZooKeeper**, readers and writers instead share one queue, and are served in its order. The writers
 /// of one process join it one at a time. A crashed caller keeps its position until its session's
-/// [timeout](crate::KeeperBuilder::session_timeout).
+/// [timeout](crate::guide::consensus#sessions).
 ///
 /// # What it promises
 /// A writer never overlaps with another holder before their deadlines, under the same conditions as for

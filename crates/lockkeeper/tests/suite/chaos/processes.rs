@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::{HoldState, Keeper, Layout, Lease, Mutex, MutexGuard, Polling};
 use lockkeeper_testkit::history::{History, RecordedHold, Recorder, Sharing};
 use lockkeeper_testkit::register::{RegisterClient, RegisterServer};
-use lockkeeper_testkit::{Process, RedisServer, boot_time_ns, wait_until};
+use lockkeeper_testkit::{Process, RedisServer, boot_time_ns, wait_until, with_parameters};
 use redis::cmd;
 
 use crate::fixture::worker;
@@ -294,8 +294,11 @@ pub(crate) fn work(arguments: &[&str]) {
         .build()
         .unwrap();
     runtime.block_on(async {
-        let builder = Keeper::builder().response_limit(ms(500)).fair_grace(ms(500));
-        let keeper = builder.connect(url).await.unwrap();
+        let builder = Keeper::builder().fair_grace(ms(500));
+        let keeper = builder
+            .connect(&with_parameters(url, "response-limit=500ms"))
+            .await
+            .unwrap();
         let mut tasks = tokio::task::JoinSet::new();
         for task in 0..TASKS {
             let caller = Caller {

@@ -41,8 +41,9 @@ async fn run(bed: Bed) {
         let file = folder.join(format!("keeper-{number}.jsonl"));
         let recorder = Recorder::open(&file, format!("keeper-{number}")).unwrap();
         files.push(file);
-        let builder = Keeper::builder().response_limit(ms(300));
-        let keeper = builder.connect(&bed.forgetful_url()).await.unwrap();
+        let keeper = Keeper::connect(&(bed.forgetful_url() + "&response-limit=300ms"))
+            .await
+            .unwrap();
         for name in NAMES {
             for renewed in [false, true] {
                 let lease = if renewed {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use lockkeeper::Keeper;
 use lockkeeper_testkit::history::History;
 use lockkeeper_testkit::history::checker::Fault;
 use lockkeeper_testkit::{ReplicatedGroup, boot_time_ns, wait_until};
@@ -54,12 +53,7 @@ impl Run {
         let group = ReplicatedGroup::builder().failover_timeout(ms(3000)).start().await;
         let mut keepers = Vec::new();
         for _ in 0..KEEPERS {
-            let builder = Keeper::builder();
-            let builder = match replicas {
-                Some(count) => builder.replicas(count),
-                None => builder,
-            };
-            keepers.push(keeper_with(&group, builder).await);
+            keepers.push(keeper_with(&group, &format!("replicas={}", replicas.unwrap_or(0))).await);
         }
         let names = ["hot", "warm"].map(str::to_owned);
         let callers = Callers::start(keepers, &names, group.sentinels()[0].folder());

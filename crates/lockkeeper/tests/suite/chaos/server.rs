@@ -186,9 +186,7 @@ async fn chaos(server: &RedisServer, exclusive: bool, mischief: impl AsyncFn(&Re
 }
 
 async fn server_keeper(server: &RedisServer) -> Keeper {
-    Keeper::builder()
-        .response_limit(Duration::from_millis(500))
-        .connect(&server.url())
+    Keeper::connect(&(server.url() + "?response-limit=500ms"))
         .await
         .unwrap()
 }

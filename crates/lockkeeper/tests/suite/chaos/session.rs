@@ -90,8 +90,8 @@ async fn run(store: Store, faults: &[(MemberFault, usize)], length: Duration) {
     let recorder = Recorder::open(&file, "keepers").unwrap();
     // A keeper that knows only one member cannot move, so it loses its holds with that member.
     for (first, count) in [(0, 1), (1, 1), (2, 1), (0, 3), (1, 3)] {
-        let builder = Keeper::builder().session_timeout(SESSION_TIMEOUT);
-        let keeper = builder.connect_lazy(&url_from(&ensemble, first, count)).unwrap();
+        let url = url_from(&ensemble, first, count);
+        let keeper = Keeper::connect_lazy(&format!("{url}?session-timeout={}ms", SESSION_TIMEOUT.as_millis())).unwrap();
         for work in ALL_WORK {
             let worker = Worker {
                 keeper: keeper.clone(),

@@ -29,7 +29,7 @@ use crate::engine::{
     Answer, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalTable, Step,
     StepError, StepFuture, Subscription, Target, Topic,
 };
-use crate::error::{Error, Refusal, UrlError};
+use crate::error::{Error, Refusal};
 
 /// How many redirects one step follows.
 const MAX_REDIRECTS: u32 = 8;
@@ -42,10 +42,10 @@ pub(crate) struct ClusterEngine {
 
 impl ClusterEngine {
     /// Creates an engine that reads the slot map from the `seeds` on first use.
-    pub(crate) fn new(seeds: &[RedisConfig], clock: &Arc<dyn Clock>, keeper: &Handle) -> Result<Arc<Self>, Error> {
-        let shards = Shards::new(seeds, clock, keeper)?;
+    pub(crate) fn new(seeds: &[RedisConfig], clock: &Arc<dyn Clock>, keeper: &Handle) -> Arc<Self> {
+        let shards = Shards::new(seeds, clock, keeper);
         let signals = signals::start(&shards);
-        Ok(Arc::new(Self { shards, signals }))
+        Arc::new(Self { shards, signals })
     }
 
     /// Runs [`Shards::discover`] for a caller that may be outside any tokio runtime.
@@ -65,7 +65,7 @@ async fn in_slot(shards: Arc<Shards>, slot: u16, lane: Lane, step: Step, limit: 
         let result = engine.perform(lane, step.clone(), limit).await;
         let error = result.as_ref().map_or_else(Some, renewal_error);
         match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
-            Some(redirected) => engine = redirected?,
+            Some(redirected) => engine = redirected,
             None => return result,
         }
     }
@@ -85,10 +85,6 @@ fn not_ready(detail: String) -> StepError {
     StepError::none(Cause::Refused(Refusal::NotReady, detail))
 }
 
-fn no_seeds() -> Error {
-    UrlError::Unreadable("a cluster needs at least one host".to_owned()).into()
-}
-
 /// A record lives on the master of its own slot. A process may be connected to any master.
 async fn processes(shards: Arc<Shards>, request: ProcessRequest, limit: Duration) -> Result<ProcessList, StepError> {
     let (shards, until) = (&*shards, Instant::now() + limit);
@@ -98,7 +94,7 @@ async fn processes(shards: Arc<Shards>, request: ProcessRequest, limit: Duration
         ProcessRequest::Read(id) => id,
         ProcessRequest::ListConnected => {
             shards.discover(until).await?;
-            let list = |address| async move { shards.master_at(address).ok()?.processes(request, left()).await.ok() };
+            let list = |address| async move { shards.master_at(address).processes(request, left()).await.ok() };
             let lists = join_all(shards.masters().into_iter().map(list)).await;
             return Ok(ProcessList::merged(lists));
         }
@@ -107,7 +103,7 @@ async fn processes(shards: Arc<Shards>, request: ProcessRequest, limit: Duration
     let result = engine.processes(request, left()).await;
     let error = result.as_ref().err();
     match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
-        Some(redirected) => redirected?.processes(request, left()).await,
+        Some(redirected) => redirected.processes(request, left()).await,
         None => result,
     }
 }
@@ -118,7 +114,7 @@ impl Engine for ClusterEngine {
     }
 
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
-        let limit = (self.shards.template.connect_limit + MAP_TIMEOUT) * 2;
+        let limit = (self.shards.template.options.connect_limit + MAP_TIMEOUT) * 2;
         Box::pin(async move { self.discover(limit).await.map_err(connecting_error) })
     }
 
@@ -147,7 +143,7 @@ impl Engine for ClusterEngine {
                 cursor.masters.clone_from(&masters);
             }
             let engine = match cursor.masters.get(cursor.server) {
-                Some(address) if masters.contains(address) => self.shards.master_at(address.clone())?,
+                Some(address) if masters.contains(address) => self.shards.master_at(address.clone()),
                 Some(_) => return Err(master_replaced()),
                 None => return Err(not_ready("no master of the cluster is known".to_owned())),
             };

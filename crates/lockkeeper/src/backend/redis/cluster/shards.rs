@@ -13,12 +13,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::map::{NodeAddress, Redirect, SlotMap, host_of};
-use super::{no_seeds, not_ready};
+use super::not_ready;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::Clock;
 use crate::base::task;
 use crate::engine::{Cause, Engine, StepError};
-use crate::error::{Error, Refusal};
+use crate::error::Refusal;
 
 /// The shortest pause between two refreshes of the slot map, however many requests fail.
 const MIN_REFRESH_PAUSE: Duration = Duration::from_millis(100);
@@ -70,12 +70,11 @@ struct RoutingTable {
 
 impl Shards {
     /// Starts without a slot map. The settings of the first seed apply to all masters.
-    pub(super) fn new(seeds: &[RedisConfig], clock: &Arc<dyn Clock>, keeper: &Handle) -> Result<Arc<Self>, Error> {
-        let mut template = seeds.first().ok_or_else(no_seeds)?.clone();
-        template.of_cluster = true;
+    pub(super) fn new(seeds: &[RedisConfig], clock: &Arc<dyn Clock>, keeper: &Handle) -> Arc<Self> {
+        let template = seeds[0].clone();
         let engine = |seed: &RedisConfig| RedisEngine::new(seed.clone(), Arc::clone(clock), keeper.clone());
         let table = RoutingTable {
-            seed_engines: seeds.iter().map(engine).collect::<Result<_, _>>()?,
+            seed_engines: seeds.iter().map(engine).collect(),
             ..RoutingTable::default()
         };
         let seeds = seeds.iter().filter_map(RedisConfig::host_and_port);
@@ -90,7 +89,7 @@ impl Shards {
             refresh_wanted: Notify::new(),
         });
         task::spawn(keeper, refresh_on_demand(Arc::downgrade(&shards)));
-        Ok(shards)
+        shards
     }
 
     /// Reads the first slot map, unless there is one. Queries all seeds concurrently, and one reply is enough.
@@ -133,7 +132,7 @@ impl Shards {
         let mut changes = self.changes();
         loop {
             if let Some(engine) = self.known_master(slot) {
-                return engine;
+                return Ok(engine);
             }
             if self.read().seed_engines.is_empty() {
                 self.refresh_wanted.notify_one();
@@ -147,7 +146,7 @@ impl Shards {
     }
 
     /// The engine of a slot's master in the current map.
-    pub(super) fn known_master(&self, slot: u16) -> Option<Result<Arc<RedisEngine>, StepError>> {
+    pub(super) fn known_master(&self, slot: u16) -> Option<Arc<RedisEngine>> {
         let address = self.read().map.master_of(slot)?.clone();
         Some(self.master_at(address))
     }
@@ -156,39 +155,38 @@ impl Shards {
         self.read().map.masters()
     }
 
-    pub(super) fn master_at(&self, address: NodeAddress) -> Result<Arc<RedisEngine>, StepError> {
+    pub(super) fn master_at(&self, address: NodeAddress) -> Arc<RedisEngine> {
         self.engine(SlotRoute::Master(address))
     }
 
     /// The engine of a route, created on first use.
-    fn engine(&self, route: SlotRoute) -> Result<Arc<RedisEngine>, StepError> {
+    fn engine(&self, route: SlotRoute) -> Arc<RedisEngine> {
         if let Some(engine) = self.read().engines.get(&route) {
-            return Ok(Arc::clone(engine));
+            return Arc::clone(engine);
         }
         let mut table = self.write();
         if let Some(engine) = table.engines.get(&route) {
-            return Ok(Arc::clone(engine));
+            return Arc::clone(engine);
         }
-        let engine = self.new_engine(&route)?;
+        let engine = self.new_engine(&route);
         if matches!(route, SlotRoute::Master(_)) {
             // Starts connecting in the background, so that the first renewal and release need not wait for it.
             drop(engine.reach());
         }
         table.engines.insert(route, Arc::clone(&engine));
-        Ok(engine)
+        engine
     }
 
-    fn new_engine(&self, route: &SlotRoute) -> Result<Arc<RedisEngine>, StepError> {
+    fn new_engine(&self, route: &SlotRoute) -> Arc<RedisEngine> {
         let (SlotRoute::Master((host, port)) | SlotRoute::Importing((host, port))) = route;
         let mut config = self.template.at(host, *port);
         config.sharded = self.is_sharded.get() == Some(&true);
         config.asking = matches!(route, SlotRoute::Importing(_));
         RedisEngine::new(config, Arc::clone(&self.clock), self.keeper.clone())
-            .map_err(|error| StepError::none(Cause::Unreachable(error.to_string())))
     }
 
     /// The engine to which a `MOVED` or `ASK` error redirects. Errors that suggest a stale map trigger a refresh.
-    pub(super) fn redirect(&self, from: &RedisEngine, cause: &Cause) -> Option<Result<Arc<RedisEngine>, StepError>> {
+    pub(super) fn redirect(&self, from: &RedisEngine, cause: &Cause) -> Option<Arc<RedisEngine>> {
         match cause {
             Cause::Refused(Refusal::Slot, detail) => match Redirect::parse(detail, host_of(&from.server.config))? {
                 Redirect::Moved { slot, to } => {
@@ -232,8 +230,8 @@ impl Shards {
         for route in addresses.into_iter().map(SlotRoute::Master) {
             let known = self.read().engines.get(&route).cloned();
             // A node without an engine gets a temporary one.
-            let engine = known.map_or_else(|| self.new_engine(&route), Ok);
-            queries.push(async move { read_map(&*engine?, Instant::now() + MAP_TIMEOUT).await }.boxed());
+            let engine = known.unwrap_or_else(|| self.new_engine(&route));
+            queries.push(async move { read_map(&engine, Instant::now() + MAP_TIMEOUT).await }.boxed());
         }
         if !queries.is_empty()
             && let Ok((map, _)) = select_ok(queries).await

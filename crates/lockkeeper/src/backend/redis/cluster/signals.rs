@@ -22,7 +22,7 @@ pub(super) fn start(shards: &Arc<Shards>) -> Arc<SignalTable> {
 /// Relays the signals of the slot's current master to `channel`.
 async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
     let slot = slot_of(channel.name());
-    let current_master = || shards.upgrade()?.known_master(slot)?.ok();
+    let current_master = || shards.upgrade()?.known_master(slot);
     while let Some(mut map_changes) = shards.upgrade().map(|shards| shards.changes()) {
         let Some(master) = current_master() else {
             let _ = timeout(NO_MASTER_RETRY_INTERVAL, map_changes.changed()).await;

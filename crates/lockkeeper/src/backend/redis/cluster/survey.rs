@@ -4,8 +4,8 @@ use futures_util::future::join_all;
 use redis::cmd;
 
 use super::map::SlotMap;
-use super::no_seeds;
 use crate::backend::redis::{RedisConfig, admin, connecting_error};
+use crate::connect::url::invalid;
 use crate::error::Error;
 
 /// What the seed nodes report about their cluster.
@@ -20,7 +20,7 @@ impl ClusterSurvey {
     /// Queries all seeds concurrently. One reply is enough.
     pub(in crate::backend::redis) async fn of(seeds: &[RedisConfig]) -> Result<Self, Error> {
         let maps = join_all(seeds.iter().map(read_map)).await;
-        let (mut found, mut silent) = (Err(no_seeds()), Vec::new());
+        let (mut found, mut silent) = (Err(invalid("a cluster needs at least one node")), Vec::new());
         for (seed, map) in seeds.iter().zip(maps) {
             silent.extend(map.is_err().then(|| seed.server()));
             found = found.or(map.map(|map| (seed, map)));
@@ -36,6 +36,6 @@ impl ClusterSurvey {
 
 async fn read_map(seed: &RedisConfig) -> Result<SlotMap, Error> {
     let connection = admin::connect(seed.clone()).await?;
-    let reply = admin::request(&connection, cmd("CLUSTER").arg("SLOTS"), seed.response_limit).await?;
+    let reply = admin::request(&connection, cmd("CLUSTER").arg("SLOTS"), seed.options.response_limit).await?;
     SlotMap::parse(&reply, seed).map_err(connecting_error)
 }

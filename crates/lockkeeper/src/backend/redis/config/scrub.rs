@@ -6,16 +6,20 @@ impl RedisConfig {
     /// Removes users and passwords from a message of the server or the driver.
     pub(crate) fn scrub(&self, message: &str) -> String {
         let mut clean = message.to_owned();
-        let last_user = self.credentials.as_ref().and_then(|source| source.last_user());
-        let mut users = Vec::from_iter(last_user.as_deref());
+        let mut users = self
+            .options
+            .credentials
+            .as_ref()
+            .map(|source| source.users())
+            .unwrap_or_default();
         let of_sentinels = self.sentinels().map(|sentinels| &sentinels.login);
-        for login in std::iter::once(self.info.redis_settings()).chain(of_sentinels) {
-            if let Some(password) = login.password().filter(|password| !password.is_empty()) {
+        for login in std::iter::once(&self.options.login).chain(of_sentinels) {
+            if let Some(password) = login.password.as_ref().filter(|password| !password.is_empty()) {
                 clean = clean.replace(password, "<password>");
             }
-            users.extend(login.username());
+            users.extend(login.user.clone());
         }
-        for user in users.into_iter().filter(|user| !matches!(*user, "" | "default")) {
+        for user in users.iter().filter(|user| !matches!(user.as_str(), "" | "default")) {
             clean = replace_word(&clean, user, "<user>");
         }
         clean

@@ -1,184 +1,335 @@
-//! Tests of URL parsing and of the limits of each setting.
+//! The URLs of Redis, and with them the syntax and the parameters that all stores share.
 
 use std::path::PathBuf;
 
 use super::*;
+use crate::connect::url::COMMON_PARAMETERS;
+use crate::error::Error;
+use crate::{Credentials, Keeper};
 
 impl RedisConfig {
-    /// Returns user and password.
-    pub(crate) fn login(&self) -> (Option<String>, Option<String>) {
-        let settings = self.info.redis_settings();
-        let owned = |part: Option<&str>| part.map(str::to_owned);
-        (owned(settings.username()), owned(settings.password()))
+    /// Batches steps even on an idle connection.
+    pub(crate) fn batching_eagerly(mut self) -> Self {
+        self.batch_threshold = 0;
+        self
     }
+
+    pub(crate) fn with_heartbeat(mut self, period: Duration) -> Self {
+        self.heartbeat = period;
+        self
+    }
+
+    fn login(&self) -> (Option<&str>, Option<&str>) {
+        let login = &self.options.login;
+        (login.user.as_deref(), login.password.as_deref())
+    }
+}
+
+fn config(url: &str) -> RedisConfig {
+    RedisConfig::from_url(url).unwrap()
+}
+
+fn nodes(url: &str) -> Vec<RedisConfig> {
+    Deployment::from_url(url).unwrap().nodes().to_vec()
+}
+
+/// Asserts that no keeper is created, that the error has the `advice`, and that it quotes no credentials.
+#[track_caller]
+fn assert_refused(url: &str, advice: &str) {
+    let error = Keeper::connect_lazy(url).expect_err(url);
+    assert!(matches!(error, Error::Invalid { what, .. } if what == "configuration"));
+    let shown = format!("{error} {error:?}");
+    assert!(shown.contains(advice), "{url}: {shown}");
+    assert!(!shown.contains("hunter2") && !shown.contains("user7"), "{url}: {shown}");
 }
 
 #[test]
 fn a_url_is_read_in_full() {
-    let config = RedisConfig::from_url("redis://al%69ce:p%40ss%2Fw@[::1]:7000/3").unwrap();
-    let redis = config.info.redis_settings();
+    let config = config("redis://al%69ce:p%40ss%2Fw@[::1]:7000/3\n");
+    let redis = config.driver_settings();
     assert_eq!(
         (redis.username(), redis.password(), redis.db()),
         (Some("alice"), Some("p@ss/w"), 3)
     );
     assert_eq!(redis.protocol(), ProtocolVersion::RESP3);
-    assert_eq!(config.server(), "[::1]:7000");
     assert!(config.info.tcp_settings().nodelay());
-}
-
-#[test]
-fn sockets_are_read_in_both_spellings() {
-    for url in [
-        "unix:///tmp/r.sock?db=2&pass=s%2Bt",
-        "redis+unix:///tmp/r.sock?db=2&pass=s%2Bt",
-    ] {
-        let config = RedisConfig::from_url(url).unwrap();
-        assert_eq!(config.info.addr(), &ConnectionAddr::Unix(PathBuf::from("/tmp/r.sock")));
-        assert_eq!(config.database(), 2);
-        assert_eq!(config.info.redis_settings().password(), Some("s+t"));
-    }
-}
-
-#[test]
-fn resp3_is_forced() {
-    let config = RedisConfig::from_url("redis://localhost/?protocol=resp2").unwrap();
-    assert_eq!(config.info.redis_settings().protocol(), ProtocolVersion::RESP3);
-}
-
-#[test]
-fn other_schemes_are_rejected_by_name() {
-    for scheme in ["http", "redis+cluster"] {
-        assert_eq!(
-            RedisConfig::from_url(&format!("{scheme}://user:secret@host")).unwrap_err(),
-            UrlError::Scheme(scheme.to_owned())
-        );
-    }
-}
-
-#[test]
-fn no_error_and_no_debug_text_shows_user_or_password() {
-    for url in [
-        "user7:hunter2@host",
-        "user7:hunter2://host",
-        "redis://user7:hunter2@",
-        "redis://user7:hunter2@host/notanumber",
-        "redis://user7:hunter2@host/-1",
-        "redis://user7:hunter2@host:99999999",
-        "redis://user7:hunter2@0.0.0.0",
-        "redis://user7:hunter2@host?protocol=hunter2",
-        "redis://user7:hunter2%ff@host",
-        "",
-        "redis",
-    ] {
-        let error = RedisConfig::from_url(url).unwrap_err();
-        let shown = format!("{error} {error:?}");
-        assert!(!shown.contains("hunter2") && !shown.contains("user7"), "{url}: {shown}");
-    }
-    let config = RedisConfig::from_url("redis://user7:hunter2@host/1").unwrap();
     assert_eq!(
         format!("{config:?}"),
-        "RedisConfig { server: \"host:6379\", database: 1 }"
+        "RedisConfig { server: \"[::1]:7000\", database: 3 }"
     );
 }
 
 #[test]
-fn credentials_are_removed_from_messages() {
-    let config = RedisConfig::from_url("redis://bob:hunter2@host").unwrap();
-    assert_eq!(
-        config.scrub("unknown command 'AUTH' 'bob' 'hunter2xhunter2', not bobby or abob: User bob"),
-        "unknown command 'AUTH' '<user>' '<password>x<password>', not bobby or abob: User <user>"
-    );
+fn a_socket_has_a_login_a_path_and_a_database() {
+    for scheme in ["unix", "redis+unix"] {
+        let config = config(&format!("{scheme}://:s%2Bt@/tmp/my%20r@1.sock?db=2"));
+        let path = PathBuf::from("/tmp/my r@1.sock");
+        assert_eq!(config.info.addr(), &ConnectionAddr::Unix(path));
+        assert_eq!((config.login(), config.database), ((None, Some("s+t")), 2));
+    }
 }
 
 #[test]
-fn limits_out_of_range_are_rejected() {
-    let config = || RedisConfig::from_url("redis://host").unwrap();
-    assert!(config().response_limit(Duration::ZERO).is_err());
-    assert!(config().response_limit(Duration::from_millis(2001)).is_err());
-    assert!(config().response_limit(Duration::from_secs(2)).is_ok());
-    assert!(config().connect_limit(Duration::ZERO).is_err());
-    assert!(config().heartbeat(Duration::from_millis(9)).is_err());
-    for wrong in [
-        "response-limit=0s",
-        "response-limit=2001ms",
-        "connect-limit=0ms",
-        "heartbeat=9ms",
-        "replica-limit=0s",
-        "quarantine=0s",
+fn parameters_are_read() {
+    let url = "rediss://host?tls-ca=/etc/my%20ca.pem&tls-cert=/c&tls-key=/k&tls-server-name=redis.internal\
+               &response-limit=250ms&connect-limit=1m&quarantine=2h&client-name=my%20job%0A&durable=true";
+    let config = config(url);
+    assert_eq!(config.options.response_limit, Duration::from_millis(250));
+    assert_eq!(config.options.connect_limit, Duration::from_secs(60));
+    assert_eq!(config.quarantine, Some(Duration::from_secs(7_200)));
+    assert_eq!(config.options.client_name, "my_job_");
+    assert!(config.durable && !self::config("redis://host?durable=false&response-limit=2s").durable);
+    let tls = config.options.tls.unwrap();
+    assert_eq!(tls.ca, Some("/etc/my ca.pem".into()));
+    assert_eq!(tls.identity, Some(("/c".into(), "/k".into())));
+    assert_eq!(tls.server_name.as_deref(), Some("redis.internal"));
+}
+
+#[test]
+fn invalid_urls_are_rejected_without_being_quoted() {
+    for (url, advice) in [
+        ("", "not a URL"),
+        ("redis", "not a URL"),
+        ("user7:hunter2@host", "not a URL"),
+        ("user7:hunter2://host", "not a URL"),
+        ("http://user7:hunter2@host", "the scheme \"http\""),
+        ("http+cluster://one", "the scheme"),
+        ("cluster://one", "the scheme"),
+        ("unix+cluster://one", "the scheme"),
+        ("rediss+unix:///r.sock", "the scheme"),
+        ("redis+sentinel+cluster://one/m", "the scheme"),
+        ("redis+unix+quorum://one,two,three", "the scheme"),
+        ("redis://user7:hunter2@", "server address"),
+        ("redis://user7:hunter2@host:99999999", "server address"),
+        ("redis://user7:hunter2@0.0.0.0", "wildcard"),
+        ("redis://user7:hunter2@one,two", "several hosts"),
+        ("redis://user7:hunter2@host/notanumber", "database"),
+        ("redis://user7:hunter2@host/-1", "database"),
+        ("redis://user7:1/hunter2@host", "%2F"),
+        ("redis://user7:hunter2%ff@host", "UTF-8"),
+        ("redis://u:p#hunter2@host", "%23"),
+        ("rediss://u:hunter2@host/#insecure", "always verified"),
+        ("redis://host?hunter2=hunter2", "unknown parameter"),
+        ("redis://u:p?hunter2@host", "unknown parameter"),
+        ("rediss://host?tls-ca=/a&tls-ca=/hunter2", "twice"),
+        ("redis://host?db=1", "redis+unix://"),
+        ("redis://host?sentinel-login=:hunter2", "redis+sentinel://"),
+        ("unix://user7:hunter2@host/r.sock", "the form"),
+        ("redis://host?tls-ca=/ca.pem", "rediss://"),
+        ("redis://host?tls-server-name=a", "rediss://"),
+        ("unix:///r.sock?tls-cert=/c&tls-key=/k", "rediss://"),
+        ("rediss://host?tls-cert=/c", "both or none"),
+        ("rediss://host?tls-key=/k", "both or none"),
+        ("rediss://localhost?tls-ca=/no/such/ca.pem", "/no/such/ca.pem"),
+        ("rediss://localhost?tls-ca=/", "the TLS file /"),
+        ("redis+cluster://one,two/1", "one database"),
+        ("redis+cluster://one,two?quarantine=1m", "not for a cluster"),
+        ("redis+sentinel://one", "the form"),
+        ("redis+sentinel://one/", "the form"),
+        ("redis+sentinel://one/a%20hunter2", "the form"),
+        ("redis+sentinel:///m", "server address"),
+        ("redis+sentinel://one,/m", "server address"),
+        ("redis+sentinel://one:hunter2/m", "server address"),
+        ("redis+sentinel://[::1/m", "server address"),
+        ("redis+sentinel://one:0/m", "server address"),
+        ("redis+sentinel://one,one:26379/m", "twice"),
+        ("redis+sentinel://one/m?sentinel-login=hunter2", "USER:PASSWORD"),
+        ("quorum://one", "odd number"),
+        ("quorum://one,two", "odd number"),
+        ("quorum://one,two,three,four", "odd number"),
+        ("quorum://one,two,one", "twice"),
+        ("quorum://one,,two", "server address"),
+        ("quorum:", "odd number"),
+        ("quorum:user7:hunter2@a b c", "not a URL"),
+        ("quorum:redis+sentinel://one/m redis://two redis://three", "Sentinel"),
+        ("quorum:redis+cluster://one redis://two redis://three", "one server"),
     ] {
-        for url in [
-            format!("redis://host?{wrong}"),
-            format!("unix:///r.sock?{wrong}"),
-            format!("redis+sentinel://one,two/m?{wrong}"),
-            format!("redis+cluster://one,two?{wrong}"),
-        ] {
-            let result = RedisConfig::all_from_url(&url);
-            assert!(matches!(result, Err(UrlError::Limit(_))), "{url}: {result:?}");
+        assert_refused(url, advice);
+    }
+}
+
+const EVERY_FORM: [&str; 5] = [
+    "redis://host:1",
+    "unix:///r.sock",
+    "redis+sentinel://one,two/m",
+    "redis+cluster://one,two",
+    "quorum://a,b,c",
+];
+
+#[test]
+fn invalid_values_are_rejected_by_name_in_every_form_of_url() {
+    let times = ["", "5", "ms", "0ms", "-1s", "1.5s", "1 s", "5d", "hunter2"];
+    let too_long = ["99999999999999999999s", "18446744073709551615h"];
+    for (name, values) in [
+        ("connect-limit", &times[..]),
+        ("connect-limit", &too_long),
+        ("quarantine", &times),
+        ("response-limit", &["0s", "2001ms", "hunter2"]),
+        ("replicas", &["", "all", "-1"]),
+        ("durable", &["", "1", "yes"]),
+        ("require-auth", &["hunter2"]),
+    ] {
+        for url in EVERY_FORM {
+            for value in values {
+                assert_refused(&format!("{url}?{name}={value}"), &format!("{name} must be"));
+            }
         }
     }
 }
 
 #[test]
-fn every_scheme_has_its_deployment_in_any_spelling() {
-    for (url, deployment, nodes) in [
-        ("valkey://one", Deployment::One, 1),
-        ("REDIS+Sentinel://one,two/m", Deployment::One, 1),
-        ("redis+cluster://one,two", Deployment::Cluster, 2),
-        ("Valkey+Cluster://one,two", Deployment::Cluster, 2),
-        ("quorum://one,two,three", Deployment::Quorum, 3),
-        ("QUORUM://one,two,three", Deployment::Quorum, 3),
-        ("valkey+quorum://one,two,three", Deployment::Quorum, 3),
-    ] {
-        assert_eq!(Deployment::of(url), deployment, "{url}");
-        assert_eq!(RedisConfig::all_from_url(url).unwrap().len(), nodes, "{url}");
-    }
-    for url in [
-        "http+cluster://one",
-        "redis+sentinel+cluster://one/m",
-        "redis+nonsense+quorum://one,two,three",
-        "unix+cluster://one",
-        "redis+unix+quorum://one,two,three",
-        "cluster://one",
-    ] {
-        let result = RedisConfig::all_from_url(url);
-        assert!(matches!(result, Err(UrlError::Scheme(_))), "{url}: {result:?}");
+fn replicas_are_read_from_every_form_of_url() {
+    for url in EVERY_FORM {
+        assert!(nodes(url).iter().all(|node| node.replicas == 0), "{url}");
+        let confirmed = nodes(&format!("{url}?replicas=2"));
+        assert!(confirmed.iter().all(|node| node.replicas == 2), "{url}");
     }
 }
 
 #[test]
-fn replicas_are_read_from_every_kind_of_url() {
-    for url in [
-        "redis://host:1/2?replicas=2",
-        "unix:///tmp/r.sock?db=2&replicas=2",
-        "redis+sentinel://one,two/m/2?replicas=2",
+fn every_scheme_has_its_deployment_in_any_case() {
+    for (url, deployment, count) in [
+        ("valkey://one", "One", 1),
+        ("REDIS+Sentinel://one,two/m", "One", 1),
+        ("redis+cluster://one,two", "Cluster", 2),
+        ("Valkey+Cluster://one,two", "Cluster", 2),
+        ("quorum://one:1,one:2,one:3", "Quorum", 3),
+        ("QUORUM://a,b,c,d,e", "Quorum", 5),
+        ("valkey+quorum://one,two,three", "Quorum", 3),
     ] {
-        let config = RedisConfig::from_url(url).unwrap();
-        assert_eq!((config.replicas, config.database()), (2, 2), "{url}");
-    }
-    assert_eq!(RedisConfig::from_url("redis://host").unwrap().replicas, 0);
-    for wrong in ["redis://host?replicas=all", "redis+sentinel://one/m?replicas="] {
-        assert!(RedisConfig::from_url(wrong).is_err(), "{wrong}");
+        let shown = format!("{:?}", Deployment::from_url(url).unwrap());
+        assert!(shown.starts_with(deployment), "{url}: {shown}");
+        assert_eq!(nodes(url).len(), count, "{url}");
     }
 }
 
 #[test]
-fn sentinel_credentials_are_removed_from_messages() {
-    let config =
-        RedisConfig::from_url("redis+sentinel://bob:hunter2@one/m?sentinel_user=eve&sentinel_password=canary").unwrap();
-    assert_eq!(config.server(), "m of one:26379");
+fn a_sentinel_url_is_read_in_full() {
+    let config = config("redis+sentinel://bob:p%40ss@one,two:7,[::1]:26380/the-master/3");
+    assert_eq!(config.server(), "the-master of one:26379,two:7,[::1]:26380");
+    assert_eq!(config.sentinels().unwrap().majority(), 2);
+    assert_eq!((config.login(), config.database), ((Some("bob"), Some("p@ss")), 3));
+
+    for url in ["redis+sentinel://one/m", "redis+sentinel://one/m/"] {
+        let config = self::config(url);
+        let sentinels = config.sentinels().unwrap();
+        assert_eq!((sentinels.master.as_str(), sentinels.majority()), ("m", 1));
+        assert_eq!(config.with_login(&sentinels.login).login(), (None, None));
+        assert_eq!((config.login(), config.database), ((None, None), 0));
+    }
+}
+
+#[test]
+fn the_hosts_of_a_quorum_share_the_parameters_and_keep_their_ports() {
+    let url = "quorum://bob:hunter2@localhost:7001,two,[::1]:7003/4?quarantine=2m&durable=true&connect-limit=300ms";
+    let Ok(Deployment::Quorum(config)) = Deployment::from_url(url) else {
+        panic!("not a quorum")
+    };
+    let servers: Vec<_> = config.nodes.iter().map(RedisConfig::server).collect();
+    assert_eq!(servers, ["localhost:7001", "two:6379", "[::1]:7003"]);
+    assert!(config.nodes.iter().all(|node| node.database == 4 && node.durable));
+    assert_eq!(config.quarantine, Duration::from_secs(120));
+    assert!(!format!("{config:?}").contains("hunter2"));
+}
+
+#[test]
+fn the_nodes_of_a_quorum_may_have_urls_of_their_own() {
+    let nodes = nodes("quorum:redis://one?durable=true rediss://two?quarantine=1m\n unix:///r.sock?quarantine=2m");
+    let describe = |node: &RedisConfig| (node.server(), node.durable, node.is_encrypted());
+    let expected = [
+        ("one:6379", true, false),
+        ("two:6379", false, true),
+        ("/r.sock", false, false),
+    ];
     assert_eq!(
-        config.scrub("hunter2 of bob, canary of eve"),
+        Vec::from_iter(nodes.iter().map(describe)),
+        expected.map(|(server, durable, tls)| (server.to_owned(), durable, tls))
+    );
+    let longest = Some(Duration::from_secs(120));
+    assert!((nodes.iter()).all(|node| (node.quarantine, node.quorum_quarantine) == (None, longest)));
+}
+
+#[test]
+fn hosts_may_have_credentials_of_their_own() {
+    let of = |user, password| (Some(user), Some(password));
+    for (url, logins) in [
+        (
+            "a:1@one,b:2@two:7,c:3@three/2",
+            [of("a", "1"), of("b", "2"), of("c", "3")],
+        ),
+        ("a:1,2@one,two,three", [of("a", "1,2"); 3]),
+        ("a:1@one,two,c:3@three", [of("a", "1"), (None, None), of("c", "3")]),
+    ] {
+        let nodes = nodes(&format!("quorum://{url}"));
+        assert_eq!(Vec::from_iter(nodes.iter().map(RedisConfig::login)), logins, "{url}");
+    }
+}
+
+#[test]
+fn credentials_are_removed_from_messages() {
+    assert_eq!(
+        config("redis://bob:hunter2@host")
+            .scrub("unknown command 'AUTH' 'bob' 'hunter2xhunter2', not bobby or abob: User bob"),
+        "unknown command 'AUTH' '<user>' '<password>x<password>', not bobby or abob: User <user>"
+    );
+    assert_eq!(
+        config("redis+sentinel://bob:hunter2@one/m?sentinel-login=eve:canary").scrub("hunter2 of bob, canary of eve"),
         "<password> of <user>, <password> of <user>"
     );
 }
 
 #[test]
-fn a_client_name_has_no_spaces() {
+fn a_remote_server_without_credentials_is_refused_only_on_request() {
+    for url in [
+        "redis://cache.example",
+        "redis://10.0.0.7:6380/1",
+        "redis://[2001:db8::1]",
+        "redis://bob@cache.example",
+        "rediss://cache.example",
+        "redis://localhost.example",
+        "redis+sentinel://localhost,two.example/master",
+    ] {
+        let (lax, strict) = (config(url), format!("{url}?require-auth=true"));
+        assert!(!lax.is_local() && !lax.options.has_credentials(), "{url}");
+        let check = |builder: crate::KeeperBuilder, url: &str| builder.redis_deployment(Deployment::from_url(url)?);
+        check(Keeper::builder(), url).unwrap();
+        assert_refused(&strict, "no credentials");
+        check(Keeper::builder().password("hunter2"), &strict).unwrap();
+        let function = |_| async { Ok(Credentials::password("hunter2")) };
+        check(Keeper::builder().credentials(function), &strict).unwrap();
+    }
+    let with_certificate = config("rediss://cache.example?tls-cert=/c.pem&tls-key=/k.pem");
+    assert!(with_certificate.options.has_credentials());
+}
+
+#[test]
+fn a_local_server_needs_no_credentials() {
+    for url in [
+        "redis://127.0.0.1",
+        "redis://127.8.0.1:7000",
+        "redis://[::1]",
+        "redis://[::ffff:127.0.0.1]",
+        "redis://LocalHost",
+        "unix:///r.sock",
+        "redis+sentinel://localhost/master",
+    ] {
+        assert!(config(url).is_local(), "{url}");
+    }
+}
+
+/// The guide lists the parameters of all stores in one table.
+#[test]
+fn every_parameter_is_documented() {
+    let guide = include_str!("../../../guide/choosing.md");
+    let table = guide[guide.find("| parameter |").expect("a table")..].lines().skip(2);
+    let documented: Vec<_> = table
+        .map_while(|row| row.strip_prefix('|')?.split('|').next())
+        .flat_map(|cell| cell.split(','))
+        .filter_map(|parameter| parameter.trim_matches([' ', '`']).split('=').next())
+        .collect();
+    let of_zookeeper = crate::backend::session::config::UrlSyntax::ZOOKEEPER.parameters;
     assert_eq!(
-        RedisConfig::from_url("redis://host")
-            .unwrap()
-            .client_name("my job\n")
-            .client_name,
-        "my_job_"
+        documented,
+        [&COMMON_PARAMETERS[..], &url::PARAMETERS, of_zookeeper].concat()
     );
 }

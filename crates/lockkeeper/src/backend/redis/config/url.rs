@@ -1,180 +1,234 @@
-//! Parses URLs.
-//!
-//! The driver parses only URLs of a single server. This module reduces every other form to such URLs.
+//! Gives the parts of a URL their meaning on Redis.
 
-use redis::IntoConnectionInfo;
+use std::net::IpAddr;
+use std::time::Duration;
 
-use super::{QuorumConfig, RedisConfig, SentinelConfig, parameters};
-use crate::connect::TlsSettings;
-use crate::connect::url::{scheme_of, split_at_hosts, unreadable};
-use crate::error::UrlError;
+use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
+
+use super::{Deployment, QuorumConfig, RedisConfig, SentinelConfig};
+use crate::base::process::ProcessId;
+use crate::connect::ConnectOptions;
+use crate::connect::url::{Login, ServerUrl, UrlParameters, decode, invalid, quorum_urls, unknown_scheme};
+use crate::error::Error;
+
+/// The parameters beside the common ones, in the order of the documentation.
+pub(super) const PARAMETERS: [&str; 5] = ["replicas", "quarantine", "durable", "sentinel-login", "db"];
+
+const DEFAULT_PORT: u16 = 6379;
+
+const DEFAULT_SENTINEL_PORT: u16 = 26379;
+
+pub(super) const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(1);
+
+/// Slightly longer than the default lease.
+const DEFAULT_QUORUM_QUARANTINE: Duration = Duration::from_secs(32);
+
+impl Deployment {
+    pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
+        let Some(urls) = quorum_urls(url) else {
+            return Self::from_parts(ServerUrl::parse(url, &PARAMETERS)?);
+        };
+        let nodes = urls.split_whitespace().map(RedisConfig::from_url);
+        quorum(nodes.collect::<Result<_, _>>()?)
+    }
+
+    fn from_parts(url: ServerUrl<'_>) -> Result<Self, Error> {
+        let scheme = url.scheme.clone();
+        let (protocol, form) = match &*scheme {
+            "unix" | "quorum" => ("redis", &*scheme),
+            _ => scheme.split_once('+').unwrap_or((&scheme, "one")),
+        };
+        let is_encrypted = match (protocol, form) {
+            ("redis" | "valkey", "one" | "sentinel" | "cluster" | "quorum" | "unix") => false,
+            ("rediss" | "valkeys", "one" | "sentinel" | "cluster" | "quorum") => true,
+            _ => return Err(unknown_scheme(&scheme)),
+        };
+        for (parameter, its_form) in [("sentinel-login", "sentinel"), ("db", "unix")] {
+            if form != its_form && url.parameters.get(parameter).is_some() {
+                return Err(invalid(format!("{parameter} needs a redis+{its_form}:// URL")));
+            }
+        }
+        let one = match form {
+            "cluster" => return cluster(each_host(url, is_encrypted)?),
+            "quorum" => return quorum(each_host(url, is_encrypted)?),
+            "sentinel" => behind_sentinels(&url, is_encrypted)?,
+            "unix" => socket(&url)?,
+            _ => <[_; 1]>::try_from(each_host(url, is_encrypted)?)
+                .map(|[one]| one)
+                .map_err(|_| invalid("several hosts need redis+cluster://, redis+sentinel:// or quorum://"))?,
+        };
+        Ok(Self::One(Box::new(one)))
+    }
+
+    /// Takes address, certificates, credentials and database from the driver's client.
+    #[cfg(feature = "redis-1")]
+    pub(crate) fn from_client(client: &redis::Client, parameters: &str) -> Result<Self, Error> {
+        let info = client.get_connection_info();
+        let (settings, is_encrypted) = (
+            info.redis_settings(),
+            matches!(info.addr(), ConnectionAddr::TcpTls { .. }),
+        );
+        if let ConnectionAddr::TcpTls { insecure: true, .. } = info.addr() {
+            return Err(invalid(
+                "certificates are always verified: use a client without the insecure option",
+            ));
+        }
+        let login = Login {
+            user: settings.username().map(str::to_owned),
+            password: settings.password().map(str::to_owned),
+        };
+        let parameters = UrlParameters::parse(parameters, &["replicas", "quarantine"])?;
+        let options = ConnectOptions::new(login, &parameters, "redis", is_encrypted)?;
+        let config = RedisConfig::new(info.clone(), &settings.db().to_string(), options, &parameters)?;
+        Ok(Self::One(Box::new(config)))
+    }
+}
 
 impl RedisConfig {
     /// Parses the URL of one server, or of a master behind sentinels.
-    ///
-    /// - `redis://user:password@host:port/database`
-    /// - `unix:///path?db=1&user=..&pass=..`, also written `redis+unix`
-    /// - `redis+sentinel://user:password@host1:26379,host2,host3/master-name/database`
-    ///
-    /// Only the hosts and the master's name are required. User and password are percent-decoded, and apply to the
-    /// master rather than its sentinels. `rediss` is `redis` over TLS and needs the cargo feature `tls`.
-    ///
-    /// The query string accepts these parameters:
-    ///
-    /// | parameter | meaning |
-    /// |---|---|
-    /// | `response-limit=TIME` | time limit for [one reply](Self::response_limit); default and maximum 2 seconds |
-    /// | `connect-limit=TIME` | time limit for [one connection attempt](Self::connect_limit); default 2 seconds |
-    /// | `heartbeat=TIME` | [ping interval](Self::heartbeat) of the pub/sub connection; default 1 second |
-    /// | `client-name=NAME` | the [program name](Self::client_name) of this holder |
-    /// | `replicas=N` | how many replicas must [confirm](crate::KeeperBuilder::replicas) a grant |
-    /// | `replica-limit=TIME` | how long to [wait for the replicas](Self::replica_limit); default 1 second |
-    /// | `quarantine=TIME` | the longest lease: grants are [suspended](Self::quarantine) this long after a data loss |
-    /// | `durable=true` | this node of a quorum [loses no write](Self::durable) in a crash |
-    /// | `sentinel_user=NAME`, `sentinel_password=PASSWORD` | the credentials for the sentinels |
-    /// | `tls-ca=FILE` | the certificate authorities to trust instead of the system's |
-    /// | `tls-cert=FILE`, `tls-key=FILE` | the client certificate and its key |
-    /// | `tls-server-name=NAME` | the name in the server's certificate, if it differs from the host |
-    /// | `require-auth=yes` | refuses to connect [without credentials](Self::require_auth) |
-    /// | `scripts=preloaded` | [an administrator loads](Self::preloaded_scripts) the scripts |
-    ///
-    /// A `TIME` is a number with a unit, as in `250ms`, `2s`, `5m` or `1h`. A flag is `yes` or `true`, `no` or `false`.
-    /// Settings of the [builder](crate::KeeperBuilder) override the URL.
-    ///
-    /// # Errors
-    /// - [`UrlError::Scheme`] for an unsupported scheme.
-    /// - [`UrlError::MissingFeature`] for `rediss` without the feature.
-    /// - [`UrlError::Tls`] for TLS parameters with another scheme.
-    /// - [`UrlError::Parameter`] for a parameter that is unknown, repeated or has an invalid value.
-    /// - [`UrlError::Limit`] for a time that is out of range.
-    /// - [`UrlError::Unreadable`] for a malformed URL.
-    ///
-    /// The error message never contains any part of the user or the password.
-    pub fn from_url(url: &str) -> Result<Self, UrlError> {
-        let scheme = scheme_of(url).ok_or_else(|| unreadable("not a URL; the form is redis://host:port"))?;
-        let (scheme, has_sentinels) = match scheme.strip_suffix("+sentinel") {
-            Some(scheme) => (scheme, true),
-            None => (&*scheme, false),
+    pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
+        match Deployment::from_parts(ServerUrl::parse(url, &PARAMETERS)?)? {
+            Deployment::One(config) => Ok(*config),
+            _ => Err(invalid("each URL of a quorum must name one server")),
+        }
+    }
+
+    fn at_address(
+        address: ConnectionAddr,
+        database: &str,
+        url: &ServerUrl<'_>,
+        is_encrypted: bool,
+    ) -> Result<Self, Error> {
+        let options = ConnectOptions::new(url.login()?, &url.parameters, "redis", is_encrypted)?;
+        let info = address.into_connection_info().map_err(invalid)?;
+        Self::new(info, database, options, &url.parameters)
+    }
+
+    fn new(
+        info: ConnectionInfo,
+        database: &str,
+        options: ConnectOptions,
+        parameters: &UrlParameters,
+    ) -> Result<Self, Error> {
+        let database: u32 = match database.trim_matches('/') {
+            "" => 0,
+            number => number.parse().map_err(|_| invalid("the database must be a number"))?,
         };
-        match scheme {
-            "redis" | "valkey" | "rediss" | "valkeys" => {}
-            "unix" | "redis+unix" | "valkey+unix" if !has_sentinels => {}
-            _ => return Err(UrlError::Scheme(scheme.to_owned())),
-        }
-        let (url, parameters) = parameters::split(url)?;
-        if !has_sentinels {
-            return parameters.apply(Self::from_driver_url(&url)?);
-        }
-        let form = || unreadable("the form is redis+sentinel://host1:26379,host2,host3/master-name/database");
-        let (credentials, hosts, path) = split_at_hosts(&url);
-        let path = path.strip_prefix('/').ok_or_else(form)?;
-        let (master, database) = path.split_once('/').unwrap_or((path, ""));
-        parameters.apply(Self {
-            sentinels: Some(SentinelConfig::new(master, hosts.split(','))?),
-            // The host is a placeholder for the address that the sentinels will report.
-            ..Self::from_driver_url(&format!("{scheme}://{credentials}localhost/{database}"))?
+        let tcp = info.tcp_settings().clone().set_nodelay(true);
+        Ok(Self {
+            info: info.set_tcp_settings(tcp),
+            database: database.into(),
+            sentinels: None,
+            options,
+            process: ProcessId::default(),
+            heartbeat: DEFAULT_HEARTBEAT,
+            quorum_quarantine: None,
+            durable: parameters.flag("durable")?,
+            of_cluster: false,
+            replicas: (parameters.read("replicas", "a number", |count| count.parse().ok())?).unwrap_or(0),
+            quarantine: parameters.time("quarantine")?,
+            sharded: false,
+            asking: false,
+            batch_threshold: 4,
+            trial: None,
         })
     }
+}
 
-    /// Parses a URL that has one host and none of Lockkeeper's parameters.
-    pub(super) fn from_driver_url(url: &str) -> Result<Self, UrlError> {
-        if let (Some("rediss" | "valkeys"), Some((_, rest))) = (scheme_of(url).as_deref(), url.split_once("://")) {
+/// Reads `user:password@host:port,host:port/database` into one configuration for each host.
+fn each_host(url: ServerUrl<'_>, is_encrypted: bool) -> Result<Vec<RedisConfig>, Error> {
+    let mut nodes = Vec::new();
+    for url in url.split_by_login() {
+        for (host, port) in url.hosts(DEFAULT_PORT)? {
+            if host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()) {
+                return Err(invalid(
+                    "a server listens on a wildcard address, but a client needs a real one",
+                ));
+            }
             // The driver may have been built without TLS. It gets a stream that is already encrypted.
-            return Ok(Self {
-                tls: Some(TlsSettings::new("redis")?),
-                ..Self::from_driver_url(&format!("redis://{rest}"))?
-            });
-        }
-        let info = url.into_connection_info().map_err(|error| {
-            // Only the first part of the driver's message is fixed. The rest may quote the URL.
-            let text = error.to_string();
-            unreadable(text.split(" - ").next().unwrap_or_default())
-        })?;
-        Self::from_client_info(info)
-    }
-
-    /// Parses any supported URL into one configuration for each server.
-    ///
-    /// `redis+cluster` and `quorum` URLs give several configurations. All others give one.
-    ///
-    /// # Errors
-    /// Those of [`from_url`](Self::from_url).
-    pub fn all_from_url(url: &str) -> Result<Vec<Self>, UrlError> {
-        match Deployment::of(url) {
-            Deployment::Cluster => Self::from_cluster_url(url),
-            Deployment::Quorum => Ok(QuorumConfig::from_url(url)?.nodes),
-            Deployment::One => Self::from_url(url).map(|config| vec![config]),
+            let address = ConnectionAddr::Tcp(host, port);
+            nodes.push(RedisConfig::at_address(address, url.path, &url, is_encrypted)?);
         }
     }
-
-    /// Parses `redis+cluster://user:password@host:port,host:port`, or `rediss+cluster` for TLS.
-    ///
-    /// One reachable host is enough, because it reports all the others.
-    ///
-    /// # Errors
-    /// Those of [`from_url`](Self::from_url), and [`UrlError::Limit`] for a database other than 0 or a quarantine.
-    pub(crate) fn from_cluster_url(url: &str) -> Result<Vec<Self>, UrlError> {
-        let mut configs = Self::from_url_with_hosts(url)?;
-        configs.iter_mut().for_each(|config| config.of_cluster = true);
-        configs.iter().try_for_each(Self::check_for_cluster)?;
-        Ok(configs)
-    }
-
-    /// Rejects settings that a cluster does not support.
-    pub(crate) fn check_for_cluster(&self) -> Result<(), UrlError> {
-        if self.database() != 0 {
-            return Err(UrlError::Limit("a cluster has one database, number 0"));
-        }
-        if self.quarantine.is_some() {
-            return Err(UrlError::Limit(
-                "a quarantine is for one server or Sentinel, not for a cluster",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Parses a URL with several hosts into one configuration for each.
-    pub(crate) fn from_url_with_hosts(url: &str) -> Result<Vec<Self>, UrlError> {
-        let no_hosts = || unreadable("a host is missing; the form is scheme://host:port,host:port");
-        let (whole, _) = url.split_once("://").ok_or_else(no_hosts)?;
-        let (scheme, _) = whole.rsplit_once('+').unwrap_or(("redis", whole));
-        // Each host must be a single TCP server, so sockets and sentinels are excluded.
-        if scheme.contains('+') || scheme.eq_ignore_ascii_case("unix") {
-            return Err(UrlError::Scheme(whole.to_owned()));
-        }
-        let (credentials, hosts, path) = split_at_hosts(url);
-        if hosts.split(',').any(str::is_empty) {
-            return Err(no_hosts());
-        }
-        // In `a:1@one,b:2@two` each host has its own credentials. In `a:1,2@one,two` the password has a comma.
-        let authority = format!("{credentials}{hosts}");
-        let at_signs = |part: &str| part.matches('@').count();
-        let have_own = at_signs(&authority) > 1 && authority.split(',').all(|host| at_signs(host) <= 1);
-        let (credentials, hosts) = if have_own {
-            ("", &*authority)
-        } else {
-            (credentials, hosts)
-        };
-        let parse = |host| Self::from_url(&format!("{scheme}://{credentials}{host}{path}"));
-        hosts.split(',').map(parse).collect()
-    }
+    Ok(nodes)
 }
 
-/// The kind of deployment that the scheme of a URL selects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Deployment {
-    /// One server, or a master behind sentinels.
-    One,
-    Cluster,
-    Quorum,
+/// Reads `user:password@/path?db=1`.
+fn socket(url: &ServerUrl<'_>) -> Result<RedisConfig, Error> {
+    if !cfg!(unix) {
+        return Err(invalid("this system has no Unix sockets"));
+    }
+    if !matches!(url.login_and_hosts().1, "" | "localhost") || url.path.is_empty() {
+        return Err(invalid("the form is unix://user:password@/path?db=1"));
+    }
+    let address = ConnectionAddr::Unix(decode(url.path)?.into());
+    RedisConfig::at_address(address, url.parameters.get("db").unwrap_or_default(), url, false)
 }
 
-impl Deployment {
-    pub(crate) fn of(url: &str) -> Self {
-        match scheme_of(url) {
-            Some(scheme) if scheme.ends_with("+cluster") => Self::Cluster,
-            Some(scheme) if scheme.ends_with("+quorum") || scheme == "quorum" => Self::Quorum,
-            _ => Self::One,
-        }
+/// Reads `user:password@host:port,host:port/master-name/database`.
+fn behind_sentinels(url: &ServerUrl<'_>, is_encrypted: bool) -> Result<RedisConfig, Error> {
+    let hosts = url.hosts(DEFAULT_SENTINEL_PORT)?;
+    // One sentinel must not have two votes.
+    if has_duplicates(&hosts) {
+        return Err(invalid("a sentinel is listed twice"));
     }
+    let path = url.path.strip_prefix('/').unwrap_or_default();
+    let (master, database) = path.split_once('/').unwrap_or((path, ""));
+    // Sentinel allows only these characters in a name.
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
+    if master.is_empty() || !master.bytes().all(is_allowed) {
+        return Err(invalid(
+            "the form is redis+sentinel://host1:26379,host2,host3/master-name/database, where the name has only \
+             letters, digits, dots, dashes and underscores",
+        ));
+    }
+    let with_password = |text: &str| Some(Login::parse(text)).filter(|login| login.password.is_some());
+    let login = (url.parameters).read("sentinel-login", "USER:PASSWORD or :PASSWORD", with_password)?;
+    let placeholder = ConnectionAddr::Tcp("localhost".to_owned(), DEFAULT_PORT);
+    Ok(RedisConfig {
+        sentinels: Some(SentinelConfig {
+            master: master.to_owned(),
+            hosts,
+            login: login.unwrap_or_default(),
+        }),
+        ..RedisConfig::at_address(placeholder, database, url, is_encrypted)?
+    })
+}
+
+fn cluster(mut seeds: Vec<RedisConfig>) -> Result<Deployment, Error> {
+    for seed in &mut seeds {
+        if seed.database != 0 {
+            return Err(invalid("a cluster has one database, number 0"));
+        }
+        if seed.quarantine.is_some() {
+            return Err(invalid("a quarantine is for one server or Sentinel, not for a cluster"));
+        }
+        seed.of_cluster = true;
+    }
+    Ok(Deployment::Cluster(seeds))
+}
+
+fn quorum(mut nodes: Vec<RedisConfig>) -> Result<Deployment, Error> {
+    if nodes.len() < 3 || nodes.len().is_multiple_of(2) {
+        return Err(invalid("a quorum needs an odd number of nodes, at least 3"));
+    }
+    if nodes.iter().any(RedisConfig::has_sentinels) {
+        return Err(invalid(
+            "a quorum node cannot use Sentinel: a promoted replica may lack locks that its master granted",
+        ));
+    }
+    if has_duplicates(&Vec::from_iter(nodes.iter().map(RedisConfig::server))) {
+        return Err(invalid("a quorum must not name the same node twice"));
+    }
+    // The quorum engine enforces the quarantine itself, by the uptime of each node.
+    let quarantine = nodes.iter_mut().filter_map(|node| node.quarantine.take()).max();
+    let quarantine = quarantine.unwrap_or(DEFAULT_QUORUM_QUARANTINE);
+    for node in &mut nodes {
+        node.quorum_quarantine = Some(quarantine);
+    }
+    Ok(Deployment::Quorum(QuorumConfig { nodes, quarantine }))
+}
+
+fn has_duplicates<T: PartialEq>(items: &[T]) -> bool {
+    (1..items.len()).any(|index| items[..index].contains(&items[index]))
 }

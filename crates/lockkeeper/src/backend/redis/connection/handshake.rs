@@ -26,7 +26,7 @@ impl Connection {
 
     /// Like [`open`](Self::open), with a handler for push messages.
     pub(crate) fn open_with_pushes(server: &Arc<Server>, on_push: PushHandler) -> ReplyFuture<'_, Self> {
-        let limit = server.config.connect_limit;
+        let limit = server.config.options.connect_limit;
         let opening = move |config: RedisConfig| async move {
             let endpoint = server.endpoint().await?;
             let mut connection = tokio::select! {
@@ -62,7 +62,12 @@ impl Connection {
             }
             on_push(push);
         };
-        let mut driver = connect(&endpoint.config.with_login_of(config), config, Box::new(on_push)).await?;
+        let mut driver = connect(
+            &endpoint.config.with_login(&config.options.login),
+            config,
+            Box::new(on_push),
+        )
+        .await?;
 
         let mut commands = redis::pipe();
         commands.cmd("HELLO").arg(3);
@@ -107,7 +112,7 @@ impl Connection {
     }
 
     pub(super) async fn server_info(&self) -> Result<Value, StepError> {
-        let until = Instant::now() + self.server.config.connect_limit;
+        let until = Instant::now() + self.server.config.options.connect_limit;
         self.request(redis::cmd("INFO").arg("server"), until).await
     }
 }

@@ -101,9 +101,6 @@ impl Connection {
     ) -> BoxFuture<'a, RepliesResult> {
         Box::pin(async move {
             let config = &self.server.config;
-            if config.preloaded_scripts {
-                return Err(not_loaded(script, "this client is set to scripts=preloaded"));
-            }
             tracing::debug!(script = script.name(), "loading a script");
             for _ in 0..MAX_SCRIPT_LOADS {
                 match self.send(&script.load_command(config.sharded), Vec::new()).await {
@@ -125,7 +122,7 @@ impl Connection {
                 Cause::Refused(Refusal::Permission | Refusal::Unsupported, detail)
                     if detail.to_lowercase().contains("'eval'") =>
                 {
-                    not_loaded(script, "neither SCRIPT LOAD nor EVAL could send it")
+                    not_loaded(script)
                 }
                 _ => error,
             })
@@ -228,10 +225,10 @@ fn is_script_missing(error: &StepError) -> bool {
 }
 
 /// The error for a missing script that this client is not allowed to load.
-fn not_loaded(script: &Script, why: &str) -> StepError {
+fn not_loaded(script: &Script) -> StepError {
     let message = format!(
-        "the script {} is not on the server, and {why}; an administrator must run \"lockkeeper scripts load\" after \
-         each restart and failover",
+        "the script {} is not on the server, and neither SCRIPT LOAD nor EVAL could send it; an administrator must \
+         run \"lockkeeper scripts load\" after each restart and failover",
         script.name()
     );
     StepError::none(Cause::Refused(Refusal::ScriptMissing, message))

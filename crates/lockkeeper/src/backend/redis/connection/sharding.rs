@@ -93,7 +93,11 @@ impl Connection {
                 return known;
             }
             // The wait is limited, because the caller that probes may no longer be polled.
-            let _probing = timeout(self.server.config.response_limit / 4, self.sharding.probing.lock()).await;
+            let _probing = timeout(
+                self.server.config.options.response_limit / 4,
+                self.sharding.probing.lock(),
+            )
+            .await;
             if let Some(known) = self.known_sharding() {
                 return known;
             }
@@ -101,7 +105,7 @@ impl Connection {
             let age = lock(unanswered).get_or_insert_with(Instant::now).elapsed();
             if age > PAUSE_AFTER_SILENCE {
                 *lock(unanswered) = Some(Instant::now());
-            } else if age > self.server.config.response_limit / 4 {
+            } else if age > self.server.config.options.response_limit / 4 {
                 return Sharding::Unknown;
             }
             let probed = self.probe().await;

@@ -116,7 +116,7 @@ impl ServerFacts {
             quarantine_left = Quarantine::left(connection, run_id, quarantine, Instant::now() + REPLY_TIMEOUT).await;
         }
         if let Some(configured) = config.sentinels() {
-            sentinels = SentinelSurvey::of(config, configured).await.ok();
+            sentinels = Some(SentinelSurvey::of(config, configured).await);
         }
         let run_ids = distinct_run_ids(connection, &info).await;
         Ok(Self {

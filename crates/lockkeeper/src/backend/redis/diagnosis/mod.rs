@@ -21,7 +21,7 @@ use futures_util::future::{BoxFuture, join_all};
 
 use self::facts::ServerFacts;
 pub(super) use self::replication::stops_when_isolated;
-use super::config::RedisConfig;
+use super::config::{Deployment, RedisConfig};
 use crate::engine::diagnosis::{Diagnosis, Findings};
 use crate::error::{Error, Refusal};
 
@@ -40,74 +40,16 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
     server::check_visibility,
 ];
 
-/// Checks which guarantee a server gives, and what weakens it.
+/// Checks which guarantee a deployment gives, and what weakens it. This only reads, and takes about a second.
 ///
-/// This only reads, and has no trials: [`KeeperBuilder::diagnose`](crate::KeeperBuilder::diagnose) adds them. It takes
-/// about a second, during which it samples the server's clock. Must be called on a tokio runtime.
-///
-/// # Errors
-/// Those of [`Keeper::connect`](crate::Keeper::connect). A server that is too old is a finding, not an error.
-///
-/// # Cancelling
-/// Nothing is left behind.
-///
-/// ```no_run
-/// # async fn example() -> Result<(), lockkeeper::Error> {
-/// use lockkeeper::redis::{RedisConfig, diagnose};
-///
-/// let diagnosis = diagnose(RedisConfig::from_url("redis://127.0.0.1:6379")?).await?;
-/// for finding in &diagnosis.findings {
-///     println!("{}: {} {}", finding.severity, finding.found, finding.remedy);
-/// }
-/// # Ok(()) }
-/// ```
-pub async fn diagnose(config: RedisConfig) -> Result<Diagnosis, Error> {
-    Ok(diagnose_server(config).await?.0)
-}
-
-/// Diagnoses all servers of a deployment.
-///
-/// `nodes` comes from [`RedisConfig::all_from_url`]. For a quorum or a cluster, the first diagnosis covers the whole
-/// deployment. One diagnosis per master follows, including cluster masters that the URL does not name. An unreachable
-/// master is then a finding, not an error.
-///
-/// # Errors
-/// Those of [`diagnose`].
-///
-/// # Cancelling
-/// Nothing is left behind.
-///
-/// ```no_run
-/// # async fn example() -> Result<(), lockkeeper::Error> {
-/// use lockkeeper::redis::{RedisConfig, diagnose_all};
-///
-/// let nodes = RedisConfig::all_from_url("quorum://one.example,two.example,three.example")?;
-/// for diagnosis in diagnose_all(nodes).await? {
-///     println!("{}: {:?}", diagnosis.server, diagnosis.worst());
-/// }
-/// # Ok(()) }
-/// ```
-pub async fn diagnose_all(nodes: Vec<RedisConfig>) -> Result<Vec<Diagnosis>, Error> {
-    diagnose_deployment(nodes).await
-}
-
-// The next two futures are boxed so that they are compiled here, and not again in each crate that awaits them.
-
-#[inline(never)]
-fn diagnose_deployment(nodes: Vec<RedisConfig>) -> BoxFuture<'static, Result<Vec<Diagnosis>, Error>> {
-    Box::pin(async move {
-        if nodes.len() > 1 && nodes.iter().all(|node| node.quorum_quarantine.is_some()) {
-            return Ok(quorum::diagnose(&nodes).await);
-        }
-        if nodes.iter().any(|node| node.of_cluster) {
-            return cluster::diagnose(&nodes).await;
-        }
-        let mut diagnoses = Vec::new();
-        for node in nodes {
-            diagnoses.push(diagnose_server(node).await?.0);
-        }
-        Ok(diagnoses)
-    })
+/// For a quorum or a cluster, the first diagnosis covers the whole deployment. One for each master follows, including
+/// cluster masters that the URL does not name. An unreachable master is then a finding, not an error.
+pub(crate) async fn diagnose(deployment: Deployment) -> Result<Vec<Diagnosis>, Error> {
+    match deployment {
+        Deployment::One(config) => Ok(vec![diagnose_server(*config).await?.0]),
+        Deployment::Cluster(seeds) => cluster::diagnose(&seeds).await,
+        Deployment::Quorum(config) => Ok(quorum::diagnose(&config.nodes).await),
+    }
 }
 
 /// Returns the diagnosis, and the facts unless the server is too old.

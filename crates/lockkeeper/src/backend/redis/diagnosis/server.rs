@@ -115,10 +115,10 @@ pub(super) fn check_memory(facts: &ServerFacts, out: &mut Findings) {
 
 /// Checks that third parties can neither read nor forge messages.
 pub(super) fn check_security(facts: &ServerFacts, out: &mut Findings) {
-    if facts.config.is_remote_and_anonymous() {
+    if !facts.config.options.has_credentials() && !facts.config.is_local() {
         out.add(Warning, "no-password", "the server accepts clients without a password")
             .why("Any client that reaches the server can acquire and release every lock.")
-            .remedy("Set requirepass or create ACL users, and add require-auth=yes to the URL.");
+            .remedy("Set requirepass or create ACL users, and add require-auth=true to the URL.");
     }
     if !facts.config.is_encrypted() && !facts.config.is_local() {
         out.add(Warning, "plain-text", "the connection is not encrypted")

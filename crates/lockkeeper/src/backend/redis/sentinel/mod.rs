@@ -22,7 +22,6 @@ use super::endpoint::{Endpoint, connect};
 use super::refusal::{not_connected, server_refused};
 use super::reply::{HostAndPort, host_and_port};
 use crate::engine::{Cause, StepError};
-use crate::error::{Refusal, UrlError};
 
 /// A client for the sentinels of one master.
 pub(super) struct Sentinels {
@@ -50,22 +49,21 @@ struct MasterState {
 }
 
 impl Sentinels {
-    pub(super) fn new(config: &RedisConfig, group: &SentinelConfig) -> Result<Self, UrlError> {
-        config.check_credentials()?;
-        let mut members = Vec::new();
-        for (host, port) in &group.hosts {
-            let sentinel = config.at(host, *port).with_login(|_| group.login.clone());
-            sentinel.check_tls()?;
-            members.push(sentinel);
-        }
-        Ok(Self {
-            members,
+    pub(super) fn new(config: &RedisConfig, group: &SentinelConfig) -> Self {
+        let mut template = config.with_login(&group.login);
+        template.database = 0;
+        Self {
+            members: group
+                .hosts
+                .iter()
+                .map(|(host, port)| template.at(host, *port))
+                .collect(),
             config: config.clone(),
             group: group.clone(),
             state: Mutex::default(),
             recheck: Notify::new(),
             failovers: tokio::sync::watch::Sender::new(0),
-        })
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, MasterState> {
@@ -137,7 +135,7 @@ impl Sentinels {
                 reason.unwrap_or_default()
             ));
         }
-        let (group, all, details) = (&self.group, self.members.len(), details.join(", "));
+        let (group, all, details) = (self.config.server(), self.members.len(), details.join(", "));
         StepError::not_sent(format!(
             "{group}: a majority of the sentinels must report the same address, but of {all}, {details}"
         ))
@@ -154,7 +152,7 @@ impl Sentinels {
                 reply => reply.map_err(|error| not_connected(&self.config, &error)),
             }
         };
-        let (group, limit) = (&self.group, self.query_limit());
+        let (group, limit) = (self.config.server(), self.query_limit());
         let timed_out =
             move |_| StepError::not_sent(format!("timed out after {limit:?} waiting for a sentinel of {group}"));
         Box::pin(async move { timeout(limit, reply).await.map_err(timed_out)? })
@@ -162,7 +160,11 @@ impl Sentinels {
 
     /// The time limit for connecting to one sentinel and getting its reply.
     fn query_limit(&self) -> Duration {
-        self.config.connect_limit.min(self.config.response_limit) / 2
+        self.config
+            .options
+            .connect_limit
+            .min(self.config.options.response_limit)
+            / 2
     }
 
     /// Records the result of a lookup. If the master has changed, retires the old endpoint.
@@ -173,8 +175,7 @@ impl Sentinels {
         {
             return Ok(Arc::clone(endpoint));
         }
-        let endpoint = Endpoint::new(self.config.at(&address.0, address.1))
-            .map_err(|error| StepError::none(Cause::Refused(Refusal::Permission, error.to_string())))?;
+        let endpoint = Endpoint::new(self.config.at(&address.0, address.1));
         state.stale_below = state.next_lookup;
         let previous = state.master.replace((address, Arc::clone(&endpoint)));
         drop(state);

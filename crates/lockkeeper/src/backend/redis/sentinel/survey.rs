@@ -8,7 +8,6 @@ use redis::Value;
 use super::Sentinels;
 use crate::backend::redis::config::{RedisConfig, SentinelConfig};
 use crate::engine::Cause;
-use crate::error::UrlError;
 
 /// The replies of all configured sentinels to `SENTINEL MASTER`.
 #[derive(Clone, Debug, Default)]
@@ -38,8 +37,8 @@ pub(crate) struct SentinelView {
 
 impl SentinelSurvey {
     /// Queries all sentinels concurrently, without writing anything.
-    pub(crate) async fn of(config: &RedisConfig, sentinels: &SentinelConfig) -> Result<Self, UrlError> {
-        let sentinels = Sentinels::new(config, sentinels)?;
+    pub(crate) async fn of(config: &RedisConfig, sentinels: &SentinelConfig) -> Self {
+        let sentinels = Sentinels::new(config, sentinels);
         let asked = sentinels.members.iter().map(|one| sentinels.query(one, "MASTER"));
         let mut survey = Self {
             configured: sentinels.members.len(),
@@ -52,7 +51,7 @@ impl SentinelSurvey {
                 _ => survey.silent.push(one.server()),
             }
         }
-        Ok(survey)
+        survey
     }
 }
 

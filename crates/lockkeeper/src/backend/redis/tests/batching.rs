@@ -14,8 +14,8 @@ use crate::error::{Effect, Refusal};
 
 /// An engine that batches from the first step on, with its connection open and its scripts loaded.
 async fn batching(server: RedisServer, url: &str) -> Stage {
-    let admin = RedisConfig::from_url(&server.url()).unwrap();
-    crate::backend::redis::load_scripts(admin).await.unwrap();
+    let loaded = crate::Keeper::builder().load_scripts(&server.url()).await.unwrap();
+    assert_eq!(loaded[0].1, Ok(()));
     let stage = Stage::through(server, url, RedisConfig::batching_eagerly).await;
     stage.inspect(&target(Layout::Plain, "ok")).await;
     stage

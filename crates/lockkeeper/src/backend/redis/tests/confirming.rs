@@ -20,8 +20,8 @@ impl Replicated {
             .start()
             .await;
         let keeper = Keeper::start();
-        let config = RedisConfig::from_url(&group.nodes()[0].url()).unwrap().replicas(1);
-        let config = config.replica_limit(Duration::from_millis(200)).unwrap();
+        let url = format!("{}?replicas=1&response-limit=800ms", group.nodes()[0].url());
+        let config = RedisConfig::from_url(&url).unwrap();
         let engine = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone())
             .await
             .unwrap();

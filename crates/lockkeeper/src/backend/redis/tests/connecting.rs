@@ -29,7 +29,7 @@ async fn a_server_that_is_down_is_unreachable_at_once() {
     assert!(!shown(&error).contains("hunter2"));
     assert!(shown(&error).contains(&port.to_string()), "{error}");
 
-    let error = connecting("unix:///nowhere/at/all.sock?pass=hunter2", &keeper)
+    let error = connecting("unix://:hunter2@/nowhere/at/all.sock", &keeper)
         .await
         .unwrap_err();
     assert!(
@@ -43,10 +43,8 @@ async fn a_server_that_is_silent_is_unreachable_within_the_limit() {
     let keeper = Keeper::start();
     // The kernel accepts the connection, but no reply follows.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let config = RedisConfig::from_url(&format!("redis://{}", silent.local_addr().unwrap()))
-        .unwrap()
-        .connect_limit(Duration::from_millis(200))
-        .unwrap();
+    let url = format!("redis://{}?connect-limit=200ms", silent.local_addr().unwrap());
+    let config = RedisConfig::from_url(&url).unwrap();
     let connecting = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone());
     let error = tokio::time::timeout(Duration::from_secs(2), connecting)
         .await

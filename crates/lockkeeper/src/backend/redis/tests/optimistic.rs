@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicUsize;
 use redis::{Commands, Connection};
 
 use super::*;
-use crate::backend::redis::optimistic::{Change, Decision};
+use crate::backend::redis::optimistic::Changes;
 use crate::base::kind::ObjectKind;
 use crate::error::{Effect, Refusal};
 
@@ -29,17 +29,13 @@ async fn values_are_shown_and_changes_are_made_together() {
     let outcome = stage
         .engine
         .updates()
-        .update(&["a", "none", "gone"], |values| {
+        .update(&["a", "none", "gone"], |values, changes| {
             assert_eq!(values, [Some(b"1".to_vec()), None, Some(b"x".to_vec())]);
-            Decision::write(
-                [
-                    Change::set("a", "2"),
-                    Change::set("none", vec![0, 255]),
-                    Change::set_for("short", "s", Duration::from_millis(40_000)),
-                    Change::delete("gone"),
-                ],
-                "done",
-            )
+            changes.set("a", "2");
+            changes.set("none", vec![0, 255]);
+            changes.set_for("short", "s", Duration::from_millis(40_000));
+            changes.delete("gone");
+            "done"
         })
         .await;
     assert_eq!(outcome, Ok("done"));
@@ -58,17 +54,10 @@ async fn a_decision_not_to_write_writes_nothing() {
     let outcome = stage
         .engine
         .updates()
-        .update(&["a"], |values| Decision::keep(values[0].is_none()))
+        .update(&["a"], |values, _| values[0].is_none())
         .await;
     assert_eq!(outcome, Ok(true));
-    assert_eq!(
-        stage
-            .engine
-            .updates()
-            .update(&[] as &[&str], |_| Decision::keep(7))
-            .await,
-        Ok(7)
-    );
+    assert_eq!(stage.engine.updates().update(&[] as &[&str], |_, _| 7).await, Ok(7));
     assert!(stage.server.keys().await.is_empty());
 }
 
@@ -80,13 +69,14 @@ async fn a_change_in_between_is_seen_and_decided_anew() {
     let outcome = stage
         .engine
         .updates()
-        .update(&["a"], |values| {
+        .update(&["a"], |values, changes| {
             let seen = number(values[0].as_ref());
             shown.push(seen);
             if shown.len() < 3 {
                 let _: () = meddler.set("a", seen + 10).unwrap();
             }
-            Decision::write([Change::set("a", (seen + 1).to_string())], seen + 1)
+            changes.set("a", (seen + 1).to_string());
+            seen + 1
         })
         .await;
     assert_eq!(outcome, Ok(21));
@@ -103,10 +93,11 @@ async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
         .updates()
         .clone()
         .attempts(4)
-        .update(&["a"], |values| {
+        .update(&["a"], |values, changes| {
             let seen = number(values[0].as_ref());
             let _: () = meddler.set("a", seen + 1).unwrap();
-            Decision::write([Change::set("a", "ours"), Change::set("b", "ours")], ())
+            changes.set("a", "ours");
+            changes.set("b", "ours");
         })
         .await;
     assert!(
@@ -127,9 +118,9 @@ async fn no_update_is_lost_among_many() {
             tokio::spawn(async move {
                 for _ in 0..20 {
                     updates
-                        .update(&["stock"], |values| {
+                        .update(&["stock"], |values, changes| {
                             let next = number(values[0].as_ref()) + 1;
-                            Decision::write([Change::set("stock", next.to_string())], ())
+                            changes.set("stock", next.to_string());
                         })
                         .await
                         .unwrap();
@@ -153,7 +144,7 @@ async fn no_update_is_lost_among_many() {
 async fn another_kind_of_key_is_reported() {
     let stage = Stage::new().await;
     stage.ask::<u64>(&["RPUSH", "list\n", "x"]).await;
-    let decide = |_: &[Option<Vec<u8>>]| -> Decision<()> { panic!("there is nothing to show") };
+    let decide = |_: &[_], _: &mut Changes| -> u8 { panic!("there is nothing to show") };
     assert_eq!(
         stage.engine.updates().update(&["a", "list\n"], decide).await,
         Err(Error::WrongKind {
@@ -169,7 +160,10 @@ async fn a_full_server_refuses_the_whole() {
     let stage = Stage::new().await;
     stage.ask::<()>(&["SET", "gone", "x"]).await;
     stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
-    let decide = |_: &[Option<Vec<u8>>]| Decision::write([Change::delete("gone"), Change::set("a", "1")], ());
+    let decide = |_: &[_], changes: &mut Changes| {
+        changes.delete("gone");
+        changes.set("a", "1");
+    };
     let outcome = stage.engine.updates().update(&["a"], decide).await;
     assert!(
         matches!(
@@ -190,18 +184,18 @@ async fn a_full_server_refuses_the_whole() {
 async fn a_dropped_update_leaves_nothing_watched() {
     let stage = Stage::new().await;
     let updates = stage.engine.updates();
-    let write = |_: &[Option<Vec<u8>>]| Decision::write([Change::set("mine", "1")], ());
+    let write = |_: &[_], changes: &mut Changes| changes.set("mine", "1");
     updates.update(&["mine"], write).await.unwrap();
 
     let watching = Arc::new(AtomicUsize::new(0));
     for _ in 0..5 {
         let seen = Arc::clone(&watching);
         let mut meddler = meddler(&stage);
-        let update = updates.update(&["watched"], move |_| {
+        let update = updates.update(&["watched"], move |_, changes| {
             seen.fetch_add(1, Ordering::Relaxed);
             // Force a conflict. The update is dropped during the pause before its retry.
             let _: () = meddler.incr("watched", 1).unwrap();
-            Decision::write([Change::set("watched", "x")], ())
+            changes.set("watched", "x");
         });
         let before = watching.load(Ordering::Relaxed);
         tokio::select! {
@@ -222,7 +216,7 @@ async fn a_dropped_update_leaves_nothing_watched() {
 #[tokio::test]
 async fn a_kept_connection_that_was_cut_is_replaced() {
     let stage = Stage::new().await;
-    let write = |_: &[Option<Vec<u8>>]| Decision::write([Change::set("a", "1")], ());
+    let write = |_: &[_], changes: &mut Changes| changes.set("a", "1");
     stage.engine.updates().update(&["a"], write).await.unwrap();
     stage.ask::<u64>(&["CLIENT", "KILL", "TYPE", "normal"]).await;
     stage.engine.updates().update(&["a"], write).await.unwrap();

@@ -79,7 +79,7 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
 #[tokio::test]
 async fn probes_are_sent_only_while_a_caller_waits() {
     let stage = Stage::on(RedisServer::start(), |config| {
-        config.heartbeat(Duration::from_millis(20)).unwrap()
+        config.with_heartbeat(Duration::from_millis(20))
     })
     .await;
     let subscription = subscribed(&stage, "a").await;
@@ -101,7 +101,7 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
     let heartbeat = Duration::from_millis(100);
-    let stage = Stage::through(server, &proxy.url(), |config| config.heartbeat(heartbeat).unwrap()).await;
+    let stage = Stage::through(server, &proxy.url(), |config| config.with_heartbeat(heartbeat)).await;
     let subscription = subscribed(&stage, "a").await;
     let channel = subscription.channel();
     is_delivered(&stage, channel).await;

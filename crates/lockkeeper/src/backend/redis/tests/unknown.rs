@@ -171,7 +171,8 @@ async fn a_connection_that_is_silent_for_too_long_is_replaced() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
     let limit = Duration::from_millis(100);
-    let stage = Stage::through(server, &proxy.url(), |config| config.response_limit(limit).unwrap()).await;
+    let url = format!("{}?response-limit={limit:?}", proxy.url());
+    let stage = Stage::through(server, &url, |config| config).await;
     let warm = target(Layout::Redisson, "warm");
     acquire_within(&stage, &asking(&warm, &owner()), limit).await.unwrap();
     let hole = proxy.on(Matcher::command("EVALSHA")).black_hole();

@@ -41,7 +41,7 @@ type MemberSearch = Result<Arc<MemberConnection>, StepError>;
 
 impl EtcdClient {
     pub(super) fn new(config: &ConsensusConfig) -> Self {
-        let hedge_delay = (config.session_timeout / 16).min(config.response_limit / 4);
+        let hedge_delay = (config.session_timeout / 16).min(config.options.response_limit / 4);
         Self {
             config: Arc::new(config.clone()),
             root: KeyRoot::new(&config.root),
@@ -65,7 +65,7 @@ impl EtcdClient {
 
     /// Sends a request. If the member fails early and the request had no effect, the next member gets it.
     async fn call<R: Rpc>(&self, request: R, is_write: bool) -> Result<R::Response, StepError> {
-        let mut retry_until = Some(Instant::now() + self.config.response_limit);
+        let mut retry_until = Some(Instant::now() + self.config.options.response_limit);
         loop {
             let connection = self.connection().await?;
             let _permit = self.in_flight.acquire().await;
@@ -91,7 +91,7 @@ impl EtcdClient {
         if connection.is_retired() {
             return Err(StepError::none(connection.retired().await));
         }
-        let (limit, term) = (self.config.response_limit, connection.term());
+        let (limit, term) = (self.config.options.response_limit, connection.term());
         // Requests that a member forwarded to a lost leader are never answered.
         let leader_changed = async {
             sleep(self.hedge_delay).await;
@@ -188,10 +188,10 @@ impl EtcdClient {
         let search = HostSearch {
             hosts: &self.config.members,
             previous,
-            stagger: self.hedge_delay.min(self.config.connect_limit / 4),
+            stagger: self.hedge_delay.min(self.config.options.connect_limit / 4),
             // A session that outlasts an outage must not end while the client waits for an attempt from that outage.
             repeat_after: (self.config.session_timeout / 8).max(NO_REPLY_AFTER),
-            limit: self.config.connect_limit,
+            limit: self.config.options.connect_limit,
         };
         let open = |address| MemberConnection::open(Arc::clone(&self.config), address, token.clone()).boxed();
         search.run(open).await.map(Arc::new)

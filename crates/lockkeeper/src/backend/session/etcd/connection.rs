@@ -19,6 +19,7 @@ use super::messages::{AuthenticateRequest, RangeRequest, Rpc, WatchCreateRequest
 use super::{status, transport};
 use crate::backend::session::config::ConsensusConfig;
 use crate::connect::HostAddress;
+use crate::connect::url::Login;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
@@ -51,7 +52,7 @@ impl MemberConnection {
         address: HostAddress,
         token: AuthToken,
     ) -> Result<Self, StepError> {
-        let channel = transport::open(&address, config.tls.as_ref()).await?;
+        let channel = transport::open(&address, config.options.tls.as_ref()).await?;
         let needs_login = token.is_none();
         let connection = Self {
             address,
@@ -72,9 +73,9 @@ impl MemberConnection {
             return Ok(connection);
         };
         let Self { address, config, .. } = &connection;
-        if let Some(tls) = &config.tls
+        if let Some(tls) = &config.options.tls
             && matches!(&error.cause, Cause::Unreachable(detail) if detail.ends_with(TLS_PORT_ADVICE))
-            && let Some(cause) = transport::rejection(address, tls, config.connect_limit / 2).await
+            && let Some(cause) = transport::rejection(address, tls, config.options.connect_limit / 2).await
         {
             return Err(StepError::none(cause));
         }
@@ -166,15 +167,13 @@ impl MemberConnection {
         if *token != rejected {
             return Ok(token.clone());
         }
-        let login = match (&self.config.credentials, &self.config.login) {
-            (Some(source), _) => source.fetch(self.config.connect_limit).await?,
-            (None, Some(login)) => login.clone(),
-            (None, None) => return Ok(None),
-        };
-        let user = login.user.or_else(|| self.config.login.as_ref()?.user.clone());
+        let Login { user, password } = self.config.options.current_login(&self.config.servers()).await?;
+        if user.is_none() && password.is_none() {
+            return Ok(None);
+        }
         let request = AuthenticateRequest {
             name: user.unwrap_or_default(),
-            password: login.password,
+            password: password.unwrap_or_default(),
         };
         *token = match self.send(request, None).await {
             Ok(response) => response.token.parse().ok(),
@@ -190,7 +189,7 @@ impl MemberConnection {
         let mut error = status::to_error(&self.address.to_string(), status);
         // The port accepted the connection, but has never responded like etcd.
         if let (Cause::Unreachable(detail), 0, Some(_)) = (&mut error.cause, self.term(), status.source()) {
-            detail.push_str(match self.config.tls {
+            detail.push_str(match self.config.options.tls {
                 Some(_) => TLS_PORT_ADVICE,
                 None => PLAIN_PORT_ADVICE,
             });

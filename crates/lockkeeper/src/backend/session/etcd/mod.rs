@@ -40,7 +40,7 @@ impl EtcdCluster {
     /// Checks the addresses, without connecting.
     pub(crate) fn new(config: &ConsensusConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
         for authority in config.addresses() {
-            transport::endpoint(&authority, config.tls.as_ref())?;
+            transport::endpoint(&authority, config.options.tls.as_ref())?;
         }
         Ok(Self {
             client: Arc::new(EtcdClient::new(config)),

@@ -95,7 +95,7 @@ impl QueueReader {
     }
 
     async fn read_mirror(&self, change: &NameChange, mut census: KeyCensus) -> Result<(i64, Vec<KeyValue>), StepError> {
-        let (mirror, limit) = (self.mirror(&change.name), self.client.config.response_limit);
+        let (mirror, limit) = (self.mirror(&change.name), self.client.config.options.response_limit);
         let mirrored = mirror.revision(limit).await?;
         // The number of keys alone would miss that one was added and another removed.
         if !change.may_lag && census.changed == 0 && mirrored < census.revision {

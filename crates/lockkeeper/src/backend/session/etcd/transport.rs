@@ -12,9 +12,10 @@ use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::status::transport_error;
+use crate::connect::url::invalid;
 use crate::connect::{HostAddress, ServerStream, TlsSettings};
 use crate::engine::{Cause, StepError};
-use crate::error::UrlError;
+use crate::error::Error;
 
 /// Gives tonic one stream. It would otherwise reconnect unnoticed, without resolving the name or probing the member.
 struct SingleStream(Option<ServerStream>);
@@ -35,10 +36,10 @@ impl Service<Uri> for SingleStream {
 }
 
 /// Tonic's settings. With `https` it would encrypt again, so only the requests carry that scheme.
-pub(super) fn endpoint(authority: &str, tls: Option<&TlsSettings>) -> Result<Endpoint, UrlError> {
+pub(super) fn endpoint(authority: &str, tls: Option<&TlsSettings>) -> Result<Endpoint, Error> {
     let uri = |scheme: &str| {
         let uri = format!("{scheme}://{authority}").parse::<Uri>();
-        uri.map_err(|_| UrlError::Limit("a member's host is not a valid host name"))
+        uri.map_err(|_| invalid("a member's host is not a valid host name"))
     };
     Ok(Endpoint::from(uri("http")?).origin(uri(if tls.is_some() { "https" } else { "http" })?))
 }

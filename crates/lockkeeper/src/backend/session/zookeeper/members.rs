@@ -14,10 +14,10 @@ use super::liveness::{REQUIRED_TICKS, WANTED_TICKS};
 use super::probe;
 use crate::backend::session::config::ConsensusConfig;
 use crate::base::clock::{Clock, Moment};
-use crate::connect::url::invalid;
+use crate::connect::url::{Login, invalid};
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, NO_REPLY_AFTER, SessionProof, StepError, no_reply};
-use crate::error::{Refusal, UrlError};
+use crate::error::{Error, Refusal};
 
 const MAX_TICK: Duration = Duration::from_secs(60 * 60);
 
@@ -40,8 +40,8 @@ pub(super) struct SessionIdentity {
 }
 
 impl ZooKeeperMembers {
-    pub(super) fn new(config: &ConsensusConfig, clock: Arc<dyn Clock>) -> Result<Self, UrlError> {
-        if config.tick.is_some_and(|tick| tick.is_zero() || tick > MAX_TICK) {
+    pub(super) fn new(config: &ConsensusConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
+        if config.tick.is_some_and(|tick| tick > MAX_TICK) {
             return Err(invalid("tick must be the servers' tickTime, such as 2s"));
         }
         Ok(Self {
@@ -67,6 +67,7 @@ impl ZooKeeperMembers {
         let old_timeout = resumed.map(|session| session.proof.timeout);
         let limit = self
             .config
+            .options
             .connect_limit
             .min(old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT);
         let digest = self.digest().await?;
@@ -83,7 +84,7 @@ impl ZooKeeperMembers {
         }
         let (address, sent) = (&member.to_string(), self.now());
         let starting = async {
-            match &self.config.tls {
+            match &self.config.options.tls {
                 Some(tls) => connection::start_encrypted(connector, wanted, member.open(Some(tls)).await?).await,
                 None => Ok(connection::start(connector, wanted, member.socket).await),
             }
@@ -116,7 +117,7 @@ impl ZooKeeperMembers {
         let settings = connection::MemberTerms {
             address: address.clone(),
             tick,
-            silence_limit: self.config.response_limit.min(granted / SILENCES_PER_TIMEOUT),
+            silence_limit: self.config.options.response_limit.min(granted / SILENCES_PER_TIMEOUT),
             proof: Arc::clone(&proof),
             clock: Arc::clone(&self.clock),
         };
@@ -127,15 +128,13 @@ impl ZooKeeperMembers {
 
     /// The login for the `digest` scheme.
     async fn digest(&self) -> Result<Option<String>, StepError> {
-        let login = match (&self.config.credentials, &self.config.login) {
-            (Some(source), _) => source.fetch(self.config.connect_limit).await?,
-            (None, Some(login)) => login.clone(),
-            (None, None) => return Ok(None),
-        };
-        let user = login.user.or_else(|| self.config.login.as_ref()?.user.clone());
+        let Login { user, password } = self.config.options.current_login(&self.config.servers()).await?;
+        if user.is_none() && password.is_none() {
+            return Ok(None);
+        }
         let why = "a password needs a user; write user@ before the hosts";
         let user = user.ok_or_else(|| StepError::none(Cause::Refused(Refusal::Permission, why.to_owned())))?;
-        Ok(Some(format!("{user}:{}", login.password)))
+        Ok(Some(format!("{user}:{}", password.unwrap_or_default())))
     }
 
     /// Probes all addresses of all members, and returns the first that answers, with its tick.
@@ -152,7 +151,7 @@ impl ZooKeeperMembers {
     }
 
     async fn probe(&self, member: HostAddress, limit: Duration) -> Result<(HostAddress, Duration), StepError> {
-        let ask = async { probe::shortest_timeout(&mut member.open(self.config.tls.as_ref()).await?).await };
+        let ask = async { probe::shortest_timeout(&mut member.open(self.config.options.tls.as_ref()).await?).await };
         let shortest = timeout(limit, ask).await;
         let shortest = shortest
             .unwrap_or_else(|_| Err(io::Error::other(no_reply("session", limit))))
@@ -161,7 +160,12 @@ impl ZooKeeperMembers {
     }
 
     fn stream_error(&self, address: &str, error: &io::Error) -> StepError {
-        let cause = self.config.tls.as_ref().and_then(|tls| tls.cause(address, error));
+        let cause = self
+            .config
+            .options
+            .tls
+            .as_ref()
+            .and_then(|tls| tls.cause(address, error));
         StepError::none(cause.unwrap_or_else(|| Cause::Unreachable(format!("{address}: {}", probe::describe(error)))))
     }
 }

@@ -20,9 +20,9 @@ pub(super) async fn survey(all: &ZooKeeperMembers, member: usize) -> Result<Memb
     config.members = vec![config.members.swap_remove(member)];
     let alone = ZooKeeperMembers::new(&config, Arc::clone(&all.clock));
     let alone = alone.map_err(|error| StepError::not_sent(error.to_string()))?;
-    let read = |address| read_status(address, config.tls.as_ref()).boxed();
+    let read = |address| read_status(address, config.options.tls.as_ref()).boxed();
     let reading = HostSearch {
-        limit: config.response_limit,
+        limit: config.options.response_limit,
         ..HostSearch::of(&config.members)
     };
     let (connected, status) = join(alone.connect(None), reading.run(read)).await;

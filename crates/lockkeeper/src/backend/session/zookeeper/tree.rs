@@ -49,7 +49,7 @@ impl NodeTree {
         round_trips: Arc<AtomicU64>,
     ) -> DriverResult<Self> {
         let found = if_present(client.get_acl(or_slash(&config.root)).await)?;
-        let has_login = config.login.is_some() || config.credentials.is_some();
+        let has_login = config.options.login.user.is_some() || config.options.credentials.is_some();
         let own = Acl::new(
             Permission::ALL,
             if has_login { AuthId::authed() } else { AuthId::anyone() },

@@ -60,9 +60,9 @@ impl Sides {
     pub(super) async fn begin(server: &RedisServer, database: u32) -> Self {
         let mut connection = server.connection_for_db(database).await;
         let () = redis::cmd("FLUSHDB").query_async(&mut connection).await.unwrap();
-        let config = RedisConfig::from_url(&server.url_for_db(database)).unwrap();
+        let mut config = RedisConfig::from_url(&server.url_for_db(database)).unwrap();
         // A stall must not end a connection, and with it the subscriptions that the steps count.
-        let config = config.connect_limit(PATIENCE).unwrap().heartbeat(PATIENCE).unwrap();
+        (config.options.connect_limit, config.heartbeat) = (PATIENCE, PATIENCE);
         // A batch of one step pauses batching briefly, so both kinds of script run.
         let config = config.batching_eagerly();
         let redis = RedisEngine::connect(config, Arc::new(SystemClock), Handle::current());

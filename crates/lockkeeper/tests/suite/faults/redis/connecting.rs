@@ -29,7 +29,7 @@ impl Vault {
 
     fn builder(&self) -> KeeperBuilder {
         let vault = self.clone();
-        Keeper::builder().credentials(move || {
+        Keeper::builder().credentials(move |_| {
             let password = *vault.0.lock().unwrap();
             assert_ne!(password, "panic at once");
             async move {
@@ -203,7 +203,7 @@ async fn a_blocked_credentials_function_stops_no_renewal() {
     let (_unblock_on_drop, blocked) = mpsc::channel::<()>();
     let (blocked, blocks) = (Mutex::new(blocked), Arc::new(AtomicBool::new(false)));
     let must_block = Arc::clone(&blocks);
-    let builder = Keeper::builder().credentials(move || {
+    let builder = Keeper::builder().credentials(move |_| {
         if must_block.swap(false, Ordering::SeqCst) {
             let _ = blocked.lock().unwrap().recv();
         }

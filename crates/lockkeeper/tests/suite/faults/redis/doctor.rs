@@ -10,7 +10,11 @@ use lockkeeper_testkit::{
 };
 
 async fn diagnose(url: &str) -> Diagnosis {
-    Keeper::builder().diagnose(url, "shop:[order]").await.unwrap().remove(0)
+    Keeper::builder()
+        .diagnose(url, Some("shop:[order]"))
+        .await
+        .unwrap()
+        .remove(0)
 }
 
 fn with_verdict(report: &Diagnosis, verdict: Verdict) -> Vec<&'static str> {
@@ -107,7 +111,7 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     assert!(!format!("{report:?}").contains("hunter2"));
     assert_empty([&server]).await;
 
-    let foreign = Keeper::builder().diagnose(&url, "store:order").await.unwrap();
+    let foreign = Keeper::builder().diagnose(&url, Some("store:order")).await.unwrap();
     assert_eq!(severity(&foreign[0], "permissions"), Some(Severity::Serious));
 }
 

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::redis::{RedisConfig, load_scripts, scripts};
+use lockkeeper::redis::scripts;
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Refusal};
 use lockkeeper_testkit::managed::{WITHHELD_COMMANDS, twemproxy};
 use lockkeeper_testkit::{ManagedRedis, Matcher, Proxy, RedisServer, Restriction, wait_until};
@@ -222,7 +222,7 @@ async fn a_lost_hold_names_the_failure_of_its_renewal() {
 async fn a_late_rollback_frees_no_name_of_a_multi_mutex() {
     let redis = ManagedRedis::start(Restriction::ChecksSlots).await;
     let server = redis.servers().next().unwrap();
-    load_scripts(RedisConfig::from_url(redis.url()).unwrap()).await.unwrap();
+    assert_eq!(Keeper::builder().load_scripts(redis.url()).await.unwrap()[0].1, Ok(()));
     let hash = |name: &str| scripts().into_iter().find(|script| script.name == name).unwrap().hash;
     let proxy = Proxy::start(server.address());
     let keeper = Keeper::connect(&proxy.url()).await.unwrap();

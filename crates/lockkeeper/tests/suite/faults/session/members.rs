@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, MutexGuard};
-use lockkeeper_testkit::{Ensemble, Store, wait_until};
+use lockkeeper_testkit::{Ensemble, Store, wait_until, with_parameters};
 use tokio::time::timeout;
 use zookeeper_client::{Acls, Client, CreateMode};
 
@@ -67,8 +67,8 @@ pub(crate) fn url_from(ensemble: &Ensemble, first: usize, count: usize) -> Strin
 }
 
 async fn connect(url: &str, session_timeout: Duration) -> Keeper {
-    let keeper = Keeper::builder().session_timeout(session_timeout).connect(url).await;
-    keeper.unwrap()
+    let timeout = format!("session-timeout={}ms", session_timeout.as_millis());
+    Keeper::connect(&with_parameters(url, &timeout)).await.unwrap()
 }
 
 /// Cuts off the only member that a holder knows, and returns once a waiter on the other side has the lock.

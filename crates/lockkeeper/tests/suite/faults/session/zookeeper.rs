@@ -303,7 +303,7 @@ async fn a_new_root_belongs_to_the_user_who_created_it() {
     for login in ["", "shop:sesame2@"] {
         assert_forbidden(&Keeper::connect(&url_with(&site, login)).await.unwrap_err());
     }
-    let builder = Keeper::builder().credentials(async || Ok(Credentials::password("sesame")));
+    let builder = Keeper::builder().credentials(async |_| Ok(Credentials::password("sesame")));
     let other = builder.connect(&url_with(&site, "shop@")).await.unwrap();
     assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
 }

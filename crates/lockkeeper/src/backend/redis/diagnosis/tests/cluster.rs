@@ -7,8 +7,7 @@ use lockkeeper_testkit::{RedisCluster, RedisServer, wait_until};
 use super::*;
 
 async fn all(url: &str) -> Vec<Diagnosis> {
-    let nodes = RedisConfig::all_from_url(url).unwrap();
-    diagnose_all(nodes).await.unwrap()
+    settings(url).await.unwrap()
 }
 
 #[tokio::test]
@@ -76,8 +75,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     )
     .await;
     cluster.nodes().for_each(RedisServer::kill);
-    let nodes = RedisConfig::all_from_url(&cluster.url()).unwrap();
-    assert!(diagnose_all(nodes).await.unwrap_err().is_unreachable());
+    assert!(settings(&cluster.url()).await.unwrap_err().is_unreachable());
 }
 
 #[tokio::test]

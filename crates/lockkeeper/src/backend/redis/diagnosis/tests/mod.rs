@@ -12,8 +12,12 @@ mod proxies;
 mod quorum;
 mod sentinels;
 
+async fn settings(url: &str) -> Result<Vec<Diagnosis>, Error> {
+    crate::Keeper::builder().diagnose(url, None).await
+}
+
 async fn diagnosis(url: &str) -> Diagnosis {
-    diagnose(RedisConfig::from_url(url).unwrap()).await.unwrap()
+    settings(url).await.unwrap().remove(0)
 }
 
 fn ids(diagnosis: &Diagnosis) -> Vec<&'static str> {
@@ -229,7 +233,7 @@ async fn a_quarantine_is_reported_and_not_begun() {
 async fn a_failure_to_connect_is_an_error() {
     let server = RedisServer::builder().password("right-hunter2").start();
     let url = format!("redis://:wrong-hunter2@{}", server.address());
-    let error = diagnose(RedisConfig::from_url(&url).unwrap()).await.unwrap_err();
+    let error = settings(&url).await.unwrap_err();
     assert!(
         matches!(
             &error,
@@ -242,13 +246,9 @@ async fn a_failure_to_connect_is_an_error() {
     );
     assert!(!format!("{error} {error:?}").contains("hunter2"));
     server.kill();
-    let error = diagnose(RedisConfig::from_url(&server.url()).unwrap())
-        .await
-        .unwrap_err();
+    let error = settings(&server.url()).await.unwrap_err();
     assert!(error.is_unreachable());
-    let error = diagnose(RedisConfig::from_url("redis://cache.example?require-auth=yes").unwrap())
-        .await
-        .unwrap_err();
+    let error = settings("redis://cache.example?require-auth=true").await.unwrap_err();
     assert_invalid(Err::<(), _>(&error), "require-auth is set");
 }
 

@@ -6,8 +6,9 @@ use super::*;
 
 async fn quorum(servers: &[&RedisServer], parameters: &str) -> Vec<Diagnosis> {
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
-    let nodes = RedisConfig::all_from_url(&format!("quorum://{}?{parameters}", hosts.join(","))).unwrap();
-    let report = diagnose_all(nodes).await.unwrap();
+    let report = settings(&format!("quorum://{}?{parameters}", hosts.join(",")))
+        .await
+        .unwrap();
     assert_eq!(report.len(), servers.len() + 1, "the whole, and each node");
     report
 }
@@ -88,8 +89,7 @@ async fn a_duplicate_node_and_a_hidden_uptime_are_reported() {
     let servers = [RedisServer::start(), RedisServer::start()];
     let twice = lockkeeper_testkit::Proxy::start(servers[0].address());
     let hosts = [servers[0].address(), servers[1].address(), twice.address()].map(|host| host.to_string());
-    let nodes = RedisConfig::all_from_url(&format!("quorum://{}", hosts.join(","))).unwrap();
-    let report = diagnose_all(nodes).await.unwrap();
+    let report = settings(&format!("quorum://{}", hosts.join(","))).await.unwrap();
     assert_eq!(
         severity(&report[0], "same-server"),
         Some(Severity::Serious),
@@ -103,8 +103,9 @@ async fn a_duplicate_node_and_a_hidden_uptime_are_reported() {
     };
     let servers = [blind(), blind(), blind()];
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
-    let nodes = RedisConfig::all_from_url(&format!("quorum://blind:hunter2@{}", hosts.join(","))).unwrap();
-    let report = diagnose_all(nodes).await.unwrap();
+    let report = settings(&format!("quorum://blind:hunter2@{}", hosts.join(",")))
+        .await
+        .unwrap();
     assert_eq!(
         severity(&report[1], "uptime-hidden"),
         Some(Severity::Serious),

@@ -76,7 +76,7 @@ async fn the_sentinels_of_a_master_are_checked() {
         ])
         .to_owned();
     let _: () = group.sentinels()[2].query(&user).await;
-    let url = format!("{}?sentinel_user=app&sentinel_password=hunter2", of(&hosts[2..]));
+    let url = format!("{}?sentinel-login=app:hunter2", of(&hosts[2..]));
     let report = diagnosis(&url).await;
     assert_eq!(
         severity(&report, "sentinels-hidden"),

@@ -158,8 +158,7 @@ async fn each_base_permission_is_needed() {
         let keeper = Keeper::start();
         let config = RedisConfig::from_url(&url)
             .unwrap()
-            .heartbeat(Duration::from_millis(10))
-            .unwrap();
+            .with_heartbeat(Duration::from_millis(10));
         let connected = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone()).await;
         if let Ok(engine) = &connected {
             let target = trial.target(&MUTEX, "base");

@@ -240,7 +240,7 @@ async fn a_lost_handoff_message_costs_one_retry() {
 async fn a_stale_handoff_message_is_ignored() {
     let bed = Bed::new(Layout::Redisson);
     let rechecking = Keeper::builder().recheck(Duration::from_millis(50));
-    let (first, second) = (bed.direct().await, bed.behind_proxy_with(rechecking).await);
+    let (first, second) = (bed.direct().await, bed.behind_proxy_with(rechecking, "").await);
     let guard = holder(&bed, &first).await;
     let mut waiting = locking(&bed.mutex(&second, NAME));
     queued(&bed, 1).await;

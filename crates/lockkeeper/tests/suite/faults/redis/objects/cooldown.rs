@@ -36,7 +36,7 @@ async fn assert_cooldown(bed: &Bed, keeper: &Keeper, name: &str) {
 }
 
 async fn start(bed: &Bed, name: &str) -> (lockkeeper::JobLockGuard, Keeper) {
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(LIMIT)).await;
+    let keeper = bed.behind_proxy_within(LIMIT).await;
     let job = keeper
         .job_lock(name)
         .layout(bed.layout)

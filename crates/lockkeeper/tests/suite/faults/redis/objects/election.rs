@@ -17,7 +17,7 @@ fn requests(name: &str) -> Matcher {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_reply_costs_no_term() {
     let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(LIMIT)).await;
+    let keeper = bed.behind_proxy_within(LIMIT).await;
     let other = bed.direct().await;
     // Load the scripts, so that the next request is the acquire.
     keeper
@@ -78,7 +78,7 @@ async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
 async fn a_lost_message_costs_one_recheck() {
     let recheck = Duration::from_millis(600);
     let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.behind_proxy_with(Keeper::builder().recheck(recheck)).await;
+    let keeper = bed.behind_proxy_with(Keeper::builder().recheck(recheck), "").await;
     let leadership = bed.direct().await.election("unheard").campaign().await.unwrap();
     let mut observation = keeper.election("unheard").observe();
     let leader = observation.changed().await.unwrap().unwrap();
@@ -98,10 +98,9 @@ async fn a_lost_message_costs_one_recheck() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_observation_outlives_an_outage_and_reports_it() {
     let bed = Bed::new(Layout::Redisson);
-    let builder = Keeper::builder()
-        .response_limit(LIMIT)
-        .unreachable_after(Duration::from_millis(800));
-    let keeper = bed.behind_proxy_with(builder).await;
+    let builder = Keeper::builder().unreachable_after(Duration::from_millis(800));
+    let limit = format!("response-limit={}ms", LIMIT.as_millis());
+    let keeper = bed.behind_proxy_with(builder, &limit).await;
     let other = bed.direct().await;
     let mut observation = keeper.election("outage").observe();
     assert_eq!(observation.changed().await, Ok(None));
@@ -126,7 +125,7 @@ async fn an_observation_outlives_an_outage_and_reports_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_leader_stops_before_the_next_one_leads() {
     let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(LIMIT)).await;
+    let keeper = bed.behind_proxy_within(LIMIT).await;
     let other = bed.direct().await;
     let lease = Duration::from_millis(1_500);
     let election = keeper.election("cut").lease(Lease::renewed(lease));

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Error, Keeper, LatchEnd, Layout};
 use lockkeeper_testkit::{Matcher, RedisServer, wait_until};
 use redis::cmd;
@@ -14,8 +13,9 @@ const CHANNEL: &str = "redisson_countdownlatch__channel__{java}";
 
 /// A keeper that may not subscribe, which simulates the loss of all messages.
 async fn unsubscribed_keeper(bed: &Bed) -> Keeper {
-    let config = RedisConfig::from_url(&format!("redis://deaf:x@{}/", bed.server().address())).unwrap();
-    Keeper::builder().connect_with(config).await.unwrap()
+    Keeper::connect(&format!("redis://deaf:x@{}/", bed.server().address()))
+        .await
+        .unwrap()
 }
 
 fn bed_without_signals() -> Bed {

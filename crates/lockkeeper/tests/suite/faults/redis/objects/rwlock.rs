@@ -14,8 +14,7 @@ fn bed() -> Bed {
 }
 
 /// A keeper behind the proxy whose scripts and connections are ready.
-async fn warm(bed: &Bed, builder: lockkeeper::KeeperBuilder) -> Keeper {
-    let keeper = bed.behind_proxy_with(builder).await;
+async fn warm(keeper: Keeper) -> Keeper {
     let lock = keeper.rwlock("warm");
     let reader = lock.read().await.unwrap();
     reader.extend(Duration::from_secs(5)).await.unwrap();
@@ -41,7 +40,7 @@ fn conversions(predicate: fn(&lockkeeper_testkit::proxy::Request) -> bool) -> Ma
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_before_the_subscription_is_seen() {
     let bed = bed();
-    let (holder, waiter) = (bed.direct().await, warm(&bed, Keeper::builder()).await);
+    let (holder, waiter) = (bed.direct().await, warm(bed.behind_proxy().await).await);
     for writes in [false, true] {
         let guard = holder.rwlock("early").write().await.unwrap();
         let held_back = bed.proxy().on(Matcher::command("SUBSCRIBE")).hold_requests();
@@ -65,7 +64,7 @@ async fn a_release_before_the_subscription_is_seen() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_reply_of_a_conversion_costs_nothing() {
     let bed = bed();
-    let keeper = warm(&bed, Keeper::builder()).await;
+    let keeper = warm(bed.behind_proxy().await).await;
     let lock = keeper.rwlock("lost");
     let reader = lock.read().await.unwrap();
     let lost = bed
@@ -95,7 +94,7 @@ async fn a_lost_reply_of_a_conversion_costs_nothing() {
 async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecessor() {
     let bed = bed();
     let limit = Duration::from_secs(2);
-    let keeper = warm(&bed, Keeper::builder().response_limit(limit)).await;
+    let keeper = warm(bed.behind_proxy_within(limit).await).await;
     let other = bed.direct().await.rwlock("back");
     let reader = keeper.rwlock("back").read().await.unwrap();
     let lost = bed
@@ -123,13 +122,10 @@ async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecesso
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unanswered_conversion_leaves_nothing() {
     let bed = bed();
-    let limits = || {
-        let builder = Keeper::builder().response_limit(ms(200));
-        builder.unreachable_after(ms(600))
-    };
+    let builder = Keeper::builder().unreachable_after(ms(600));
     let lease = Lease::renewed(Duration::from_secs(60));
     for upgrade in [true, false] {
-        let keeper = warm(&bed, limits()).await;
+        let keeper = warm(bed.behind_proxy_with(builder.clone(), "response-limit=200ms").await).await;
         let lock = keeper.rwlock("unknown").lease(lease);
         let predicate = if upgrade { is_upgrade } else { is_downgrade };
         let unanswered = bed.proxy().on(conversions(predicate)).hold_replies();
@@ -154,7 +150,7 @@ async fn an_unanswered_conversion_leaves_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancelled_conversion_leaves_nothing() {
     let bed = bed();
-    let keeper = warm(&bed, Keeper::builder()).await;
+    let keeper = warm(bed.behind_proxy().await).await;
     for (upgrade, replies) in [(true, true), (true, false), (false, true), (false, false)] {
         let lock = keeper.rwlock("cancelled");
         let predicate = if upgrade { is_upgrade } else { is_downgrade };
@@ -194,7 +190,7 @@ async fn convert(lock: &RwLock, upgrade: bool) -> tokio::task::JoinHandle<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
     let bed = bed();
-    let keeper = warm(&bed, Keeper::builder()).await;
+    let keeper = warm(bed.behind_proxy().await).await;
     let lock = keeper.rwlock("crossing").lease(Lease::renewed(Duration::from_secs(3)));
     let reader = lock.read().await.unwrap();
     let stale = reader.handle();
@@ -220,7 +216,7 @@ async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_renewed_after_the_last_release() {
     let bed = bed();
-    let keeper = warm(&bed, Keeper::builder()).await;
+    let keeper = warm(bed.behind_proxy().await).await;
     let lease = ms(300);
     let lock = keeper.rwlock("twice").lease(Lease::renewed(lease));
     let renewals = |bed: &Bed| {
@@ -259,7 +255,7 @@ async fn nothing_is_renewed_after_the_last_release() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flush_while_held_is_reported() {
     let bed = bed();
-    let keeper = warm(&bed, Keeper::builder()).await;
+    let keeper = warm(bed.behind_proxy().await).await;
     let lock = keeper.rwlock("flushed").lease(Lease::renewed(ms(600)));
     let other = bed.direct().await.rwlock("flushed");
     for _ in 0..2 {

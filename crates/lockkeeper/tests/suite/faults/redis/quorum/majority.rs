@@ -1,6 +1,5 @@
 //! Grants, refusals, releases and renewals by majority, and their effect on each node.
 
-use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, NodeOutcome, ObjectKind, Unlocked};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
@@ -157,8 +156,8 @@ async fn a_majority_that_is_busy_refuses_and_reports_when_it_may_be_free(bed: Be
 
 /// Held, all down, majority down. From leandromoreira/redlock-rb#108.
 async fn too_few_nodes_are_an_outage_and_not_a_holder(bed: Bed) {
-    let builder = Keeper::builder().response_limit(ms(300)).unreachable_after(ms(600));
-    let keeper = bed.behind_proxy_with(builder).await;
+    let builder = Keeper::builder().unreachable_after(ms(600));
+    let keeper = bed.behind_proxy_with(builder, "response-limit=300ms").await;
     let majority = bed.servers.len() / 2 + 1;
     let holder = bed.behind_proxy().await;
     let held = bed.mutex(&holder, "held").lock().await.unwrap();
@@ -385,14 +384,14 @@ async fn another_kind_of_key_on_a_majority_is_reported(bed: Bed) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_make_no_majority_are_refused() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
-    let node = |index: usize| RedisConfig::from_url(&bed.proxies[index].url()).unwrap();
+    let node = |index: usize| bed.proxies[index].url();
     for nodes in [
         vec![],
         vec![node(0)],
         vec![node(0), node(1)],
         vec![node(0), node(1), node(1)],
     ] {
-        let refused = Keeper::builder().connect_quorum(nodes).await;
+        let refused = Keeper::connect(&format!("quorum:{}", nodes.join(" "))).await;
         assert!(
             matches!(
                 refused,
@@ -404,8 +403,8 @@ async fn nodes_that_make_no_majority_are_refused() {
             "{refused:?}"
         );
     }
-    let durable = (0..3).map(|index| node(index).durable(true)).collect();
-    let keeper = Keeper::builder().connect_quorum(durable).await.unwrap();
+    let durable = [0, 1, 2].map(|index| node(index) + "?durable=true");
+    let keeper = Keeper::connect(&format!("quorum:{}", durable.join(" "))).await.unwrap();
     keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
 }
 
@@ -413,16 +412,13 @@ async fn nodes_that_make_no_majority_are_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_by_two_addresses_has_one_vote() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
-    let node = |url: &str| RedisConfig::from_url(url).unwrap();
-    let nodes = || {
-        vec![
-            node(&bed.servers[0].url()),
-            node(&bed.servers[1].url()),
-            node(&bed.proxies[1].url()).quarantine(ms(1)).unwrap(),
-        ]
-    };
+    let nodes = [
+        bed.servers[0].url(),
+        bed.servers[1].url(),
+        bed.proxies[1].url() + "?quarantine=1ms",
+    ];
     bed.proxies[1].refuse_connections();
-    let keeper = Keeper::builder().connect_quorum(nodes()).await.unwrap();
+    let keeper = Keeper::connect(&format!("quorum:{}", nodes.join(" "))).await.unwrap();
     // Nodes count as soon as they are older than the longest lease.
     let mutex = keeper.mutex("a").lease(Lease::fixed(ms(1_500)));
     mutex.lock().await.unwrap().unlock().await.unwrap();
@@ -512,7 +508,7 @@ async fn a_failed_write_is_reported_by_each_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unlock_counts_what_earlier_requests_freed() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(ms(400))).await;
+    let keeper = bed.behind_proxy_within(ms(400)).await;
     // Only two nodes store the lock. One releases it, but its reply is lost.
     bed.occupy(2, "a", Some(60_000)).await;
     let guard = keeper.mutex("a").lock().await.unwrap();

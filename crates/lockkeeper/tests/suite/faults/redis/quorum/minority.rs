@@ -1,6 +1,6 @@
 //! Slow or dead nodes and late or lost replies have no effect while they are a minority.
 
-use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, NodeOutcome, Unlocked};
+use lockkeeper::{Error, HoldState, Lease, LossReason, NodeOutcome, Unlocked};
 use lockkeeper_testkit::{Proxy, RedisServer, Rule, wait_until};
 use redis::cmd;
 
@@ -162,7 +162,7 @@ async fn a_cancelled_attempt_is_revoked_everywhere(bed: Bed) {
 }
 
 async fn tokens_that_cannot_be_written_back_are_not_given_out(bed: Bed) {
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(ms(300))).await;
+    let keeper = bed.behind_proxy_within(ms(300)).await;
     let held: Vec<Rule> = bed
         .proxies
         .iter()
@@ -310,7 +310,7 @@ async fn a_failed_attempt_is_undone_on_a_node_that_was_away(bed: Bed) {
 async fn each_node_reports_its_own_outcome() {
     let bed = Bed::quorum(5, lockkeeper::Layout::Redisson);
     // One node never answers, and the others may take long on a busy machine.
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(ms(2_000))).await;
+    let keeper = bed.behind_proxy_within(ms(2_000)).await;
     let _: () = bed.servers[0]
         .query(cmd("CONFIG").arg("SET").arg("maxmemory").arg(1))
         .await;

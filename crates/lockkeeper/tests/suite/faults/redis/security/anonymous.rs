@@ -1,7 +1,6 @@
 //! Servers without a password.
 
 use lockkeeper::Severity;
-use lockkeeper::redis::{RedisConfig, diagnose};
 use lockkeeper::{Credentials, Keeper};
 use lockkeeper_testkit::RedisServer;
 use lockkeeper_testkit::assert_invalid;
@@ -13,7 +12,7 @@ async fn an_open_server_elsewhere_works_and_is_a_finding() {
     let url = format!("redis://127.1:{}", server.address().port());
     let keeper = Keeper::connect(&url).await.unwrap();
     drop(keeper.mutex("job").lock().await.unwrap());
-    let report = diagnose(RedisConfig::from_url(&url).unwrap()).await.unwrap();
+    let report = Keeper::builder().diagnose(&url, None).await.unwrap().remove(0);
     let finding = report.findings.iter().find(|finding| finding.id == "no-password");
     assert_eq!(finding.map(|finding| finding.severity), Some(Severity::Warning));
 }
@@ -27,7 +26,7 @@ async fn missing_credentials_are_refused_on_request() {
         "redis+cluster://one.example,two.example",
         "quorum://a:1@one.example,b:2@two.example,three.example",
     ] {
-        let url = format!("{url}?require-auth=yes");
+        let url = format!("{url}?require-auth=true");
         let error = Keeper::connect(&url).await.unwrap_err();
         assert_invalid(Err::<(), _>(&error), "require-auth is set");
         assert_eq!(Keeper::connect_lazy(&url).unwrap_err(), error);
@@ -35,7 +34,10 @@ async fn missing_credentials_are_refused_on_request() {
         assert!(error.to_string().contains("require-auth"), "{error}");
         assert!(std::error::Error::source(&error).is_none());
     }
-    let empty = Keeper::builder().credentials(|| async { Ok(Credentials::password("")) });
-    let error = empty.connect("redis://127.0.0.1:1?require-auth=yes").await.unwrap_err();
+    let empty = Keeper::builder().credentials(|_| async { Ok(Credentials::password("")) });
+    let error = empty
+        .connect("redis://127.0.0.1:1?require-auth=true")
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("require-auth"), "{error}");
 }

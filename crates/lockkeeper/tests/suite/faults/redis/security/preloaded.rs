@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use lockkeeper::redis::{RedisConfig, load_scripts, load_scripts_everywhere};
 use lockkeeper::{Effect, Error, Keeper, Layout, Lease, Refusal};
 use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup};
 
@@ -18,8 +17,12 @@ fn server() -> RedisServer {
         .start()
 }
 
-fn url(server: &RedisServer, parameters: &str) -> String {
-    format!("redis://app:hunter2@{}{parameters}", server.address())
+fn url(server: &RedisServer) -> String {
+    format!("redis://app:hunter2@{}", server.address())
+}
+
+async fn load_scripts(url: &str) -> Vec<(String, Result<(), Error>)> {
+    Keeper::builder().load_scripts(url).await.unwrap()
 }
 
 async fn evals(server: &RedisServer) -> u64 {
@@ -31,12 +34,10 @@ async fn evals(server: &RedisServer) -> u64 {
 #[tokio::test]
 async fn with_loaded_scripts_everything_works_without_sending_one() {
     let server = server();
-    load_scripts(RedisConfig::from_url(&server.url()).unwrap())
-        .await
-        .unwrap();
+    assert_eq!(load_scripts(&server.url()).await[0].1, Ok(()));
     let loaded = evals(&server).await;
-    let keeper = Keeper::connect(&url(&server, "?scripts=preloaded")).await.unwrap();
-    let other = Keeper::connect(&url(&server, "?scripts=preloaded")).await.unwrap();
+    let keeper = Keeper::connect(&url(&server)).await.unwrap();
+    let other = Keeper::connect(&url(&server)).await.unwrap();
     let lease = Lease::renewed(Duration::from_millis(600));
     for mutex in [
         keeper.mutex("a"),
@@ -78,33 +79,29 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
 #[tokio::test]
 async fn a_missing_script_error_names_the_remedy() {
     let server = server();
-    for parameters in ["?scripts=preloaded", ""] {
-        let keeper = Keeper::connect(&url(&server, parameters)).await.unwrap();
-        let error = keeper.mutex("a").wait(PATIENCE).lock().await.unwrap_err();
-        let text = format!("{error} {error:?}");
-        let Error::Refused { refusal, effect, .. } = error else {
-            panic!("{text}");
-        };
-        assert_eq!((refusal, effect), (Refusal::ScriptMissing, Effect::None));
-        assert!(
-            text.contains("mutex/acquire") && text.contains("lockkeeper scripts load"),
-            "{text}"
-        );
-        assert!(!text.contains("hunter2"), "{text}");
-    }
+    let keeper = Keeper::connect(&url(&server)).await.unwrap();
+    let error = keeper.mutex("a").wait(PATIENCE).lock().await.unwrap_err();
+    let text = format!("{error} {error:?}");
+    let Error::Refused { refusal, effect, .. } = error else {
+        panic!("{text}");
+    };
+    assert_eq!((refusal, effect), (Refusal::ScriptMissing, Effect::None));
+    assert!(
+        text.contains("mutex/acquire") && text.contains("lockkeeper scripts load"),
+        "{text}"
+    );
+    assert!(!text.contains("hunter2"), "{text}");
     let stats = server.command_stats().await;
     assert_eq!(
         stats["script|load"].rejected, 1,
-        "only who may load tries to: {stats:?}"
+        "a refused load is not repeated: {stats:?}"
     );
 }
 
 #[tokio::test]
 async fn loading_without_permission_is_reported() {
     let server = server();
-    let error = load_scripts(RedisConfig::from_url(&url(&server, "")).unwrap())
-        .await
-        .unwrap_err();
+    let error = load_scripts(&url(&server)).await.remove(0).1.unwrap_err();
     assert!(
         matches!(
             &error,
@@ -127,11 +124,9 @@ async fn scripts_are_loaded_into_replicas_too() {
         (group.url(), group.nodes().iter().collect::<Vec<_>>()),
         (any, cluster.nodes().collect()),
     ] {
-        let loaded = load_scripts_everywhere(RedisConfig::all_from_url(&url).unwrap())
-            .await
-            .unwrap();
+        let loaded = load_scripts(&url).await;
         assert_eq!(loaded.len(), servers.len(), "{loaded:?}");
-        assert!(loaded.iter().all(|one| one.error.is_none()), "{loaded:?}");
+        assert!(loaded.iter().all(|(_, result)| result.is_ok()), "{loaded:?}");
         for server in servers {
             let hashes: Vec<String> = lockkeeper::redis::scripts().into_iter().map(|one| one.hash).collect();
             let there: Vec<bool> = server.query(redis::cmd("SCRIPT").arg("EXISTS").arg(&hashes)).await;
@@ -140,9 +135,8 @@ async fn scripts_are_loaded_into_replicas_too() {
     }
     // An unreachable replica is reported, and the other servers still get the scripts.
     cluster.replica(0).freeze();
-    let nodes = RedisConfig::all_from_url(&format!("{}?connect-limit=300ms", cluster.url())).unwrap();
-    let loaded = load_scripts_everywhere(nodes).await.unwrap();
-    let failed: Vec<_> = loaded.iter().filter(|one| one.error.is_some()).collect();
+    let loaded = load_scripts(&format!("{}?connect-limit=300ms", cluster.url())).await;
+    let failed: Vec<_> = loaded.iter().filter(|(_, result)| result.is_err()).collect();
     assert_eq!(failed.len(), 1, "{loaded:?}");
-    assert_eq!(failed[0].server, cluster.replica(0).address().to_string());
+    assert_eq!(failed[0].0, cluster.replica(0).address().to_string());
 }

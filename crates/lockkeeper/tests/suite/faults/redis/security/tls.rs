@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Effect, Error, Keeper, Lease};
 use lockkeeper_testkit::{Authority, Identity, RedisServer, assert_invalid, wait_until};
 
@@ -215,11 +214,9 @@ async fn plain_text_and_tls_are_not_mistaken_for_each_other() {
 async fn a_dead_tls_server_is_unreachable_and_no_fault_of_tls() {
     let Some(bed) = Bed::new() else { return };
     bed.server.freeze();
-    let config = RedisConfig::from_url(&bed.good_url())
-        .unwrap()
-        .connect_limit(Duration::from_millis(300))
-        .unwrap();
-    let error = Keeper::builder().connect_with(config).await.unwrap_err();
+    let error = Keeper::connect(&(bed.good_url() + "&connect-limit=300ms"))
+        .await
+        .unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
     bed.server.thaw();
     bed.server.kill();

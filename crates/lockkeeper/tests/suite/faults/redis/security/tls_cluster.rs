@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Error, HoldState, Keeper, Lease, Unlocked};
 use lockkeeper_testkit::{Authority, Identity, RedisCluster, RedisServer, ServerBuilder, wait_until};
 use redis::cmd;
@@ -194,12 +193,13 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
         "{error}"
     );
 
-    // The same through the builder, with one seed node.
-    let node = RedisConfig::from_url(&format!("rediss://{}", bed.cluster.master(1).tls_address()))
-        .and_then(|node| node.tls_ca(bed.authority.file()))
-        .and_then(|node| node.tls_client_certificate(bed.client.certificate(), bed.client.key()))
-        .unwrap();
-    let keeper = Keeper::builder().connect_cluster(vec![node]).await.unwrap();
+    // The same with one seed node.
+    let url = format!(
+        "rediss+cluster://{}?{}",
+        bed.cluster.master(1).tls_address(),
+        bed.parameters()
+    );
+    let keeper = Keeper::connect(&url).await.unwrap();
     bed.use_every_shard(&keeper).await;
     are_encrypted(bed.cluster.nodes()).await;
 }

@@ -1,6 +1,5 @@
 //! Grants and renewals that replicas must confirm (`replicas(n)`).
 
-use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason};
 use lockkeeper_testkit::{ReplicatedGroup, wait_until};
 use redis::cmd;
@@ -14,9 +13,12 @@ async fn cuttable() -> ReplicatedGroup {
 
 /// A keeper on node 0 that requires `replicas` confirmations.
 async fn confirmed_by(group: &ReplicatedGroup, replicas: u32) -> Keeper {
-    let config = RedisConfig::from_url(&format!("{}?replicas={replicas}", group.nodes()[0].url())).unwrap();
-    let config = config.replica_limit(ms(500)).unwrap();
-    Keeper::builder().connect_with(config).await.unwrap()
+    Keeper::connect(&format!(
+        "{}?replicas={replicas}&response-limit=1s",
+        group.nodes()[0].url()
+    ))
+    .await
+    .unwrap()
 }
 
 fn is_unconfirmed(error: &Error, expected: (u32, u32)) -> bool {
@@ -231,9 +233,9 @@ async fn a_renewal_without_confirmation_does_not_count() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_for_replicas_blocks_no_other_traffic() {
     let group = cuttable().await;
-    let config = RedisConfig::from_url(&format!("{}?replicas=2", group.nodes()[0].url())).unwrap();
-    let config = config.replica_limit(ms(1700)).unwrap();
-    let keeper = Keeper::builder().connect_with(config).await.unwrap();
+    let keeper = Keeper::connect(&(group.nodes()[0].url() + "?replicas=2"))
+        .await
+        .unwrap();
     let held = keeper.mutex("held").lock().await.unwrap();
     group.cut_link(1);
     let (first, second) = (keeper.mutex("first"), keeper.mutex("second"));
@@ -263,8 +265,8 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
     let group = ReplicatedGroup::builder().proxied_links().start().await;
-    let careless = keeper_with(&group, Keeper::builder()).await;
-    let careful = keeper_with(&group, Keeper::builder().replicas(2)).await;
+    let careless = keeper_with(&group, "").await;
+    let careful = keeper_with(&group, "replicas=2").await;
     let kept = careful.mutex("kept").lock().await.unwrap();
     group.cut_link(1);
     group.cut_link(2);
@@ -311,7 +313,7 @@ async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspection_reads_from_the_master() {
     let group = ReplicatedGroup::builder().replicas(1).proxied_links().start().await;
-    let keeper = keeper_with(&group, Keeper::builder()).await;
+    let keeper = keeper_with(&group, "").await;
     group.cut_link(1);
     let guard = keeper.mutex("name").lock().await.unwrap();
     assert_eq!(keeper.inspect("name").await.unwrap().holders.len(), 1);

@@ -1,6 +1,5 @@
 //! Finding the master through a majority of the sentinels.
 
-use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Error, HoldState, Keeper, Lease};
 use lockkeeper_testkit::replicated::MASTER_NAME;
 use lockkeeper_testkit::{ReplicatedGroup, wait_until};
@@ -9,7 +8,7 @@ use redis::cmd;
 use crate::fixture::ms;
 use crate::fixture::sentinel::{SOON, keeper, soon};
 
-/// The URL and the builder both support a database and separate credentials for master and sentinels.
+/// Master and sentinels have separate credentials. The master's password may also come from the builder.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_master_is_found_by_url_and_by_builder() {
     let group = ReplicatedGroup::builder()
@@ -20,16 +19,12 @@ async fn the_master_is_found_by_url_and_by_builder() {
         .await;
     let hosts: Vec<String> = group.sentinels().iter().map(|one| one.address().to_string()).collect();
     let url = format!(
-        "redis+sentinel://:inside@{}/{MASTER_NAME}/2?sentinel_password=outside",
+        "redis+sentinel://:inside@{}/{MASTER_NAME}/2?sentinel-login=:outside",
         hosts.join(",")
     );
     let by_url = Keeper::connect(&url).await.unwrap();
-    let config = RedisConfig::sentinel(MASTER_NAME, &hosts)
-        .unwrap()
-        .sentinel_login(None, "outside")
-        .with_database(2);
     let builder = Keeper::builder().password("inside");
-    let by_builder = builder.connect_with(config).await.unwrap();
+    let by_builder = builder.connect(&url.replace(":inside@", "")).await.unwrap();
     let guard = by_url.mutex("found").lock().await.unwrap();
     assert!(matches!(
         by_builder.mutex("found").try_lock().await,
@@ -43,11 +38,11 @@ async fn the_master_is_found_by_url_and_by_builder() {
     for wrong in [
         format!("redis+sentinel://:inside@{}/{MASTER_NAME}", hosts.join(",")),
         format!(
-            "redis+sentinel://:inside@{}/{MASTER_NAME}?sentinel_password=canary",
+            "redis+sentinel://:inside@{}/{MASTER_NAME}?sentinel-login=:canary",
             hosts.join(",")
         ),
         format!(
-            "redis+sentinel://:canary@{}/{MASTER_NAME}?sentinel_password=outside",
+            "redis+sentinel://:canary@{}/{MASTER_NAME}?sentinel-login=:outside",
             hosts.join(",")
         ),
     ] {

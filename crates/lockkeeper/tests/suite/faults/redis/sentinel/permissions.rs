@@ -23,8 +23,8 @@ async fn set_user(server: &RedisServer, rules: &str) {
 
 async fn try_it(group: &ReplicatedGroup) -> Result<(), Error> {
     let url = group.url().replace("://", "://app:inside@");
-    let url = format!("{url}?replicas=1&sentinel_user=app&sentinel_password=inside");
-    let keeper = Keeper::builder().quarantine(ms(500)).connect(&url).await?;
+    let url = format!("{url}?replicas=1&quarantine=500ms&sentinel-login=app:inside");
+    let keeper = Keeper::connect(&url).await?;
     let mutex = keeper.mutex("name").lease(Lease::fixed(ms(500))).wait(SOON);
     let guard = mutex.lock().await?;
     guard.extend(ms(500)).await?;

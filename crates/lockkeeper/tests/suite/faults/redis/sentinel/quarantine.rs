@@ -1,9 +1,9 @@
-//! Suspending grants after a data loss (`KeeperBuilder::quarantine`).
+//! Suspending grants after a data loss (`quarantine=`).
 
 use std::time::Duration;
 
-use lockkeeper::{Effect, Error, HoldState, Keeper, KeeperBuilder, Lease};
-use lockkeeper_testkit::{RedisServer, ReplicatedGroup, wait_until};
+use lockkeeper::{Effect, Error, HoldState, Keeper, Lease};
+use lockkeeper_testkit::{RedisServer, ReplicatedGroup, wait_until, with_parameters};
 use redis::cmd;
 
 use crate::fixture::ms;
@@ -11,12 +11,14 @@ use crate::fixture::sentinel::{SOON, has, keeper_with, soon};
 
 const LONGEST: Duration = Duration::from_secs(3);
 
-fn guarded() -> KeeperBuilder {
-    Keeper::builder().quarantine(LONGEST)
+fn guarded() -> String {
+    format!("quarantine={}ms", LONGEST.as_millis())
 }
 
 async fn on(server: &RedisServer) -> Keeper {
-    guarded().connect(&server.url()).await.unwrap()
+    Keeper::connect(&with_parameters(&server.url(), &guarded()))
+        .await
+        .unwrap()
 }
 
 /// Connects and waits until the server's initial quarantine has ended.
@@ -133,7 +135,7 @@ async fn a_server_without_its_data_grants_nothing_until_old_holds_expire() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_failover_nothing_is_granted_until_old_holds_expire() {
     let group = ReplicatedGroup::builder().proxied_links().start().await;
-    let keeper = keeper_with(&group, guarded()).await;
+    let keeper = keeper_with(&group, &guarded()).await;
     let first = keeper.mutex("first").lease(Lease::fixed(LONGEST)).wait(SOON);
     soon("the lock", first.lock()).await.unwrap().unlock().await.unwrap();
     // This keeper has a fixed address and never finds the new master.

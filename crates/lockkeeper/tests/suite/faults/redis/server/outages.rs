@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Effect, Error, HoldState, Keeper, Layout, Lease, LossReason, Polling, blocking};
+use lockkeeper::{Effect, Error, HoldState, Layout, Lease, LossReason, Polling, blocking};
 use lockkeeper_testkit::{Matcher, Rule, wait_until};
 use redis::cmd;
 use tokio::time::sleep;
@@ -74,7 +74,7 @@ async fn waits_end_on_time(layout: Layout, fault: Fault) {
     let budget = Duration::from_millis(900);
     let limit = Duration::from_millis(300);
     let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
+    let keeper = bed.behind_proxy_within(limit).await;
     let holder = bed.direct().await;
     let held = bed.mutex(&holder, "held").lease(Lease::fixed(Duration::from_secs(60)));
     let guard = held.lock().await.unwrap();
@@ -168,7 +168,7 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
 async fn a_black_hole_without_a_reset_is_found_out(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(250);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
+    let keeper = bed.behind_proxy_within(limit).await;
     let lease = Lease::renewed(Duration::from_secs(3));
     let guard = bed.mutex(&keeper, "kept").lease(lease).lock().await.unwrap();
     // Black-hole only the open connections. New ones work.
@@ -271,7 +271,7 @@ async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
 async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(200);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
+    let keeper = bed.behind_proxy_within(limit).await;
     let other = bed.direct().await;
     let held = bed.mutex(&other, "typed").lock().await.unwrap();
     let wait = Duration::from_millis(400);

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockkeeper::redis::RedisConfig;
 use lockkeeper::{Error, Keeper, Layout, Lease, MutexGuard, Polling};
 use lockkeeper_testkit::proxy::Request;
 use lockkeeper_testkit::{Matcher, RedisServer, wait_until};
@@ -118,8 +117,9 @@ async fn a_refused_subscription_only_costs_speed() {
         .start();
     let bed = Bed::on(server, Layout::Redisson);
     let holder = bed.direct().await;
-    let config = RedisConfig::from_url(&format!("redis://deaf:x@{}/", bed.server().address())).unwrap();
-    let waiter = Keeper::builder().connect_with(config).await.unwrap();
+    let waiter = Keeper::connect(&format!("redis://deaf:x@{}/", bed.server().address()))
+        .await
+        .unwrap();
     let guard = bed.mutex(&holder, "deaf-name").lock().await.unwrap();
     let lease = Lease::renewed(Duration::from_secs(1));
     let waiting = locking(&bed.mutex(&waiter, "deaf-name").lease(lease));
@@ -162,8 +162,9 @@ async fn many_contended_names_share_one_connection(layout: Layout) {
     let channels = 3;
     let bed = Bed::new(layout);
     let holder = bed.direct().await;
-    let config = RedisConfig::from_url(&bed.server().url()).unwrap().client_name("crowd");
-    let waiter = Keeper::builder().connect_with(config).await.unwrap();
+    let waiter = Keeper::connect(&(bed.server().url() + "?client-name=crowd"))
+        .await
+        .unwrap();
     let name = |number: usize| format!("crowd{number}");
     let mut guards = Vec::new();
     for number in 0..=NAMES {

@@ -63,7 +63,7 @@ async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
 async fn a_slow_reply_leaves_one_hold(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(250);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
+    let keeper = bed.behind_proxy_within(limit).await;
     let slow = bed.proxy().on(acquires("slow")).times(1).delay_replies(limit * 2);
     let mutex = bed.mutex(&keeper, "slow").wait(SOON);
     let guard = soon("the lock", mutex.lock()).await.unwrap();
@@ -87,7 +87,7 @@ async fn a_slow_reply_leaves_one_hold(layout: Layout) {
 async fn an_acquire_answered_too_late_is_released(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(100);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
+    let keeper = bed.behind_proxy_within(limit).await;
     let other = bed.direct().await;
     let slow = bed.proxy().on(acquires("late")).delay_replies(limit * 3);
     let lease = Lease::fixed(Duration::from_secs(60));
@@ -105,7 +105,7 @@ async fn an_acquire_answered_too_late_is_released(layout: Layout) {
 async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(200);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
+    let keeper = bed.behind_proxy_within(limit).await;
     bed.server().freeze();
     let refused = bed.mutex(&keeper, "frozen").try_lock().await;
     let error = refused.unwrap_err();
@@ -125,7 +125,7 @@ async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
 async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(200);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
+    let keeper = bed.behind_proxy_within(limit).await;
     let ran = bed.server().calls("evalsha").await;
     // Discard the clean-up requests.
     let buried = bed.proxy().on(releases("dead")).black_hole();
@@ -166,7 +166,7 @@ async fn a_lost_reply_costs_no_token(layout: Layout) {
 async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
     let bed = Bed::recorded(layout);
     let limit = Duration::from_millis(150);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
+    let keeper = bed.behind_proxy_within(limit).await;
     let stuck = bed.proxy().on(acquires("stuck")).nth(1).hold_requests();
     let guard = soon("the lock", bed.mutex(&keeper, "stuck").wait(SOON).lock())
         .await
@@ -239,7 +239,7 @@ async fn a_lost_reply_of_a_release_is_no_theft(layout: Layout) {
 async fn a_lost_release_is_repeated(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(200);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
+    let keeper = bed.behind_proxy_within(limit).await;
     let guard = bed.mutex(&keeper, "swallowed").lock().await.unwrap();
     let hole = bed.proxy().on(releases("swallowed")).nth(1).black_hole();
     let outcome = soon("the release", guard.unlock()).await;
@@ -399,7 +399,7 @@ async fn a_reply_slower_than_the_drivers_default_is_awaited(layout: Layout) {
 async fn a_renewal_without_answer_is_repeated_and_never_takes_again(layout: Layout) {
     let bed = Bed::new(layout);
     let limit = Duration::from_millis(150);
-    let keeper = bed.behind_proxy_with(Keeper::builder().response_limit(limit)).await;
+    let keeper = bed.behind_proxy_within(limit).await;
     let lease = Lease::renewed(Duration::from_millis(1500));
     let guard = bed.mutex(&keeper, "renewed").lease(lease).lock().await.unwrap();
     let lost = bed.proxy().on(renewals("renewed")).swallow_reply_then_reset();

@@ -10,10 +10,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 async fn impatient_keeper() -> (RedisServer, Proxy, Keeper) {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
-    let builder = Keeper::builder()
-        .unreachable_after(PATIENCE)
-        .response_limit(Duration::from_millis(500));
-    let keeper = builder.connect(&proxy.url()).await.unwrap();
+    let builder = Keeper::builder().unreachable_after(PATIENCE);
+    let keeper = builder.connect(&(proxy.url() + "?response-limit=500ms")).await.unwrap();
     drop(keeper.mutex("warm").lock().await.unwrap());
     (server, proxy, keeper)
 }

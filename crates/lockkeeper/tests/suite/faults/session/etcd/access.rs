@@ -103,7 +103,7 @@ async fn an_invalid_token_is_replaced_with_current_credentials() {
     let password = Arc::new(Mutex::new("hunter2"));
     let current = Arc::clone(&password);
     let builder =
-        Keeper::builder().credentials(move || std::future::ready(Ok(Credentials::password(*current.lock().unwrap()))));
+        Keeper::builder().credentials(move |_| std::future::ready(Ok(Credentials::password(*current.lock().unwrap()))));
     let url = format!("etcd://shop@{}/locks", server.address(0));
     let (holder, other) = (
         builder.clone().connect(&url).await.unwrap(),

@@ -1,0 +1,107 @@
+//! How to connect to any store: credentials, TLS and time limits.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::TlsSettings;
+use super::credentials::CredentialsSource;
+use super::url::{Login, UrlParameters, invalid};
+use crate::base::process::{Process, label};
+use crate::engine::StepError;
+use crate::error::Error;
+
+/// The longest time after sending in which a request may still take effect on the server.
+const MAX_RESPONSE_LIMIT: Duration = Duration::from_secs(2);
+
+const DEFAULT_CONNECT_LIMIT: Duration = Duration::from_secs(2);
+
+/// The settings that the URLs of all stores share.
+#[derive(Clone)]
+pub(crate) struct ConnectOptions {
+    /// The user and password of the URL or the builder.
+    pub(crate) login: Login,
+    /// Overrides `login` for each new connection.
+    pub(crate) credentials: Option<Arc<CredentialsSource>>,
+    require_auth: bool,
+    /// Set exactly when the connections are encrypted.
+    pub(crate) tls: Option<TlsSettings>,
+    pub(crate) response_limit: Duration,
+    /// Limits one connection attempt. A credentials function gets the same time before that.
+    pub(crate) connect_limit: Duration,
+    /// The program name that other clients see for this holder.
+    pub(crate) client_name: String,
+}
+
+impl ConnectOptions {
+    /// Reads the common parameters. `plain_scheme` is the store's scheme without TLS.
+    pub(crate) fn new(
+        login: Login,
+        parameters: &UrlParameters,
+        plain_scheme: &'static str,
+        is_encrypted: bool,
+    ) -> Result<Self, Error> {
+        let response_limit = parameters.time("response-limit")?.unwrap_or(MAX_RESPONSE_LIMIT);
+        if response_limit > MAX_RESPONSE_LIMIT {
+            return Err(invalid("response-limit must be at most 2s"));
+        }
+        Ok(Self {
+            login,
+            credentials: None,
+            require_auth: parameters.flag("require-auth")?,
+            tls: TlsSettings::read(parameters, plain_scheme, is_encrypted)?,
+            response_limit,
+            connect_limit: parameters.time("connect-limit")?.unwrap_or(DEFAULT_CONNECT_LIMIT),
+            client_name: (parameters.get("client-name")).map_or_else(|| Process::current().program, label),
+        })
+    }
+
+    /// Checks the final credentials and the TLS files, and warns if a remote server is used without credentials.
+    pub(crate) fn check(&self, server: &str, is_local: bool) -> Result<(), Error> {
+        if self.require_auth && !self.has_credentials() {
+            return Err(invalid(format!(
+                "no credentials for the server {server}, but require-auth is set; give a password or a client certificate"
+            )));
+        }
+        if !is_local && !self.has_credentials() {
+            tracing::warn!(
+                %server,
+                "connecting without a password: any client that reaches this server can acquire and release every lock"
+            );
+        }
+        self.tls.as_ref().map_or(Ok(()), TlsSettings::check)
+    }
+
+    pub(crate) fn has_credentials(&self) -> bool {
+        self.credentials.is_some() || self.authenticates(&self.login)
+    }
+
+    /// Whether a connection with `login` has a password or a client certificate.
+    fn authenticates(&self, login: &Login) -> bool {
+        login.password.as_ref().is_some_and(|password| !password.is_empty())
+            || self.tls.as_ref().is_some_and(|tls| tls.identity.is_some())
+    }
+
+    /// Returns the login for one new connection to `server`, from the credentials function if there is one.
+    pub(crate) async fn current_login(&self, server: &str) -> Result<Login, StepError> {
+        let Some(source) = &self.credentials else {
+            return Ok(self.login.clone());
+        };
+        let credentials = source.fetch(server, self.connect_limit).await?;
+        let login = Login {
+            user: credentials.user.or_else(|| self.login.user.clone()),
+            password: Some(credentials.password),
+        };
+        if self.require_auth && !self.authenticates(&login) {
+            let why = "the credentials function returned no password, but require-auth is set";
+            return Err(StepError::not_sent(why));
+        }
+        Ok(login)
+    }
+}
+
+impl fmt::Debug for ConnectOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConnectOptions").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,105 @@
+//! What only a keeper on Redis has: its engines, its scripts and optimistic updates.
+
+use std::sync::Arc;
+
+use super::{Keeper, KeeperBuilder};
+use crate::backend::quorum::QuorumEngine;
+use crate::backend::redis::cluster::ClusterEngine;
+use crate::backend::redis::optimistic::Updates;
+use crate::backend::redis::{Deployment, RedisEngine, load_scripts};
+use crate::connect::url::{invalid, store_of};
+use crate::engine::Engine;
+use crate::error::Error;
+
+impl Keeper {
+    /// Returns the API for optimistic updates of keys on this keeper's server.
+    ///
+    /// Returns `None` on a cluster, a quorum, etcd, ZooKeeper or the embedded engine.
+    #[must_use]
+    pub fn optimistic(&self) -> Option<Updates> {
+        self.optimistic.clone()
+    }
+}
+
+impl KeeperBuilder {
+    /// Connects with the address, certificates and credentials of an existing `redis::Client`.
+    ///
+    /// `parameters` is empty, or has [parameters](crate::guide::choosing#connecting) as in a URL:
+    /// `replicas=1&response-limit=500ms`. This needs the cargo feature `redis-1`, and version 1 of the `redis` crate.
+    ///
+    /// # Errors
+    /// The errors of [`Keeper::connect`].
+    ///
+    /// # Cancelling
+    /// Nothing is left behind.
+    #[cfg(feature = "redis-1")]
+    pub async fn connect_client(self, client: &redis::Client, parameters: &str) -> Result<Keeper, Error> {
+        let deployment = Deployment::from_client(client, parameters)?;
+        self.build_on_redis(deployment)?.connected().await
+    }
+
+    /// Loads all [scripts](crate::redis::scripts) into the deployment at `url`, for users who may not send scripts.
+    ///
+    /// The scripts go to each master, including all masters of a cluster, and to its connected replicas. Returns each
+    /// server's address with its result, because a failure on one server does not stop the others. A server loses its
+    /// scripts when it restarts. Must be called on a tokio runtime.
+    ///
+    /// # Errors
+    /// Those of [`Keeper::connect`], if the URL is invalid, or if the master behind sentinels or all given nodes of a
+    /// cluster are unreachable.
+    ///
+    /// # Cancelling
+    /// Some scripts may have been loaded.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let url = "redis://127.0.0.1:1"; // no server listens there
+    /// for (server, result) in lockkeeper::Keeper::builder().load_scripts(url).await? {
+    ///     assert!(server == "127.0.0.1:1" && result.is_err());
+    /// }
+    /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    pub async fn load_scripts(self, url: &str) -> Result<Vec<(String, Result<(), Error>)>, Error> {
+        if store_of(url)? != "redis" {
+            return Err(invalid(
+                "only Redis and Valkey run scripts; etcd and ZooKeeper need none",
+            ));
+        }
+        load_scripts(self.redis_deployment(Deployment::from_url(url)?)?).await
+    }
+
+    /// Adds the builder's settings to each node, and checks the result.
+    pub(crate) fn redis_deployment(&self, mut deployment: Deployment) -> Result<Deployment, Error> {
+        for node in deployment.nodes() {
+            self.add_credentials(&mut node.options);
+            node.options.check(&node.server(), node.is_local())?;
+            node.process = self.process;
+            node.heartbeat = self.heartbeat.unwrap_or(node.heartbeat);
+            if let Some(log) = &self.trial {
+                node.prepare_for_trial(log);
+            }
+        }
+        Ok(deployment)
+    }
+
+    pub(super) fn build_on_redis(mut self, deployment: Deployment) -> Result<Keeper, Error> {
+        let (executor, clock) = self.start()?;
+        let mut deployment = self.redis_deployment(deployment)?;
+        let limits = deployment.nodes().iter().map(|node| node.options.response_limit);
+        let (response_limit, runtime) = (limits.max().unwrap_or_default(), executor.handle().clone());
+        let mut optimistic = None;
+        let engine: Arc<dyn Engine> = match deployment {
+            Deployment::One(config) => {
+                let engine = RedisEngine::new(*config, clock, runtime);
+                optimistic = Some(engine.updates().clone());
+                engine
+            }
+            Deployment::Cluster(seeds) => ClusterEngine::new(&seeds, &clock, &runtime),
+            Deployment::Quorum(config) => QuorumEngine::new(config, clock, runtime),
+        };
+        Ok(Keeper {
+            optimistic,
+            ..self.assemble(engine, executor, response_limit)
+        })
+    }
+}

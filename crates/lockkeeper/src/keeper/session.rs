@@ -1,0 +1,46 @@
+//! Creates a keeper on etcd or ZooKeeper.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Keeper, KeeperBuilder};
+use crate::backend::session::SessionEngine;
+use crate::backend::session::config::{ConsensusConfig, UrlSyntax};
+use crate::backend::session::store::Ensemble;
+use crate::base::clock::Clock;
+use crate::error::Error;
+
+/// Short, so that the doctor soon sees the first heartbeat.
+const TRIAL_SESSION_TIMEOUT: Duration = Duration::from_secs(6);
+
+impl KeeperBuilder {
+    #[cfg(feature = "etcd")]
+    pub(super) fn build_on_etcd(self, url: &str) -> Result<Keeper, Error> {
+        self.build_on_sessions(url, &UrlSyntax::ETCD, crate::backend::session::etcd::EtcdCluster::new)
+    }
+
+    #[cfg(feature = "zookeeper")]
+    pub(super) fn build_on_zookeeper(self, url: &str) -> Result<Keeper, Error> {
+        use crate::backend::session::zookeeper::ZooKeeperEnsemble;
+        self.build_on_sessions(url, &UrlSyntax::ZOOKEEPER, ZooKeeperEnsemble::new)
+    }
+
+    fn build_on_sessions<E: Ensemble>(
+        mut self,
+        url: &str,
+        syntax: &UrlSyntax,
+        new_ensemble: fn(&ConsensusConfig, Arc<dyn Clock>) -> Result<E, Error>,
+    ) -> Result<Keeper, Error> {
+        let mut config = ConsensusConfig::from_url(url, syntax)?;
+        self.add_credentials(&mut config.options);
+        config.check()?;
+        if self.trial.is_some() {
+            config.session_timeout = TRIAL_SESSION_TIMEOUT;
+        }
+        let (executor, clock) = self.start()?;
+        let ensemble = Box::new(new_ensemble(&config, Arc::clone(&clock))?);
+        let recorded_process = self.settings.records_process.then_some(self.process);
+        let engine = SessionEngine::new(ensemble, &config, recorded_process, clock, executor.handle().clone());
+        Ok(self.assemble(engine, executor, config.options.response_limit))
+    }
+}
