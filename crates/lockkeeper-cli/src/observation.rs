@@ -206,7 +206,7 @@ mod tests {
         guard.unlock().await.expect("held");
         let _other = keeper.mutex("o:1").lock().await.expect("it is free");
         assert_eq!(next().await, just(Change::Changed));
-        keeper.mutex("o:1").force_unlock().await.expect("held");
+        keeper.force_unlock("o:1").await.expect("held");
         assert_eq!(next().await, just(Change::Removed));
     }
 

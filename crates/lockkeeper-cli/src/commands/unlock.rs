@@ -21,7 +21,7 @@ pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
         let found = inspect(keeper, &arguments.name).await?;
         let freed = match advice_for(&found) {
             Some(_) => None,
-            None => Some(keeper.force_unlock(&found).await?),
+            None => Some(keeper.force_unlock(&found.name).await?),
         };
         Ok((found, freed))
     }));

@@ -198,23 +198,14 @@ fn check(request: &UnlockRequest) -> Result<(), Problem> {
     Ok(())
 }
 
-/// A mutex handle with the kind and layout of the inspected lock.
-fn mutex(keeper: &Keeper, found: &Inspection) -> lockkeeper::Mutex {
-    match (found.kind, found.layout) {
-        (Some(ObjectKind::FairMutex), _) => keeper.fair_mutex(&found.name),
-        (_, Some(layout)) => keeper.mutex(&found.name).layout(layout),
-        _ => keeper.mutex(&found.name),
-    }
-}
-
 /// Force-unlocks the inspected object. For a mutex, returns `None` and changes nothing if its holder has changed.
 async fn unlock_inspected_holder(keeper: &Keeper, found: &Inspection) -> Result<Option<bool>, Error> {
     match (found.kind, &*found.holders) {
         (Some(ObjectKind::Mutex | ObjectKind::FairMutex), [holder]) => {
-            let was_held = mutex(keeper, found).force_unlock_from(&holder.owner).await?;
+            let was_held = keeper.force_unlock_holder(&found.name, &holder.owner).await?;
             Ok(was_held.then_some(true))
         }
-        _ => keeper.force_unlock(found).await.map(Some),
+        _ => keeper.force_unlock(&found.name).await.map(Some),
     }
 }
 

@@ -66,11 +66,22 @@ impl Keeper {
 
     pub(super) fn inspect_name(&self, name: Name) -> BoxFuture<'_, Result<Inspection, Error>> {
         Box::pin(async move {
-            let wanted = ObjectKind::Other("name");
-            let mut found = ask_once(&self.core, Inspect(name.clone()), "inspecting", &name, wanted).await?;
+            let mut found = self.read_name(&name).await?;
             self.core.describe(&mut found.holders).await;
             let name = name.as_str().to_owned();
             Ok(Inspection { name, ..found })
         })
+    }
+
+    /// Inspects `name` without looking up the processes of its holders.
+    pub(super) async fn read_name(&self, name: &Name) -> Result<Inspection, Error> {
+        ask_once(
+            &self.core,
+            Inspect(name.clone()),
+            "inspecting",
+            name,
+            ObjectKind::Other("name"),
+        )
+        .await
     }
 }

@@ -4,6 +4,7 @@ mod assembly;
 mod builder;
 mod closing;
 mod credentials;
+mod force;
 mod inspection;
 mod lazy;
 mod redis;

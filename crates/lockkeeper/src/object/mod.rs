@@ -3,7 +3,6 @@
 mod barrier;
 mod carry;
 mod election;
-mod force_unlock;
 mod guard;
 mod hold_handle;
 mod job_lock;

@@ -2,14 +2,10 @@
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
-
 use crate::base::name::Name;
-use crate::base::owner::Owner;
 use crate::engine::ObjectSpec;
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::service::force::{force_release, force_release_from};
 use crate::service::wait_queue::WaitQueue;
 
 /// An object's wait queue, or the reason why its handle is invalid.
@@ -31,17 +27,6 @@ impl QueueRef {
     /// The queue of the same name for another spec.
     pub(super) fn with_spec(&self, spec: &'static ObjectSpec) -> Self {
         Self(self.get().map(|queue| sibling(queue, spec)))
-    }
-
-    /// Ends the hold of `owner`, or every hold if there is no `owner`. Returns whether a hold was ended.
-    pub(super) fn force_release(&self, owner: Option<Owner>) -> BoxFuture<'_, Result<bool, Error>> {
-        Box::pin(async move {
-            let queue = self.get()?;
-            match owner {
-                Some(owner) => force_release_from(&queue.core, &queue.target, &owner).await,
-                None => force_release(&queue.core, &queue.target).await,
-            }
-        })
     }
 }
 

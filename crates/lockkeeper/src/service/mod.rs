@@ -7,7 +7,6 @@
 pub(crate) mod attempt;
 pub(crate) mod barrier;
 pub(crate) mod executor;
-pub(crate) mod force;
 pub(crate) mod hold;
 mod holder_lookup;
 pub(crate) mod in_flight;

@@ -24,7 +24,7 @@ pub(crate) async fn a_forced_unlock_wakes_the_next_peer(stage: Stage) {
     let (next, last) = (stage.enqueue(Theirs, 1).await, stage.enqueue(Ours, 2).await);
     let found = keeper.inspect(stage.name).await.unwrap();
     assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Mutex), 1));
-    assert!(keeper.mutex(stage.name).force_unlock().await.unwrap());
+    assert!(keeper.force_unlock(stage.name).await.unwrap());
     served_in_order(next.granted().await, vec![last]).await;
 }
 

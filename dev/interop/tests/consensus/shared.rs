@@ -109,6 +109,6 @@ pub(crate) async fn a_waiting_peer_holds_no_permit(stage: Stage) {
     keep_waiting([&waiter]).await;
     assert_eq!(keeper.inspect(stage.name).await.unwrap().holders.len(), 1);
     assert_eq!(semaphore.available_permits().await.unwrap(), 0);
-    assert_eq!(semaphore.force_release_all().await.unwrap(), 1);
+    assert!(keeper.force_unlock(stage.name).await.unwrap());
     waiter.granted().await.release().await;
 }

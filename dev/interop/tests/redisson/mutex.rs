@@ -151,7 +151,7 @@ async fn we_free_javas_by_force() {
     java.tell("mutex lock mutex-8 60000").await;
     let waiting = other.start("mutex lock mutex-8");
     stage().listening(&channel("mutex-8"), 1).await;
-    assert!(keeper.mutex("mutex-8").force_unlock().await.unwrap());
+    assert!(keeper.force_unlock("mutex-8").await.unwrap());
     soon("a grant by our message", waiting.value::<String>()).await;
     let refused = java.attempt("mutex unlock mutex-8").await.unwrap_err();
     assert!(refused.0.starts_with("IllegalMonitorStateException"), "{refused}");
@@ -218,7 +218,7 @@ async fn a_key_of_another_kind_is_reported_as_such() {
     let refused = java.attempt("mutex tryLock mutex-11").await.unwrap_err();
     assert!(refused.0.contains("WRONGTYPE"), "{refused}");
     assert!(matches!(
-        keeper.mutex("mutex-11").force_unlock().await,
+        keeper.force_unlock("mutex-11").await,
         Err(Error::WrongKind { .. })
     ));
 }

@@ -209,8 +209,7 @@ async fn force_from_either_side() {
     let waiting = other.start("read lock rwlock-8 60000");
     stage().waiting("read", "rwlock-8", 1).await;
     stage().asleep("rwlock-8-other").await;
-    assert!(!lock.force_unlock_read().await.unwrap(), "nobody reads");
-    assert!(lock.force_unlock_write().await.unwrap());
+    assert!(keeper.force_unlock("rwlock-8").await.unwrap());
     soon("a call to Java", waiting.value::<String>()).await;
     let refused = java.attempt("write unlock rwlock-8").await.unwrap_err();
     assert!(refused.0.starts_with("IllegalMonitorStateException"), "{refused}");

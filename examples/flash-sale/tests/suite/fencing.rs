@@ -50,8 +50,7 @@ async fn resume_after_another_sale(lease: &str, unlock_by_force: bool) -> Answer
     );
 
     if unlock_by_force {
-        let mutex = keeper.fenced_mutex("lock:ticket:fenced");
-        assert!(mutex.force_unlock().await.expect("an answer"));
+        assert!(keeper.force_unlock("lock:ticket:fenced").await.expect("an answer"));
     }
     let bought = buy(quick_at, "fenced").await;
     assert_eq!(bought.status, 200, "{bought:?}");

@@ -150,18 +150,6 @@ impl Election {
         Observation::new(&self.queue)
     }
 
-    /// Ends the current term by force, and returns whether there was one.
-    ///
-    /// The leader notices at its next renewal, or at its deadline at the latest. Until then two leaders may be active,
-    /// and only the [term](Leadership::term) distinguishes them. This method is meant for operators, not for
-    /// application logic.
-    ///
-    /// # Errors
-    /// The errors of [`leader`](Self::leader).
-    pub async fn depose(&self) -> Result<bool, Error> {
-        self.queue.force_release(None).await
-    }
-
     fn acquire(&self, request: Request) -> BoxFuture<'_, Result<Leadership, Error>> {
         Box::pin(async move {
             let candidate = self.options.candidate.as_deref().unwrap_or_default();

@@ -33,7 +33,7 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 /// On the server it is an ordinary mutex, so it and a [`Mutex`](crate::Mutex) of the same name exclude each other.
 /// After a short run, the name stays reserved without a holder for the rest of the period.
 /// [`Inspection::cooldown`](crate::Inspection::cooldown) shows this *cooldown*, and
-/// [`Mutex::force_unlock`](crate::Mutex::force_unlock) ends it early. On Redis, a crashed run is shown as the holder
+/// [`Keeper::force_unlock`](crate::Keeper::force_unlock) ends it early. On Redis, a crashed run is shown as the holder
 /// for that time.
 ///
 /// # What it promises

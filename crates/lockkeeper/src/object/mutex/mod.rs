@@ -7,7 +7,6 @@ use super::hold_handle::HoldHandle;
 use super::options::{Options, hold_options};
 use super::queue_ref::QueueRef;
 use crate::base::kind::ObjectKind;
-use crate::base::owner::Owner;
 use crate::engine::{FAIR_MUTEX, FENCED_MUTEX, Layout, MUTEX, ObjectSpec, mutex_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
@@ -211,55 +210,5 @@ impl Mutex {
     /// ```
     pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<RunOutcome<F::Output>, Error> {
         Ok(run_under(self.lock().await?.0, work).await)
-    }
-
-    /// Releases the lock regardless of its holder, and wakes the waiters.
-    ///
-    /// Returns whether the lock was held.
-    ///
-    /// The holder [notices later](crate::guide::observing#releasing-by-force), at its deadline at the latest. Until
-    /// then two holders may be active, and only the [fencing token](crate::Token) distinguishes them. This method is
-    /// meant for operators, not for application logic.
-    ///
-    /// # Errors
-    /// [`Error::WrongKind`] if the key holds another kind of object, which stays unchanged. Also [`Error::Invalid`],
-    /// [`Error::Unreachable`] and [`Error::Refused`].
-    pub async fn force_unlock(&self) -> Result<bool, Error> {
-        self.queue.force_release(None).await
-    }
-
-    /// Releases the lock by force, but only if `owner` still holds it.
-    ///
-    /// Take the owner id from [`Keeper::inspect`]. Returns `false` and changes nothing if that hold has ended in the
-    /// meantime.
-    ///
-    /// The warning at [`force_unlock`](Self::force_unlock) applies here too.
-    ///
-    /// # Errors
-    /// The errors of [`force_unlock`](Self::force_unlock). [`Error::OutcomeUnknown`] if the hold has ended, but a lost
-    /// reply leaves open whether this call ended it.
-    ///
-    /// # Cancelling
-    /// The lock may or may not have been released.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// let keeper = lockkeeper::Keeper::embedded();
-    /// let mutex = keeper.mutex("job");
-    /// let stuck = mutex.lock().await?;
-    /// let seen = &keeper.inspect("job").await?.holders[0].owner;
-    /// assert!(mutex.force_unlock_from(seen).await?);
-    /// let next = mutex.lock().await?;
-    /// assert!(!mutex.force_unlock_from(seen).await?);
-    /// # drop((stuck, next));
-    /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
-    /// ```
-    pub async fn force_unlock_from(&self, owner: &str) -> Result<bool, Error> {
-        let queue = self.queue.get()?;
-        if queue.target.spec.layout == Layout::Redisson && !queue.core.engine.has_sessions() && !owner.contains(':') {
-            // Not an owner id. Other objects store their own data in hash fields without a colon.
-            return Ok(false);
-        }
-        self.queue.force_release(Some(Owner::from_text(owner))).await
     }
 }

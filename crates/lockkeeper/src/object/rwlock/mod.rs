@@ -156,28 +156,4 @@ impl RwLock {
         let request = self.options.trying()?;
         Ok(RwLockWriteGuard(self.writers.get()?.acquire(&request).await?))
     }
-
-    /// Releases all read locks by force, and wakes the waiters.
-    ///
-    /// Returns whether there were readers. A writer is not affected.
-    ///
-    /// The warning at [`Mutex::force_unlock`](crate::Mutex::force_unlock) applies here too.
-    ///
-    /// # Errors
-    /// The errors of [`Mutex::force_unlock`](crate::Mutex::force_unlock).
-    pub async fn force_unlock_read(&self) -> Result<bool, Error> {
-        self.readers.force_release(None).await
-    }
-
-    /// Releases the write lock by force, and wakes the waiters.
-    ///
-    /// Returns whether there was a writer. Readers are not affected.
-    ///
-    /// The warning at [`Mutex::force_unlock`](crate::Mutex::force_unlock) applies here too.
-    ///
-    /// # Errors
-    /// The errors of [`Mutex::force_unlock`](crate::Mutex::force_unlock).
-    pub async fn force_unlock_write(&self) -> Result<bool, Error> {
-        self.writers.force_release(None).await
-    }
 }

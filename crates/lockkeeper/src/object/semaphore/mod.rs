@@ -1,7 +1,6 @@
 //! The semaphore with leased permits.
 
 mod counting;
-mod force;
 mod operations;
 mod permit;
 

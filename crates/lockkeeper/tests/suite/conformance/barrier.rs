@@ -460,7 +460,7 @@ async fn other_kinds_refuse_the_name_of_a_barrier(stage: Stage) {
         keeper.fenced_mutex("taken").try_lock().await.map(drop),
         keeper.spin_mutex("taken").try_lock().await.map(drop),
         keeper.multi_mutex(["free", "taken"]).try_lock().await.map(drop),
-        keeper.mutex("taken").force_unlock().await.map(drop),
+        keeper.force_unlock("taken").await.map(drop),
         keeper.latch("taken").count_down().await.map(drop),
     ] {
         match refused {

@@ -178,8 +178,8 @@ async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = Lease::renewed(stage.ms(300));
     let leadership = first.election("deposed").lease(lease).campaign().await.unwrap();
-    assert_eq!(second.election("deposed").depose().await, Ok(true));
-    assert_eq!(second.election("deposed").depose().await, Ok(false));
+    assert_eq!(second.force_unlock("deposed").await, Ok(true));
+    assert_eq!(second.force_unlock("deposed").await, Ok(false));
     let next = second.election("deposed").campaign().await.unwrap();
     assert!(next.term() > leadership.term());
     assert_eq!(soon("the loss", leadership.lost()).await, LossReason::GoneOnServer);
@@ -209,7 +209,6 @@ async fn an_election_and_a_lock_refuse_each_other(stage: Stage) {
     ]) {
         wrong(mutex.try_lock().await.map(drop), word, "election");
         wrong(soon("no wait", mutex.lock()).await.map(drop), word, "election");
-        wrong(mutex.force_unlock().await.map(drop), word, "election");
     }
     wrong(
         keeper.job_lock("both").try_start().await.map(drop),
@@ -223,7 +222,6 @@ async fn an_election_and_a_lock_refuse_each_other(stage: Stage) {
     let found = if stage.has_sessions() { "mutex" } else { "hash" };
     wrong(election.try_campaign().await.map(drop), "election", found);
     wrong(soon("no wait", election.campaign()).await.map(drop), "election", found);
-    wrong(election.depose().await.map(drop), "election", found);
     wrong(election.leader().await.map(drop), "election", "mutex");
     wrong(election.observe().changed().await.map(drop), "election", "mutex");
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));

@@ -305,11 +305,11 @@ async fn a_forced_unlock_wakes_the_next(stage: Stage) {
     let _guard = first.fair_mutex("forced").lock().await.unwrap();
     let waiting = locking(&second, "forced");
     queued(&first, "forced", 1).await;
-    assert_eq!(first.fair_mutex("forced").force_unlock().await, Ok(true));
+    assert_eq!(first.force_unlock("forced").await, Ok(true));
     let next = soon("the next", waiting).await.unwrap().unwrap();
     assert_eq!(first.inspect("forced").await.unwrap().holders[0].owner, next.owner());
     next.unlock().await.unwrap();
-    assert_eq!(first.fair_mutex("forced").force_unlock().await, Ok(false));
+    assert_eq!(first.force_unlock("forced").await, Ok(false));
 }
 
 async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(stage: Stage) {

@@ -221,7 +221,7 @@ async fn only_force_ends_a_cooldown_early(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let job = job_lock(&stage, &first, "forced").at_least(SOON);
     job.run(|_| async {}).await.unwrap().expect("nobody else is here");
-    assert_eq!(stage.mutex(&second, "forced").force_unlock().await, Ok(true));
+    assert_eq!(second.force_unlock("forced").await, Ok(true));
     assert!(job.try_start().await.unwrap().is_some());
 }
 

@@ -359,7 +359,7 @@ async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = Lease::renewed(stage.ms(900));
     let guard = first.multi_mutex(NAMES).lease(lease).lock().await.unwrap();
-    assert!(second.mutex("b").force_unlock().await.unwrap());
+    assert!(second.force_unlock("b").await.unwrap());
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     assert!(matches!(
         guard.unlock().await,
@@ -374,7 +374,7 @@ async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     for missing in NAMES {
         let guard = first.multi_mutex(NAMES).lock().await.unwrap();
-        assert!(second.mutex(missing).force_unlock().await.unwrap());
+        assert!(second.force_unlock(missing).await.unwrap());
         let others = second.mutex(missing).lock().await.unwrap();
         let error = guard.unlock().await.unwrap_err();
         stage.check_gone(&error);

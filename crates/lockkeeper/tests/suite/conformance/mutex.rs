@@ -159,18 +159,19 @@ async fn extending_keeps_a_fixed_lease(stage: Stage) {
 }
 
 async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
-    let (first, second) = stage.two("forced").await;
-    assert_eq!(second.force_unlock().await, Ok(false));
+    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    let (first, second) = (stage.mutex(&keeper, "forced"), stage.mutex(&other, "forced"));
+    assert_eq!(other.force_unlock("forced").await, Ok(false));
     let guard = first.lock().await.unwrap();
-    assert_eq!(second.force_unlock().await, Ok(true));
+    assert_eq!(other.force_unlock("forced").await, Ok(true));
     let next = soon("the freed lock", second.lock()).await.unwrap();
     assert!(next.token() > guard.token());
     // The owner that an operator saw may be gone. The current holder must keep the lock.
-    assert_eq!(first.force_unlock_from(guard.owner()).await, Ok(false));
+    assert_eq!(keeper.force_unlock_holder("forced", guard.owner()).await, Ok(false));
     stage.check_gone(&guard.unlock().await.unwrap_err());
     assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
     let guard = soon("the lock", first.lock()).await.unwrap();
-    assert_eq!(second.force_unlock_from(guard.owner()).await, Ok(true));
+    assert_eq!(other.force_unlock_holder("forced", guard.owner()).await, Ok(true));
     soon("the freed lock", second.lock())
         .await
         .unwrap()

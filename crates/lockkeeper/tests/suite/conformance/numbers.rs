@@ -190,15 +190,18 @@ async fn a_plain_mutex_is_no_number(stage: Stage) {
         let name = &there.kind().to_string();
         assert!(there.make(&keeper, name).await);
         let mutex = keeper.mutex(name).layout(Layout::Plain).wait(Duration::from_secs(5));
-        for refused in [
-            mutex.try_lock().await.map(drop),
-            mutex.lock().await.map(drop),
-            mutex.force_unlock().await.map(drop),
-        ] {
+        for refused in [mutex.try_lock().await.map(drop), mutex.lock().await.map(drop)] {
             let Err(Error::WrongKind { found, .. }) = &refused else {
                 panic!("{there:?}: {refused:?}");
             };
             assert_eq!(*found, there.kind());
+        }
+        match keeper.force_unlock(name).await {
+            Ok(was_held) => assert!(there.kind().has_holders() && !was_held, "{there:?}"),
+            Err(error) => assert!(
+                matches!(error, Error::WrongKind { found, .. } if found == there.kind()),
+                "{error}"
+            ),
         }
         assert_eq!(there.count(&keeper, name).await, Ok(3), "{there:?}");
     }

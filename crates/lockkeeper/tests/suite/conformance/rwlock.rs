@@ -23,7 +23,7 @@ on_both_engines!(
     a_lost_hold_is_not_converted,
     a_converted_hold_keeps_its_max_hold,
     other_kinds_are_refused_and_kept,
-    each_side_is_freed_by_force_alone,
+    readers_and_writers_are_freed_by_force,
     an_extended_read_hold_keeps_writers_out_for_longer,
     inspection_reports_readers_writers_and_waiters,
     dropping_guards_frees,
@@ -289,15 +289,16 @@ async fn tokens_rise_from_writer_to_writer(stage: Stage) {
 
 async fn a_lost_hold_is_not_converted(stage: Stage) {
     let (first, second) = two(&stage, "lost").await;
+    let operator = stage.keeper().await;
     let lease = Lease::fixed(Duration::from_secs(20));
     let reader = first.clone().lease(lease).read().await.unwrap();
-    assert_eq!(second.force_unlock_read().await, Ok(true));
+    assert_eq!(operator.force_unlock("lost").await, Ok(true));
     let writer = second.write().await.unwrap();
     let (reader, error) = reader.try_upgrade().await.unwrap_err();
     assert_eq!(error, Error::Lost(LossReason::GoneOnServer));
     assert_eq!(reader.state(), HoldState::Lost(LossReason::GoneOnServer));
     drop(reader);
-    assert_eq!(first.force_unlock_write().await, Ok(true));
+    assert_eq!(operator.force_unlock("lost").await, Ok(true));
     let other = first.read().await.unwrap();
     stage.check_gone(&writer.downgrade().await.unwrap_err());
     assert_eq!(other.unlock().await, Ok(Unlocked::Freed));
@@ -324,8 +325,6 @@ async fn other_kinds_are_refused_and_kept(stage: Stage) {
         lock.try_write().await.map(drop),
         lock.clone().wait(SOON).read().await.map(drop),
         lock.write().await.map(drop),
-        lock.force_unlock_read().await.map(drop),
-        lock.force_unlock_write().await.map(drop),
     ];
     for refused in refused {
         let wanted = ObjectKind::RwLock;
@@ -341,28 +340,37 @@ async fn other_kinds_are_refused_and_kept(stage: Stage) {
     let fenced = stage.only_redis([keeper.fenced_mutex("one")]);
     for mutex in fenced.chain([twin, keeper.mutex("two"), keeper.fair_mutex("two")]) {
         assert!(matches!(mutex.try_lock().await, Err(Error::WrongKind { .. })));
-        assert!(matches!(mutex.force_unlock().await, Err(Error::WrongKind { .. })));
     }
     assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
 }
 
-async fn each_side_is_freed_by_force_alone(stage: Stage) {
+async fn readers_and_writers_are_freed_by_force(stage: Stage) {
     let (first, second) = two(&stage, "force").await;
-    assert_eq!(second.force_unlock_read().await, Ok(false));
-    assert_eq!(second.force_unlock_write().await, Ok(false));
-    let lease = Lease::fixed(Duration::from_secs(20));
-    let reader = first.clone().lease(lease).read().await.unwrap();
-    assert_eq!(second.force_unlock_write().await, Ok(false));
-    assert_eq!(second.force_unlock_read().await, Ok(true));
-    stage.check_gone(&reader.unlock().await.unwrap_err());
-    let writer = first.lease(lease).write().await.unwrap();
-    let waiting = tokio::spawn(read(second.clone()));
-    assert_eq!(second.force_unlock_read().await, Ok(false));
-    assert_eq!(second.force_unlock_write().await, Ok(true));
-    let reader = soon("the reader who waited", waiting).await.unwrap();
-    stage.check_gone(&writer.unlock().await.unwrap_err());
-    assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+    let operator = stage.keeper().await;
+    assert_eq!(operator.force_unlock("force").await, Ok(false));
+    let first = first.lease(Lease::fixed(Duration::from_secs(20)));
+    let (one, other) = (first.read().await.unwrap(), first.read().await.unwrap());
+    assert_eq!(operator.force_unlock_holder("force", one.owner()).await, Ok(true));
+    assert_eq!(operator.force_unlock_holder("force", one.owner()).await, Ok(false));
+    assert_eq!(operator.inspect("force").await.unwrap().holders[0].owner, other.owner());
+    assert_eq!(operator.force_unlock("force").await, Ok(true));
+    for reader in [one, other] {
+        stage.check_gone(&reader.unlock().await.unwrap_err());
+    }
+    for by_owner in [false, true] {
+        let writer = first.write().await.unwrap();
+        let waiting = tokio::spawn(read(second.clone()));
+        let freed = if by_owner {
+            operator.force_unlock_holder("force", writer.owner()).await
+        } else {
+            operator.force_unlock("force").await
+        };
+        assert_eq!(freed, Ok(true));
+        let reader = soon("the reader who waited", waiting).await.unwrap();
+        stage.check_gone(&writer.unlock().await.unwrap_err());
+        assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+    }
 }
 
 async fn an_extended_read_hold_keeps_writers_out_for_longer(stage: Stage) {

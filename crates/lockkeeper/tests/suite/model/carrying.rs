@@ -72,10 +72,11 @@ async fn a_loss_cancels_the_work() {
 
 #[tokio::test]
 async fn a_loss_that_only_the_release_detects_replaces_a_value_but_not_an_error() {
-    let mutex = Keeper::embedded().mutex("a");
+    let keeper = Keeper::embedded();
+    let mutex = keeper.mutex("a");
     let forced = |result: Result<u8, Error>| {
-        let mutex = mutex.clone();
-        move |_| async move { mutex.force_unlock().await.and(result) }
+        let keeper = keeper.clone();
+        move |_| async move { keeper.force_unlock("a").await.and(result) }
     };
     let (gone, own) = (Error::Lost(LossReason::GoneOnServer), Error::Closed);
     assert_eq!(mutex.carry(forced(Ok(1))).await, Err(gone.clone()));

@@ -99,7 +99,7 @@ async fn a_long_advance_reports_each_loss_at_its_time() {
         let clock = clock.clone();
         spawn(async move { (guard.lost().await, clock.now()) })
     });
-    peer.mutex("forced").force_unlock().await.unwrap();
+    peer.force_unlock("forced").await.unwrap();
     clock.advance(60 * MINUTE).await;
     assert_eq!(forced.await.unwrap(), (LossReason::GoneOnServer, MINUTE / 6));
     assert_eq!(hung.await.unwrap(), (LossReason::MaxHoldReached, MINUTE));

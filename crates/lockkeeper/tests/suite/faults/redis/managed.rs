@@ -138,7 +138,7 @@ async fn locks_and_operators_need_none_of_the_withheld_commands() {
             let _guard = keeper.mutex("m").lock().await?;
             assert_eq!(keeper.inspect("m").await?.holders.len(), 1);
             assert!(keeper.scan("*")?.next().await?.is_some());
-            keeper.mutex("m").force_unlock().await
+            keeper.force_unlock("m").await
         };
         assert_eq!(work.await, Ok(true), "{restriction:?}");
     }

@@ -36,8 +36,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: Store) {
         ("read", reader.handle()),
         ("permit", permit.handle()),
     ] {
-        let found = operator.inspect(name).await.unwrap();
-        assert_eq!(operator.force_unlock(&found).await, Ok(true), "{name}");
+        assert_eq!(operator.force_unlock(name).await, Ok(true), "{name}");
         let lost = timeout(PATIENCE, hold.lost()).await;
         assert_eq!(lost, Ok(LossReason::GoneOnServer), "{name}");
     }
@@ -45,7 +44,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: Store) {
 
     // The holder's own keeper removes the entry, so no watch is left to report that.
     assert_eq!(spared.state(), HoldState::Held);
-    assert_eq!(keeper.mutex("spared").force_unlock_from(spared.owner()).await, Ok(true));
+    assert_eq!(keeper.force_unlock_holder("spared", spared.owner()).await, Ok(true));
     assert_eq!(timeout(PATIENCE, spared.lost()).await, Ok(LossReason::GoneOnServer));
 }
 

@@ -140,6 +140,6 @@ async fn a_waiting_mutex_respects_the_cooldown_of_a_job(store: Store) {
 async fn a_forced_unlock_needs_the_right_name(store: Store) {
     let (keeper, other, _relay) = direct_and_relayed(store, "5m").await;
     let guard = keeper.mutex("a").lock().await.unwrap();
-    assert!(!keeper.mutex("b").force_unlock_from(guard.owner()).await.unwrap());
+    assert!(!keeper.force_unlock_holder("b", guard.owner()).await.unwrap());
     assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
 }

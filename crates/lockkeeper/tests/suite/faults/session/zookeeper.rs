@@ -333,9 +333,9 @@ async fn new_nodes_get_the_acl_of_the_root() {
     let reader = Keeper::connect(&site.url()).await.unwrap();
     assert!(reader.inspect("a").await.unwrap().cooldown.is_some());
     assert_eq!(reader.scan("a").unwrap().next().await.unwrap().unwrap().name, "a");
-    assert_forbidden(&reader.mutex("a").force_unlock().await.unwrap_err());
+    assert_forbidden(&reader.force_unlock("a").await.unwrap_err());
     assert_forbidden(&reader.mutex("b").try_lock().await.unwrap_err());
-    assert!(office.mutex("a").force_unlock().await.unwrap());
+    assert!(office.force_unlock("a").await.unwrap());
 }
 
 #[tokio::test]
@@ -365,7 +365,7 @@ async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
     assert!(error.to_string().contains("quota"), "{error}");
     for name in ["a", "b"] {
         let found = operator.scan(name).unwrap().next().await.unwrap().unwrap();
-        assert_eq!(operator.force_unlock(&found).await, Ok(true), "{name}");
+        assert_eq!(operator.force_unlock(&found.name).await, Ok(true), "{name}");
     }
 }
 

@@ -117,7 +117,7 @@ async fn the_budget_restarts_until_the_hold_is_gone() {
         let next = queued(&mutex);
         tokio::time::sleep(ms(1)).await;
         if section == 7 {
-            mutex.force_unlock().await.unwrap();
+            keeper.force_unlock("turns").await.unwrap();
         }
         if guard.unlock().await != Ok(Unlocked::HandedOff) {
             released.push(section);

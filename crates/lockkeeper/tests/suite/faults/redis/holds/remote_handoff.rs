@@ -258,7 +258,7 @@ async fn a_stale_handoff_message_is_ignored() {
     slow.release();
     let early = real_time::timeout(Duration::from_millis(300), &mut waiting).await;
     assert!(early.is_err(), "a peer has it: {early:?}");
-    assert_eq!(bed.mutex(&first, NAME).force_unlock().await, Ok(true));
+    assert_eq!(first.force_unlock(NAME).await, Ok(true));
     let (guard, _) = soon("the lock", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
 }

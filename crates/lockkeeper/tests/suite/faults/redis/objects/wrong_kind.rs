@@ -44,7 +44,6 @@ async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
             soon("a try", mutex.try_lock()).await.map(drop),
             soon("a lock", mutex.lock()).await.map(drop),
             soon("a wait", mutex.clone().wait(ms(300)).lock()).await.map(drop),
-            soon("a forced unlock", mutex.force_unlock()).await.map(drop),
         ] {
             let Err(Error::WrongKind { name, wanted, found }) = refused else {
                 panic!("{maker:?}: {refused:?}")
@@ -111,7 +110,6 @@ async fn the_other_layout_is_refused_and_kept(layout: Layout) {
     for refused in [twin.try_lock().await, twin.clone().wait(ms(200)).lock().await] {
         assert!(matches!(refused, Err(Error::WrongKind { .. })), "{refused:?}");
     }
-    assert!(matches!(twin.force_unlock().await, Err(Error::WrongKind { .. })));
     assert_eq!(bed.holder("shared").await.as_deref(), Some(guard.owner()));
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     let next = twin.lock().await.unwrap();

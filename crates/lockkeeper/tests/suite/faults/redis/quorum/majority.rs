@@ -254,10 +254,10 @@ async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(bed: Bed) {
     let lease = Lease::renewed(ms(900));
     let guard = bed.mutex(&first, "a").lease(lease).lock().await.unwrap();
     bed.everywhere("a", bed.servers.len()).await;
-    assert_eq!(bed.mutex(&second, "a").force_unlock().await, Ok(true));
+    assert_eq!(second.force_unlock("a").await, Ok(true));
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     bed.everywhere("a", 0).await;
-    assert_eq!(bed.mutex(&second, "a").force_unlock().await, Ok(false));
+    assert_eq!(second.force_unlock("a").await, Ok(false));
 }
 
 async fn inspection_reports_what_a_majority_has_and_what_each_node_has(bed: Bed) {
@@ -368,10 +368,7 @@ async fn another_kind_of_key_on_a_majority_is_reported(bed: Bed) {
     let error = bed.mutex(&keeper, "a").try_lock().await.unwrap_err();
     assert!(matches!(error, Error::WrongKind { .. }), "{error:?}");
     bed.everywhere("a", majority).await;
-    assert!(matches!(
-        bed.mutex(&keeper, "a").force_unlock().await,
-        Err(Error::WrongKind { .. })
-    ));
+    assert!(matches!(keeper.force_unlock("a").await, Err(Error::WrongKind { .. })));
     // A single wrong key is outvoted and left unchanged.
     for server in &bed.servers[1..majority] {
         let _: i64 = server.query(cmd("DEL").arg("a")).await;

@@ -206,7 +206,7 @@ async fn a_node_that_does_not_count_still_frees_and_inspects() {
         Err(Error::NoQuorum { .. })
     ));
     assert_eq!(keeper.inspect("a").await.unwrap().holders[0].owner, guard.owner());
-    assert_eq!(bed.mutex(&keeper, "a").force_unlock().await, Ok(true));
+    assert_eq!(keeper.force_unlock("a").await, Ok(true));
     bed.everywhere("a", 0).await;
 }
 

@@ -55,7 +55,9 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
         .await;
         assert!(mutex.try_lock().await.unwrap_err().is_contention());
         guard.unlock().await.unwrap();
-        assert!(!mutex.force_unlock().await.unwrap());
+        let stuck = mutex.lock().await.unwrap();
+        assert!(keeper.force_unlock(stuck.name()).await.unwrap());
+        assert!(stuck.unlock().await.unwrap_err().is_lost());
     }
     let guard = keeper.mutex("a").lock().await.unwrap();
     let waiting = tokio::spawn(async move { other.mutex("a").wait(PATIENCE).lock().await });

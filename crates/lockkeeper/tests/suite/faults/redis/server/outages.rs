@@ -286,14 +286,14 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     let ours = bed.mutex(&keeper, "ours").lease(lease).lock().await.unwrap();
     let doomed = bed.mutex(&keeper, "doomed").lock().await.unwrap();
     let forced = bed.mutex(&keeper, "forced").lock().await.unwrap();
-    assert_eq!(bed.mutex(&other, "forced").force_unlock().await, Ok(true));
+    assert_eq!(other.force_unlock("forced").await, Ok(true));
     assert_eq!(forced.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
 
     let hole = bed.proxy().on(Matcher::any()).black_hole();
     assert_unreachable(&mutex.lock().await.unwrap_err());
     assert_unreachable(&mutex.try_lock().await.unwrap_err());
     assert_unreachable(&keeper.inspect("typed").await.unwrap_err());
-    assert_unreachable(&mutex.force_unlock().await.unwrap_err());
+    assert_unreachable(&keeper.force_unlock("typed").await.unwrap_err());
     let extended = soon("the end of an extension", ours.extend(Duration::from_millis(1600))).await;
     assert!(
         matches!(

@@ -91,7 +91,7 @@ async fn a_user_who_may_only_read_inspects_without_a_lease() {
     assert!(keys::scanned(&reader, "*").await.contains("a"));
     let found = reader.inspect("a").await.unwrap();
     assert!(found.holders[0].owner == guard.owner() && found.holders[0].process.is_some());
-    assert_denied(&reader.force_unlock(&found).await.unwrap_err(), "readwrite");
+    assert_denied(&reader.force_unlock(&found.name).await.unwrap_err(), "readwrite");
     assert_eq!(metric(&server, &["grpc_server_started_total", "LeaseGrant"]).await, 1);
 }
 

@@ -94,7 +94,7 @@ async fn unrelated_data_is_neither_waited_for_nor_removed() {
     for result in [
         mutex.lock().await.map(drop),
         mutex.try_lock().await.map(drop),
-        mutex.force_unlock().await.map(drop),
+        keeper.force_unlock("config").await.map(drop),
     ] {
         assert!(matches!(result, Err(Error::WrongKind { .. })), "{result:?}");
     }
@@ -113,7 +113,10 @@ async fn locks_with_a_longer_path_are_neither_waited_for_nor_removed() {
     for name in ["x", "read"] {
         let guard = inner.mutex(name).lock().await.unwrap();
         let team = outer.mutex("team");
-        for result in [team.try_lock().await.map(drop), team.force_unlock().await.map(drop)] {
+        for result in [
+            team.try_lock().await.map(drop),
+            outer.force_unlock("team").await.map(drop),
+        ] {
             assert!(matches!(result, Err(Error::WrongKind { .. })), "{result:?}");
         }
         assert_eq!(outer.inspect("team").await.unwrap().holders, []);
@@ -178,8 +181,7 @@ async fn an_operator_inspects_and_unlocks_on_a_full_server() {
     }
     let [operator] = keepers(&server.url()).await;
     for name in ["one", "two", "foreign"] {
-        let found = operator.inspect(name).await.unwrap();
-        assert_eq!(operator.force_unlock(&found).await, Ok(true), "{name}");
+        assert_eq!(operator.force_unlock(name).await, Ok(true), "{name}");
         assert_eq!(operator.inspect(name).await.unwrap().holders, []);
     }
 }

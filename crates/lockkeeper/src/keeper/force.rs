@@ -1,0 +1,172 @@
+//! Forced releases, for operators who know that a holder is no longer working.
+
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, try_join_all};
+
+use super::Keeper;
+use crate::base::kind::ObjectKind;
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+use crate::engine::{
+    ELECTION, FAIR_MUTEX, ForceRelease, Inspection, Layout, ObjectSpec, READER, Release, Released, SEMAPHORE, Target,
+    WRITER, mutex_in,
+};
+use crate::error::Error;
+use crate::service::operation::ask_once;
+
+const DOING: &str = "freeing by force";
+
+/// The number of permits that are released concurrently, each by its own request.
+const MAX_CONCURRENT_RELEASES: usize = 100;
+
+impl Keeper {
+    /// Ends all holds of the object `name`, and wakes its waiters.
+    ///
+    /// Returns whether it was held. This works for every kind of object [with holders](ObjectKind::has_holders), and
+    /// also ends the cooldown of a job lock. On Redis, any string that is not a number counts as a mutex in the plain
+    /// layout, and is deleted. So [`inspect`](Self::inspect) a name that you are not sure of.
+    ///
+    /// A holder [notices later](crate::guide::observing#releasing-by-force), at its deadline at the latest. Until then
+    /// two holders may be active, and only the [fencing token](crate::Token) distinguishes them. This method is meant
+    /// for operators and tests, not for application logic.
+    ///
+    /// # Errors
+    /// - [`Error::WrongKind`] if the key holds anything else. It is unchanged.
+    /// - [`Error::Invalid`] for the name, before any request is sent.
+    /// - [`Error::Unreachable`] or [`Error::Refused`] if a request failed.
+    /// - [`Error::OutcomeUnknown`] if a lost reply leaves open whether this call released a permit.
+    ///
+    /// # Cancelling
+    /// Some or all of the holds may have ended.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// let stuck = keeper.rwlock("prices").read().await?;
+    /// assert!(keeper.force_unlock("prices").await?);
+    /// assert!(!keeper.inspect("prices").await?.is_held());
+    /// # drop(stuck); Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    pub async fn force_unlock(&self, name: impl AsRef<str>) -> Result<bool, Error> {
+        self.end_all_holds(Name::new(name.as_ref())?).await
+    }
+
+    /// Ends one hold of the object `name`, but only if `owner` still has it.
+    ///
+    /// Take `owner` from a [`Holder`](crate::Holder). It names the holder of a lock, one reader, or one permit. Returns
+    /// `false` and changes nothing if there is no such holder, as after that hold has ended.
+    ///
+    /// The warning at [`force_unlock`](Self::force_unlock) applies here too.
+    ///
+    /// # Errors
+    /// - [`Error::OutcomeUnknown`] if the hold has ended, but a lost reply leaves open whether this call ended it.
+    /// - [`Error::Invalid`] for the name, before any request is sent.
+    /// - [`Error::Unreachable`] or [`Error::Refused`] if a request failed.
+    ///
+    /// # Cancelling
+    /// The hold may or may not have ended.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// let stuck = keeper.mutex("job").lock().await?;
+    /// let seen = &keeper.inspect("job").await?.holders[0].owner;
+    /// assert!(keeper.force_unlock_holder("job", seen).await?);
+    /// let next = keeper.mutex("job").lock().await?;
+    /// assert!(!keeper.force_unlock_holder("job", seen).await?);
+    /// # drop((stuck, next)); Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    pub async fn force_unlock_holder(&self, name: impl AsRef<str>, owner: &str) -> Result<bool, Error> {
+        self.end_hold_of(Name::new(name.as_ref())?, owner).await
+    }
+
+    fn end_all_holds(&self, name: Name) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            let found = self.read_name(&name).await?;
+            let target = self.target_of(&name, spec_of(&found, true))?;
+            tracing::warn!(%name, kind = %target.spec.kind, "freeing an object by force");
+            // The scripts release permits one by one. A session's holder that loses one permit releases its others
+            // itself, so there one step ends them all.
+            if target.spec == &SEMAPHORE && !target.in_session {
+                return self.end_permits(&target, &found).await;
+            }
+            // The writer goes first, because it may downgrade meanwhile.
+            let was_held = self.end_holds(&target).await?;
+            // On etcd and ZooKeeper, the readers that waited for this writer are holders by now.
+            let is_done = was_held && target.in_session && found.holders.iter().all(|holder| holder.writes);
+            if target.spec != &WRITER || is_done {
+                return Ok(was_held);
+            }
+            Ok(self.end_holds(&self.target_of(&name, &READER)?).await? || was_held)
+        })
+    }
+
+    fn end_hold_of<'a>(&'a self, name: Name, owner: &'a str) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let found = self.read_name(&name).await?;
+            let holder = found.holders.iter().find(|holder| holder.owner == owner);
+            // An inspection may not list all permits of a large semaphore.
+            let is_permit = found.kind == Some(ObjectKind::Semaphore) && Owner::of_permit(owner).is_some();
+            if holder.is_none() && !is_permit {
+                return Ok(false);
+            }
+            let target = self.target_of(&name, spec_of(&found, holder.is_some_and(|holder| holder.writes)))?;
+            let owner = Owner::from_text(owner);
+            tracing::warn!(%name, kind = %target.spec.kind, %owner, "ending a hold by force");
+            self.end_hold(&target, &owner).await
+        })
+    }
+
+    fn target_of(&self, name: &Name, spec: &'static ObjectSpec) -> Result<Arc<Target>, Error> {
+        let target = Arc::clone(&self.core.queue(spec, name.clone()).target);
+        self.core.check(&target)?;
+        Ok(target)
+    }
+
+    async fn end_permits(&self, target: &Arc<Target>, found: &Inspection) -> Result<bool, Error> {
+        let ids = found
+            .holders
+            .iter()
+            .filter_map(|holder| Owner::of_permit(&holder.owner));
+        let mut was_held = false;
+        for batch in ids.collect::<Vec<_>>().chunks(MAX_CONCURRENT_RELEASES) {
+            let released = try_join_all(batch.iter().map(|id| self.end_hold(target, id))).await?;
+            was_held |= released.contains(&true);
+        }
+        Ok(was_held)
+    }
+
+    /// Ends the holds of all owner ids. Returns whether there was one.
+    async fn end_holds(&self, target: &Arc<Target>) -> Result<bool, Error> {
+        let step = ForceRelease(Arc::clone(target));
+        ask_once(&self.core, step, DOING, &target.name, target.spec.kind).await
+    }
+
+    /// Ends the hold of one owner id. Returns whether that hold existed.
+    async fn end_hold(&self, target: &Arc<Target>, owner: &Owner) -> Result<bool, Error> {
+        let step = Release {
+            is_contended: true,
+            ..Release::new(target, owner)
+        };
+        match ask_once(&self.core, step, DOING, &target.name, target.spec.kind).await? {
+            Released::Unclear => Err(Error::OutcomeUnknown {
+                detail: "the hold has ended, but a reply was lost, so this call may not be the cause".to_owned(),
+            }),
+            released => Ok(matches!(released, Released::Freed { .. })),
+        }
+    }
+}
+
+/// The spec whose steps release the inspected object. `writes` chooses the side of a read-write lock.
+fn spec_of(found: &Inspection, writes: bool) -> &'static ObjectSpec {
+    match found.kind {
+        Some(ObjectKind::RwLock) if writes => &WRITER,
+        Some(ObjectKind::RwLock) => &READER,
+        Some(ObjectKind::Semaphore) => &SEMAPHORE,
+        Some(ObjectKind::Election) => &ELECTION,
+        Some(ObjectKind::FairMutex) if found.layout != Some(Layout::Plain) => &FAIR_MUTEX,
+        // The mutex's step reports a missing key as free, and any other key as the wrong kind.
+        _ => mutex_in(found.layout.unwrap_or_default()),
+    }
+}
