@@ -42,7 +42,7 @@
 //! - To wait for other processes: [`CountDownLatch`] and [`Barrier`].
 //! - To pick one process for a task: [`Election`] and [`JobLock`].
 //!
-//! Synchronous code uses [`blocking`] and [`Keeper::block_on`].
+//! Synchronous code uses [`Mutex::blocking_lock`] and [`Keeper::block_on`].
 //!
 //! A keeper [connects](guide::choosing#connecting) to a single server, a Sentinel group, a cluster or a quorum of
 //! independent masters, each with or without TLS. It needs at least Redis 6.2 or Valkey 7.2. For locks that survive the
@@ -105,7 +105,6 @@
 // The unit tests need the test kit, which is not published. Outside the repository, their build is empty.
 #![cfg_attr(test, cfg(repository))]
 
-pub mod blocking;
 pub mod guide;
 pub mod redis;
 

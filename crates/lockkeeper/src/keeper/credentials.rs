@@ -24,7 +24,7 @@ impl KeeperBuilder {
     /// for one Redis server or one node of a quorum or cluster, and otherwise the list of members or sentinels.
     ///
     /// The function runs on a thread with its own tokio runtime, so it also works with the
-    /// [blocking keeper](crate::blocking::Keeper::connect_with). If it blocks, it delays only new connections.
+    /// [blocking API](crate::KeeperBuilder::blocking_connect). If it blocks, it delays only new connections.
     ///
     /// An attempt fails if the function returns an error, panics, or exceeds the
     /// [`connect-limit`](crate::guide::choosing#connecting), which cancels it. The keeper treats that like an

@@ -1,6 +1,7 @@
 //! The client. Its methods that create objects are defined next to those objects.
 
 mod assembly;
+mod blocking;
 mod builder;
 mod closing;
 mod credentials;
@@ -21,7 +22,6 @@ use closing::FlushOnDrop;
 use crate::backend::embedded::EmbeddedEngine;
 use crate::error::Error;
 use crate::service::executor::Executor;
-use crate::service::parking::block_on;
 use crate::service::{Core, Settings};
 pub use builder::KeeperBuilder;
 pub use closing::CloseReport;
@@ -152,22 +152,6 @@ impl Keeper {
             extras,
             optimistic: None,
         }
-    }
-
-    /// Blocks the calling thread until `future` completes. Intended for synchronous programs.
-    ///
-    /// ```
-    /// let keeper = lockkeeper::blocking::Keeper::embedded().to_async();
-    /// let latch = keeper.latch("started");
-    /// keeper.block_on(latch.try_set_count(1))?;
-    /// assert_eq!(keeper.block_on(latch.count_down())?, 0);
-    /// # Ok::<(), lockkeeper::Error>(())
-    /// ```
-    ///
-    /// # Errors
-    /// The errors of the future, and [`Error::Invalid`] inside async code on a thread that runs async tasks. Use `.await` there.
-    pub fn block_on<T, E: From<Error>>(&self, future: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-        block_on(&self.core, future)?
     }
 
     /// The number of requests that this keeper has sent to its server or embedded engine.

@@ -1,6 +1,7 @@
 //! The public locks and synchronizers. Each is a thin layer of options and a guard over the services.
 
 mod barrier;
+mod blocking;
 mod carry;
 mod election;
 mod guard;
@@ -9,15 +10,14 @@ mod job_lock;
 mod latch;
 mod multi;
 mod mutex;
+mod options;
 mod queue_ref;
 mod rwlock;
 mod scope;
 mod semaphore;
 
-pub(crate) mod options;
-pub(crate) mod reentry;
-
 pub use barrier::{Barrier, BarrierRound};
+pub use blocking::BlockingGuard;
 pub use election::{Election, Leader, Leadership, Observation};
 pub use guard::RunOutcome;
 pub use hold_handle::HoldHandle;
@@ -26,5 +26,5 @@ pub use latch::{CountDownLatch, LatchEnd};
 pub use multi::{MultiMutex, MultiMutexGuard};
 pub use mutex::{Mutex, MutexGuard};
 pub use rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-pub use scope::{Scope, ScopedGuard};
+pub use scope::Scope;
 pub use semaphore::{CountingSemaphore, Semaphore, SemaphorePermit};

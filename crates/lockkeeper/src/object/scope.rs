@@ -1,53 +1,73 @@
-//! Re-entry for async code.
+//! Re-entry: a caller's list of holds, and the rules for sharing them.
 
 use std::fmt;
-use std::ops::Deref;
 use std::sync::{Arc, Mutex as StdMutex, PoisonError, Weak};
 
-use super::guard::unlock;
 use super::mutex::{Mutex, MutexGuard};
-use super::reentry;
+use super::options::Options;
+use super::queue_ref::QueueRef;
 use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::error::Error;
-use crate::keeper::Keeper;
-use crate::service::hold::Unlocked;
-use crate::service::wait_queue::{GuardInner, WaitQueue};
+use crate::service::attempt::Request;
+use crate::service::hold::HoldState;
+use crate::service::wait_queue::GuardInner;
 
-/// A context in which async code can re-enter locks, created by [`Keeper::scope`].
+/// One logical caller, which can lock again what it already holds.
 ///
-/// A scope can lock what it already holds any number of times, without a request. The lock is released with its last
-/// guard. All other callers wait as usual, including tasks of the same process.
+/// Pass the scope to the functions that may need the same lock. Re-entry sends no request, and the lock is released
+/// with its last guard. All other callers wait as usual, including other scopes of the same process.
+///
+/// A scope can re-enter a lock for as long as one of its guards lives, even in another task. So create a new scope for
+/// each unit of work, such as a request. The new guard of an upgrade or a downgrade belongs to no scope.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// use lockkeeper::{Keeper, Scope};
+///
+/// let account = Keeper::embedded().mutex("account:7");
+/// let scope = Scope::new();
+/// let outer = scope.lock(&account).await?;
+/// let inner = scope.lock(&account).await?; // no waiting, no round trip
+/// assert_eq!(outer.token(), inner.token());
+/// assert!(Scope::new().try_lock(&account).await.is_err());
+/// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
+/// ```
+#[derive(Default)]
 pub struct Scope {
     /// The scope's holds. They are matched by keeper as well as name, since two keepers may use the same name.
     held: StdMutex<Vec<Weak<GuardInner>>>,
 }
 
-impl Keeper {
-    /// Runs `work` with a [`Scope`], through which locks are re-entrant.
-    ///
-    /// The guards borrow the scope. Use [`ScopedGuard::into_owned`] to move one out of it.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// let keeper = lockkeeper::Keeper::embedded();
-    /// let account = keeper.mutex("account:7");
-    /// keeper
-    ///     .scope(async |scope| {
-    ///         let outer = scope.lock(&account).await?;
-    ///         let inner = scope.lock(&account).await?; // no round trip
-    ///         assert_eq!(outer.token(), inner.token());
-    ///         Ok::<(), lockkeeper::Error>(())
-    ///     })
-    ///     .await
-    /// # }).unwrap();
-    /// ```
-    pub async fn scope<T>(&self, work: impl AsyncFnOnce(&Scope) -> T) -> T {
-        let held = StdMutex::default();
-        work(&Scope { held }).await
+/// The lock that a re-entrant call asks for.
+#[derive(Clone, Copy)]
+pub(super) enum WantedLock<'a> {
+    Mutex(&'a Mutex),
+    Read(&'a RwLock),
+    Write(&'a RwLock),
+}
+
+impl<'a> WantedLock<'a> {
+    pub(super) const fn parts(self) -> (&'a Options, &'a QueueRef) {
+        match self {
+            Self::Mutex(mutex) => (&mutex.options, &mutex.queue),
+            Self::Read(lock) => (&lock.options, &lock.readers),
+            Self::Write(lock) => (&lock.options, &lock.writers),
+        }
     }
 }
 
+/// [`Options::waiting`] or [`Options::trying`].
+pub(super) type MakeRequest = fn(&Options) -> Result<Request, Error>;
+
 impl Scope {
+    /// Creates a scope that holds nothing.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self {
+            held: StdMutex::new(Vec::new()),
+        }
+    }
+
     /// Acquires the lock, or re-enters it if this scope holds it.
     ///
     /// An inner guard shares hold, deadline and token with the outer one.
@@ -59,22 +79,20 @@ impl Scope {
     ///
     /// # Cancelling
     /// Same as [`Mutex::lock`]. Re-entry never waits.
-    pub async fn lock(&self, mutex: &Mutex) -> Result<ScopedGuard<'_>, Error> {
-        match reentry::lock(mutex, &|queue| self.held(queue))? {
-            Some(inner) => Ok(self.share(inner, MutexGuard)),
-            None => Ok(self.keep(mutex.lock().await?.0, MutexGuard)),
-        }
+    pub async fn lock(&self, mutex: &Mutex) -> Result<MutexGuard, Error> {
+        self.enter(WantedLock::Mutex(mutex), Options::waiting)
+            .await
+            .map(MutexGuard)
     }
 
     /// Like [`lock`](Self::lock), without waiting.
     ///
     /// # Errors
     /// The errors of [`Mutex::try_lock`], and of [`lock`](Self::lock) on re-entry.
-    pub async fn try_lock(&self, mutex: &Mutex) -> Result<ScopedGuard<'_>, Error> {
-        match reentry::lock(mutex, &|queue| self.held(queue))? {
-            Some(inner) => Ok(self.share(inner, MutexGuard)),
-            None => Ok(self.keep(mutex.try_lock().await?.0, MutexGuard)),
-        }
+    pub async fn try_lock(&self, mutex: &Mutex) -> Result<MutexGuard, Error> {
+        self.enter(WantedLock::Mutex(mutex), Options::trying)
+            .await
+            .map(MutexGuard)
     }
 
     /// Acquires a read lock, or re-enters this scope's read or write lock.
@@ -88,110 +106,104 @@ impl Scope {
     ///
     /// # Cancelling
     /// Same as [`RwLock::read`]. Re-entry never waits.
-    pub async fn read(&self, rwlock: &RwLock) -> Result<ScopedGuard<'_, RwLockReadGuard>, Error> {
-        match reentry::read(rwlock, &|queue| self.held(queue))? {
-            Some(inner) => Ok(self.share(inner, RwLockReadGuard)),
-            None => Ok(self.keep(rwlock.read().await?.0, RwLockReadGuard)),
-        }
+    pub async fn read(&self, rwlock: &RwLock) -> Result<RwLockReadGuard, Error> {
+        self.enter(WantedLock::Read(rwlock), Options::waiting)
+            .await
+            .map(RwLockReadGuard)
     }
 
     /// Acquires the write lock, or re-enters it if this scope holds it.
     ///
     /// # Errors
     /// - The errors of [`RwLock::write`], and of [`lock`](Self::lock) on re-entry.
-    /// - [`Error::Invalid`] at once if this scope holds the read lock. Use [`RwLockReadGuard::try_upgrade`].
+    /// - [`Error::Invalid`] at once if this scope holds the read lock, because the call would deadlock. Use
+    ///   [`RwLockReadGuard::try_upgrade`].
     ///
     /// # Cancelling
     /// Same as [`RwLock::write`]. Re-entry never waits.
-    pub async fn write(&self, rwlock: &RwLock) -> Result<ScopedGuard<'_, RwLockWriteGuard>, Error> {
-        match reentry::write(rwlock, &|queue| self.held(queue))? {
-            Some(inner) => Ok(self.share(inner, RwLockWriteGuard)),
-            None => Ok(self.keep(rwlock.write().await?.0, RwLockWriteGuard)),
+    pub async fn write(&self, rwlock: &RwLock) -> Result<RwLockWriteGuard, Error> {
+        self.enter(WantedLock::Write(rwlock), Options::waiting)
+            .await
+            .map(RwLockWriteGuard)
+    }
+
+    async fn enter(&self, wanted: WantedLock<'_>, request: MakeRequest) -> Result<Arc<GuardInner>, Error> {
+        match self.reenter(wanted)? {
+            Some(inner) => Ok(inner),
+            None => self.acquire(wanted, request).await,
         }
     }
 
+    /// The hold that the caller may share, or `None` if it must acquire the lock.
+    pub(super) fn reenter(&self, wanted: WantedLock<'_>) -> Result<Option<Arc<GuardInner>>, Error> {
+        let (options, queue) = wanted.parts();
+        let existing = match (wanted, self.held(queue)?) {
+            // A reader also shares a write hold.
+            (WantedLock::Read(lock), reader) => self.held(&lock.writers)?.or(reader),
+            (WantedLock::Write(lock), None) if self.held(&lock.readers)?.is_some() => {
+                let detail = format!(
+                    "write-locking \"{}\" would deadlock: the caller holds its read lock; call try_upgrade or \
+                     release the read lock first",
+                    queue.get()?.target.name
+                );
+                return Err(Error::invalid("call", detail));
+            }
+            (_, existing) => existing,
+        };
+        existing.map(|inner| checked(inner, options)).transpose()
+    }
+
+    /// Acquires a new hold, and registers it for re-entry.
+    pub(super) async fn acquire(&self, wanted: WantedLock<'_>, request: MakeRequest) -> Result<Arc<GuardInner>, Error> {
+        let (options, queue) = wanted.parts();
+        let request = request(options)?;
+        let inner = queue.get()?.acquire(&request).await?;
+        self.remember(&inner);
+        Ok(inner)
+    }
+
     /// This scope's hold on the object of `queue`, if any.
-    fn held(&self, queue: &WaitQueue) -> Option<Arc<GuardInner>> {
+    fn held(&self, queue: &QueueRef) -> Result<Option<Arc<GuardInner>>, Error> {
+        let queue = queue.get()?;
         // Collect first. Dropping the last reference releases the hold, which must not happen under this mutex.
         let guards: Vec<_> = {
             let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
             held.iter().filter_map(Weak::upgrade).collect()
         };
-        guards.into_iter().find(|inner| inner.queue.is_for_same(queue))
+        Ok(guards.into_iter().find(|inner| inner.queue.is_for_same(queue)))
     }
 
-    /// Registers a new hold for re-entry, and returns its guard.
-    fn keep<G>(&self, inner: Arc<GuardInner>, guard: impl FnOnce(Arc<GuardInner>) -> G) -> ScopedGuard<'_, G> {
+    pub(super) fn remember(&self, inner: &Arc<GuardInner>) {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.retain(|inner| inner.strong_count() > 0);
-        held.push(Arc::downgrade(&inner));
-        drop(held);
-        self.share(inner, guard)
+        held.push(Arc::downgrade(inner));
     }
 
-    /// Returns another guard for a registered hold.
-    fn share<G>(&self, inner: Arc<GuardInner>, guard: impl FnOnce(Arc<GuardInner>) -> G) -> ScopedGuard<'_, G> {
-        ScopedGuard {
-            scope: self,
-            inner: Arc::downgrade(&inner),
-            guard: guard(inner),
-        }
-    }
-
-    fn forget(&self, inner: &Weak<GuardInner>) {
+    pub(super) fn forget(&self, inner: &Weak<GuardInner>) {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.retain(|known| !known.ptr_eq(inner));
     }
 }
 
+/// Checks that the hold is not lost, and that its lease covers the requested one.
+fn checked(guard: Arc<GuardInner>, options: &Options) -> Result<Arc<GuardInner>, Error> {
+    if let HoldState::Lost(reason) = guard.state() {
+        return Err(Error::Lost(reason));
+    }
+    let (outer, inner) = (guard.hold.spec().terms.lease, options.lease);
+    if outer.is_renewed() || (!inner.is_renewed() && inner.duration() <= outer.duration()) {
+        return Ok(guard);
+    }
+    let detail = format!(
+        "the inner lease ({:?}) could outlast the fixed outer lease ({:?}); re-enter with a shorter fixed lease",
+        inner.duration(),
+        outer.duration()
+    );
+    Err(Error::invalid("lease", detail))
+}
+
 impl fmt::Debug for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Scope").finish_non_exhaustive()
-    }
-}
-
-/// A guard that cannot outlive its [`Scope`]. It dereferences to the wrapped guard.
-#[must_use = "the lock is released at once if the guard is unused"]
-pub struct ScopedGuard<'scope, G = MutexGuard> {
-    scope: &'scope Scope,
-    guard: G,
-    /// Identifies the hold of `guard`.
-    inner: Weak<GuardInner>,
-}
-
-impl<G> ScopedGuard<'_, G> {
-    /// Detaches the guard from the scope.
-    ///
-    /// The scope can then no longer re-enter the lock, and waits for it like any other caller.
-    pub fn into_owned(self) -> G {
-        self.scope.forget(&self.inner);
-        self.guard
-    }
-
-    /// Releases the lock, unless other guards share the hold. See [`MutexGuard::unlock`].
-    ///
-    /// # Errors
-    /// The errors of [`MutexGuard::unlock`].
-    pub async fn unlock(self) -> Result<Unlocked, Error> {
-        let inner = self.inner.upgrade();
-        drop(self.guard);
-        match inner {
-            Some(inner) => unlock(inner).await,
-            None => Err(Error::GONE),
-        }
-    }
-}
-
-impl<G> Deref for ScopedGuard<'_, G> {
-    type Target = G;
-
-    fn deref(&self) -> &G {
-        &self.guard
-    }
-}
-
-impl<G: fmt::Debug> fmt::Debug for ScopedGuard<'_, G> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.guard.fmt(f)
     }
 }

@@ -72,8 +72,9 @@ async fn re_entry_counts_agree() {
     assert!(!keeper.inspect("mutex-5").await.unwrap().is_held());
 
     // Lockkeeper counts re-entry locally. Java sees one hold until the last guard is released.
-    let guard = mutex.lock().await.unwrap();
-    let again = guard.reenter().unwrap();
+    let scope = lockkeeper::Scope::new();
+    let guard = scope.lock(&mutex).await.unwrap();
+    let again = scope.lock(&mutex).await.unwrap();
     let stored: Vec<(String, u64)> = stage().server.query(cmd("HGETALL").arg("mutex-5")).await;
     assert_eq!(stored, [(guard.owner().to_owned(), 1)]);
     assert_eq!(guard.unlock().await, Ok(Unlocked::StillHeld));

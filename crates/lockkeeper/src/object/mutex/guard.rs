@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::base::token::Token;
 use crate::error::Error;
 use crate::object::guard::hold_methods;
-use crate::service::hold::{HoldState, Unlocked};
+use crate::service::hold::Unlocked;
 use crate::service::wait_queue::GuardInner;
 
 /// A held [`Mutex`](crate::Mutex). Dropping the guard releases the lock.
@@ -18,7 +18,7 @@ use crate::service::wait_queue::GuardInner;
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
-/// use lockkeeper::{HoldState, Keeper, Unlocked};
+/// use lockkeeper::{Keeper, Unlocked};
 ///
 /// let guard = Keeper::embedded().mutex("order:1001").lock().await?;
 /// assert_eq!(guard.state(), HoldState::Held);
@@ -36,19 +36,5 @@ impl MutexGuard {
     #[must_use]
     pub fn token(&self) -> Token {
         self.0.token
-    }
-
-    /// Returns another guard for the same hold, without a request.
-    ///
-    /// The lock is released with the last of these guards.
-    ///
-    /// # Errors
-    /// [`Error::Lost`] if the hold is lost. Re-entering a doubtful hold succeeds, and [`state`](Self::state) reports
-    /// the doubt.
-    pub fn reenter(&self) -> Result<Self, Error> {
-        match self.state() {
-            HoldState::Lost(reason) => Err(Error::Lost(reason)),
-            _ => Ok(Self(Arc::clone(&self.0))),
-        }
     }
 }

@@ -38,7 +38,7 @@ impl RwLockReadGuard {
     /// upgrading readers both fail instead of deadlocking. The write lock starts with a full lease and a new fencing
     /// token.
     ///
-    /// A read guard that re-entered a write lock (in a [scope](crate::Keeper::scope) or thread) upgrades at once.
+    /// A read guard that re-entered a write lock (in a [scope](crate::Scope) or thread) upgrades at once.
     ///
     /// # Errors
     /// The read guard is returned with the error.

@@ -90,7 +90,7 @@ impl RwLock {
     /// Acquires a read lock, waiting while a writer holds or awaits the lock.
     ///
     /// This is not re-entrant: a second call in the same task is a second reader. If a writer started waiting between
-    /// the two calls, they deadlock. Use a [scope](crate::Keeper::scope) to re-enter the first hold instead.
+    /// the two calls, they deadlock. Use a [scope](crate::Scope) to re-enter the first hold instead.
     ///
     /// # Errors
     /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.

@@ -79,7 +79,7 @@ impl ManualClock {
         self.advance_to(Moment::of(self).plus(span)).await;
     }
 
-    /// Like [`advance`](Self::advance), for tests of [synchronous code](crate::blocking).
+    /// Like [`advance`](Self::advance), for tests of [synchronous code](crate::Mutex::blocking_lock).
     ///
     /// The clock waits for threads only while they are in a call of Lockkeeper.
     ///
@@ -87,12 +87,12 @@ impl ManualClock {
     /// [`Error::Invalid`] on a thread that runs async tasks.
     ///
     /// ```
-    /// use lockkeeper::{Keeper, ManualClock, blocking};
+    /// use lockkeeper::{Keeper, ManualClock};
     /// use std::time::Duration;
     ///
     /// let clock = ManualClock::new();
-    /// let keeper = blocking::Keeper::from(Keeper::builder().clock(clock.clone()).embedded());
-    /// let guard = keeper.mutex("report").max_hold(Duration::from_secs(60)).lock()?;
+    /// let keeper = Keeper::builder().clock(clock.clone()).embedded();
+    /// let guard = keeper.mutex("report").max_hold(Duration::from_secs(60)).blocking_lock()?;
     /// clock.blocking_advance(Duration::from_secs(60))?;
     /// assert!(guard.remaining().is_zero());
     /// # Ok::<(), lockkeeper::Error>(())

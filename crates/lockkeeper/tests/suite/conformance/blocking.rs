@@ -5,31 +5,31 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, Lease, Unlocked, blocking};
+use lockkeeper::{Error, Keeper, Lease, Mutex, Unlocked};
 
 use super::{Stage, on_every_stage};
 
-/// Two blocking keepers on one engine.
+/// Two keepers on one engine, created outside a runtime.
 pub(crate) struct Pair {
-    pub(super) first: blocking::Keeper,
-    pub(super) second: blocking::Keeper,
+    pub(super) first: Keeper,
+    pub(super) second: Keeper,
     pub(super) stage: Stage,
 }
 
 impl Pair {
     pub(super) fn on(stage: Stage) -> Self {
         let [first, second] = match stage.url() {
-            Some(url) => [url; 2].map(|url| blocking::Keeper::connect(url).unwrap()),
+            Some(url) => [url; 2].map(|url| Keeper::blocking_connect(url).unwrap()),
             None => {
-                let first = blocking::Keeper::embedded();
-                let second = first.to_async().embedded_peer().unwrap().into();
+                let first = Keeper::embedded();
+                let second = first.embedded_peer().unwrap();
                 [first, second]
             }
         };
         Self { first, second, stage }
     }
 
-    fn two(&self, name: &str) -> (blocking::Mutex, blocking::Mutex) {
+    fn two(&self, name: &str) -> (Mutex, Mutex) {
         (
             self.first.mutex(name).layout(self.stage.layout()),
             self.second.mutex(name).layout(self.stage.layout()),
@@ -51,24 +51,24 @@ on_every_stage!(
 
 fn locks_and_excludes(pair: &Pair) {
     let (first, second) = pair.two("a");
-    let guard = first.lock().unwrap();
-    assert!(matches!(second.try_lock(), Err(Error::Busy { .. })));
+    let guard = first.blocking_lock().unwrap();
+    assert!(matches!(second.blocking_try_lock(), Err(Error::Busy { .. })));
     let token = guard.token();
     assert_eq!(guard.unlock(), Ok(Unlocked::Freed));
-    let guard = second.try_lock().unwrap();
+    let guard = second.blocking_try_lock().unwrap();
     assert!(guard.token() > token);
     drop(guard);
-    drop(first.lock().unwrap());
+    drop(first.blocking_lock().unwrap());
 }
 
 fn a_thread_reenters(pair: &Pair) {
     let (first, second) = pair.two("again");
-    let outer = first.lock().unwrap();
-    let inner = first.lock().unwrap();
-    let innermost = first.try_lock().unwrap();
+    let outer = first.blocking_lock().unwrap();
+    let inner = first.blocking_lock().unwrap();
+    let innermost = first.blocking_try_lock().unwrap();
     assert_eq!(outer.token(), innermost.token());
     thread::scope(|scope| {
-        let elsewhere = scope.spawn(|| first.try_lock().map(drop));
+        let elsewhere = scope.spawn(|| first.blocking_try_lock().map(drop));
         assert!(
             matches!(elsewhere.join().unwrap(), Err(Error::Busy { .. })),
             "another thread is another caller"
@@ -76,9 +76,9 @@ fn a_thread_reenters(pair: &Pair) {
     });
     assert_eq!(outer.unlock(), Ok(Unlocked::StillHeld));
     drop(inner);
-    assert!(matches!(second.try_lock(), Err(Error::Busy { .. })));
+    assert!(matches!(second.blocking_try_lock(), Err(Error::Busy { .. })));
     assert_eq!(innermost.unlock(), Ok(Unlocked::Freed));
-    drop(second.try_lock().unwrap());
+    drop(second.blocking_try_lock().unwrap());
 }
 
 fn threads_lose_no_update(pair: &Pair) {
@@ -90,7 +90,7 @@ fn threads_lose_no_update(pair: &Pair) {
             let counter = Arc::clone(&counter);
             scope.spawn(move || {
                 for _ in 0..20 {
-                    let guard = mutex.lock().unwrap();
+                    let guard = mutex.blocking_lock().unwrap();
                     let seen = counter.load(Ordering::Relaxed);
                     thread::yield_now();
                     counter.store(seen + 1, Ordering::Relaxed);
@@ -104,32 +104,32 @@ fn threads_lose_no_update(pair: &Pair) {
 
 fn a_wait_ends_on_time(pair: &Pair) {
     let (first, second) = pair.two("on-time");
-    let _guard = first.lock().unwrap();
+    let _guard = first.blocking_lock().unwrap();
     let started = Instant::now();
-    let refused = second.wait(pair.stage.ms(300)).lock();
+    let refused = second.wait(pair.stage.ms(300)).blocking_lock();
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     assert!(started.elapsed() >= pair.stage.ms(300) && started.elapsed() < pair.stage.ms(900));
 }
 
 fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
     let (first, second) = pair.two("moved");
-    let guard = first.lock().unwrap().into_async();
+    let guard = first.blocking_lock().unwrap().into_async();
     assert!(
-        matches!(first.try_lock(), Err(Error::Busy { .. })),
+        matches!(first.blocking_try_lock(), Err(Error::Busy { .. })),
         "no re-entry any more"
     );
-    let keeper = pair.first.to_async();
+    let keeper = pair.first.clone();
     let unlocked = thread::spawn(move || keeper.block_on(guard.unlock()));
     assert_eq!(unlocked.join().unwrap(), Ok(Unlocked::Freed));
-    let guard = second.lock().unwrap().into_async();
+    let guard = second.blocking_lock().unwrap().into_async();
     thread::spawn(move || drop(guard)).join().unwrap();
-    drop(first.lock().unwrap());
+    drop(first.blocking_lock().unwrap());
 }
 
 fn a_fixed_lease_ends(pair: &Pair) {
     let (first, second) = pair.two("fixed");
-    let guard = first.lease(Lease::fixed(pair.stage.ms(300))).lock().unwrap();
-    let next = second.wait(Duration::from_secs(5)).lock().unwrap();
+    let guard = first.lease(Lease::fixed(pair.stage.ms(300))).blocking_lock().unwrap();
+    let next = second.wait(Duration::from_secs(5)).blocking_lock().unwrap();
     assert!(next.token() > guard.token());
     assert!(matches!(guard.extend(Duration::from_secs(1)), Err(Error::Lost(_))));
     assert!(matches!(guard.unlock(), Err(Error::Lost(_))));
@@ -138,20 +138,20 @@ fn a_fixed_lease_ends(pair: &Pair) {
 
 fn closing_frees(pair: &Pair) {
     let (first, second) = pair.two("closed");
-    let guard = first.lock().unwrap();
-    let report = pair.first.close_within(Duration::from_secs(5)).unwrap();
+    let guard = first.blocking_lock().unwrap();
+    let report = pair.first.blocking_close(Duration::from_secs(5)).unwrap();
     assert_eq!(report.freed, ["closed"]);
-    drop(second.try_lock().unwrap());
+    drop(second.blocking_try_lock().unwrap());
     drop(guard);
-    assert!(matches!(first.lock(), Err(Error::Closed)));
+    assert!(matches!(first.blocking_lock(), Err(Error::Closed)));
 }
 
 fn other_objects_are_used_by_block_on(pair: &Pair) {
-    let keeper = pair.first.to_async();
+    let keeper = pair.first.clone();
     let permits = keeper.semaphore("permits");
     assert_eq!(keeper.block_on(permits.try_set_permits(1)), Ok(true));
     let permit = keeper.block_on(permits.acquire()).unwrap();
-    let (other, waits) = (pair.second.to_async(), pair.second.to_async().semaphore("permits"));
+    let (other, waits) = (pair.second.clone(), pair.second.semaphore("permits"));
     let waiting = thread::spawn(move || other.block_on(waits.acquire()).map(drop));
     thread::sleep(Duration::from_millis(20));
     assert!(!waiting.is_finished());

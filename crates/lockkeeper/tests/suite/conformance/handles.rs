@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Keeper, Lease, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Lease, Scope, Unlocked};
 use lockkeeper_testkit::{Matcher, Proxy, RedisServer, wait_until};
 use tokio::time::advance;
 
@@ -11,20 +11,18 @@ use crate::fixture::{SOON, soon};
 #[tokio::test]
 async fn a_scope_knows_two_servers_apart() {
     let (here, there) = (Keeper::embedded(), Keeper::embedded());
-    here.scope(async |scope| {
-        let one = scope.lock(&here.mutex("same")).await.unwrap();
-        let two = scope.lock(&there.mutex("same")).await.unwrap();
-        assert_ne!(one.owner(), two.owner());
-        let other = there.embedded_peer().unwrap();
-        let tried = other.mutex("same").try_lock().await;
-        assert!(matches!(tried, Err(Error::Busy { .. })), "{tried:?}");
-        // The scope can re-enter both locks.
-        let again = scope.lock(&here.mutex("same")).await.unwrap();
-        assert_eq!(again.owner(), one.owner());
-        let again = scope.lock(&there.mutex("same")).await.unwrap();
-        assert_eq!(again.owner(), two.owner());
-    })
-    .await;
+    let scope = Scope::new();
+    let one = scope.lock(&here.mutex("same")).await.unwrap();
+    let two = scope.lock(&there.mutex("same")).await.unwrap();
+    assert_ne!(one.owner(), two.owner());
+    let other = there.embedded_peer().unwrap();
+    let tried = other.mutex("same").try_lock().await;
+    assert!(matches!(tried, Err(Error::Busy { .. })), "{tried:?}");
+    // The scope can re-enter both locks.
+    let again = scope.lock(&here.mutex("same")).await.unwrap();
+    assert_eq!(again.owner(), one.owner());
+    let again = scope.lock(&there.mutex("same")).await.unwrap();
+    assert_eq!(again.owner(), two.owner());
 }
 
 /// A local hand-off must behave as if each caller had acquired from the server.

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
+use lockkeeper::{Error, HoldState, Lease, LossReason, Scope, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_every_stage};
@@ -8,9 +8,8 @@ use crate::fixture::soon;
 
 on_every_stage!(
     ownership_belongs_to_the_guard,
-    a_guard_reenters,
     a_scope_reenters_what_it_holds,
-    a_guard_made_movable_leaves_the_scope,
+    a_guard_outlives_its_scope,
     an_inner_lease_beyond_the_outer_is_refused,
     a_lost_hold_is_never_entered_again,
 );
@@ -31,53 +30,34 @@ async fn ownership_belongs_to_the_guard(stage: Stage) {
     drop(soon("the lock dropped by a plain thread", second.lock()).await.unwrap());
 }
 
-async fn a_guard_reenters(stage: Stage) {
-    let (first, second) = stage.two("again").await;
-    let outer = first.lock().await.unwrap();
-    let inner = outer.reenter().unwrap();
-    assert_eq!(outer.token(), inner.token());
-    assert_eq!(outer.unlock().await, Ok(Unlocked::StillHeld));
-    assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
-    assert_eq!(inner.unlock().await, Ok(Unlocked::Freed));
-    drop(soon("the freed lock", second.try_lock()).await.unwrap());
-}
-
 async fn a_scope_reenters_what_it_holds(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = stage.mutex(&keeper, "scoped");
     let other = stage.mutex(&keeper, "scoped");
-    keeper
-        .scope(async |scope| {
-            let outer = scope.lock(&mutex).await.unwrap();
-            let before = keeper.round_trips();
-            let inner = scope.lock(&mutex).await.unwrap();
-            let innermost = scope.try_lock(&other).await.unwrap();
-            assert_eq!(keeper.round_trips(), before, "re-entry costs no round trip");
-            assert_eq!(outer.token(), innermost.token());
-            assert!(
-                matches!(other.try_lock().await, Err(Error::Busy { .. })),
-                "outside of the scope it is busy"
-            );
-            drop(outer);
-            drop(inner);
-            assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
-            assert_eq!(innermost.unlock().await, Ok(Unlocked::Freed));
-            drop(scope.lock(&mutex).await.unwrap());
-        })
-        .await;
+    let scope = Scope::new();
+    let outer = scope.lock(&mutex).await.unwrap();
+    let before = keeper.round_trips();
+    let inner = scope.lock(&mutex).await.unwrap();
+    let innermost = scope.try_lock(&other).await.unwrap();
+    assert_eq!(keeper.round_trips(), before, "re-entry costs no round trip");
+    assert_eq!(outer.token(), innermost.token());
+    assert!(
+        matches!(other.try_lock().await, Err(Error::Busy { .. })),
+        "outside of the scope it is busy"
+    );
+    assert_eq!(outer.unlock().await, Ok(Unlocked::StillHeld));
+    drop(inner);
+    assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
+    assert_eq!(innermost.unlock().await, Ok(Unlocked::Freed));
+    drop(scope.lock(&mutex).await.unwrap());
     drop(soon("the lock after its scope", mutex.try_lock()).await.unwrap());
 }
 
-async fn a_guard_made_movable_leaves_the_scope(stage: Stage) {
+async fn a_guard_outlives_its_scope(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = stage.mutex(&keeper, "moved");
-    let guard = keeper
-        .scope(async |scope| {
-            let guard = scope.lock(&mutex).await.unwrap().into_owned();
-            assert!(matches!(scope.try_lock(&mutex).await, Err(Error::Busy { .. })));
-            guard
-        })
-        .await;
+    let guard = Scope::new().lock(&mutex).await.unwrap();
+    assert!(matches!(Scope::new().try_lock(&mutex).await, Err(Error::Busy { .. })));
     assert_eq!(guard.state(), HoldState::Held);
     tokio::spawn(async move { guard.unlock().await.unwrap() })
         .await
@@ -92,27 +72,20 @@ async fn an_inner_lease_beyond_the_outer_is_refused(stage: Stage) {
         .lease(Lease::fixed(Duration::from_secs(5)));
     let long = short.clone().lease(Lease::fixed(Duration::from_secs(6)));
     let endless = short.clone().lease(Lease::default());
-    keeper
-        .scope(async |scope| {
-            let _outer = scope.lock(&short).await.unwrap();
-            drop(scope.lock(&short).await.unwrap());
-            for unfit in [&long, &endless] {
-                assert_invalid(scope.lock(unfit).await, "could outlast");
-            }
-        })
-        .await;
+    let scope = Scope::new();
+    let _outer = scope.lock(&short).await.unwrap();
+    drop(scope.lock(&short).await.unwrap());
+    for unfit in [&long, &endless] {
+        assert_invalid(scope.lock(unfit).await, "could outlast");
+    }
 }
 
 async fn a_lost_hold_is_never_entered_again(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = stage.mutex(&keeper, "gone").lease(Lease::fixed(stage.ms(200)));
-    keeper
-        .scope(async |scope| {
-            let outer = scope.lock(&mutex).await.unwrap();
-            soon("the end of the lease", outer.lost()).await;
-            let refused = scope.lock(&mutex).await.map(|_| ());
-            assert_eq!(refused, Err(Error::Lost(LossReason::DeadlinePassed)));
-            assert!(matches!(outer.reenter(), Err(Error::Lost(_))));
-        })
-        .await;
+    let scope = Scope::new();
+    let outer = scope.lock(&mutex).await.unwrap();
+    soon("the end of the lease", outer.lost()).await;
+    let refused = scope.lock(&mutex).await.map(|_| ());
+    assert_eq!(refused, Err(Error::Lost(LossReason::DeadlinePassed)));
 }

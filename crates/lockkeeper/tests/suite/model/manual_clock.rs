@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Clock, Error, HoldState, Keeper, Layout, Lease, LossReason, ManualClock, blocking};
+use lockkeeper::{Clock, Error, HoldState, Keeper, Layout, Lease, LossReason, ManualClock};
 use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::wait_until;
 use tokio::spawn;
@@ -168,8 +168,8 @@ async fn a_blocking_caller_acquires_before_its_limit() {
     // Created outside a runtime, the keepers have threads of their own.
     let (clock, keeper, peer) = std::thread::spawn(two_processes).join().unwrap();
     let _crashed = peer.mutex("seat").lease(Lease::fixed(MINUTE)).lock().await.unwrap();
-    let mutex = blocking::Keeper::from(keeper).mutex("seat").wait(MINUTE + MS);
-    let waiter = std::thread::spawn(move || mutex.lock().map(drop));
+    let mutex = keeper.mutex("seat").wait(MINUTE + MS);
+    let waiter = std::thread::spawn(move || mutex.blocking_lock().map(drop));
     wait_until("the waiter", SOON, async || {
         peer.inspect("seat").await.unwrap().waiting.len() == 1
     })

@@ -168,11 +168,8 @@ fn reaches(edges: &BTreeMap<(String, String), &String>, start: &str, goal: &str)
 fn each_type_name_is_defined_once() {
     let mut definitions = BTreeMap::<String, Vec<String>>::new();
     for (module, code) in modules(LIBRARY) {
-        // The blocking API repeats the names of the async API on purpose.
-        if module.first().is_none_or(|top| top != "blocking") {
-            for name in code.lines().filter_map(defined_type) {
-                definitions.entry(name.into()).or_default().push(module.join("::"));
-            }
+        for name in code.lines().filter_map(defined_type) {
+            definitions.entry(name.into()).or_default().push(module.join("::"));
         }
     }
     assert!(

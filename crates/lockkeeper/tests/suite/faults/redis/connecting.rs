@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::{Credentials, Error, Keeper, KeeperBuilder, Lease, Refusal, blocking};
+use lockkeeper::{Credentials, Error, Keeper, KeeperBuilder, Lease, Refusal};
 use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup, independent_masters, wait_until};
 use redis::cmd;
 
@@ -144,11 +144,24 @@ fn server_with_user() -> RedisServer {
 fn the_blocking_keeper() {
     let server = server_with_user();
     server.kill();
-    let keeper = blocking::Keeper::connect_lazy_with(Vault::new("right").builder(), &server.url()).unwrap();
-    assert!(keeper.mutex("job").wait(BRIEFLY).lock().unwrap_err().is_unreachable());
+    let keeper = Vault::new("right").builder().connect_lazy(&server.url()).unwrap();
+    assert!(
+        keeper
+            .mutex("job")
+            .wait(BRIEFLY)
+            .blocking_lock()
+            .unwrap_err()
+            .is_unreachable()
+    );
     server.restart_empty();
-    keeper.mutex("job").wait(SOON).lock().unwrap().unlock().unwrap();
-    let error = keeper.mutex("foreign").lock().unwrap_err();
+    keeper
+        .mutex("job")
+        .wait(SOON)
+        .blocking_lock()
+        .unwrap()
+        .unlock()
+        .unwrap();
+    let error = keeper.mutex("foreign").blocking_lock().unwrap_err();
     assert!(matches!(error, Error::Refused { refusal, .. } if refusal == Refusal::Permission));
     assert!(!error.to_string().contains("shop"), "{error}");
 }

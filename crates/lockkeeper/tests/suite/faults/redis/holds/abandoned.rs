@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Keeper, Layout, Mutex, MutexGuard, Unlocked, blocking};
+use lockkeeper::{Keeper, Layout, Mutex, MutexGuard, Unlocked};
 use lockkeeper_testkit::RedisServer;
 use lockkeeper_testkit::assert_invalid;
 use tokio::runtime::{Builder, Runtime};
@@ -119,7 +119,7 @@ fn ends_of_runtimes() -> [(&'static str, End); 3] {
 fn the_end_of_a_runtime_frees_without_panic_or_hang() {
     let server = RedisServer::start();
     for layout in [Layout::Redisson, Layout::Plain] {
-        let other = blocking::Keeper::connect(&server.url()).unwrap();
+        let other = Keeper::blocking_connect(&server.url()).unwrap();
         let other = other.mutex("runtime").layout(layout).wait(Duration::from_secs(10));
         for (how, end) in ends_of_runtimes() {
             let ending = runtime();
@@ -131,7 +131,7 @@ fn the_end_of_a_runtime_frees_without_panic_or_hang() {
                 "{how}: {:?}",
                 started.elapsed()
             );
-            let guard = other.lock().unwrap_or_else(|error| panic!("{how}: {error}"));
+            let guard = other.blocking_lock().unwrap_or_else(|error| panic!("{how}: {error}"));
             assert_eq!(guard.unlock(), Ok(Unlocked::Freed), "{how}");
             drop(guard_of_task);
         }
@@ -231,31 +231,31 @@ async fn a_guard_may_be_dropped_in_any_thread(layout: Layout) {
 
 async fn blocking_calls_in_async_code_are_refused(layout: Layout) {
     let bed = Bed::new(layout);
-    let keeper = blocking::Keeper::from(bed.direct().await);
+    let keeper = bed.direct().await;
     let mutex = keeper.mutex("blocking").layout(layout);
-    let sent = keeper.to_async().round_trips();
-    assert_invalid(mutex.lock(), "blocking inside async code");
-    assert_invalid(mutex.try_lock(), "blocking inside async code");
-    let inspected = keeper.to_async().block_on(keeper.to_async().inspect("blocking"));
+    let sent = keeper.round_trips();
+    assert_invalid(mutex.blocking_lock(), "blocking inside async code");
+    assert_invalid(mutex.blocking_try_lock(), "blocking inside async code");
+    let inspected = keeper.block_on(keeper.inspect("blocking"));
     assert_invalid(inspected, "blocking inside async code");
     assert_invalid(
-        keeper.close_within(Duration::from_secs(1)),
+        keeper.blocking_close(Duration::from_secs(1)),
         "blocking inside async code",
     );
     assert_invalid(
-        blocking::Keeper::connect(&bed.server().url()),
+        Keeper::blocking_connect(&bed.server().url()),
         "blocking inside async code",
     );
-    assert_eq!(keeper.to_async().round_trips(), sent, "nothing was sent");
+    assert_eq!(keeper.round_trips(), sent, "nothing was sent");
 
     // Where blocking does no harm it is allowed.
     let elsewhere = mutex.clone();
-    let unlocked = tokio::task::spawn_blocking(move || elsewhere.lock().unwrap().unlock().unwrap());
+    let unlocked = tokio::task::spawn_blocking(move || elsewhere.blocking_lock().unwrap().unlock().unwrap());
     soon("a blocking task", unlocked).await.unwrap();
-    tokio::task::block_in_place(|| drop(mutex.lock().unwrap()));
+    tokio::task::block_in_place(|| drop(mutex.blocking_lock().unwrap()));
 
     // A blocking unlock in async code returns an error, but still releases the lock.
-    let guard = tokio::task::block_in_place(|| mutex.lock().unwrap());
+    let guard = tokio::task::block_in_place(|| mutex.blocking_lock().unwrap());
     // After `block_in_place`, the task counts as blocking code until it yields.
     tokio::task::yield_now().await;
     assert_invalid(guard.unlock(), "blocking inside async code");
@@ -266,8 +266,8 @@ async fn blocking_calls_in_async_code_are_refused(layout: Layout) {
 #[tokio::test(flavor = "current_thread")]
 async fn a_blocking_call_on_the_only_thread_is_refused() {
     let bed = Bed::new(Layout::Redisson);
-    let keeper = blocking::Keeper::from(bed.direct().await);
-    assert_invalid(keeper.mutex("only").lock(), "blocking inside async code");
-    let embedded = blocking::Keeper::from(Keeper::embedded());
-    assert_invalid(embedded.mutex("only").lock(), "blocking inside async code");
+    let keeper = bed.direct().await;
+    assert_invalid(keeper.mutex("only").blocking_lock(), "blocking inside async code");
+    let embedded = Keeper::embedded();
+    assert_invalid(embedded.mutex("only").blocking_lock(), "blocking inside async code");
 }

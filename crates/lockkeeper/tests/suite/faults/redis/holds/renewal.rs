@@ -96,7 +96,8 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
         let mutex = bed
             .mutex(&keeper, &format!("short:{round}"))
             .lease(Lease::renewed(lease));
-        let guard = mutex.lock().await.unwrap();
+        let scope = lockkeeper::Scope::new();
+        let guard = scope.lock(&mutex).await.unwrap();
         let owner = guard.owner().to_owned();
         if round % 2 == 0 {
             // Some rounds release after renewal has started, the others right after the grant.
@@ -106,7 +107,7 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
             0 => assert_eq!(guard.unlock().await, Ok(Unlocked::Freed)),
             1 => drop(guard),
             _ => {
-                let inner = guard.reenter().unwrap();
+                let inner = scope.lock(&mutex).await.unwrap();
                 assert_eq!(guard.unlock().await, Ok(Unlocked::StillHeld));
                 assert_eq!(inner.unlock().await, Ok(Unlocked::Freed));
             }

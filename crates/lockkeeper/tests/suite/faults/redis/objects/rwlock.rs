@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, RwLock, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, RwLock, Scope, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 
@@ -226,21 +226,18 @@ async fn nothing_is_renewed_after_the_last_release() {
             .count()
     };
     for writes in [false, true] {
-        keeper
-            .scope(async |scope| {
-                if writes {
-                    let (outer, inner) = (scope.write(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
-                    outer.unlock().await.unwrap();
-                    inner.unlock().await.unwrap();
-                } else {
-                    let (outer, inner) = (scope.read(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
-                    let before = renewals(&bed);
-                    wait_until("a renewal", SOON, async || renewals(&bed) > before).await;
-                    outer.unlock().await.unwrap();
-                    inner.unlock().await.unwrap();
-                }
-            })
-            .await;
+        let scope = Scope::new();
+        if writes {
+            let (outer, inner) = (scope.write(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
+            outer.unlock().await.unwrap();
+            inner.unlock().await.unwrap();
+        } else {
+            let (outer, inner) = (scope.read(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
+            let before = renewals(&bed);
+            wait_until("a renewal", SOON, async || renewals(&bed) > before).await;
+            outer.unlock().await.unwrap();
+            inner.unlock().await.unwrap();
+        }
         // Let a renewal finish that was in flight at the release. No later one may follow.
         tokio::time::sleep(lease / 3).await;
         let after = renewals(&bed);

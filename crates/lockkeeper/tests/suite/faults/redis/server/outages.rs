@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Effect, Error, HoldState, Layout, Lease, LossReason, Polling, blocking};
+use lockkeeper::{Effect, Error, HoldState, Keeper, Layout, Lease, LossReason, Polling};
 use lockkeeper_testkit::{Matcher, Rule, wait_until};
 use redis::cmd;
 use tokio::time::sleep;
@@ -145,12 +145,17 @@ async fn waits_end_on_time_while_writes_are_paused(layout: Layout) {
 #[test]
 fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     let server = lockkeeper_testkit::RedisServer::start();
-    let keeper = blocking::Keeper::connect(&server.url()).unwrap();
-    drop(keeper.mutex("warm").lock().unwrap());
+    let keeper = Keeper::blocking_connect(&server.url()).unwrap();
+    drop(keeper.mutex("warm").blocking_lock().unwrap());
     server.freeze();
     let budget = Duration::from_millis(700);
     let started = Instant::now();
-    let error = keeper.mutex("frozen").wait(budget).lock().map(drop).unwrap_err();
+    let error = keeper
+        .mutex("frozen")
+        .wait(budget)
+        .blocking_lock()
+        .map(drop)
+        .unwrap_err();
     let took = started.elapsed();
     server.thaw();
     assert_unreachable(&error);
@@ -159,7 +164,7 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
         keeper
             .mutex("frozen")
             .wait(SOON)
-            .lock()
+            .blocking_lock()
             .expect("the same keeper works on"),
     );
 }

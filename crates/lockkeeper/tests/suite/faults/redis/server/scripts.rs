@@ -203,9 +203,10 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
         let client_run = async {
             let keeper = Keeper::connect(&proxy.url()).await?;
             let mutex = bed.mutex(&keeper, &name);
-            let guard = mutex.lock().await?;
+            let scope = lockkeeper::Scope::new();
+            let guard = scope.lock(&mutex).await?;
             guard.extend(Duration::from_secs(35)).await?;
-            let inner = guard.reenter()?;
+            let inner = scope.lock(&mutex).await?;
             guard.unlock().await?;
             inner.unlock().await?;
             mutex.lock().await?.extend(Duration::from_secs(35)).await

@@ -1,0 +1,207 @@
+//! Locking from synchronous code, where each thread is one [`Scope`].
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::guard::{extend, unlock};
+use super::mutex::{Mutex, MutexGuard};
+use super::options::Options;
+use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use super::scope::{MakeRequest, Scope, WantedLock};
+use crate::error::Error;
+use crate::service::hold::Unlocked;
+use crate::service::parking::{block_on, block_on_with};
+use crate::service::wait_queue::GuardInner;
+
+thread_local! {
+    static THREAD_SCOPE: Scope = const { Scope::new() };
+}
+
+/// A guard of synchronous code, from [`Mutex::blocking_lock`] or the like. It dereferences to the wrapped guard.
+///
+/// Its thread can lock the same lock again, while other threads wait. A thread cannot be cancelled, so long work should
+/// check the guard's [`state`](MutexGuard::state). The guard cannot be sent to another thread, unless you convert it
+/// with [`into_async`](Self::into_async):
+///
+/// ```compile_fail
+/// let guard = lockkeeper::Keeper::embedded().mutex("a").blocking_lock().unwrap();
+/// std::thread::spawn(move || drop(guard));
+/// ```
+#[must_use = "the lock is released at once if the guard is unused"]
+pub struct BlockingGuard<G = MutexGuard> {
+    guard: G,
+    /// The inside of `guard`, which keeps it alive.
+    inner: Weak<GuardInner>,
+    _of_this_thread: PhantomData<*const ()>,
+}
+
+impl Mutex {
+    /// Like [`lock`](Self::lock) for synchronous code, and re-entrant: the thread that holds the lock gets it at once.
+    ///
+    /// Only mutexes and read-write locks have such methods, because only they support re-entry. For all other calls,
+    /// use [`Keeper::block_on`](crate::Keeper::block_on).
+    ///
+    /// # Errors
+    /// - The errors of [`Scope::lock`].
+    /// - [`Error::Invalid`] on a thread that runs async tasks, which the call would stall. Move it into tokio's
+    ///   `spawn_blocking`.
+    ///
+    /// ```
+    /// let mutex = lockkeeper::Keeper::embedded().mutex("account:7");
+    /// let outer = mutex.blocking_lock()?;
+    /// let inner = mutex.blocking_lock()?; // the same thread: no waiting, no round trip
+    /// assert_eq!(outer.token(), inner.token());
+    /// # Ok::<(), lockkeeper::Error>(())
+    /// ```
+    pub fn blocking_lock(&self) -> Result<BlockingGuard, Error> {
+        BlockingGuard::enter(WantedLock::Mutex(self), Options::waiting, MutexGuard)
+    }
+
+    /// Like [`blocking_lock`](Self::blocking_lock), without waiting for another holder.
+    ///
+    /// # Errors
+    /// [`Error::Busy`] if the lock is held, and the other errors of [`blocking_lock`](Self::blocking_lock).
+    pub fn blocking_try_lock(&self) -> Result<BlockingGuard, Error> {
+        BlockingGuard::enter(WantedLock::Mutex(self), Options::trying, MutexGuard)
+    }
+}
+
+impl RwLock {
+    /// Like [`read`](Self::read) for synchronous code. It re-enters this thread's read or write lock.
+    ///
+    /// # Errors
+    /// The errors of [`Scope::read`], and [`Error::Invalid`] on a thread that runs async tasks.
+    ///
+    /// ```
+    /// let prices = lockkeeper::Keeper::embedded().rwlock("prices");
+    /// let reader = prices.blocking_read()?;
+    /// assert!(prices.blocking_write().is_err()); // it would deadlock
+    /// let writer = reader.try_upgrade().map_err(|(_, error)| error)?;
+    /// let inner = prices.blocking_read()?; // the same thread: no waiting, no round trip
+    /// # drop((inner, writer)); Ok::<(), lockkeeper::Error>(())
+    /// ```
+    pub fn blocking_read(&self) -> Result<BlockingGuard<RwLockReadGuard>, Error> {
+        BlockingGuard::enter(WantedLock::Read(self), Options::waiting, RwLockReadGuard)
+    }
+
+    /// Like [`blocking_read`](Self::blocking_read), without waiting for writers.
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as for [`try_read`](Self::try_read), and the other errors of `blocking_read`.
+    pub fn blocking_try_read(&self) -> Result<BlockingGuard<RwLockReadGuard>, Error> {
+        BlockingGuard::enter(WantedLock::Read(self), Options::trying, RwLockReadGuard)
+    }
+
+    /// Like [`write`](Self::write) for synchronous code. It re-enters this thread's write lock.
+    ///
+    /// # Errors
+    /// The errors of [`Scope::write`], and [`Error::Invalid`] on a thread that runs async tasks.
+    pub fn blocking_write(&self) -> Result<BlockingGuard<RwLockWriteGuard>, Error> {
+        BlockingGuard::enter(WantedLock::Write(self), Options::waiting, RwLockWriteGuard)
+    }
+
+    /// Like [`blocking_write`](Self::blocking_write), without waiting for other holders.
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as for [`try_write`](Self::try_write), and the other errors of `blocking_write`.
+    pub fn blocking_try_write(&self) -> Result<BlockingGuard<RwLockWriteGuard>, Error> {
+        BlockingGuard::enter(WantedLock::Write(self), Options::trying, RwLockWriteGuard)
+    }
+}
+
+impl<G> BlockingGuard<G> {
+    fn new(inner: Arc<GuardInner>, wrap: fn(Arc<GuardInner>) -> G) -> Self {
+        Self {
+            inner: Arc::downgrade(&inner),
+            guard: wrap(inner),
+            _of_this_thread: PhantomData,
+        }
+    }
+
+    /// Shares this thread's hold, or else blocks until the lock is acquired.
+    fn enter(wanted: WantedLock<'_>, request: MakeRequest, wrap: fn(Arc<GuardInner>) -> G) -> Result<Self, Error> {
+        let inner = THREAD_SCOPE.with(|scope| match scope.reenter(wanted)? {
+            Some(inner) => Ok(inner),
+            None => block_on(&wanted.parts().1.get()?.core, scope.acquire(wanted, request))?,
+        });
+        Ok(Self::new(inner?, wrap))
+    }
+
+    /// Wraps the new hold of an upgrade or a downgrade, and registers it for re-entry.
+    fn converted(inner: Arc<GuardInner>, wrap: fn(Arc<GuardInner>) -> G) -> Self {
+        THREAD_SCOPE.with(|scope| scope.remember(&inner));
+        Self::new(inner, wrap)
+    }
+
+    /// Extends the lease, like [`MutexGuard::extend`].
+    ///
+    /// # Errors
+    /// The errors of the async method, and [`Error::Invalid`] inside async code.
+    pub fn extend(&self, duration: Duration) -> Result<(), Error> {
+        let inner = self.inner.upgrade().ok_or(Error::GONE)?;
+        block_on(inner.core(), extend(&inner, duration))?
+    }
+
+    /// Releases the lock, like [`MutexGuard::unlock`].
+    ///
+    /// # Errors
+    /// The errors of the async method. Inside async code it returns [`Error::Invalid`] and releases the lock in the
+    /// background.
+    pub fn unlock(self) -> Result<Unlocked, Error> {
+        let inner = self.inner.upgrade().ok_or(Error::GONE)?;
+        drop(self.guard);
+        block_on(&Arc::clone(inner.core()), unlock(inner))?
+    }
+
+    /// Returns the wrapped guard, which can move to other threads.
+    ///
+    /// This thread can then no longer re-enter the lock, and waits for it like any other caller.
+    pub fn into_async(self) -> G {
+        THREAD_SCOPE.with(|scope| scope.forget(&self.inner));
+        self.guard
+    }
+}
+
+impl BlockingGuard<RwLockReadGuard> {
+    /// Upgrades to the write lock if there is no other reader, like [`RwLockReadGuard::try_upgrade`].
+    ///
+    /// # Errors
+    /// The errors of the async method. Inside async code it returns [`Error::Invalid`] and keeps the read lock.
+    pub fn try_upgrade(self) -> Result<BlockingGuard<RwLockWriteGuard>, (Self, Error)> {
+        let core = Arc::clone(self.guard.0.core());
+        match block_on_with(&core, self.guard, RwLockReadGuard::try_upgrade) {
+            Ok(Ok(writer)) => Ok(BlockingGuard::converted(writer.0, RwLockWriteGuard)),
+            Ok(Err((reader, error))) | Err((reader, error)) => Err((Self::new(reader.0, RwLockReadGuard), error)),
+        }
+    }
+}
+
+impl BlockingGuard<RwLockWriteGuard> {
+    /// Downgrades to a read lock, like [`RwLockWriteGuard::downgrade`].
+    ///
+    /// # Errors
+    /// The errors of the async method. Inside async code it returns [`Error::Invalid`] and releases the lock in the
+    /// background.
+    pub fn downgrade(self) -> Result<BlockingGuard<RwLockReadGuard>, Error> {
+        let core = Arc::clone(self.guard.0.core());
+        let reader = block_on(&core, self.guard.downgrade())??;
+        Ok(BlockingGuard::converted(reader.0, RwLockReadGuard))
+    }
+}
+
+impl<G> Deref for BlockingGuard<G> {
+    type Target = G;
+
+    fn deref(&self) -> &G {
+        &self.guard
+    }
+}
+
+impl<G: fmt::Debug> fmt::Debug for BlockingGuard<G> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.guard.fmt(f)
+    }
+}
