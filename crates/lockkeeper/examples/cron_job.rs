@@ -24,10 +24,7 @@ async fn machine(keeper: &Keeper, host: &str, schedule: &Cron, start: DateTime<U
         let job = keeper.job_lock(name).at_least(Duration::from_secs(60));
         let report = |_hold| async { println!("{due}: {host} writes the report") };
         match job.run(report).await? {
-            Some(outcome) => {
-                outcome.into_result()?;
-                runs += 1;
-            }
+            Some(()) => runs += 1,
             None => println!("{due}: {host} skips it"),
         }
     }

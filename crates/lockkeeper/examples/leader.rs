@@ -25,7 +25,7 @@ async fn candidate(keeper: &Keeper, host: &str) -> Result<(), Error> {
     let term = leadership.term();
 
     // `run` cancels the work if the leadership is lost, and resigns when the work ends.
-    leadership.run(|_hold| schedule(host, term)).await.into_result()
+    leadership.run(|_hold| schedule(host, term)).await
 }
 
 #[tokio::main]

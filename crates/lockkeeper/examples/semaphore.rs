@@ -37,7 +37,7 @@ async fn main() -> Result<(), Error> {
         callers.spawn(async move {
             // If the process crashes, the permit returns when its lease expires.
             let permit = semaphore.acquire().await?;
-            permit.run(|_hold| call_partner(caller)).await.into_result()
+            permit.run(|_hold| call_partner(caller)).await
         });
     }
     callers.join_all().await.into_iter().collect()

@@ -52,40 +52,6 @@ pub(crate) async fn unlock(inner: Arc<GuardInner>) -> Result<Unlocked, Error> {
     }
 }
 
-/// The result of [`Mutex::run`](crate::Mutex::run), [`JobLock::run`](crate::JobLock::run) or a guard's `run`.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct RunOutcome<T> {
-    /// The work's return value. `None` if the work was cancelled because the hold was lost.
-    pub value: Option<T>,
-    /// Why the hold was lost, if that happened during the work or just as it finished.
-    pub lost: Option<LossReason>,
-    /// The result of releasing the lock.
-    pub release: Result<Unlocked, Error>,
-}
-
-impl<T> RunOutcome<T> {
-    /// Returns the work's value, unless the hold was lost.
-    ///
-    /// A release that the server did not confirm is no error, because the client retries it in the background.
-    ///
-    /// # Errors
-    /// [`Error::Lost`] if the hold was lost before its release. Any part of the work may have taken effect. The work
-    /// may even have finished, so read the fields if you need its value in that case.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// let keeper = lockkeeper::Keeper::embedded();
-    /// let pages = keeper.mutex("report").run(|_| async { 12 }).await?.into_result()?;
-    /// assert_eq!(pages, 12);
-    /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
-    /// ```
-    pub fn into_result(self) -> Result<T, Error> {
-        check_held(self.lost, self.release.err())?;
-        self.value.ok_or(Error::GONE)
-    }
-}
-
 /// Fails if the hold was lost during the work, or if its release found it gone.
 pub(super) fn check_held(lost: Option<LossReason>, release: Option<Error>) -> Result<(), Error> {
     match (lost, release) {
@@ -98,10 +64,10 @@ pub(super) fn check_held(lost: Option<LossReason>, release: Option<Error>) -> Re
 pub(crate) async fn run_under<F: Future>(
     inner: Arc<GuardInner>,
     work: impl FnOnce(HoldHandle) -> F,
-) -> RunOutcome<F::Output> {
+) -> Result<F::Output, Error> {
     let (value, lost) = until_lost(&inner, work).await;
-    let release = unlock(inner).await;
-    RunOutcome { value, lost, release }
+    check_held(lost, unlock(inner).await.err())?;
+    value.ok_or(Error::GONE)
 }
 
 /// Runs `work` until it finishes or the hold is lost, and drops it. Returns its value and any loss.
@@ -226,8 +192,11 @@ macro_rules! hold_methods {
 
             /// Runs `work`, cancels it if the hold is lost, and then releases the hold.
             ///
-            /// The work receives a [`HoldHandle`](crate::HoldHandle). The result contains its value, any loss of the
-            /// hold, and the outcome of the release. For work that must outlive its caller, use [`carry`](Self::carry).
+            /// The work receives a [`HoldHandle`](crate::HoldHandle). For work that must outlive its caller, use
+            /// [`carry`](Self::carry).
+            ///
+            /// # Errors
+            /// [`Error::Lost`] if the hold was lost before its release, as for [`Mutex::run`](crate::Mutex::run).
             ///
             /// # Cancelling
             /// The work is dropped, and then the hold is released in the background.
@@ -237,13 +206,13 @@ macro_rules! hold_methods {
             /// let keeper = lockkeeper::Keeper::embedded();
             /// let guard = keeper.mutex("report").lock().await?;
             /// let working = tokio::spawn(guard.run(|hold| async move { hold.token().get() }));
-            /// assert!(working.await.unwrap().value.is_some());
+            /// assert!(working.await.unwrap()? > 0);
             /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
             /// ```
             pub async fn run<F: Future>(
                 self,
                 work: impl FnOnce($crate::HoldHandle) -> F,
-            ) -> $crate::RunOutcome<F::Output> {
+            ) -> Result<F::Output, Error> {
                 $crate::object::guard::run_under(self.0, work).await
             }
         }

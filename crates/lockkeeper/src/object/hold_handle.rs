@@ -19,11 +19,11 @@ use crate::service::wait_queue::GuardInner;
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// let keeper = lockkeeper::Keeper::embedded();
-/// let outcome = keeper
+/// let (token, remaining) = keeper
 ///     .mutex("report")
 ///     .run(|hold| async move { (hold.token(), hold.remaining()) })
 ///     .await?;
-/// assert!(outcome.value.is_some());
+/// assert!(token.get() > 0 && !remaining.is_zero());
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```

@@ -19,7 +19,6 @@ mod semaphore;
 pub use barrier::{Barrier, BarrierRound};
 pub use blocking::BlockingGuard;
 pub use election::{Election, Leader, Leadership, Observation};
-pub use guard::RunOutcome;
 pub use hold_handle::HoldHandle;
 pub use job_lock::{JobLock, JobLockGuard};
 pub use latch::{CountDownLatch, LatchEnd};

@@ -124,8 +124,12 @@ impl Runs {
         let view = self.0.view.borrow().clone();
         let inner = Arc::clone(&self.0);
         self.0.tasks.spawn(async move {
-            let ran = guard.run(|hold| inner.conduct(&order, stop, hold)).await;
-            let state = match ran.value {
+            // A run that has finished keeps its result, even if the release finds the lock lost.
+            let mut ran = None;
+            let _ = guard
+                .run(|hold| async { ran = Some(inner.conduct(&order, stop, hold).await) })
+                .await;
+            let state = match ran {
                 Some(Ok(state)) => (state, None),
                 Some(Err(error)) => (RunState::Failed, Some(error.to_string())),
                 None => (RunState::Failed, Some("the run's own lock was lost".to_owned())),

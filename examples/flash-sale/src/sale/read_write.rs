@@ -8,7 +8,7 @@ pub(super) async fn sell(purchase: Purchase, rwlock: RwLock) -> Result<Outcome, 
     let reader = rwlock.read().await?;
     // A read is safe to cancel, so it needs no task.
     let read = reader.run(|_| purchase.with_timeout(purchase.read())).await;
-    if read.into_result()??.left == 0 {
+    if read??.left == 0 {
         return Ok(Outcome::SoldOut);
     }
     let rwlock = rwlock.wait(purchase.wait().saturating_sub(purchase.asked.elapsed()));

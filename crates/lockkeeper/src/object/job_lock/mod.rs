@@ -8,7 +8,6 @@ pub use guard::JobLockGuard;
 
 use futures_util::future::BoxFuture;
 
-use super::guard::{RunOutcome, run_under};
 use super::options::{Options, lease_options};
 use super::queue_ref::QueueRef;
 use crate::base::lease::{Lease, too_long};
@@ -57,7 +56,7 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 ///     .at_least(Duration::from_secs(55 * 60))
 ///     .at_most(Duration::from_secs(10 * 60));
 /// match hourly.run(|_| async { /* send them */ }).await? {
-///     Some(outcome) => assert!(outcome.lost.is_none()),
+///     Some(()) => println!("sent"),
 ///     None => println!("another process ran the job this hour"),
 /// }
 /// # Ok(()) }
@@ -166,16 +165,14 @@ impl JobLock {
     /// As with [`Mutex::run`](crate::Mutex::run), the work is cancelled if the hold is lost.
     ///
     /// # Errors
-    /// The errors of [`try_start`](Self::try_start). The work has not started in that case.
+    /// - The errors of [`try_start`](Self::try_start). The work has not started in that case.
+    /// - [`Error::Lost`] if the hold was lost before its release. The period applies anyway.
     ///
     /// # Cancelling
     /// The work is dropped. The period applies anyway.
-    pub async fn run<F: Future>(
-        &self,
-        work: impl FnOnce(HoldHandle) -> F,
-    ) -> Result<Option<RunOutcome<F::Output>>, Error> {
+    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<Option<F::Output>, Error> {
         match self.try_start().await? {
-            Some(guard) => Ok(Some(run_under(guard.0, work).await)),
+            Some(guard) => guard.run(work).await.map(Some),
             None => Ok(None),
         }
     }

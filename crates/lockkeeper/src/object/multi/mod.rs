@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 pub use guard::MultiMutexGuard;
 
-use super::guard::{RunOutcome, run_under};
 use super::hold_handle::HoldHandle;
 use super::options::{Options, hold_options};
 use super::queue_ref::QueueRef;
@@ -114,7 +113,7 @@ impl MultiMutex {
     /// Runs `work` under all names, and cancels it if the hold is lost. See [`Mutex::run`](crate::Mutex::run).
     ///
     /// # Errors
-    /// The errors of [`lock`](Self::lock). The work has not started in that case.
+    /// The errors of [`Mutex::run`](crate::Mutex::run).
     ///
     /// # Cancelling
     /// The work is dropped, and then the hold is released in the background.
@@ -123,12 +122,12 @@ impl MultiMutex {
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
     /// let both = keeper.multi_mutex(["a", "b"]);
-    /// let outcome = both.run(|hold| async move { hold.token_of("a") < hold.token_of("b") }).await?;
-    /// assert!(outcome.value.is_some() && outcome.lost.is_none());
+    /// let fence = both.run(|hold| async move { hold.token_of("a") }).await?;
+    /// assert!(fence.is_some());
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
-    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<RunOutcome<F::Output>, Error> {
-        Ok(run_under(self.lock().await?.0, work).await)
+    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<F::Output, Error> {
+        self.lock().await?.run(work).await
     }
 }
 

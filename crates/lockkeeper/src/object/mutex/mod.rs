@@ -2,7 +2,6 @@
 
 mod guard;
 
-use super::guard::{RunOutcome, run_under};
 use super::hold_handle::HoldHandle;
 use super::options::{Options, hold_options};
 use super::queue_ref::QueueRef;
@@ -188,13 +187,16 @@ impl Mutex {
 
     /// Runs `work` under the lock, and cancels it if the lock is lost.
     ///
-    /// The work receives a [`HoldHandle`] with the token and the remaining time. If it finishes, its value is returned
-    /// even if the lock was lost or the release failed. The lock is released only after the work's future is dropped.
+    /// The work receives a [`HoldHandle`] with the token and the remaining time. The lock is released only after the
+    /// work's future is dropped. A release that the server does not confirm is no error, because the client retries it
+    /// in the background.
     ///
     /// Work that blocks its thread cannot be cancelled, and must check [`HoldHandle::state`] itself.
     ///
     /// # Errors
-    /// The errors of [`lock`](Self::lock). The work has not started in that case.
+    /// - The errors of [`lock`](Self::lock). The work has not started in that case.
+    /// - [`Error::Lost`] if the hold was lost before its release. Any part of the work, or all of it, may have taken
+    ///   effect. If you need the value of finished work even then, let the work assign it to a variable.
     ///
     /// # Cancelling
     /// The work is dropped, and then the hold is released in the background. A request that the work has already sent
@@ -203,12 +205,12 @@ impl Mutex {
     /// ```
     /// # async fn example() -> Result<(), lockkeeper::Error> {
     /// let keeper = lockkeeper::Keeper::embedded();
-    /// let outcome = keeper.mutex("report").run(|hold| async move { hold.token().get() }).await?;
-    /// assert!(outcome.value.is_some() && outcome.lost.is_none());
+    /// let token = keeper.mutex("report").run(|hold| async move { hold.token().get() }).await?;
+    /// assert!(token > 0);
     /// # Ok(()) }
     /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
     /// ```
-    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<RunOutcome<F::Output>, Error> {
-        Ok(run_under(self.lock().await?.0, work).await)
+    pub async fn run<F: Future>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<F::Output, Error> {
+        self.lock().await?.run(work).await
     }
 }

@@ -89,11 +89,7 @@ async fn a_run_longer_than_its_least_time_frees_at_once(stage: Stage) {
             .run(|_| tokio::time::sleep(Duration::from_millis(60)))
             .await
             .unwrap();
-        let ran = ran.expect("nobody else is here");
-        assert_eq!(
-            (ran.value, ran.lost, ran.release),
-            (Some(()), None, Ok(Unlocked::Freed))
-        );
+        assert_eq!(ran, Some(()), "nobody else is here");
         let guard = stage.mutex(&second, "long").try_lock().await.unwrap();
         guard.unlock().await.unwrap();
     }
@@ -146,8 +142,7 @@ async fn an_overlong_run_is_cancelled_and_starts_the_cooldown(stage: Stage) {
     let before = Instant::now();
     let job = job_lock(&stage, &first, "hung").at_least(2 * LEAST).at_most(LEAST);
     let ran = soon("cancelled work", job.run(|_| std::future::pending::<()>())).await;
-    let ran = ran.unwrap().expect("nobody else is here");
-    assert_eq!((ran.value, ran.lost), (None, Some(LossReason::DeadlinePassed)));
+    assert_eq!(ran, Err(Error::Lost(LossReason::DeadlinePassed)));
     assert!(before.elapsed() < LEAST, "cancelled before the key could end");
     let next = begin(&job_lock(&stage, &second, "hung")).await;
     assert!(next - before >= 2 * LEAST, "{:?}", next - before);

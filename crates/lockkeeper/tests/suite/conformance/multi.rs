@@ -429,10 +429,9 @@ async fn run_gives_the_tokens_and_frees(stage: Stage) {
         })
         .await
         .unwrap();
-    let (x, y, z, token) = ran.value.unwrap();
+    let (x, y, z, token) = ran;
     assert!(x.is_some() && y.is_some() && z.is_none());
     assert_eq!(token, 0, "there is no one token for all");
-    assert_eq!((ran.lost, ran.release), (None, Ok(Unlocked::Freed)));
     assert!(is_free(&keeper, "x").await && is_free(&keeper, "y").await);
 }
 

@@ -241,10 +241,8 @@ async fn closing_frees_what_is_held(stage: Stage) {
 
 async fn run_returns_the_value_and_releases(stage: Stage) {
     let (first, second) = stage.two("run").await;
-    let ran = first.run(|hold| async move { hold.token() }).await.unwrap();
-    assert!(ran.value.is_some() && ran.lost.is_none());
-    assert_eq!(ran.release, Ok(Unlocked::Freed));
-    drop(second.try_lock().await.unwrap());
+    let token = first.run(|hold| async move { hold.token() }).await.unwrap();
+    assert!(second.try_lock().await.unwrap().token() > token);
 }
 
 async fn run_cancels_the_work_when_the_hold_is_lost(stage: Stage) {
@@ -252,10 +250,8 @@ async fn run_cancels_the_work_when_the_hold_is_lost(stage: Stage) {
     let ran = first
         .lease(Lease::fixed(stage.ms(200)))
         .run(|_| std::future::pending::<()>())
-        .await
-        .unwrap();
-    assert_eq!((ran.value, ran.lost), (None, Some(LossReason::DeadlinePassed)));
-    assert!(ran.release.is_err());
+        .await;
+    assert_eq!(ran, Err(Error::Lost(LossReason::DeadlinePassed)));
 }
 
 async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {

@@ -67,7 +67,7 @@ async fn a_loss_cancels_the_work() {
     let error = timeout(SECOND, mutex.carry(slow)).await.unwrap().unwrap_err();
     assert!(error.is_lost());
     assert_eq!(error, Error::Lost(LossReason::DeadlinePassed));
-    assert_eq!(mutex.run(slow).await.unwrap().into_result(), Err(error));
+    assert_eq!(mutex.run(slow).await, Err(error));
 }
 
 #[tokio::test]
@@ -81,7 +81,7 @@ async fn a_loss_that_only_the_release_detects_replaces_a_value_but_not_an_error(
     let (gone, own) = (Error::Lost(LossReason::GoneOnServer), Error::Closed);
     assert_eq!(mutex.carry(forced(Ok(1))).await, Err(gone.clone()));
     assert_eq!(mutex.carry(forced(Err(own.clone()))).await, Err(own));
-    assert_eq!(mutex.run(forced(Ok(1))).await.unwrap().into_result(), Err(gone));
+    assert_eq!(mutex.run(forced(Ok(1))).await, Err(gone));
 }
 
 #[tokio::test]

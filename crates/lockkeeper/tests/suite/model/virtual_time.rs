@@ -111,14 +111,11 @@ async fn work_is_cancelled_at_the_deadline_and_its_value_kept_before() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("work").lease(Lease::fixed(10 * SECOND));
     let started = Instant::now();
-    let ran = mutex.run(|_| tokio::time::sleep(60 * SECOND)).await.unwrap();
-    assert_eq!((ran.value, ran.lost), (None, Some(LossReason::DeadlinePassed)));
+    let ran = mutex.run(|_| tokio::time::sleep(60 * SECOND)).await;
+    assert_eq!(ran, Err(Error::Lost(LossReason::DeadlinePassed)));
     assert!(started.elapsed() < 10 * SECOND);
-    let ran = mutex
-        .run(|_| async { tokio::time::sleep(5 * SECOND).await })
-        .await
-        .unwrap();
-    assert_eq!((ran.value, ran.lost), (Some(()), None));
+    let ran = mutex.run(|_| async { tokio::time::sleep(5 * SECOND).await }).await;
+    assert_eq!(ran, Ok(()));
 }
 
 /// A local waiter gets the lock when the holder's lease expires.
@@ -164,9 +161,7 @@ async fn a_fleet_does_a_daily_job_once_a_day() {
                     runs.lock().unwrap().push(began.elapsed());
                     tokio::time::sleep(machine * 20 * MINUTE).await;
                 });
-                if let Some(ran) = ran.await.unwrap() {
-                    assert_eq!((ran.value, ran.lost), (Some(()), None));
-                }
+                ran.await.unwrap();
                 tokio::time::sleep(10 * MINUTE).await;
             }
         })
@@ -209,8 +204,9 @@ async fn a_run_that_dies_costs_the_longer_of_its_period_and_its_lease() {
 async fn a_cooldown_ends_to_the_millisecond() {
     let keeper = Keeper::embedded();
     let job = keeper.job_lock("exact").at_least(20 * 3600 * SECOND);
-    let ran = job.run(|_| tokio::time::sleep(1800 * SECOND)).await.unwrap().unwrap();
-    assert_eq!(ran.release, Ok(Unlocked::Cooldown));
+    let run = job.try_start().await.unwrap().unwrap();
+    tokio::time::sleep(1800 * SECOND).await;
+    assert_eq!(run.unlock().await, Ok(Unlocked::Cooldown));
     let left = keeper.inspect("exact").await.unwrap().cooldown.unwrap();
     let expected = 20 * 3600 * SECOND - 1800 * SECOND;
     assert!(left.abs_diff(expected) <= Duration::from_millis(2), "{left:?}");

@@ -80,7 +80,7 @@ async fn an_unlock_during_an_outage_reports_no_loss(store: Store) {
         ensemble.restart(0).await;
     };
     let (outcome, ()) = tokio::join!(guard.run(async |_| ()), end_of_outage);
-    outcome.into_result().unwrap();
+    outcome.unwrap();
     drop(keeper.mutex("a").wait(PATIENCE).lock().await.unwrap());
 }
 

@@ -40,7 +40,7 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
             started.send(()).unwrap();
             std::future::pending::<()>().await;
         });
-        ran.await.unwrap()
+        ran.await
     });
     soon("the work", is_started).await.unwrap();
     let lost = [tokio::spawn(renewed.lost()), tokio::spawn(fixed.lost())];
@@ -57,7 +57,7 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
         assert_eq!(soon("the loss", lost).await.unwrap(), LossReason::DeadlinePassed);
     }
     let ran = soon("the end of the work", work).await.unwrap();
-    assert_eq!((ran.value, ran.lost), (None, Some(LossReason::DeadlinePassed)));
+    assert_eq!(ran, Err(lockkeeper::Error::Lost(LossReason::DeadlinePassed)));
     assert!(
         woken.elapsed() < Duration::from_secs(4),
         "reported after {:?}",
