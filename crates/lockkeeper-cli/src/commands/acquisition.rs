@@ -199,7 +199,7 @@ async fn acquire_one(
 }
 
 /// Campaigns until this process is the leader. Retries after server errors, because a standby must survive an outage.
-async fn campaign(election: &lockkeeper::Election) -> Result<lockkeeper::Leadership, Error> {
+async fn campaign(election: &lockkeeper::Election) -> Result<lockkeeper::MutexGuard, Error> {
     let mut retries = Retries::default();
     loop {
         match election.campaign().await {

@@ -8,10 +8,10 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
-use super::election::{Election, Leadership};
+use super::election::Election;
 use super::guard::{check_held, unlock, until_lost};
 use super::hold_handle::HoldHandle;
-use super::job_lock::{JobLock, JobLockGuard};
+use super::job_lock::JobLock;
 use super::multi::{MultiMutex, MultiMutexGuard};
 use super::mutex::{Mutex, MutexGuard};
 use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -136,7 +136,7 @@ carry_on_handles! {
     RwLock::carry_write after write;
     /// Like [`Mutex::carry`], with one permit. For several permits, use [`SemaphorePermit::carry`].
     Semaphore::carry after acquire;
-    /// Like [`Mutex::carry`], as the leader. For an endless loop, use [`Leadership::run`], which you can cancel.
+    /// Like [`Mutex::carry`], as the leader. For an endless loop, use [`MutexGuard::run`], which you can cancel.
     Election::carry after campaign;
 }
 
@@ -146,7 +146,7 @@ impl JobLock {
     /// The cooldown applies even if the work fails or panics.
     ///
     /// # Errors
-    /// The errors of [`try_start`](Self::try_start) and of [`JobLockGuard::carry`].
+    /// The errors of [`try_start`](Self::try_start) and of [`MutexGuard::carry`].
     ///
     /// # Cancelling
     /// Work that has started runs to its end, and its result is dropped.
@@ -194,7 +194,5 @@ carry_on_guards!(
     MultiMutexGuard,
     RwLockReadGuard,
     RwLockWriteGuard,
-    SemaphorePermit,
-    Leadership,
-    JobLockGuard
+    SemaphorePermit
 );

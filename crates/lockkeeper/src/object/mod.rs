@@ -18,9 +18,9 @@ mod semaphore;
 
 pub use barrier::{Barrier, BarrierRound};
 pub use blocking::BlockingGuard;
-pub use election::{Election, Leader, Leadership, Observation};
+pub use election::{Election, Leader, Observation};
 pub use hold_handle::HoldHandle;
-pub use job_lock::{JobLock, JobLockGuard};
+pub use job_lock::JobLock;
 pub use latch::{CountDownLatch, LatchEnd};
 pub use multi::{MultiMutex, MultiMutexGuard};
 pub use mutex::{Mutex, MutexGuard};

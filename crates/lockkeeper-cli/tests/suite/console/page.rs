@@ -261,7 +261,7 @@ async fn it_is_readable_at_night_and_on_a_phone() {
     }
     waiting.abort_all();
     drop((writer, order, counter));
-    leader.resign().await.expect("the leader");
+    leader.unlock().await.expect("the leader");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,13 +1,12 @@
 //! Leader election.
 
-mod leadership;
 mod observation;
 
-pub use leadership::Leadership;
 pub use observation::{Leader, Observation};
 
 use futures_util::future::BoxFuture;
 
+use super::mutex::MutexGuard;
 use super::options::{Options, hold_options};
 use super::queue_ref::QueueRef;
 use crate::base::process::Process;
@@ -21,13 +20,13 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 
 /// An election of one leader among several processes.
 ///
-/// A candidate calls [`campaign`](Self::campaign), and then leads until it drops the [`Leadership`] or its deadline
-/// passes. Each term has a higher number than the last. Any client can read the current [`leader`](Self::leader) or
-/// [`observe`](Self::observe) changes.
+/// A candidate calls [`campaign`](Self::campaign), and then leads until it releases its guard or its deadline passes.
+/// The guard's token is the number of the *term*, which is higher than all earlier ones. Any client can read the
+/// current [`leader`](Self::leader) or [`observe`](Self::observe) changes.
 ///
 /// # What it promises
 /// At most one process considers itself the leader, provided that the server neither loses data nor steps its clock.
-/// After the deadline another process may lead. A leader should therefore send its [term](Leadership::term) with each
+/// After the deadline another process may lead. A leader should therefore send its [term](MutexGuard::token) with each
 /// write, and the resource should reject terms lower than the highest it has seen.
 ///
 /// If the leader resigns, the next one takes over at once. If it crashes, the next one takes over when the lease
@@ -50,9 +49,9 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 /// let election = keeper.election("scheduler").candidate("node-7");
 /// let leadership = election.campaign().await?;
 /// let leader = election.leader().await?.expect("we lead");
-/// assert_eq!((leader.candidate.as_str(), leader.term), ("node-7", leadership.term()));
+/// assert_eq!((leader.candidate.as_str(), leader.term), ("node-7", leadership.token()));
 /// // ... work as the leader, until leadership.lost() completes ...
-/// leadership.resign().await?;
+/// leadership.unlock().await?;
 /// assert!(election.leader().await?.is_none());
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
@@ -73,7 +72,7 @@ impl Keeper {
     /// let election = keeper.election("scheduler").candidate("node-7");
     /// let leadership = election.campaign().await?;
     /// assert!(keeper.election("scheduler").try_campaign().await.is_err());
-    /// leadership.resign().await?;
+    /// leadership.unlock().await?;
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn election(&self, name: impl AsRef<str>) -> Election {
@@ -98,7 +97,7 @@ impl Election {
 
     hold_options!();
 
-    /// Waits until this candidate is the leader.
+    /// Waits until this candidate is the leader. To resign, release the guard.
     ///
     /// # Errors
     /// - [`Error::TimedOut`] if the [wait limit](Self::wait) is reached, or [`Error::Busy`] if that limit is zero.
@@ -113,7 +112,7 @@ impl Election {
     ///
     /// # Failover
     /// The call keeps waiting on the new master or leader. See [`Election`] for the effect on a current term.
-    pub async fn campaign(&self) -> Result<Leadership, Error> {
+    pub async fn campaign(&self) -> Result<MutexGuard, Error> {
         self.acquire(self.options.waiting()?).await
     }
 
@@ -125,7 +124,7 @@ impl Election {
     ///
     /// # Cancelling
     /// If the candidate is elected anyway, it resigns in the background.
-    pub async fn try_campaign(&self) -> Result<Leadership, Error> {
+    pub async fn try_campaign(&self) -> Result<MutexGuard, Error> {
         self.acquire(self.options.trying()?).await
     }
 
@@ -150,11 +149,11 @@ impl Election {
         Observation::new(&self.queue)
     }
 
-    fn acquire(&self, request: Request) -> BoxFuture<'_, Result<Leadership, Error>> {
+    fn acquire(&self, request: Request) -> BoxFuture<'_, Result<MutexGuard, Error>> {
         Box::pin(async move {
             let candidate = self.options.candidate.as_deref().unwrap_or_default();
             Error::check_length("candidate", candidate, MAX_CANDIDATE_BYTES)?;
-            Ok(Leadership(self.queue.get()?.acquire(&request).await?))
+            Ok(MutexGuard(self.queue.get()?.acquire(&request).await?))
         })
     }
 }

@@ -85,7 +85,7 @@ pub(super) fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<Obs
 /// assert!(observation.changed().await?.is_none());
 /// let leadership = election.campaign().await?;
 /// let leader = observation.changed().await?.expect("a leader");
-/// assert_eq!(leader.term, leadership.term());
+/// assert_eq!(leader.term, leadership.token());
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```

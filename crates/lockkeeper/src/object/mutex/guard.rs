@@ -8,7 +8,10 @@ use crate::object::guard::hold_methods;
 use crate::service::hold::Unlocked;
 use crate::service::wait_queue::GuardInner;
 
-/// A held [`Mutex`](crate::Mutex). Dropping the guard releases the lock.
+/// An exclusive hold on one name. Dropping the guard releases it.
+///
+/// It is the guard of a [`Mutex`](crate::Mutex), of a run of a [`JobLock`](crate::JobLock), and of the leader of an
+/// [`Election`](crate::Election).
 ///
 /// The guard owns the lock, and is not tied to a thread or task. You can send it to another task and release it there.
 ///
@@ -32,9 +35,24 @@ pub struct MutexGuard(pub(crate) Arc<GuardInner>);
 hold_methods!(MutexGuard);
 
 impl MutexGuard {
-    /// The fencing token. Send it with every write to the protected resource.
+    /// The fencing token. Send it with every write to the protected resource. For a leader, it is the term.
     #[must_use]
     pub fn token(&self) -> Token {
         self.0.token
+    }
+
+    /// Ends the run of a [`JobLock`](crate::JobLock) and revokes its period, so another process can start at once.
+    ///
+    /// Use this if the job turns out to be impossible in this process. If the hold is already lost, the period is
+    /// revoked in the background. Other holds have no period, so there it is the same as [`unlock`](Self::unlock).
+    ///
+    /// # Errors
+    /// The errors of [`unlock`](Self::unlock).
+    ///
+    /// # Cancelling
+    /// The release continues in the background.
+    pub async fn abandon(self) -> Result<Unlocked, Error> {
+        self.0.hold.keep_period(false);
+        self.unlock().await
     }
 }

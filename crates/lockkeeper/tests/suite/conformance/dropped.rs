@@ -126,7 +126,7 @@ fn calls() -> Vec<(&'static str, Make)> {
             "election",
             call(move |keeper| async move {
                 let term = keeper.election("election").lease(lease).campaign().await?;
-                term.resign().await.map(drop)
+                term.unlock().await.map(drop)
             }),
         ),
         (

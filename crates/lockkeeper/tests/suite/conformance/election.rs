@@ -40,10 +40,10 @@ async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
     }
     let next = second.election("jobs").candidate("two");
     let campaigning = tokio::spawn(async move { next.campaign().await });
-    assert_eq!(leadership.resign().await, Ok(Unlocked::Freed));
+    assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));
     let next = soon("the next leader", campaigning).await.unwrap().unwrap();
     let leader = first.election("jobs").leader().await.unwrap().unwrap();
-    assert_eq!((leader.candidate.as_str(), leader.term), ("two", next.term()));
+    assert_eq!((leader.candidate.as_str(), leader.term), ("two", next.token()));
 }
 
 async fn candidates_take_turns_and_terms_rise(stage: Stage) {
@@ -59,10 +59,10 @@ async fn candidates_take_turns_and_terms_rise(stage: Stage) {
                 for _ in 0..TERMS {
                     let leadership = election.campaign().await.unwrap();
                     assert_eq!(leading.fetch_add(1, Ordering::SeqCst), 0, "two leaders");
-                    terms.lock().unwrap().push(leadership.term());
+                    terms.lock().unwrap().push(leadership.token());
                     tokio::task::yield_now().await;
                     leading.fetch_sub(1, Ordering::SeqCst);
-                    leadership.resign().await.unwrap();
+                    leadership.unlock().await.unwrap();
                 }
             }));
         }
@@ -82,14 +82,14 @@ async fn any_client_can_read_the_leader(stage: Stage) {
     let election = first.election("known").candidate("node-7").lease(lease);
     let leadership = election.try_campaign().await.unwrap();
     let leader = second.election("known").leader().await.unwrap().unwrap();
-    assert_eq!((leader.candidate.as_str(), leader.term), ("node-7", leadership.term()));
+    assert_eq!((leader.candidate.as_str(), leader.term), ("node-7", leadership.token()));
     stage.check_ttl(leader.time_left, SOON..=lease.duration());
     let found = second.inspect("known").await.unwrap();
     assert_eq!(
         (found.kind, found.candidate.as_deref()),
         (Some(ObjectKind::Election), Some("node-7"))
     );
-    assert_eq!((found.layout, found.token), (None, Some(leadership.term())));
+    assert_eq!((found.layout, found.token), (None, Some(leadership.token())));
     assert_eq!(found.holders.len(), 1);
     assert_eq!(found.holders[0].owner, leadership.owner());
     leadership.unlock().await.unwrap();
@@ -104,17 +104,17 @@ async fn an_observation_reports_each_change(stage: Stage) {
     for _ in 0..3 {
         let leadership = election.campaign().await.unwrap();
         let leader = soon("a leader", observation.changed()).await.unwrap().unwrap();
-        assert_eq!((leader.candidate.as_str(), leader.term), ("one", leadership.term()));
+        assert_eq!((leader.candidate.as_str(), leader.term), ("one", leadership.token()));
         // Nothing has changed yet. Cancelling this wait must not lose a later change.
         let early = tokio::time::timeout(Duration::from_millis(30), observation.changed()).await;
         assert!(early.is_err(), "{early:?}");
-        leadership.resign().await.unwrap();
+        leadership.unlock().await.unwrap();
         assert_eq!(soon("a vacancy", observation.changed()).await, Ok(None));
     }
     // Re-electing the same candidate is a change too, because the term is new.
     let before = election.campaign().await.unwrap();
     assert!(soon("a leader", observation.changed()).await.unwrap().is_some());
-    before.resign().await.unwrap();
+    before.unlock().await.unwrap();
     let after = election.campaign().await.unwrap();
     let leader = soon("the new term", async {
         loop {
@@ -123,10 +123,10 @@ async fn an_observation_reports_each_change(stage: Stage) {
             }
         }
     });
-    assert_eq!(leader.await.term, after.term());
+    assert_eq!(leader.await.term, after.token());
     // A new observer first gets the current leader.
     let leader = second.election("observed").observe().changed().await.unwrap().unwrap();
-    assert_eq!(leader.term, after.term());
+    assert_eq!(leader.term, after.token());
 }
 
 async fn an_observation_sees_a_leader_that_died(stage: Stage) {
@@ -154,7 +154,7 @@ async fn an_observation_sees_a_leader_that_died(stage: Stage) {
             }
         }
     });
-    assert_eq!(leader.await.term, next.term());
+    assert_eq!(leader.await.term, next.token());
 }
 
 async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
@@ -167,10 +167,10 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
         campaigning.abort();
         assert!(campaigning.await.unwrap_err().is_cancelled());
     }
-    leadership.resign().await.unwrap();
+    leadership.unlock().await.unwrap();
     // A cancelled campaign that had won would block this one for its 30 s lease.
     let next = second.election("cancelled").wait(SOON).campaign().await.unwrap();
-    next.resign().await.unwrap();
+    next.unlock().await.unwrap();
     assert_eq!(first.election("cancelled").leader().await, Ok(None));
 }
 
@@ -181,9 +181,9 @@ async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
     assert_eq!(second.force_unlock("deposed").await, Ok(true));
     assert_eq!(second.force_unlock("deposed").await, Ok(false));
     let next = second.election("deposed").campaign().await.unwrap();
-    assert!(next.term() > leadership.term());
+    assert!(next.token() > leadership.token());
     assert_eq!(soon("the loss", leadership.lost()).await, LossReason::GoneOnServer);
-    assert!(matches!(leadership.resign().await, Err(Error::Lost(_))));
+    assert!(matches!(leadership.unlock().await, Err(Error::Lost(_))));
     assert_eq!(next.state(), HoldState::Held);
 }
 
@@ -215,7 +215,7 @@ async fn an_election_and_a_lock_refuse_each_other(stage: Stage) {
         "job lock",
         "election",
     );
-    assert_eq!(leadership.resign().await, Ok(Unlocked::Freed));
+    assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));
 
     let guard = keeper.mutex("both").lock().await.unwrap();
     let election = keeper.election("both");
@@ -234,7 +234,7 @@ async fn candidate_values_are_arbitrary_within_limits(stage: Stage) {
         let election = keeper.election("texts").candidate(text);
         let leadership = election.campaign().await.unwrap();
         assert_eq!(election.leader().await.unwrap().unwrap().candidate, text);
-        leadership.resign().await.unwrap();
+        leadership.unlock().await.unwrap();
     }
     let election = keeper.election("texts").candidate("x".repeat(1025));
     let refused = election.campaign().await;
@@ -270,5 +270,5 @@ async fn a_closing_keeper_ends_its_terms_and_observations(stage: Stage) {
         Error::Closed
     );
     let next = second.election("closed").try_campaign().await.unwrap();
-    next.resign().await.unwrap();
+    next.unlock().await.unwrap();
 }

@@ -92,7 +92,7 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
         .await
         .unwrap();
     drop((reader, writer, permit));
-    leader.resign().await.unwrap();
+    leader.unlock().await.unwrap();
     participant.abort();
 }
 

@@ -35,7 +35,7 @@ async fn assert_cooldown(bed: &Bed, keeper: &Keeper, name: &str) {
     bed.every_key_ends().await;
 }
 
-async fn start(bed: &Bed, name: &str) -> (lockkeeper::JobLockGuard, Keeper) {
+async fn start(bed: &Bed, name: &str) -> (lockkeeper::MutexGuard, Keeper) {
     let keeper = bed.behind_proxy_within(LIMIT).await;
     let job = keeper
         .job_lock(name)

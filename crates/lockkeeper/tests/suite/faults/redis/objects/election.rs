@@ -25,7 +25,7 @@ async fn a_lost_reply_costs_no_term() {
         .campaign()
         .await
         .unwrap()
-        .resign()
+        .unlock()
         .await
         .unwrap();
     let mut observation = other.election("lost").observe();
@@ -35,9 +35,9 @@ async fn a_lost_reply_costs_no_term() {
     let leadership = soon("a leader", election.campaign()).await.unwrap();
     lost.fired().await;
     let leader = soon("the change", observation.changed()).await.unwrap().unwrap();
-    assert_eq!(leader.term, leadership.term(), "the repeat got the same term");
+    assert_eq!(leader.term, leadership.token(), "the repeat got the same term");
     let lost = bed.proxy().on(requests("lost")).nth(1).black_hole();
-    assert_eq!(soon("the end", leadership.resign()).await, Ok(Unlocked::Freed));
+    assert_eq!(soon("the end", leadership.unlock()).await, Ok(Unlocked::Freed));
     lost.fired().await;
     assert_eq!(soon("the vacancy", observation.changed()).await, Ok(None));
     drop(observation);
@@ -53,7 +53,7 @@ async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
         .campaign()
         .await
         .unwrap()
-        .resign()
+        .unlock()
         .await
         .unwrap();
     let held_back = bed.proxy().on(requests("gone")).nth(1).hold_replies();
@@ -69,7 +69,7 @@ async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
     let next = other.election("gone").wait(Duration::from_secs(5));
     held_back.release();
     let next = next.campaign().await.expect("long before the lease ends");
-    next.resign().await.unwrap();
+    next.unlock().await.unwrap();
     bed.nothing_is_left_of("gone").await;
 }
 
@@ -82,7 +82,7 @@ async fn a_lost_message_costs_one_recheck() {
     let leadership = bed.direct().await.election("unheard").campaign().await.unwrap();
     let mut observation = keeper.election("unheard").observe();
     let leader = observation.changed().await.unwrap().unwrap();
-    assert_eq!(leader.term, leadership.term());
+    assert_eq!(leader.term, leadership.token());
     let observing = tokio::spawn(async move { (observation.changed().await, Instant::now()) });
     bed.somebody_listens("unheard").await;
     // Delete the key without publishing a message.
@@ -118,7 +118,7 @@ async fn an_observation_outlives_an_outage_and_reports_it() {
             }
         }
     });
-    assert_eq!(leader.await.unwrap().term, leadership.term());
+    assert_eq!(leader.await.unwrap().term, leadership.token());
 }
 
 /// A leader that is cut off stops by its own clock before the next one leads.
@@ -141,7 +141,7 @@ async fn a_cut_leader_stops_before_the_next_one_leads() {
     soon("the loss", leadership.lost()).await;
     let stopped = Instant::now();
     let (next, led) = soon("the next leader", campaigning).await.unwrap();
-    assert!(stopped < led && next.term() > leadership.term());
+    assert!(stopped < led && next.token() > leadership.token());
     // The candidate's timer follows the key's TTL, so it leads within the lease plus a re-check.
     assert!(led - cut < lease + Duration::from_secs(2), "{:?}", led - cut);
     bed.proxy().accept_connections();
@@ -149,6 +149,6 @@ async fn a_cut_leader_stops_before_the_next_one_leads() {
         keeper.inspect("cut").await.is_ok()
     })
     .await;
-    assert!(leadership.resign().await.is_err());
-    next.resign().await.unwrap();
+    assert!(leadership.unlock().await.is_err());
+    next.unlock().await.unwrap();
 }

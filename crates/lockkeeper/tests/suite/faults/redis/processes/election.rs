@@ -54,11 +54,11 @@ async fn a_frozen_leader_finds_itself_deposed() {
     worker.0.freeze();
     let election = keeper.election("jobs").candidate("new").wait(SOON);
     let next = election.lease(Lease::renewed(ms(5_000))).campaign().await.unwrap();
-    assert!(next.term().get() > term);
+    assert!(next.token().get() > term);
     worker.0.thaw();
     let state = worker.ask("led").await;
     assert!(state.starts_with("Lost"), "{state}");
     assert_eq!(worker.ask("resign").await, "not ours");
     let leader = keeper.election("jobs").leader().await.unwrap().unwrap();
-    assert_eq!((leader.candidate.as_str(), leader.term), ("new", next.term()));
+    assert_eq!((leader.candidate.as_str(), leader.term), ("new", next.token()));
 }

@@ -150,7 +150,7 @@ fn calls() -> Vec<(&'static str, Make)> {
         "multi": |keeper| freed(keeper.multi_mutex([NAME, "m"]).try_lock().await?.unlock().await);
         "read": |keeper| freed(keeper.rwlock(NAME).try_read().await?.unlock().await);
         "write": |keeper| freed(keeper.rwlock(NAME).try_write().await?.downgrade().await?.unlock().await);
-        "election": |keeper| freed(keeper.election(NAME).try_campaign().await?.resign().await);
+        "election": |keeper| freed(keeper.election(NAME).try_campaign().await?.unlock().await);
         "leader": |keeper| keeper.election(NAME).leader().await.map(drop);
         "job_lock": |keeper| match keeper.job_lock(NAME).at_least(Duration::from_secs(1)).try_start().await? {
             Some(guard) => freed(guard.unlock().await),

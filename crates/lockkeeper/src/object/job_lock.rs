@@ -1,13 +1,10 @@
 //! The job lock.
 
-mod guard;
-
 use std::time::Duration;
-
-pub use guard::JobLockGuard;
 
 use futures_util::future::BoxFuture;
 
+use super::mutex::MutexGuard;
 use super::options::{Options, lease_options};
 use super::queue_ref::QueueRef;
 use crate::base::lease::{Lease, too_long};
@@ -37,7 +34,7 @@ const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 ///
 /// # What it promises
 /// No other run starts within the period, provided that the server neither loses data nor steps its clock. Only
-/// [`abandon`](JobLockGuard::abandon) and a forced unlock end it early. The period is measured on the server's clock,
+/// [`abandon`](MutexGuard::abandon) and a forced unlock end it early. The period is measured on the server's clock,
 /// so skewed client clocks cannot cause a second run. After a **failover** to a replica that had not received the
 /// grant, another run may start.
 ///
@@ -125,6 +122,9 @@ impl JobLock {
     ///
     /// Returns `None` if another run is in progress or its cooldown has not ended.
     ///
+    /// Releasing or dropping the guard starts the cooldown, for which [`unlock`](MutexGuard::unlock) returns
+    /// [`Unlocked::Cooldown`](crate::Unlocked::Cooldown). [`abandon`](MutexGuard::abandon) ends the run without one.
+    ///
     /// # Errors
     /// - [`Error::Unreachable`] if the server does not reply. This says nothing about other runs.
     /// - [`Error::WrongKind`] if the key holds another kind of object.
@@ -134,11 +134,11 @@ impl JobLock {
     /// # Cancelling
     /// A late grant is revoked in the background, together with its period. The period stays if the process exits
     /// before the server has replied.
-    pub async fn try_start(&self) -> Result<Option<JobLockGuard>, Error> {
+    pub async fn try_start(&self) -> Result<Option<MutexGuard>, Error> {
         self.acquire().await
     }
 
-    fn acquire(&self) -> BoxFuture<'_, Result<Option<JobLockGuard>, Error>> {
+    fn acquire(&self) -> BoxFuture<'_, Result<Option<MutexGuard>, Error>> {
         Box::pin(async move {
             if self.options.period > MAX_COOLDOWN {
                 return Err(too_long(self.options.period, MAX_COOLDOWN));
@@ -152,7 +152,7 @@ impl JobLock {
                     inner.hold.keep_period(true);
                     // A keeper that closed just before may have revoked the period, so this run must not start.
                     (inner.core().check_open()).inspect_err(|_| inner.hold.keep_period(false))?;
-                    Ok(Some(JobLockGuard(inner)))
+                    Ok(Some(MutexGuard(inner)))
                 }
                 Err(error) if error.is_contention() => Ok(None),
                 Err(error) => Err(error),
