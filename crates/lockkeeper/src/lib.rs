@@ -127,7 +127,7 @@ pub use base::process::Process;
 pub use base::token::Token;
 pub use connect::credentials::Credentials;
 pub use engine::diagnosis::{Diagnosis, Finding, Guarantee, Severity, Trial, Verdict};
-pub use engine::{BarrierState, Holder, Inspection, Layout, NodeInspection, QueuedWaiter};
+pub use engine::{Holder, Inspection, Layout};
 pub use error::{Effect, Error, LossReason, NodeOutcome, Refusal};
 pub use keeper::{CloseReport, Keeper, KeeperBuilder, Scan, Stats};
 pub use object::*;

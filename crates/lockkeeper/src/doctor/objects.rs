@@ -212,7 +212,7 @@ fn latch(call: Competitor<'_>) -> Acquiring<'_> {
         if call.is_first {
             latch.try_set_count(1).await?;
         } else {
-            let _ = latch.wait_timeout(call.wait).await?;
+            let _ = latch.clone().limit(call.wait).wait().await?;
         }
         Ok(async move { latch.count_down().await.map(drop) }.boxed())
     })

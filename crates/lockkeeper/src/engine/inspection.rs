@@ -41,7 +41,10 @@ pub struct Inspection {
     ///
     /// Redis has no record of other waiters. etcd and ZooKeeper list every waiting reader and caller of a fair mutex,
     /// and otherwise the first waiter of each process.
-    pub waiting: Vec<QueuedWaiter>,
+    ///
+    /// A waiter has only its `owner`, and as `time_left` the time until its entry expires unless it is refreshed. A
+    /// fair mutex refreshes only the front of its queue, so a live waiter further back may show zero.
+    pub waiting: Vec<Holder>,
     /// The [candidate string](crate::Election::candidate) of an election's leader.
     pub candidate: Option<String>,
     /// Counters that depend on the kind.
@@ -54,21 +57,13 @@ pub struct Inspection {
     ///
     /// ZooKeeper has one only for a held mutex or election, and etcd only for an election.
     pub token: Option<Token>,
-    /// The state on each node of a quorum, empty on other deployments. The other fields show the majority's view.
-    pub nodes: Vec<NodeInspection>,
+    /// The host and port of each node of a quorum, with the holders on it, or `None` if the node did not reply.
+    ///
+    /// It is empty on other deployments. The other fields show the majority's view.
+    pub nodes: Vec<(String, Option<Vec<Holder>>)>,
 }
 
-/// The state of a name on one node of a quorum.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct NodeInspection {
-    /// The node's host and port.
-    pub node: String,
-    /// The holders on this node. `None` if the node did not reply.
-    pub holders: Option<Vec<Holder>>,
-}
-
-/// A holder of an inspected object.
+/// A holder of an inspected object, or a [waiter](Inspection::waiting) for it.
 ///
 /// `Display` prints what is known, but never the owner id: `orders on web-7 (pid 4211) for 31s, not connected`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,18 +94,6 @@ pub struct Holder {
     /// It is derived from the fencing token, so it is `None` for readers, permits and the holders of other libraries.
     /// It is also `None` on etcd and ZooKeeper, whose tokens are not times.
     pub held_for: Option<Duration>,
-}
-
-/// A waiter in a queue on the server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct QueuedWaiter {
-    /// The owner id under which the waiter will hold the lock. Keep it out of logs.
-    pub owner: String,
-    /// The time until the entry expires unless the waiter refreshes it. `None` if no expiry is on record.
-    ///
-    /// A fair mutex refreshes only the front of its queue, so a live waiter further back may show zero.
-    pub time_left: Option<Duration>,
 }
 
 impl Inspection {
@@ -156,18 +139,6 @@ impl From<ObjectKind> for Inspection {
     }
 }
 
-impl QueuedWaiter {
-    pub(crate) fn new(owner: String, time_left_ms: Option<u64>) -> Self {
-        let time_left = time_left_ms.map(Duration::from_millis);
-        Self { owner, time_left }
-    }
-
-    /// A waiter whose entry lasts as long as its process is connected.
-    pub(crate) fn of(owner: &Owner) -> Self {
-        Self::new(owner.as_str().to_owned(), None)
-    }
-}
-
 impl Holder {
     pub(crate) fn new(owner: String, time_left_ms: Option<u64>) -> Self {
         Self {
@@ -180,6 +151,11 @@ impl Holder {
             process: None,
             held_for: None,
         }
+    }
+
+    /// A waiter whose entry lasts as long as its process is connected.
+    pub(crate) fn queued(owner: &Owner) -> Self {
+        Self::new(owner.as_str().to_owned(), None)
     }
 
     /// The eight hexadecimal digits that the holder's own log events have in their field `owner`.

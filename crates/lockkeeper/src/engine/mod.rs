@@ -30,13 +30,13 @@ use crate::error::Error;
 
 pub(crate) use failure::{Cause, NO_REPLY_AFTER, NoQuorum, RenewalRecord, StepError, no_reply};
 pub(crate) use handoff::{HandoffMessage, RemoteGrant};
-pub use inspection::{Holder, Inspection, NodeInspection, QueuedWaiter};
+pub use inspection::{Holder, Inspection};
 pub(crate) use listing::{Cursor, Listing, Page};
 pub(crate) use locking::{
     Acquire, Acquired, Busy, Cooldown, ForceRelease, QUEUE_POLL_INTERVAL, QueueEntry, Release, Released, Renew,
     Renewed, Waiting,
 };
-pub use operation::BarrierState;
+pub(crate) use operation::BarrierState;
 pub(crate) use operation::{
     Action, BarrierAction, BarrierSeat, IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome,
     ParticipantState,

@@ -178,14 +178,13 @@ pub(crate) struct BarrierSeat {
 
 /// The state of a [`Barrier`](crate::Barrier) on the server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct BarrierState {
+pub(crate) struct BarrierState {
     /// The number of participants that a round needs. `None` if the barrier has expired or was never used.
-    pub parties: Option<u32>,
+    pub(crate) parties: Option<u32>,
     /// The number of participants that are waiting.
-    pub waiting: u32,
+    pub(crate) waiting: u32,
     /// Whether the barrier is broken.
-    pub broken: bool,
+    pub(crate) broken: bool,
 }
 
 impl BarrierState {

@@ -156,17 +156,6 @@ impl Barrier {
         })
     }
 
-    /// Like [`wait`](Self::wait), with a time limit.
-    ///
-    /// # Errors
-    /// The errors of [`wait`](Self::wait).
-    ///
-    /// # Cancelling
-    /// Same as [`wait`](Self::wait).
-    pub async fn wait_timeout(&self, limit: Duration) -> Result<BarrierRound, Error> {
-        self.clone().limit(limit).wait().await
-    }
-
     /// Like [`wait`](Self::wait), but the last participant runs `action` before the round opens.
     ///
     /// All participants should pass the same action. A caller that arrives while it runs joins the next round.
@@ -230,27 +219,20 @@ impl Barrier {
     /// Returns whether the barrier is broken and needs a [reset](Self::reset).
     ///
     /// # Errors
-    /// The errors of [`state`](Self::state).
+    /// [`Error::WrongKind`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Invalid`].
     pub async fn is_broken(&self) -> Result<bool, Error> {
         Ok(self.state().await?.broken)
     }
 
-    /// Returns the number of waiting participants.
+    /// Returns the number of waiting participants. [`Keeper::inspect`] also has the number that a round needs.
     ///
     /// # Errors
-    /// The errors of [`state`](Self::state).
+    /// The errors of [`is_broken`](Self::is_broken).
     pub async fn waiting(&self) -> Result<u32, Error> {
         Ok(self.state().await?.waiting)
     }
 
-    /// Reads the barrier's state in one request.
-    ///
-    /// # Errors
-    /// [`Error::WrongKind`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Invalid`].
-    ///
-    /// # Cancelling
-    /// Nothing changes.
-    pub async fn state(&self) -> Result<BarrierState, Error> {
+    async fn state(&self) -> Result<BarrierState, Error> {
         match self
             .operate(BarrierAction::Query, "reading the state of a barrier")
             .await?

@@ -51,6 +51,7 @@ use crate::service::watch::{SignalCounts, Watch};
 pub struct CountDownLatch {
     core: Arc<Core>,
     target: Result<Arc<Target>, Error>,
+    limit: Option<Duration>,
 }
 
 /// How the wait for a latch ended.
@@ -85,11 +86,18 @@ impl Keeper {
         CountDownLatch {
             core: Arc::clone(&self.core),
             target: name.map(|name| Arc::new(Target::new(&LATCH, name))),
+            limit: None,
         }
     }
 }
 
 impl CountDownLatch {
+    /// Sets the time limit of [`wait`](Self::wait). By default there is none. Zero checks the latch once.
+    pub const fn limit(mut self, limit: Duration) -> Self {
+        self.limit = Some(limit);
+        self
+    }
+
     /// Sets the count unless the latch exists, and returns whether it did.
     ///
     /// A count of zero sets nothing.
@@ -148,7 +156,7 @@ impl CountDownLatch {
         Ok(number == 1)
     }
 
-    /// Waits without a time limit until the latch opens. A latch that was never set is open.
+    /// Waits until the latch opens. A latch that was never set is open.
     ///
     /// Any number of callers may wait. Those in one process share a subscription, and send only periodic rechecks. A
     /// lost message or a key deleted by hand is noticed at the next [recheck](crate::KeeperBuilder::recheck): within 30
@@ -156,6 +164,7 @@ impl CountDownLatch {
     /// once. An expired latch is noticed a second later.
     ///
     /// # Errors
+    /// - [`Error::TimedOut`] if the latch is still closed at the [limit](Self::limit).
     /// - [`Error::Unreachable`] if the server does not reply within
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
@@ -164,18 +173,7 @@ impl CountDownLatch {
     /// # Cancelling
     /// Nothing is left behind.
     pub async fn wait(&self) -> Result<LatchEnd, Error> {
-        self.wait_within(None).await
-    }
-
-    /// Like [`wait`](Self::wait), with a time limit. A limit of zero checks the latch once.
-    ///
-    /// # Errors
-    /// [`Error::TimedOut`] if the latch is still closed after `limit`, and the errors of [`wait`](Self::wait).
-    ///
-    /// # Cancelling
-    /// Nothing is left behind.
-    pub async fn wait_timeout(&self, limit: Duration) -> Result<LatchEnd, Error> {
-        self.wait_within(Some(limit)).await
+        self.wait_within(self.limit).await
     }
 
     fn wait_within(&self, limit: Option<Duration>) -> BoxFuture<'_, Result<LatchEnd, Error>> {

@@ -6,7 +6,7 @@ use crate::backend::recipes::store::{Store, Value, signed, token};
 use crate::backend::recipes::stored::{KeyContent, LeasedPermits, NEVER, StoredKeys};
 use crate::backend::recipes::{self};
 use crate::base::name::Name;
-use crate::engine::{Holder, Inspection, MUTEX, PLAIN_MUTEX, QueuedWaiter, Target};
+use crate::engine::{Holder, Inspection, MUTEX, PLAIN_MUTEX, Target};
 
 pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
     let now = store.now;
@@ -40,11 +40,11 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
     recipes::inspect(name, stored)
 }
 
-fn participants(store: &mut Store<'_>, target: &Target) -> Vec<QueuedWaiter> {
+fn participants(store: &mut Store<'_>, target: &Target) -> Vec<Holder> {
     let now = store.now;
     let expiries = store.scores(&target.barrier_parties_key()).into_iter().flatten();
     expiries
-        .map(|(owner, expiry)| QueuedWaiter::new(owner.clone(), Some(now.until(*expiry))))
+        .map(|(owner, expiry)| Holder::new(owner.clone(), Some(now.until(*expiry))))
         .collect()
 }
 

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use super::broadcast::Broadcast;
 use super::{CONNECT_GRACE, Quorum, QuorumCall};
-use crate::engine::{
-    Engine, Holder, Inspect, Inspection, NodeInspection, ProcessList, ProcessRequest, StepError, TypedStep,
-};
+use crate::engine::{Engine, Holder, Inspect, Inspection, ProcessList, ProcessRequest, StepError, TypedStep};
 
 /// Minimum wait for slow nodes once a majority has replied. It is long because an operator wants to see all nodes.
 const INSPECT_GRACE: Duration = Duration::from_millis(200);
@@ -19,10 +17,9 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
     let mut views = Vec::new();
     for (node, reply) in call.quorum.nodes.iter().zip(replies) {
         let view = reply.map(Inspect::reply).transpose()?;
-        merged.nodes.push(NodeInspection {
-            node: node.name.clone(),
-            holders: view.as_ref().map(|view| view.holders.clone()),
-        });
+        merged
+            .nodes
+            .push((node.name.clone(), view.as_ref().map(|view| view.holders.clone())));
         views.extend(view);
     }
     let kinds = || views.iter().map(|view| (view.kind, view.layout));

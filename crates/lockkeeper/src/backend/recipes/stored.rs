@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
 use crate::base::token::Token;
-use crate::engine::{Holder, ObjectSpec, OwnerIds, QueuedWaiter, WRITER, all_specs};
+use crate::engine::{Holder, ObjectSpec, OwnerIds, WRITER, all_specs};
 
 /// Tokens and counts stay below this, so that they are exact in Lua and JavaScript too.
 pub(crate) const NUMBER_LIMIT: u64 = Token::LIMIT;
@@ -128,12 +128,12 @@ pub(crate) struct StoredKeys {
     /// For each holder of a read-write lock, the milliseconds until its last read hold expires.
     pub(crate) read_holds: HashMap<String, Option<u64>>,
     /// The processes in the queue of a mutex.
-    pub(crate) queue: Vec<QueuedWaiter>,
-    pub(crate) fair_queue: Vec<QueuedWaiter>,
+    pub(crate) queue: Vec<Holder>,
+    pub(crate) fair_queue: Vec<Holder>,
     /// The writers that wait for a read-write lock.
-    pub(crate) writers: Vec<QueuedWaiter>,
+    pub(crate) writers: Vec<Holder>,
     /// The participants that wait at a barrier.
-    pub(crate) parties: Vec<QueuedWaiter>,
+    pub(crate) parties: Vec<Holder>,
 }
 
 /// The leased permits of a semaphore.

@@ -11,7 +11,7 @@ use crate::backend::recipes::script::{Script, ScriptCall};
 use crate::backend::recipes::stored::{KeyContent, LeasedPermits, NEVER, NUMBER_LIMIT, StoredKeys};
 use crate::backend::recipes::{self};
 use crate::base::name::Name;
-use crate::engine::{Answer, Holder, MUTEX, PLAIN_MUTEX, QueueEntry, QueuedWaiter, Reply, StepError, Target};
+use crate::engine::{Answer, Holder, MUTEX, PLAIN_MUTEX, QueueEntry, Reply, StepError, Target};
 
 pub(super) static INSPECT: Script = Script::new("inspect", &[recipes::RWLOCK_LUA], include_str!("inspect.lua"));
 
@@ -142,15 +142,15 @@ fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<(S
         .collect()
 }
 
-fn waiting(members: Vec<(String, Option<u64>)>) -> Vec<QueuedWaiter> {
-    let waiter = |(owner, time_left)| QueuedWaiter::new(owner, time_left);
+fn waiting(members: Vec<(String, Option<u64>)>) -> Vec<Holder> {
+    let waiter = |(owner, time_left)| Holder::new(owner, time_left);
     members.into_iter().map(waiter).collect()
 }
 
 /// The processes in the queue of a mutex.
-fn queued(entries: &Value) -> Option<Vec<QueuedWaiter>> {
+fn queued(entries: &Value) -> Option<Vec<Holder>> {
     let entries = entries.as_sequence()?.iter().map(any_text);
-    let waiters = entries.filter_map(|entry| QueueEntry::read(&entry).map(|(owner, _)| QueuedWaiter::of(&owner)));
+    let waiters = entries.filter_map(|entry| QueueEntry::read(&entry).map(|(owner, _)| Holder::queued(&owner)));
     Some(waiters.collect())
 }
 

@@ -17,7 +17,7 @@ use crate::backend::recipes::store::signed;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Action, BarrierAction, BarrierSeat, BarrierState, Inspection, Operation, Outcome, ParticipantState, QueuedWaiter,
+    Action, BarrierAction, BarrierSeat, BarrierState, Holder, Inspection, Operation, Outcome, ParticipantState,
     StepError,
 };
 
@@ -223,9 +223,9 @@ fn participants(snapshot: &Snapshot, round: u64) -> impl Iterator<Item = &Entry>
 pub(super) fn inspect(record: &RecordFields, snapshot: &Snapshot, found: &mut Inspection) -> Result<(), StepError> {
     let round = CurrentRound::of(record, snapshot)?;
     let state = round.state();
-    let waiter = |entry: &Entry| QueuedWaiter {
+    let waiter = |entry: &Entry| Holder {
         time_left: entry.time_left,
-        ..QueuedWaiter::of(&entry.owner)
+        ..Holder::queued(&entry.owner)
     };
     let waiting = participants(snapshot, round.barrier.round).take(state.waiting as usize);
     found.waiting = waiting.map(waiter).collect();

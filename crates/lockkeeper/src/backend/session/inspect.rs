@@ -11,7 +11,7 @@ use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::base::process::{Process, ProcessId};
 use crate::base::token::Token;
-use crate::engine::{Holder, Inspection, ProcessList, QueuedWaiter, StepError, Target};
+use crate::engine::{Holder, Inspection, ProcessList, StepError, Target};
 
 pub(super) async fn inspect(engine: &Arc<SessionEngine>, name: &Name) -> Result<Inspection, StepError> {
     let mut snapshot = engine.access().await?.inspect(name).await?;
@@ -68,7 +68,10 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
                 found.candidate = Some(entry.text.clone().unwrap_or_default());
             }
         } else {
-            found.waiting.push(QueuedWaiter { owner, time_left });
+            found.waiting.push(Holder {
+                time_left,
+                ..Holder::new(owner, None)
+            });
         }
     }
     // The period of a run in progress is no cooldown yet.

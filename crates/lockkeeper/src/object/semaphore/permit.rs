@@ -23,7 +23,7 @@ use crate::service::wait_queue::GuardInner;
 /// let semaphore = Keeper::embedded().semaphore("workers");
 /// semaphore.try_set_permits(4).await?;
 /// let permit = semaphore.acquire_many(3).await?;
-/// assert_eq!((permit.permits(), permit.ids().count()), (3, 3));
+/// assert_eq!((permit.num_permits(), permit.ids().count()), (3, 3));
 /// permit.unlock().await?;
 /// assert_eq!(semaphore.available_permits().await?, 4);
 /// # Ok(()) }
@@ -37,7 +37,7 @@ hold_methods!(SemaphorePermit);
 impl SemaphorePermit {
     /// The number of permits that this guard holds.
     #[must_use]
-    pub fn permits(&self) -> usize {
+    pub fn num_permits(&self) -> usize {
         self.ids().count()
     }
 

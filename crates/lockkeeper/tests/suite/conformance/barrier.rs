@@ -51,10 +51,16 @@ fn coming(barrier: &Barrier) -> Waiting {
 
 async fn becomes(barrier: &Barrier, waiting: u32) {
     until(&format!("{waiting} parties"), async || {
-        let state = barrier.state().await.unwrap();
-        if state.waiting == waiting { Ok(()) } else { Err(state) }
+        let found = barrier.waiting().await.unwrap();
+        if found == waiting { Ok(()) } else { Err(found) }
     })
     .await;
+}
+
+/// The numbers of parties and of waiting participants, and 1 if the barrier is broken.
+async fn counts(stage: &Stage, name: &str) -> [i64; 3] {
+    let found = stage.keeper().await.inspect(name).await.unwrap();
+    ["parties", "waiting", "broken"].map(|count| found.counts[count])
 }
 
 fn is_broken<T: std::fmt::Debug>(outcome: &Result<T, Error>, name: &str) {
@@ -88,8 +94,7 @@ async fn participants_of_all_processes_meet(stage: Stage) {
     assert_eq!(positions, [0, 1, 2, 3, 4, 5]);
     let leaders: Vec<_> = met.iter().filter(|round| round.is_leader()).collect();
     assert!(leaders.len() == 1 && leaders[0].index == 5, "{met:?}");
-    let state = barriers[0].state().await.unwrap();
-    assert_eq!((state.parties, state.waiting, state.broken), (Some(6), 0, false));
+    assert_eq!(counts(&stage, "meet").await, [6, 0, 0]);
     let found = stage.keeper().await.inspect("meet").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Barrier));
     assert!(found.holders.is_empty());
@@ -107,7 +112,7 @@ async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     stage.check_ttl(found.waiting[0].time_left, lease / 2..=lease);
     let counts = |waiting, broken| BTreeMap::from([("parties", 3), ("waiting", waiting), ("broken", broken)]);
     assert_eq!(found.counts, counts(1, 0));
-    let second = barriers[1].wait_timeout(Duration::ZERO).await;
+    let second = barriers[1].clone().limit(Duration::ZERO).wait().await;
     assert!(matches!(second, Err(Error::TimedOut { .. })), "{second:?}");
     is_broken(&soon("the first", first).await.unwrap(), "looked at");
     let found = keeper.inspect("looked at").await.unwrap();
@@ -251,7 +256,7 @@ async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
     });
     soon("the action", begins).await.unwrap();
     // A late arrival does not open the round, run its action, or break it by leaving.
-    let tried = soon("a try", barriers[2].wait_timeout(Duration::ZERO)).await;
+    let tried = soon("a try", barriers[2].clone().limit(Duration::ZERO).wait()).await;
     assert!(matches!(tried, Err(Error::TimedOut { .. })), "{tried:?}");
     let twice = async || -> Result<(), Error> { panic!("a second action in one round") };
     let tried = soon("a try", barriers[2].clone().limit(Duration::ZERO).wait_with(twice)).await;
@@ -272,7 +277,7 @@ async fn a_wait_that_times_out_breaks_the_barrier_for_all(stage: Stage) {
     becomes(&barriers[0], 1).await;
     let limit = stage.ms(150);
     let began = Instant::now();
-    match soon("a timed wait", barriers[1].wait_timeout(limit)).await {
+    match soon("a timed wait", barriers[1].clone().limit(limit).wait()).await {
         Err(Error::TimedOut { name, waited, .. }) => assert!(name == "timed" && waited >= limit, "{waited:?}"),
         other => panic!("{other:?}"),
     }
@@ -337,7 +342,7 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
 
 async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
     let barriers = seen_by(&stage, 2, "broken", 2).await;
-    assert!(barriers[0].wait_timeout(stage.ms(50)).await.is_err());
+    assert!(barriers[0].clone().limit(stage.ms(50)).wait().await.is_err());
     for _ in 0..3 {
         is_broken(&soon("a refusal", barriers[1].wait()).await, "broken");
     }
@@ -356,8 +361,7 @@ async fn a_reset_breaks_the_round_and_starts_a_new_one(stage: Stage) {
     for waiting in waiting {
         is_broken(&soon("those who waited", waiting).await.unwrap(), "reset");
     }
-    let state = barriers[0].state().await.unwrap();
-    assert_eq!((state.parties, state.waiting, state.broken), (Some(3), 0, false));
+    assert_eq!(counts(&stage, "reset").await, [3, 0, 0]);
     let waiting = [coming(&barriers[0]), coming(&barriers[1])];
     soon("the third", barriers[0].wait()).await.unwrap();
     for waiting in waiting {
@@ -394,12 +398,16 @@ async fn a_zero_limit_is_one_attempt(stage: Stage) {
     let barriers = seen_by(&stage, 2, "zero", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
-    let met = soon("the last", barriers[1].wait_timeout(Duration::ZERO))
+    let met = soon("the last", barriers[1].clone().limit(Duration::ZERO).wait())
         .await
         .unwrap();
     assert!(met.is_leader());
     soon("the first", waiting).await.unwrap().unwrap();
-    let refused = soon("the first of the next", barriers[1].wait_timeout(Duration::ZERO)).await;
+    let refused = soon(
+        "the first of the next",
+        barriers[1].clone().limit(Duration::ZERO).wait(),
+    )
+    .await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     assert_eq!(barriers[0].is_broken().await, Ok(true));
 }
@@ -411,12 +419,12 @@ async fn another_number_of_participants_is_reported(stage: Stage) {
     let waiting = coming(&two);
     becomes(&two, 1).await;
     assert_invalid(soon("a refusal", three.wait()).await, "expects 2 participants, not 3");
-    assert_eq!(three.state().await.unwrap().parties, Some(2));
+    assert_eq!(counts(&stage, "parties").await[0], 2);
     assert!(!waiting.is_finished(), "nobody else is bothered");
     soon("the second of two", two.wait()).await.unwrap();
     soon("the first of two", waiting).await.unwrap().unwrap();
     three.reset().await.unwrap();
-    assert_eq!(two.state().await.unwrap().parties, Some(3));
+    assert_eq!(counts(&stage, "parties").await[0], 3);
     assert_invalid(soon("a refusal", two.wait()).await, "expects 3 participants, not 2");
 }
 
@@ -428,7 +436,7 @@ async fn a_name_of_another_kind_is_reported(stage: Stage) {
     for refused in [
         soon("a refusal", barrier.wait()).await.map(drop),
         barrier.reset().await,
-        barrier.state().await.map(drop),
+        barrier.waiting().await.map(drop),
     ] {
         match refused {
             Err(Error::WrongKind { name, wanted, found }) => {

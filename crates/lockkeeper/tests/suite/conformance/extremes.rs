@@ -125,7 +125,7 @@ async fn limits_without_end_are_long_ones() {
         assert!(latch.try_set_count(u32::MAX).await.unwrap());
         assert_eq!(latch.count_down().await.unwrap(), u64::from(u32::MAX) - 1);
         assert!(latch.remove().await.unwrap());
-        let waited = soon("a long wait", holder.latch("none").wait_timeout(Duration::MAX)).await;
+        let waited = soon("a long wait", holder.latch("none").limit(Duration::MAX).wait()).await;
         assert!(waited.is_ok(), "{waited:?}");
         soon("the close", holder.close_within(Duration::MAX)).await;
     }

@@ -43,7 +43,7 @@ fn waiting(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
 /// Sets the count and checks it once, which loads every script that a wait needs.
 async fn set(latch: &CountDownLatch, count: u32) {
     assert_eq!(latch.try_set_count(count).await, Ok(true));
-    let refused = latch.wait_timeout(Duration::ZERO).await;
+    let refused = latch.clone().limit(Duration::ZERO).wait().await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
 }
 
@@ -146,7 +146,7 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
     let latch = first.latch("timed");
     set(&latch, 1).await;
     let limit = stage.ms(200);
-    let refused = soon("a short wait", latch.wait_timeout(limit)).await;
+    let refused = soon("a short wait", latch.clone().limit(limit).wait()).await;
     assert!(
         matches!(&refused, Err(Error::TimedOut { waited, .. }) if *waited >= limit),
         "{refused:?}"
@@ -154,7 +154,7 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
     let before = first.round_trips();
     let long = tokio::spawn({
         let latch = latch.clone();
-        async move { latch.wait_timeout(SOON).await }
+        async move { latch.limit(SOON).wait().await }
     });
     all_sleep(&stage, &first, "timed", before, 1).await;
     second.latch("timed").count_down().await.unwrap();
@@ -165,10 +165,10 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
 async fn a_zero_wait_is_one_check(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("zero");
-    assert_eq!(latch.wait_timeout(Duration::ZERO).await, Ok(LatchEnd::Open));
+    assert_eq!(latch.clone().limit(Duration::ZERO).wait().await, Ok(LatchEnd::Open));
     set(&latch, 1).await;
     let before = keeper.round_trips();
-    let refused = latch.wait_timeout(Duration::ZERO).await;
+    let refused = latch.clone().limit(Duration::ZERO).wait().await;
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     assert_eq!(keeper.round_trips() - before, 1);
 }
@@ -221,7 +221,7 @@ async fn a_name_of_another_kind_is_refused(stage: Stage) {
         latch.count().await.map(drop),
         latch.remove().await.map(drop),
         latch.wait().await.map(drop),
-        latch.wait_timeout(Duration::ZERO).await.map(drop),
+        latch.clone().limit(Duration::ZERO).wait().await.map(drop),
     ] {
         assert!(
             matches!(&refused, Err(Error::WrongKind { wanted: ObjectKind::Latch, found, .. }) if *found == stage.kind_of_mutex()),

@@ -115,7 +115,7 @@ impl Number {
                     latch.count_down().await.map(drop),
                     latch.count().await.map(drop),
                     latch.wait().await.map(drop),
-                    latch.wait_timeout(Duration::ZERO).await.map(drop),
+                    latch.clone().limit(Duration::ZERO).wait().await.map(drop),
                     latch.remove().await.map(drop),
                 ]
             }

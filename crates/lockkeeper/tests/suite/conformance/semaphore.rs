@@ -130,7 +130,7 @@ async fn ids_are_redissons_and_counts_agree(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (here, there) = (with_permits(&first, "ids", 10).await, second.semaphore("ids"));
     let (one, six) = (here.acquire().await.unwrap(), there.acquire_many(6).await.unwrap());
-    assert_eq!((one.permits(), six.permits()), (1, 6));
+    assert_eq!((one.num_permits(), six.num_permits()), (1, 6));
     let ids: BTreeSet<_> = one.ids().chain(six.ids()).collect();
     assert_eq!(ids.len(), 7, "every permit has an id of its own");
     for id in ids {
@@ -261,7 +261,7 @@ async fn a_waiter_for_many_permits_is_not_overtaken(stage: Stage) {
         .collect();
     for _ in 0..5 {
         let both = soon("both permits", semaphore.acquire_many(2)).await.unwrap();
-        assert_eq!(both.permits(), 2);
+        assert_eq!(both.num_permits(), 2);
         both.unlock().await.unwrap();
     }
     enough.store(true, Ordering::SeqCst);

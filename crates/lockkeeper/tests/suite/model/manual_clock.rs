@@ -123,7 +123,7 @@ async fn a_barrier_survives_a_long_advance_and_times_out() {
     clock.advance(10 * MINUTE).await;
     barrier.wait().await.unwrap();
     first.await.unwrap().unwrap();
-    let alone = spawn(async move { barrier.wait_timeout(MINUTE).await });
+    let alone = spawn(async move { barrier.limit(MINUTE).wait().await });
     assert!(matches!(
         ends_after(&clock, MINUTE, alone).await,
         Err(Error::TimedOut { .. })

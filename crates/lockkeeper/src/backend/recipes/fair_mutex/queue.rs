@@ -16,7 +16,7 @@ use crate::backend::recipes::script::{LuaLibrary, library};
 use crate::backend::recipes::store::token::RECORD_EXTRA_TTL;
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::backend::recipes::stored::is_digits;
-use crate::engine::{QueuedWaiter, StepError, Target};
+use crate::engine::{Holder, StepError, Target};
 
 /// The grace of a Redisson waiter. When it leaves the queue, it subtracts this from the other timeouts.
 const PEER_GRACE: i64 = 300_000;
@@ -254,12 +254,12 @@ impl<'a, 'b> FairQueue<'a, 'b> {
 }
 
 /// The waiters for an inspection, head first.
-pub(crate) fn fair_queue(store: &mut Store<'_>, target: &Target) -> Vec<QueuedWaiter> {
+pub(crate) fn fair_queue(store: &mut Store<'_>, target: &Target) -> Vec<Holder> {
     let mut queue = FairQueue::new(store, target);
     let waiter = |position| {
         let owner = queue.at(position)?;
         let time_left = queue.timeout(&owner).map(|timeout| queue.store.now.until(timeout));
-        Some(QueuedWaiter::new(owner, time_left))
+        Some(Holder::new(owner, time_left))
     };
     (0..).map_while(waiter).collect()
 }

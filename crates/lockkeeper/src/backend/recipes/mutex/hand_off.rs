@@ -16,9 +16,7 @@ use crate::backend::recipes::store::token::{self, RECORD_EXTRA_TTL, TokenBlock};
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::base::owner::Owner;
 use crate::engine::signal::OUTSIDE_TURN;
-use crate::engine::{
-    HandoffMessage, Layout, Message, QUEUE_POLL_INTERVAL, QueueEntry, QueuedWaiter, RemoteGrant, Target,
-};
+use crate::engine::{HandoffMessage, Holder, Layout, Message, QUEUE_POLL_INTERVAL, QueueEntry, RemoteGrant, Target};
 
 /// TTL of the queue in milliseconds. It is longer than the time between two polls of a waiter.
 const QUEUE_TTL: u64 = 10 * 60 * 1000;
@@ -144,11 +142,11 @@ pub(super) fn enqueue(store: &mut Store<'_>, target: &Target, entry: String) {
 }
 
 /// The queued processes, head first. Disconnected ones are left out, although their entries may still exist.
-pub(crate) fn queued(store: &mut Store<'_>, target: &Target) -> Vec<QueuedWaiter> {
+pub(crate) fn queued(store: &mut Store<'_>, target: &Target) -> Vec<Holder> {
     let entries = store.sorted(&target.queue_key).into_iter();
     let mut entries: Vec<_> = entries.filter_map(|(_, entry)| QueueEntry::read(entry)).collect();
     entries.retain(|entry| is_reachable(store, target, entry));
-    entries.iter().map(|(owner, _)| QueuedWaiter::of(owner)).collect()
+    entries.iter().map(|(owner, _)| Holder::queued(owner)).collect()
 }
 
 /// Whether the process of an entry polls or is subscribed.

@@ -17,7 +17,7 @@ use super::{WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::script::{LuaLibrary, library};
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::base::owner::Owner;
-use crate::engine::{QueuedWaiter, Target};
+use crate::engine::{Holder, Target};
 
 const WRITE_INTENT_TTL: u64 = 2_000;
 
@@ -46,11 +46,11 @@ pub(crate) const RWLOCK_LUA: LuaLibrary = library!(
 );
 
 /// The waiting writers, in the order in which their intents expire.
-pub(crate) fn waiting_writers(store: &mut Store<'_>, target: &Target) -> Vec<QueuedWaiter> {
+pub(crate) fn waiting_writers(store: &mut Store<'_>, target: &Target) -> Vec<Holder> {
     let now = store.now;
     let mut intents = store.sorted(&target.writers_key());
     intents.retain(|(expiry, _)| *expiry > now.milliseconds());
-    let waiter = |(expiry, owner): (i64, &String)| QueuedWaiter::new(owner.clone(), Some(now.until(expiry)));
+    let waiter = |(expiry, owner): (i64, &String)| Holder::new(owner.clone(), Some(now.until(expiry)));
     intents.into_iter().map(waiter).collect()
 }
 

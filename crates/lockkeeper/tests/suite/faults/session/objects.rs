@@ -128,8 +128,7 @@ async fn an_arrival_whose_reply_is_lost_takes_one_seat(store: Store) {
             round
         });
         assert_eq!((unanswered.round, unanswered.index as usize), (answered.round, index));
-        let state = other.state().await.unwrap();
-        assert_eq!((state.waiting, state.broken), (0, false));
+        assert_eq!((other.waiting().await, other.is_broken().await), (Ok(0), Ok(false)));
     }
 }
 
@@ -137,7 +136,7 @@ async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(stor
     let site = Site::on(store).await;
     let barrier = warm_relayed(&site, "30s").await.barrier("b", 2);
     site.relay.hold_requests();
-    assert!(barrier.wait_timeout(Duration::from_millis(200)).await.is_err());
+    assert!(barrier.clone().limit(Duration::from_millis(200)).wait().await.is_err());
     site.relay.release();
     wait_until("the break", PATIENCE, async || barrier.is_broken().await == Ok(true)).await;
 }
@@ -263,9 +262,9 @@ async fn a_dead_process_breaks_its_round_and_returns_its_permits(store: Store) {
     has_waiters(&keeper, "b", 1).await;
     site.relay.hold();
     let semaphore = keeper.semaphore("s");
-    let (met, permit) = tokio::join!(other.wait_timeout(PATIENCE), soon(semaphore.acquire()));
+    let (met, permit) = tokio::join!(other.clone().limit(PATIENCE).wait(), soon(semaphore.acquire()));
     assert!(matches!(met, Err(Error::BarrierBroken { .. })), "{met:?}");
-    assert_eq!(permit.unwrap().permits(), 1);
+    assert_eq!(permit.unwrap().num_permits(), 1);
 }
 
 async fn an_expired_semaphore_frees_its_name_without_its_creator(store: Store) {

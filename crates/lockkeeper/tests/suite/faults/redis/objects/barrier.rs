@@ -20,11 +20,11 @@ async fn a_lost_reply_to_a_leave_still_reports_the_timeout() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
     // Load the script.
-    let warm = keeper.barrier("warm", 2).wait_timeout(Duration::ZERO).await;
+    let warm = keeper.barrier("warm", 2).limit(Duration::ZERO).wait().await;
     assert!(matches!(warm, Err(Error::TimedOut { .. })), "{warm:?}");
     let lost = bed.proxy().on(leaves("left")).times(1).swallow_reply_then_reset();
     let barrier = keeper.barrier("left", 2);
-    let left = soon("a timed wait", barrier.wait_timeout(Duration::from_millis(50))).await;
+    let left = soon("a timed wait", barrier.clone().limit(Duration::from_millis(50)).wait()).await;
     lost.fired().await;
     assert!(matches!(left, Err(Error::TimedOut { .. })), "{left:?}");
     assert_eq!(barrier.is_broken().await, Ok(true));

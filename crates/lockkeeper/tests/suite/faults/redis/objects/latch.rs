@@ -122,7 +122,7 @@ impl<'a> Checks<'a> {
     /// Loads the script, then starts counting.
     async fn of(bed: &'a Bed, keeper: &Keeper) -> Self {
         assert_eq!(
-            keeper.latch("another").wait_timeout(Duration::ZERO).await,
+            keeper.latch("another").limit(Duration::ZERO).wait().await,
             Ok(LatchEnd::Open)
         );
         let before = bed.server().calls("evalsha").await;
@@ -191,7 +191,7 @@ async fn a_last_check_without_time_left_is_no_outage() {
     let checks = Checks::of(&bed, &keeper).await;
     let late = Instant::now() + LIMIT - Duration::from_millis(100);
     let latch = keeper.latch("java");
-    let waiting = tokio::spawn(async move { latch.wait_timeout(LIMIT).await });
+    let waiting = tokio::spawn(async move { latch.limit(LIMIT).wait().await });
     bed.somebody_listens(CHANNEL).await;
     checks.come_to(2).await;
     let last_check = Matcher::scripts().when(move |request| request.at >= late);
@@ -204,6 +204,6 @@ async fn a_last_check_without_time_left_is_no_outage() {
     drop(held);
     // A longer silence is reported as unreachable.
     let _silent = bed.proxy().on(Matcher::scripts()).hold_replies();
-    let ended = soon("the end", keeper.latch("java").wait_timeout(Duration::from_millis(600))).await;
+    let ended = soon("the end", keeper.latch("java").limit(Duration::from_millis(600)).wait()).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");
 }

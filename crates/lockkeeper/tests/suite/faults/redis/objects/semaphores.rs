@@ -120,7 +120,7 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
     let zero = Duration::ZERO;
     let permit = keeper.semaphore("leased").wait(zero).acquire().await.unwrap();
     keeper.counting_semaphore("plain").wait(zero).acquire(1).await.unwrap();
-    assert_eq!(keeper.latch("open").wait_timeout(zero).await, Ok(LatchEnd::Open));
+    assert_eq!(keeper.latch("open").limit(zero).wait().await, Ok(LatchEnd::Open));
     assert!(slow.times_fired() >= 3);
     let refused = keeper.semaphore("leased").wait(zero).acquire().await;
     assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");

@@ -277,7 +277,7 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(bed: Bed)
         .nodes
         .iter()
         .enumerate()
-        .filter(|(_, node)| others(node.holders.as_deref().unwrap_or_default()))
+        .filter(|(_, node)| others(node.1.as_deref().unwrap_or_default()))
         .map(|(position, _)| position)
         .collect();
     assert_eq!(strange, [0]);
@@ -291,12 +291,12 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(bed: Bed)
         found
             .nodes
             .iter()
-            .any(|node| node.holders.as_ref().is_some_and(|holders| !holders.is_empty()))
+            .any(|node| node.1.as_ref().is_some_and(|holders| !holders.is_empty()))
     );
 
     bed.servers[1].kill();
     let found = soon("an inspection", keeper.inspect("a")).await.unwrap();
-    assert_eq!(found.nodes[1].holders, None);
+    assert_eq!(found.nodes[1].1, None);
 }
 
 async fn unsupported_objects_are_refused_before_anything_is_sent(bed: Bed) {
@@ -327,7 +327,7 @@ async fn unsupported_objects_are_refused_before_anything_is_sent(bed: Bed) {
     refused(keeper.rwlock("a").try_write().await, "turns of its readers");
     refused(keeper.election("a").try_campaign().await, "numbered alike");
     refused(keeper.latch("a").count().await, "old count");
-    refused(keeper.barrier("a", 2).state().await, "old round");
+    refused(keeper.barrier("a", 2).waiting().await, "old round");
     refused(keeper.barrier("a", 2).wait().await, "old round");
     assert_eq!(keeper.round_trips(), sent);
     assert!(

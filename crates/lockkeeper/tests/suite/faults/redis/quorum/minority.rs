@@ -83,7 +83,7 @@ async fn a_late_grant_belongs_to_the_hold(bed: Bed) {
     bed.everywhere("a", bed.servers.len()).await;
     let found = keeper.inspect("a").await.unwrap();
     for node in &found.nodes {
-        assert_eq!(node.holders.as_ref().unwrap()[0].owner, guard.owner());
+        assert_eq!(node.1.as_ref().unwrap()[0].owner, guard.owner());
     }
     // It is renewed with the others, and freed with them.
     let renewed = bed.proxies[0].on(renewals("a")).nth(2).delay_replies(ms(1));
@@ -122,8 +122,8 @@ async fn lost_answers_are_no_second_hold(bed: Bed) {
     bed.everywhere("a", bed.servers.len()).await;
     let found = keepers[1].inspect("a").await.unwrap();
     for node in &found.nodes {
-        let holders = node.holders.as_ref().unwrap();
-        assert_eq!((holders.len(), holders[0].holds), (1, 1), "{}", node.node);
+        let holders = node.1.as_ref().unwrap();
+        assert_eq!((holders.len(), holders[0].holds), (1, 1), "{}", node.0);
         assert_eq!(holders[0].owner, guard.owner());
     }
     guard.unlock().await.unwrap();

@@ -156,10 +156,10 @@ fn calls() -> Vec<(&'static str, Make)> {
             Some(guard) => freed(guard.unlock().await),
             None => Ok(()),
         };
-        "barrier": |keeper| keeper.barrier(NAME, 2).wait_timeout(Duration::ZERO).await.map(drop);
-        "barrier state": |keeper| keeper.barrier(NAME, 2).state().await.map(drop);
+        "barrier": |keeper| keeper.barrier(NAME, 2).limit(Duration::ZERO).wait().await.map(drop);
+        "barrier state": |keeper| keeper.barrier(NAME, 2).waiting().await.map(drop);
         "reset": |keeper| keeper.barrier(NAME, 2).reset().await;
-        "latch": |keeper| keeper.latch(NAME).wait_timeout(Duration::ZERO).await.map(drop);
+        "latch": |keeper| keeper.latch(NAME).limit(Duration::ZERO).wait().await.map(drop);
         "count down": |keeper| keeper.latch(NAME).count_down().await.map(drop);
         "set count": |keeper| keeper.latch(NAME).try_set_count(1).await.map(drop);
         "permits": |keeper| freed(keeper.semaphore(NAME).try_acquire().await?.unlock().await);

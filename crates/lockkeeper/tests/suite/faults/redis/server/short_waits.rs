@@ -28,7 +28,7 @@ fn calls(keeper: &Keeper, wait: Duration) -> Vec<(&'static str, Call)> {
         call!("writer", keeper.rwlock("g").wait(wait), |one| one.write()),
         call!("permit", keeper.semaphore("h").wait(wait), |one| one.acquire()),
         call!("leader", keeper.election("i").wait(wait), |one| one.campaign()),
-        call!("latch", keeper.latch("j"), |one| one.wait_timeout(wait)),
+        call!("latch", keeper.latch("j"), |one| one.limit(wait).wait()),
     ]
 }
 
