@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use lockkeeper::{Error, LossReason};
+
 use super::holder::{Held, Holder};
 use super::request::{LockRequest, LockType};
 use super::run::failed;
@@ -9,7 +11,7 @@ use super::server::resolve;
 use super::{print_error, print_verbose};
 use crate::arguments::{ElectArguments, Server};
 use crate::exit::Exit;
-use crate::supervisor::{Moment, Supervisor, Termination, Waited};
+use crate::supervisor::{Hold, HoldStatus, Moment, Supervisor, Termination, Waited};
 
 /// The pause between two terms. It lets other candidates go first, and prevents a busy loop if the command fails at
 /// once.
@@ -58,11 +60,13 @@ impl Campaign<'_> {
             Ok(holder) => holder,
             Err(problem) => return AfterTerm::End(failed(problem)),
         };
-        let mut was_held = false;
+        let (mut was_held, mut was_lost) = (false, false);
         let next = match supervisor.wait_for(&outcome) {
             Ok(Waited::Done(Ok(held))) => {
                 was_held = true;
-                self.lead(supervisor, &held)
+                let next = self.lead(supervisor, &held);
+                was_lost = matches!(held.hold.status(), HoldStatus::Lost { .. });
+                next
             }
             Ok(Waited::Done(Err(refused))) => {
                 print_error(&refused.message);
@@ -72,8 +76,12 @@ impl Campaign<'_> {
             Ok(Waited::Gone) => AfterTerm::End(failed("the campaigning thread exited unexpectedly")),
             Err(problem) => AfterTerm::End(failed(problem)),
         };
-        let released = holder.finish(true);
-        if was_held && !matches!(released, Some(Ok(_) | Err(lockkeeper::Error::Lost(_)))) {
+        let is_unconfirmed = match holder.finish(true) {
+            Some(Ok(_)) => false,
+            Some(Err(Error::Lost(reason))) => reason == LossReason::GoneOnServer && !was_lost,
+            _ => true,
+        };
+        if was_held && is_unconfirmed {
             print_error("the server did not confirm the resignation; the term will expire with its lease");
         }
         next
