@@ -22,10 +22,9 @@ async fn schedule(host: &str, term: Token) {
 async fn candidate(keeper: &Keeper, host: &str) -> Result<(), Error> {
     println!("{host} campaigns");
     let leadership = keeper.election("scheduler").candidate(host).campaign().await?;
-    let term = leadership.token();
 
     // `run` cancels the work if the leadership is lost, and resigns when the work ends.
-    leadership.run(|_hold| schedule(host, term)).await
+    leadership.run(|hold| schedule(host, hold.token())).await
 }
 
 #[tokio::main]

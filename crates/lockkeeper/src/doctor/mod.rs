@@ -31,8 +31,8 @@ impl KeeperBuilder {
     /// stored, and they neither start a quarantine nor wait for one. Without a name there are no trials.
     ///
     /// # Errors
-    /// [`Error::Invalid`], and those of [`connect`](Self::connect). If the URL names several servers, an unreachable one
-    /// is a finding, not an error.
+    /// [`Error::Invalid`], and those of [`connect`](Self::connect). If the URL names several servers, an unreachable
+    /// one is a finding, not an error.
     ///
     /// # Cancelling
     /// The trials continue in a task of the current runtime, and then clean up.

@@ -84,8 +84,8 @@ impl MultiMutex {
     ///
     /// # Errors
     /// The errors of [`Mutex::lock`](crate::Mutex::lock). [`Error::Busy`] and [`Error::WrongKind`] contain the name
-    /// that caused them, and [`Error::TimedOut`] contains all names. [`Error::Invalid`] is also returned for no names or
-    /// too many.
+    /// that caused them, and [`Error::TimedOut`] contains all names. [`Error::Invalid`] is also returned for no names
+    /// or too many.
     ///
     /// # Cancelling
     /// The caller leaves the queue. A late grant is released in the background.

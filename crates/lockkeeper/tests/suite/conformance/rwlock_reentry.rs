@@ -56,10 +56,7 @@ async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
     let reading = scope.read(&lock).await.unwrap();
     let before = keeper.round_trips();
     let refused = soon("an answer at once", scope.write(&lock)).await;
-    assert!(
-        matches!(&refused, Err(error @ Error::Invalid { what: "call", .. }) if error.to_string().contains("try_upgrade")),
-        "{refused:?}"
-    );
+    assert_invalid(refused, "holds its read lock; call try_upgrade");
     assert_eq!(keeper.round_trips(), before);
     let writer = reading.try_upgrade().await.unwrap();
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
