@@ -10,11 +10,12 @@ mod job_lock;
 mod latch;
 mod multi;
 mod mutex;
-mod options;
 mod queue_ref;
 mod rwlock;
 mod scope;
 mod semaphore;
+
+pub(crate) mod options;
 
 pub use barrier::{Barrier, BarrierRound};
 pub use blocking::BlockingGuard;

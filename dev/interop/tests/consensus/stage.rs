@@ -108,29 +108,28 @@ impl Stage {
     /// Acquires the object with Lockkeeper. A `wait` of zero makes one attempt.
     pub(crate) async fn acquire_with(self, keeper: Keeper, caller: usize, wait: Duration) -> Result<Held, Error> {
         macro_rules! held {
-            ($handle:expr, $acquire:ident, $release:ident $(, $token:ident)?) => {{
+            ($handle:expr, $acquire:ident $(, $token:ident)?) => {{
                 let guard = $handle.wait(wait).$acquire().await?;
                 Held {
                     token: None$(.or(Some(guard.$token().get())))?,
                     release: Box::pin(async move {
-                        guard.$release().await.expect("a release");
+                        guard.unlock().await.expect("a release");
                     }),
                 }
             }};
         }
         Ok(match self.object {
-            "read" => held!(keeper.rwlock(self.name), read, unlock),
-            "write" => held!(keeper.rwlock(self.name), write, unlock, token),
-            "permits" => held!(keeper.semaphore(self.name).permits(1), acquire, unlock),
+            "read" => held!(keeper.rwlock(self.name), read),
+            "write" => held!(keeper.rwlock(self.name), write, token),
+            "permits" => held!(keeper.semaphore(self.name).permits(1), acquire),
             "election" | "selector" => {
                 held!(
                     keeper.election(self.name).candidate(self.caller(caller)),
                     campaign,
-                    resign,
-                    term
+                    token
                 )
             }
-            _ => held!(keeper.mutex(self.name), lock, unlock, token),
+            _ => held!(keeper.mutex(self.name), lock, token),
         })
     }
 

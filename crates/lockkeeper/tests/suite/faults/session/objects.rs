@@ -256,13 +256,13 @@ async fn a_dead_process_breaks_its_round_and_returns_its_permits(store: Store) {
     let site = Site::on(store).await;
     let (dying, keeper) = (warm_relayed(&site, "3s").await, site.keeper().await);
     let _permit = dying.semaphore("s").permits(1).acquire().await.unwrap();
-    let (barrier, other) = (dying.barrier("b", 3), keeper.barrier("b", 3));
+    let (barrier, other) = (dying.barrier("b", 3), keeper.barrier("b", 3).limit(PATIENCE));
     let mut wait = Box::pin(barrier.wait());
     assert!(poll_immediate(&mut wait).await.is_none());
     has_waiters(&keeper, "b", 1).await;
     site.relay.hold();
     let semaphore = keeper.semaphore("s");
-    let (met, permit) = tokio::join!(other.clone().limit(PATIENCE).wait(), soon(semaphore.acquire()));
+    let (met, permit) = tokio::join!(other.wait(), soon(semaphore.acquire()));
     assert!(matches!(met, Err(Error::BarrierBroken { .. })), "{met:?}");
     assert_eq!(permit.unwrap().num_permits(), 1);
 }

@@ -57,7 +57,7 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
         assert_eq!(soon("the loss", lost).await.unwrap(), LossReason::DeadlinePassed);
     }
     let ran = soon("the end of the work", work).await.unwrap();
-    assert_eq!(ran, Err(lockkeeper::Error::Lost(LossReason::DeadlinePassed)));
+    assert_eq!(ran, Err(Error::Lost(LossReason::DeadlinePassed)));
     assert!(
         woken.elapsed() < Duration::from_secs(4),
         "reported after {:?}",
