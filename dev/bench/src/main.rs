@@ -1,53 +1,99 @@
-//! Compares Lockkeeper with the bare Redis driver and other locks, on a server that it starts.
+//! Compares Lockkeeper with other lock libraries, on servers that it starts. It prints the tables of `README.md`.
 //!
-//! `cargo run --release -p lockkeeper-bench` prints every figure with its ratio and says whether the goal is met.
+//! A [`line`](mod@line) describes one workload. The [`arena`] runs it with each [`contender`], in [`worker`]
+//! processes, and a [`table`] shows the resulting [`figure`]s.
 
-mod arguments;
-mod client;
-mod consensus;
+mod arena;
 mod contender;
+mod delay;
+mod figure;
+mod line;
 mod load;
-mod peers;
-mod processor;
-mod race;
-mod report;
-mod runner;
-mod samples;
-mod server_cost;
+mod rust_worker;
+mod server;
 mod shared_core;
-mod stage;
-mod work;
+mod table;
+mod worker;
+
+use std::time::Duration;
 
 use clap::Parser;
-use lockkeeper_testkit::RedisServer;
+use clap::builder::PossibleValuesParser;
 
-use arguments::{Arguments, Command};
-use stage::Stage;
+use self::arena::{Arena, Pace};
+use self::contender::Contender;
+use self::line::{LINES, Line};
+use self::server::{Server, Store};
+use self::table::Table;
+
+/// Compares Lockkeeper with other lock libraries, and prints the results as Markdown.
+#[derive(Debug, Parser)]
+#[command(version)]
+struct Arguments {
+    /// Use only these stores.
+    #[arg(long, value_delimiter = ',', default_value = "redis,etcd,zookeeper")]
+    stores: Vec<Store>,
+
+    /// Run only these workloads.
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(LINES.iter().map(|line| line.name)))]
+    only: Vec<String>,
+
+    /// Run only these contenders.
+    #[arg(long, value_delimiter = ',')]
+    contenders: Vec<Contender>,
+
+    /// Number of rounds; each result is their median.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
+    rounds: u16,
+
+    /// Length of one contender's turn in a round.
+    #[arg(long, value_name = "DURATION", default_value = "400ms", value_parser = humantime::parse_duration)]
+    turn: Duration,
+
+    /// How long the JVMs of a store run before the first round.
+    #[arg(long, value_name = "DURATION", default_value = "35s", value_parser = humantime::parse_duration)]
+    jvm_warm_up: Duration,
+
+    /// Serve as a worker for this contender.
+    #[arg(long, hide = true)]
+    worker: Option<Contender>,
+}
 
 fn main() {
     let arguments = Arguments::parse();
-    match arguments.command {
-        Some(Command::Child { role }) => return work::run_child(role),
-        Some(Command::Consensus(options)) => return stage::two_workers().block_on(consensus::run(&options)),
-        None => {}
+    if let Some(contender) = arguments.worker {
+        return rust_worker::serve(contender);
     }
-    let stage = Stage::new(RedisServer::start(), &arguments);
-    let mut tables = Vec::new();
-    for (name, measure) in work::ALL {
-        if !arguments.includes(name) {
-            continue;
-        }
-        eprintln!("measuring: {name}");
-        let table = measure(&stage);
-        if !arguments.markdown {
-            println!("{}", report::terminal::render(&table));
-        }
-        tables.push(table);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.expect("a runtime can be made");
+    for &store in &arguments.stores {
+        runtime.block_on(compare_on(store, &arguments));
     }
-    if arguments.markdown {
-        print!("{}", report::markdown::render(&stage, &tables));
-    } else {
-        println!("{} {}", report::summary::sentence(&tables), stage.remarks());
+}
+
+/// Runs the selected workloads on one store, and prints its table.
+async fn compare_on(store: Store, arguments: &Arguments) {
+    let is_selected = |line: &Line| arguments.only.is_empty() || arguments.only.iter().any(|name| name == line.name);
+    let mut lines: Vec<_> = LINES.iter().collect();
+    lines.retain(|line| line.stores.contains(&store) && is_selected(line));
+    if lines.is_empty() {
+        return;
     }
-    stage.server.stop();
+    let mut contenders = Contender::on(store).to_vec();
+    contenders.retain(|contender| arguments.contenders.is_empty() || arguments.contenders.contains(contender));
+    contenders.retain(|&contender| worker::build(contender));
+
+    let server = Server::start(store).await;
+    let mut table = Table::new(&server.title().await, &contenders);
+    let pace = Pace {
+        rounds: arguments.rounds,
+        turn: arguments.turn,
+    };
+    let mut arena = Arena::new(server, contenders, pace);
+    arena.warm_up_jvms(&lines, arguments.jvm_warm_up).await;
+    for line in lines {
+        eprintln!("{store:?}: {}", line.title);
+        table.add(line, &arena.measure(line).await);
+    }
+    println!("{table}");
 }

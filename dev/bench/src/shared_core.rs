@@ -10,8 +10,16 @@ pub(crate) struct SharedCore {
 }
 
 impl SharedCore {
-    /// Returns `None` on a system without `taskset`.
+    /// Prints a note and returns `None` on a system without `taskset`.
     pub(crate) fn confine(processes: Vec<u32>) -> Option<Self> {
+        let shared = Self::try_confine(processes);
+        if shared.is_none() {
+            eprintln!("measuring on all cores instead of one, because `taskset` is unavailable");
+        }
+        shared
+    }
+
+    fn try_confine(processes: Vec<u32>) -> Option<Self> {
         let status = std::fs::read_to_string("/proc/self/status").ok()?;
         let allowed = status
             .lines()

@@ -34,10 +34,8 @@ public final class CuratorDriver {
 
     public static void main(String[] arguments) throws Exception {
         CuratorFramework client = connect(arguments);
-        Contest contest = new Contest(() -> connect(arguments));
         ThreadLocal<CuratorDriver> drivers = ThreadLocal.withInitial(() -> new CuratorDriver(client));
-        Protocol.serve(request ->
-                request.method().equals("contend") ? contest.run(request) : drivers.get().perform(request));
+        Protocol.serve(request -> drivers.get().perform(request));
     }
 
     private static CuratorFramework connect(String[] arguments) throws InterruptedException {

@@ -68,10 +68,6 @@ func main() {
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Fields(lines.Text())
 		number, thread, call, name := words[0], words[1], words[2]+" "+words[3], words[4]
-		if call == "mutex contend" {
-			reply(number, contend(name, words[5:]))
-			continue
-		}
 		own, exists := contenders[[2]string{thread, name}]
 		if !exists {
 			session := newSession(client)

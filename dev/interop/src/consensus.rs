@@ -6,8 +6,6 @@
 //! - `OBJECT try PATH` returns whether it acquired the object.
 //! - `OBJECT release PATH`
 //! - `OBJECT leader PATH` returns the name of an election's leader.
-//! - `mutex contend PATH CLIENTS TASKS HOLD_MS LENGTH_MS` runs the benchmark's load. It returns three times in
-//!   nanoseconds for each hold: when it was requested, when it was granted, and when its release began.
 
 use std::env;
 use std::path::{Path, PathBuf};

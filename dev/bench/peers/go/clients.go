@@ -2,8 +2,10 @@ package main
 
 import (
 	"context"
+	"net/url"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/go-redsync/redsync/v4"
@@ -11,30 +13,35 @@ import (
 	"github.com/redis/go-redis/v9"
 	"github.com/redis/rueidis"
 	"github.com/redis/rueidis/rueidislock"
+	etcd "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
 )
+
+const lease = 30 * time.Second
 
 type acquire func() (release func())
 
 type client struct {
-	lockNamed func(name string, contended bool) acquire
+	lock func(name string, task int, contended bool) acquire
 	// Reads and writes a counter, in two round trips.
 	increment func(key string)
 	close     func()
 }
 
-var clients = map[string]func(address string, lease time.Duration) client{
+var clients = map[string]func(server *url.URL) client{
 	"redsync":     connectRedsync,
 	"rueidislock": connectRueidislock,
+	"etcd-go":     connectEtcd,
 }
 
 var background = context.Background()
 
-func connectRedsync(address string, lease time.Duration) client {
+func connectRedsync(server *url.URL) client {
 	// No task waits for a connection.
-	pool := redis.NewClient(&redis.Options{Addr: address, PoolSize: 64})
+	pool := redis.NewClient(&redis.Options{Addr: server.Host, PoolSize: 64})
 	locks := redsync.New(goredis.NewPool(pool))
 	return client{
-		lockNamed: func(name string, _ bool) acquire {
+		lock: func(name string, _ int, _ bool) acquire {
 			mutex := locks.NewMutex(name, redsync.WithExpiry(lease), redsync.WithTries(1_000))
 			release := func() { must(mutex.Unlock()) }
 			return func() func() {
@@ -53,8 +60,8 @@ func connectRedsync(address string, lease time.Duration) client {
 	}
 }
 
-func connectRueidislock(address string, lease time.Duration) client {
-	option := rueidis.ClientOption{InitAddress: []string{address}, PipelineMultiplex: -1}
+func connectRueidislock(server *url.URL) client {
+	option := rueidis.ClientOption{InitAddress: []string{server.Host}, PipelineMultiplex: -1}
 	data := must(rueidis.NewClient(option))
 	info := must(data.Do(background, data.B().Info().Build()).ToString())
 	newLocker := func(noLoop bool) rueidislock.Locker {
@@ -71,7 +78,7 @@ func connectRueidislock(address string, lease time.Duration) client {
 	// NoLoopTracking is faster, but makes the worst wait under contention several times longer. It needs Redis 7.
 	ordinary, noLoop := newLocker(false), newLocker(!strings.Contains(info, "redis_version:6."))
 	return client{
-		lockNamed: func(name string, contended bool) acquire {
+		lock: func(name string, _ int, contended bool) acquire {
 			locker := noLoop
 			if contended {
 				locker = ordinary
@@ -109,4 +116,32 @@ func acquireRueidislock(locker rueidislock.Locker, name string) (release func())
 		}
 	}
 	panic("timed out waiting for " + name)
+}
+
+func connectEtcd(server *url.URL) client {
+	connection := must(etcd.New(etcd.Config{Endpoints: []string{server.Host}}))
+	// Each task has its own session, because two mutexes of one session do not exclude each other.
+	var sessions sync.Map
+	return client{
+		lock: func(name string, task int, _ bool) acquire {
+			session, exists := sessions.Load(task)
+			if !exists {
+				session = must(concurrency.NewSession(connection, concurrency.WithTTL(int(lease.Seconds()))))
+				sessions.Store(task, session)
+			}
+			mutex := concurrency.NewMutex(session.(*concurrency.Session), server.Path+"/"+name)
+			release := func() { check(mutex.Unlock(background)) }
+			return func() func() {
+				check(mutex.Lock(background))
+				return release
+			}
+		},
+		close: func() {
+			// A session that expired later would add a write to another contender's turn.
+			for _, session := range sessions.Range {
+				check(session.(*concurrency.Session).Close())
+			}
+			check(connection.Close())
+		},
+	}
 }

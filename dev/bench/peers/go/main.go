@@ -1,10 +1,11 @@
-// Runs the benchmark's loads with redsync or rueidislock, one goroutine per task. dev/bench/src/peers.rs describes the
-// protocol.
+// Runs the benchmark's loads with the library that its argument names, one goroutine per task. dev/bench/src/worker.rs
+// describes the protocol.
 package main
 
 import (
 	"bufio"
 	"fmt"
+	"net/url"
 	"os"
 	"runtime"
 	"slices"
@@ -12,77 +13,68 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 )
 
 func main() {
-	var connected client
+	connected := client{close: func() {}}
 	for requests := bufio.NewScanner(os.Stdin); requests.Scan(); {
 		words, reply := strings.Fields(requests.Text()), ""
-		switch words[0] {
-		case "connect":
-			connected = clients[words[1]](words[2], milliseconds(words[3]))
-		case "load":
-			reply = load(connected, words[1], must(strconv.Atoi(words[2])), words[3], words[4], milliseconds(words[5]))
-		case "close":
+		if words[0] == "connect" {
 			connected.close()
-		default:
-			panic("unknown request " + words[0])
+			connected = clients[os.Args[1]](must(url.Parse(words[1])))
+		} else {
+			length, tasks := must(time.ParseDuration(words[2]+"ms")), must(strconv.Atoi(words[4]))
+			reply = load(connected, words[1], length, tasks, words[5], words[6])
 		}
 		fmt.Println("ok", reply)
 	}
 }
 
-func load(client client, name string, tasks int, names, section string, duration time.Duration) string {
-	var stop atomic.Bool
+func load(client client, name string, length time.Duration, tasks int, names, section string) string {
+	var isOver, isHeld atomic.Bool
 	var pairsInTime atomic.Int64
 	var group sync.WaitGroup
-	worst := make([]time.Duration, tasks)
-	start, processor := time.Now(), processorNanos()
+	longestWait, isShared, start := make([]time.Duration, tasks), names == "One", time.Now()
 	for task := range tasks {
 		group.Go(func() {
 			own := name
-			if names != "One" {
+			if !isShared {
 				own += ":" + strconv.Itoa(task)
 			}
-			acquire, counter := client.lockNamed(own, names == "One" && tasks > 1), own+":counter"
+			acquire, counter := client.lock(own, task, isShared && tasks > 1), own+":counter"
 			for pair := 0; ; pair++ {
 				if names == "Fresh" {
-					acquire = client.lockNamed(own+":"+strconv.Itoa(pair), false)
+					acquire = client.lock(own+":"+strconv.Itoa(pair), task, false)
 				}
-				asked := time.Now()
+				requested := time.Now()
 				release := acquire()
-				worst[task] = max(worst[task], time.Since(asked))
+				longestWait[task] = max(longestWait[task], time.Since(requested))
+				if isShared && isHeld.Swap(true) {
+					panic("two holders")
+				}
 				switch section {
 				case "Yield":
 					runtime.Gosched()
 				case "TwoRoundTrips":
 					client.increment(counter)
 				}
+				if isShared {
+					isHeld.Store(false)
+				}
 				release()
-				if stop.Load() {
+				if isOver.Load() {
 					pairsInTime.Add(int64(pair))
 					return
 				}
 			}
 		})
 	}
-	time.Sleep(duration)
-	stop.Store(true)
+	time.Sleep(length)
+	isOver.Store(true)
 	elapsed := time.Since(start)
 	group.Wait()
-	return fmt.Sprintf("%d %d %d %d", pairsInTime.Load(), elapsed, processorNanos()-processor, slices.Max(worst))
-}
-
-func processorNanos() int64 {
-	var usage syscall.Rusage
-	check(syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
-	return usage.Utime.Nano() + usage.Stime.Nano()
-}
-
-func milliseconds(word string) time.Duration {
-	return must(time.ParseDuration(word + "ms"))
+	return fmt.Sprintf("%d %d %d", pairsInTime.Load(), elapsed, slices.Max(longestWait))
 }
 
 // Any error ends the program, because it would invalidate the measurement.

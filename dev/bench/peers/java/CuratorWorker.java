@@ -1,0 +1,36 @@
+import java.net.URI;
+import org.apache.curator.framework.CuratorFramework;
+import org.apache.curator.framework.CuratorFrameworkFactory;
+import org.apache.curator.framework.recipes.locks.InterProcessMutex;
+import org.apache.curator.retry.ExponentialBackoffRetry;
+
+/** The worker for Curator's mutex. */
+public final class CuratorWorker extends Worker {
+    private CuratorFramework client;
+    private String root;
+
+    public static void main(String[] arguments) {
+        new CuratorWorker().serve();
+    }
+
+    @Override
+    void connect(URI url) throws InterruptedException {
+        if (client != null) {
+            client.close();
+        }
+        root = url.getPath();
+        client = CuratorFrameworkFactory.newClient(
+                url.getAuthority(), LEASE_MS, LEASE_MS, new ExponentialBackoffRetry(100, 3));
+        client.start();
+        client.blockUntilConnected();
+    }
+
+    @Override
+    Lock lock(String object, String name) {
+        InterProcessMutex mutex = new InterProcessMutex(client, root + "/" + name);
+        return () -> {
+            mutex.acquire();
+            return mutex::release;
+        };
+    }
+}

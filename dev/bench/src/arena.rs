@@ -1,0 +1,133 @@
+//! Runs the contenders in alternating rounds, so that background load affects them equally.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crate::contender::Contender;
+use crate::delay::delayed;
+use crate::figure::{Figure, Figures};
+use crate::line::Line;
+use crate::server::{Server, Store};
+use crate::shared_core::SharedCore;
+use crate::worker::Worker;
+
+/// The figures of each contender in one round.
+pub(crate) type Round = BTreeMap<Contender, Figures>;
+
+/// How long a line is measured.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pace {
+    pub(crate) rounds: u16,
+    /// The time of each contender in each round.
+    pub(crate) turn: Duration,
+}
+
+/// A server and the contenders that use it.
+#[derive(Debug)]
+pub(crate) struct Arena {
+    /// A worker lives as long as the arena, because a JVM is slow to warm up.
+    workers: BTreeMap<Contender, Vec<Worker>>,
+    server: Server,
+    pace: Pace,
+    turns: u32,
+}
+
+impl Arena {
+    pub(crate) fn new(server: Server, contenders: Vec<Contender>, pace: Pace) -> Self {
+        let start = |contender| (contender, vec![Worker::start(contender)]);
+        Self {
+            workers: contenders.into_iter().map(start).collect(),
+            server,
+            pace,
+            turns: 0,
+        }
+    }
+
+    /// Lets the JVMs compile the code for these lines. ZooKeeper is one too, and sees other requests from each library.
+    pub(crate) async fn warm_up_jvms(&mut self, lines: &[&Line], length: Duration) {
+        let mut turns = Vec::new();
+        for contender in Vec::from_iter(self.workers.keys().copied()) {
+            if contender.needs_jvm() || self.server.store() == Store::ZooKeeper {
+                self.connect(contender, 1, &self.server.url(self.server.address()))
+                    .await;
+                turns.extend(
+                    lines
+                        .iter()
+                        .filter(|line| line.admits(contender))
+                        .map(|line| (contender, line)),
+                );
+            }
+        }
+        let start = Instant::now();
+        for &(contender, line) in turns.iter().cycle().take_while(|_| start.elapsed() < length) {
+            self.turn(contender, line, self.pace.turn).await;
+        }
+    }
+
+    /// Runs all rounds of a line, each starting with a different contender.
+    pub(crate) async fn measure(&mut self, line: &Line) -> Vec<Round> {
+        let mut contenders = Vec::from_iter(self.workers.keys().copied());
+        contenders.retain(|&contender| line.admits(contender));
+        let _shared_core = line.shares_core.then(|| {
+            let workers = self.workers.values().flatten().map(Worker::pid);
+            SharedCore::confine(workers.chain(self.server.pid()).collect())
+        });
+        let address = self.server.address();
+        let url = self
+            .server
+            .url(line.delay.map_or(address, |delay| delayed(address, delay)));
+        for &contender in &contenders {
+            self.connect(contender, line.processes, &url).await;
+            // The first pairs open connections and load scripts.
+            self.turn(contender, line, self.pace.turn / 4).await;
+        }
+        let mut rounds = Vec::new();
+        for first in 0..usize::from(self.pace.rounds) {
+            let mut round = Round::new();
+            for &contender in contenders.iter().cycle().skip(first).take(contenders.len()) {
+                round.insert(contender, self.turn(contender, line, self.pace.turn).await);
+            }
+            rounds.push(round);
+        }
+        rounds
+    }
+
+    /// Gives the contender exactly `processes` workers, each with a new client.
+    async fn connect(&mut self, contender: Contender, processes: usize, url: &str) {
+        let workers = self.workers.entry(contender).or_default();
+        workers.resize_with(processes, || Worker::start(contender));
+        for worker in workers {
+            worker.connect(url).await;
+        }
+    }
+
+    /// Runs the load in all workers of a contender at once, on names that were not used before.
+    async fn turn(&mut self, contender: Contender, line: &Line, length: Duration) -> Figures {
+        self.turns += 1;
+        let (name, before) = (format!("bench:{}", self.turns), self.server.totals().await);
+        let workers = self.workers.entry(contender).or_default();
+        for worker in workers.iter_mut() {
+            worker.start_load(&name, length, line.load);
+        }
+        let (mut pairs, mut rate, mut longest_wait) = (0.0, 0.0, 0.0);
+        for worker in workers {
+            let outcome = worker.outcome().await;
+            pairs += outcome.pairs_in_time + f64::from(line.load.tasks);
+            rate += outcome.pairs_in_time / outcome.elapsed_ns * 1e9;
+            longest_wait = outcome.longest_wait_ns.max(longest_wait);
+        }
+        let mut figures = self.server.totals().await;
+        for (figure, total) in &mut figures {
+            *total = (*total - before[figure]) / pairs;
+        }
+        figures.extend([(Figure::Rate, rate), (Figure::LongestWait, longest_wait / 1e6)]);
+        // Keys from this turn would slow the next contender down.
+        figures.extend(
+            self.server
+                .flush()
+                .await
+                .map(|bytes| (Figure::BytesLeft, (bytes / pairs).round())),
+        );
+        figures
+    }
+}

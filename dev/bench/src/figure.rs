@@ -1,0 +1,62 @@
+//! What is measured, and the statistics over the rounds.
+
+use std::collections::BTreeMap;
+
+/// One measured quantity. The server's costs are per pair of lock and unlock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Figure {
+    Rate,
+    LongestWait,
+    /// The processor time of the server's process.
+    ServerTime,
+    /// The memory that keys occupy after the last unlock.
+    BytesLeft,
+    Requests,
+    /// The writes that the server commits to its log.
+    Writes,
+}
+
+/// The figures of one contender in one round.
+pub(crate) type Figures = BTreeMap<Figure, f64>;
+
+impl Figure {
+    pub(crate) const fn title(self) -> &'static str {
+        match self {
+            Self::Rate => "pairs/s",
+            Self::LongestWait => "longest wait, ms",
+            Self::ServerTime => "server, µs",
+            Self::BytesLeft => "bytes left",
+            Self::Requests => "requests",
+            Self::Writes => "writes",
+        }
+    }
+
+    /// The better of two values.
+    pub(crate) fn better(self, one: f64, other: f64) -> f64 {
+        if self == Self::Rate {
+            one.max(other)
+        } else {
+            one.min(other)
+        }
+    }
+}
+
+/// The middle value, if there is any.
+pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
+    let mut values = Vec::from_iter(values);
+    values.sort_by(f64::total_cmp);
+    let last = values.len().checked_sub(1)?;
+    Some(f64::midpoint(values[last / 2], values[last.div_ceil(2)]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::median;
+
+    #[test]
+    fn the_median_is_the_middle() {
+        assert_eq!(median([]), None);
+        assert_eq!(median([3.0, 9.0, 1.0]), Some(3.0));
+        assert_eq!(median([4.0, 1.0, 2.0, 9.0]), Some(3.0));
+    }
+}

@@ -1,0 +1,120 @@
+//! Drives a process that runs loads with one contender.
+//!
+//! The workers in Go and Java are in `dev/bench/peers`, and this program is its own worker for Rust. A worker reads one
+//! request per line, and replies with a line that starts with `ok`. Any error ends it, and so do two holders at once.
+//!
+//! - `connect URL` replaces the client by a new one. Leases and sessions last 30 s.
+//! - `load NAME MILLISECONDS OBJECT TASKS NAMES SECTION` runs a [`Load`] on `NAME`, or on names that start with it. The
+//!   reply has the three numbers of an [`Outcome`].
+
+use std::process::Command;
+use std::time::Duration;
+
+use lockkeeper_testkit::Process;
+
+use crate::contender::Contender;
+use crate::load::Load;
+
+const PEERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/run");
+
+/// How long a reply may take beyond the length of the load.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What a worker reports of a load.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outcome {
+    /// The pairs that ended before the time was up. Each task ends one more afterwards.
+    pub(crate) pairs_in_time: f64,
+    pub(crate) elapsed_ns: f64,
+    pub(crate) longest_wait_ns: f64,
+}
+
+/// Builds a contender's worker if necessary. Prints a note and returns false if that fails.
+pub(crate) fn build(contender: Contender) -> bool {
+    let build = || Command::new(PEERS).args(["build", &contender.argument()]).status();
+    let is_built = contender.is_in_rust() || build().is_ok_and(|status| status.success());
+    if !is_built {
+        let tools = if contender.needs_jvm() {
+            "JDK 17 and Maven"
+        } else {
+            "Go"
+        };
+        eprintln!(
+            "skipping {}, because its build failed; it needs {tools}",
+            contender.title()
+        );
+    }
+    is_built
+}
+
+/// A worker process. Dropping it kills the process.
+#[derive(Debug)]
+pub(crate) struct Worker {
+    process: Process,
+    /// An idle JVM is frozen, so that its compiler and collector do not slow the other contenders down.
+    freezes: bool,
+    load_length: Duration,
+}
+
+impl Worker {
+    pub(crate) fn start(contender: Contender) -> Self {
+        let (program, verb) = if contender.is_in_rust() {
+            (
+                std::env::current_exe().expect("this program knows its path"),
+                "--worker",
+            )
+        } else {
+            (PEERS.into(), "start")
+        };
+        Self {
+            process: Process::start(program, [verb, &contender.argument()]).expect("a worker starts"),
+            freezes: contender.needs_jvm(),
+            load_length: Duration::ZERO,
+        }
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.process.pid()
+    }
+
+    pub(crate) async fn connect(&mut self, url: &str) {
+        self.send(&format!("connect {url}"));
+        self.reply(REPLY_TIMEOUT).await;
+    }
+
+    /// Returns at once, so that several workers can run together.
+    pub(crate) fn start_load(&mut self, name: &str, length: Duration, load: Load) {
+        self.load_length = length;
+        self.send(&format!("load {name} {} {load}", length.as_millis()));
+    }
+
+    /// Waits for the end of the load.
+    pub(crate) async fn outcome(&mut self) -> Outcome {
+        let reply = self.reply(self.load_length + REPLY_TIMEOUT).await;
+        let numbers: Vec<_> = reply.split(' ').filter_map(|word| word.parse().ok()).collect();
+        let [pairs_in_time, elapsed_ns, longest_wait_ns] = numbers[..] else {
+            panic!("unexpected reply from a worker: {reply:?}");
+        };
+        Outcome {
+            pairs_in_time,
+            elapsed_ns,
+            longest_wait_ns,
+        }
+    }
+
+    fn send(&mut self, request: &str) {
+        if self.freezes {
+            self.process.thaw();
+        }
+        self.process.write_line(request).expect("the worker runs");
+    }
+
+    async fn reply(&mut self, limit: Duration) -> String {
+        let reply = self.process.line_starting_with("ok", limit).await;
+        let reply = reply.expect("the worker replies");
+        if self.freezes {
+            self.process.freeze();
+        }
+        reply
+    }
+}
