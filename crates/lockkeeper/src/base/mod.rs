@@ -10,3 +10,10 @@ pub(crate) mod pattern;
 pub(crate) mod process;
 pub(crate) mod task;
 pub(crate) mod token;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex, ignoring poison: guards must still be released while a panic unwinds.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -95,21 +95,6 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Runs all work that is due, and returns the current time.
-    ///
-    /// The embedded engine has no thread, so it expires and renews leases here. Other engines only read the clock.
-    fn settle(&self) -> Moment {
-        Moment::of(&**self.clock())
-    }
-
-    /// Announces a renewal that is due at this time, for engines that run renewals in [`settle`](Self::settle).
-    fn expect(&self, _due: Moment) {}
-
-    /// Whether every step completes in its first poll, and so needs no runtime.
-    fn is_immediate(&self) -> bool {
-        false
-    }
-
     /// Batch key for renewals: holds with the same key are renewed in one step.
     ///
     /// Separate steps keep a slow shard from delaying the others. A single server needs only one key.

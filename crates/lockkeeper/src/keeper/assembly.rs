@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
+use super::manual_clock::ManualClock;
 use super::{Keeper, KeeperBuilder};
 use crate::base::clock::{Clock, SystemClock};
 use crate::base::process::ProcessId;
@@ -14,7 +15,6 @@ use crate::engine::diagnosis::Diagnosis;
 use crate::error::Error;
 use crate::service::Core;
 use crate::service::executor::Executor;
-use crate::service::manual_clock::ManualClock;
 
 impl KeeperBuilder {
     /// Validates the configuration and creates the keeper, without waiting for any server.
@@ -41,7 +41,7 @@ impl KeeperBuilder {
 
     pub(super) fn assemble(mut self, engine: Arc<dyn Engine>, executor: Executor, response_limit: Duration) -> Keeper {
         self.settings.response_limit = response_limit;
-        let core = Core::of_process(self.process, engine, executor, self.settings);
+        let core = Core::new(self.process, engine, executor, self.settings);
         core.executor.spawn(Arc::clone(&core.renewal).drive());
         Keeper::new(core, None, self.flush)
     }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Keeper;
-use crate::backend::embedded::EmbeddedEngine;
 use crate::backend::redis::TrialLog;
 use crate::base::clock::Clock;
 use crate::base::process::ProcessId;
@@ -141,16 +140,6 @@ impl KeeperBuilder {
     pub const fn record_process(mut self, record: bool) -> Self {
         self.settings.records_process = record;
         self
-    }
-
-    /// Creates a keeper with an embedded engine. See [`Keeper::embedded`].
-    #[must_use]
-    pub fn embedded(self) -> Keeper {
-        let engine = match self.clock {
-            Some(clock) => EmbeddedEngine::on(clock),
-            None => EmbeddedEngine::new(),
-        };
-        Keeper::on_embedded(Arc::new(engine), self.settings, self.flush)
     }
 
     /// Connects to the deployment at `url`. See [`Keeper::connect`].

@@ -8,10 +8,9 @@ use futures_util::future::{BoxFuture, OptionFuture};
 
 use super::Keeper;
 use crate::base::task;
-use crate::error::LossReason;
 use crate::service::Core;
 use crate::service::in_flight::TaskCount;
-use crate::service::wait_queue::WaitQueue;
+use crate::service::wait_queue::{ClosingQueue, ReleaseOutcome};
 
 /// The result of [`Keeper::close`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -97,16 +96,7 @@ impl Keeper {
             let core = &self.core;
             let deadline = core.clock_now().plus(limit);
             core.mark_closed();
-            let mut closing = Vec::new();
-            let queues = core.queues.all();
-            // Dismiss all waiters first, so that no released lock is handed to one of them.
-            queues.iter().for_each(|queue| queue.dismiss());
-            for queue in queues {
-                let (attempting, releasing) = queue.release_all(&LossReason::KeeperClosed);
-                if attempting || releasing {
-                    closing.push(ClosingQueue { queue, releasing });
-                }
-            }
+            let mut closing = ClosingQueue::close_all(core);
             let session_closed = core.engine.has_sessions().then(|| {
                 let (shared, mut closing) = (Arc::clone(core), closing.clone());
                 // This task outlasts the call. The releases go first, because they may have periods to revoke.
@@ -121,49 +111,28 @@ impl Keeper {
             };
             let timed_out = core.timeout_at(deadline, closed).await.is_none();
             // A name can have several queues, and is freed only if none of them is unconfirmed.
-            let mut is_confirmed = BTreeMap::new();
-            for ClosingQueue { queue, releasing } in &closing {
-                if queue.is_in_flight() || queue.is_unconfirmed() {
-                    is_confirmed.insert(queue.target.name.as_str(), false);
-                } else if *releasing && !queue.had_nothing() {
-                    is_confirmed.entry(queue.target.name.as_str()).or_insert(true);
-                }
+            let mut outcomes = BTreeMap::new();
+            for queue in &closing {
+                let outcome = outcomes.entry(queue.name()).or_insert(ReleaseOutcome::NothingHeld);
+                *outcome = queue.outcome().max(*outcome);
             }
             let names = |wanted| {
-                let matching = is_confirmed.iter().filter(|(_, confirmed)| **confirmed == wanted);
+                let matching = outcomes.iter().filter(|(_, outcome)| **outcome == wanted);
                 matching.map(|(name, _)| (*name).to_owned()).collect()
             };
             CloseReport {
-                freed: names(true),
-                unconfirmed: names(false),
+                freed: names(ReleaseOutcome::Freed),
+                unconfirmed: names(ReleaseOutcome::Unconfirmed),
                 timed_out,
             }
         })
     }
 }
 
-/// A queue that had requests in flight when the keeper closed.
-#[derive(Clone)]
-struct ClosingQueue {
-    queue: Arc<WaitQueue>,
-    /// Whether the queue had a hold to release.
-    releasing: bool,
-}
-
 /// Waits until no attempt or release is in flight.
 async fn settled(core: &Core, closing: &mut [ClosingQueue]) {
-    /// Attempts do not signal their end, which keeps them cheap. So closing polls for it.
-    const POLL_INTERVAL: Duration = Duration::from_millis(5);
-    for ClosingQueue { queue, releasing } in closing {
-        loop {
-            let (is_attempting, is_releasing) = queue.release_all(&LossReason::KeeperClosed);
-            *releasing |= is_releasing;
-            if !is_attempting && !is_releasing {
-                break;
-            }
-            // This timer also fires while a manual clock does not move.
-            core.timer(core.clock_now().plus(POLL_INTERVAL)).await;
-        }
+    for queue in closing {
+        queue.settle().await;
     }
     core.barrier_waits.settled().await;
     core.revocations.settled().await;

@@ -5,9 +5,11 @@ mod blocking;
 mod builder;
 mod closing;
 mod credentials;
+mod embedded;
 mod force;
 mod inspection;
 mod lazy;
+mod manual_clock;
 mod redis;
 mod scan;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
@@ -21,10 +23,10 @@ use closing::FlushOnDrop;
 
 use crate::backend::embedded::EmbeddedEngine;
 use crate::error::Error;
-use crate::service::executor::Executor;
-use crate::service::{Core, Settings};
+use crate::service::Core;
 pub use builder::KeeperBuilder;
 pub use closing::CloseReport;
+pub use manual_clock::ManualClock;
 pub use scan::Scan;
 pub use stats::Stats;
 
@@ -58,24 +60,6 @@ struct KeeperExtras {
 }
 
 impl Keeper {
-    /// Creates a keeper with an in-process engine that behaves like a server.
-    ///
-    /// The keeper is bound to the tokio runtime in which it is created, and uses that runtime's clock. Outside a
-    /// runtime, it uses the system clock. The guide's chapter on [testing](crate::guide::testing) shows how to control
-    /// the time.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// let keeper = lockkeeper::Keeper::embedded();
-    /// let guard = keeper.mutex("seat:12").try_lock().await?;
-    /// assert!(keeper.mutex("seat:12").try_lock().await.is_err());
-    /// # drop(guard); Ok::<(), lockkeeper::Error>(()) }).unwrap();
-    /// ```
-    #[must_use]
-    pub fn embedded() -> Self {
-        Self::builder().embedded()
-    }
-
     /// Connects to the deployment at `url`.
     ///
     /// - One server: `redis://user:password@host:port/database`, `rediss://` for TLS, or `unix:///path?db=1`
@@ -107,39 +91,6 @@ impl Keeper {
     /// Returns a builder for a keeper with custom settings.
     pub fn builder() -> KeeperBuilder {
         KeeperBuilder::default()
-    }
-
-    /// Creates another keeper on the same embedded engine.
-    ///
-    /// It acts like a second process on the same server, which is useful in tests. Returns `None` if this keeper is not
-    /// embedded.
-    ///
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// let first = lockkeeper::Keeper::embedded();
-    /// let second = first.embedded_peer().unwrap();
-    /// let guard = first.mutex("seat:12").lock().await?;
-    /// assert!(second.mutex("seat:12").try_lock().await.is_err());
-    /// # drop(guard); Ok::<(), lockkeeper::Error>(()) }).unwrap();
-    /// ```
-    #[must_use]
-    pub fn embedded_peer(&self) -> Option<Self> {
-        let engine = self.extras.embedded.clone()?;
-        Some(Self::on_embedded(engine, self.core.settings.clone(), None))
-    }
-
-    pub(crate) fn on_embedded(engine: Arc<EmbeddedEngine>, settings: Settings, flush: Option<Duration>) -> Self {
-        let executor = match tokio::runtime::Handle::try_current() {
-            Ok(handle) => Executor::shared(handle),
-            Err(_) => Executor::thread_or_panic(),
-        };
-        let core = Core::new(Arc::<EmbeddedEngine>::clone(&engine), executor, settings);
-        if core.manual_clock.is_some() {
-            engine.disable_timed_turns();
-        }
-        let renewal = Arc::downgrade(&core.renewal);
-        engine.enroll(renewal);
-        Self::new(core, Some(engine), flush)
     }
 
     fn new(core: Arc<Core>, embedded: Option<Arc<EmbeddedEngine>>, flush: Option<Duration>) -> Self {

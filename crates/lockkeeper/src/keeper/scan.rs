@@ -148,7 +148,6 @@ impl Scan {
             };
             let core = &self.keeper.core;
             core.check_open()?;
-            core.engine.settle();
             let limit = core.settings.response_limit;
             let page = core.engine.list(cursor.clone(), pattern.as_str(), limit).await;
             let (keys, next) = page.map_err(|error| error.into_nameless_error("listing"))?;

@@ -344,6 +344,7 @@ mod tests {
     use crate::backend::embedded::EmbeddedEngine;
     use crate::backend::embedded::tests::Foreign;
     use crate::base::name::Name;
+    use crate::base::process::ProcessId;
     use crate::engine::MUTEX;
     use crate::object::options::Options;
     use crate::service::executor::Executor;
@@ -352,7 +353,12 @@ mod tests {
     async fn a_handoff_after_a_long_sleep_or_a_failed_request_must_be_confirmed() {
         let server = Arc::new(EmbeddedEngine::new());
         let executor = Executor::shared(tokio::runtime::Handle::current());
-        let core = Core::new(Arc::<EmbeddedEngine>::clone(&server), executor, Settings::default());
+        let core = Core::new(
+            ProcessId::random(),
+            Arc::<EmbeddedEngine>::clone(&server),
+            executor,
+            Settings::default(),
+        );
         let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
         let request = Options::default().waiting().unwrap();
         let [holder, waiter] = [(); 2].map(|()| Arc::new(Attempt::new(&core, &target, &request, 1)));

@@ -1,6 +1,7 @@
 //! The runtime for a keeper's background tasks.
 
 use std::sync::Arc;
+use std::time::Duration;
 use std::{io, thread};
 
 use futures_util::FutureExt;
@@ -8,6 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
+use tokio::time::Sleep;
 
 /// Runs renewals, revocations and dispatchers.
 ///
@@ -18,6 +20,8 @@ use tokio::task::JoinHandle;
 pub(crate) struct Executor {
     handle: Handle,
     stop: Option<Arc<Notify>>,
+    /// Whether requests need no runtime, so that a task can begin on the thread that spawns it.
+    is_eager: bool,
 }
 
 impl Executor {
@@ -33,6 +37,7 @@ impl Executor {
         Ok(Self {
             handle,
             stop: Some(stop),
+            is_eager: false,
         })
     }
 
@@ -46,7 +51,31 @@ impl Executor {
 
     /// Uses an existing runtime.
     pub(crate) fn shared(handle: Handle) -> Self {
-        Self { handle, stop: None }
+        Self {
+            handle,
+            stop: None,
+            is_eager: false,
+        }
+    }
+
+    /// The executor of an embedded keeper: the current runtime, or a thread if there is none.
+    pub(crate) fn embedded() -> Self {
+        let mut executor = Handle::try_current().map_or_else(|_| Self::thread_or_panic(), Self::shared);
+        executor.is_eager = true;
+        executor
+    }
+
+    /// A tokio timer. Outside a runtime, this executor drives it.
+    pub(crate) fn sleep(&self, span: Duration) -> Sleep {
+        let _context = Handle::try_current().is_err().then(|| self.handle.enter());
+        tokio::time::sleep(span)
+    }
+
+    /// Spawns a task that mostly ends with its first request. An eager executor tries to finish it at once.
+    pub(super) fn spawn_short(&self, mut task: BoxFuture<'static, ()>) {
+        if !self.is_eager || (&mut task).now_or_never().is_none() {
+            self.handle.spawn(task);
+        }
     }
 
     pub(crate) fn handle(&self) -> &Handle {
@@ -63,6 +92,7 @@ impl Executor {
         let successor = Self {
             handle: self.handle.clone(),
             stop: self.stop.take(),
+            is_eager: self.is_eager,
         };
         self.spawn(work.map(|()| drop(successor)));
     }

@@ -10,45 +10,38 @@ pub(crate) mod executor;
 pub(crate) mod hold;
 mod holder_lookup;
 pub(crate) mod in_flight;
-pub(crate) mod manual_clock;
 pub(crate) mod meters;
 pub(crate) mod operation;
 pub(crate) mod parking;
 mod processes;
-mod renewal;
+pub(crate) mod renewal;
 pub(crate) mod retry;
+pub(crate) mod time;
 pub(crate) mod wait_queue;
 pub(crate) mod waiting;
 pub(crate) mod watch;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::task::JoinHandle;
-use tokio::time::Sleep;
 
 use self::executor::Executor;
 use self::holder_lookup::HolderLookup;
 use self::in_flight::{CleanUpWindow, InFlightReleases, TaskCount};
-use self::manual_clock::ManualClock;
 use self::meters::Meters;
 use self::processes::{OwnRecord, ProcessCache};
 use self::renewal::Renewal;
+use self::time::{RealTime, Timebase};
 use self::wait_queue::QueueRegistry;
 use crate::base::clock::Moment;
+use crate::base::lock;
 use crate::base::owner::OwnerSource;
 use crate::base::process::ProcessId;
 use crate::engine::{Engine, Target};
 use crate::error::Error;
-
-/// The longest sleep between two readings of the deadline clock.
-///
-/// Timers stop while the machine is suspended, but that clock does not. After a resume, the client notices a passed
-/// deadline within this time.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that all handles of one keeper share.
 #[derive(Debug)]
@@ -67,8 +60,7 @@ pub(crate) struct Core {
     holder_lookups: Mutex<Vec<HolderLookup>>,
     /// The tasks that run work for `carry`.
     pub(crate) carried: Arc<TaskCount>,
-    /// Replaces tokio's timers, if the engine runs on it.
-    pub(crate) manual_clock: Option<ManualClock>,
+    time: Arc<dyn Timebase>,
     releases: Arc<InFlightReleases>,
     /// For the releases of holds. Other processes may be waiting, so abandoned attempts must not delay them.
     hold_clean_up: CleanUpWindow,
@@ -152,24 +144,21 @@ impl Default for Settings {
 }
 
 impl Core {
-    pub(crate) fn new(engine: Arc<dyn Engine>, executor: Executor, settings: Settings) -> Arc<Self> {
-        Self::of_process(ProcessId::random(), engine, executor, settings)
+    /// Creates a core in real time.
+    pub(crate) fn new(id: ProcessId, engine: Arc<dyn Engine>, executor: Executor, settings: Settings) -> Arc<Self> {
+        let time = Arc::new(RealTime(Arc::clone(engine.clock())));
+        Self::in_time(time, id, engine, executor, settings)
     }
 
-    /// Like [`new`](Self::new), for an engine that already knows the id of its keeper.
-    pub(crate) fn of_process(
+    pub(crate) fn in_time(
+        time: Arc<dyn Timebase>,
         id: ProcessId,
         engine: Arc<dyn Engine>,
         executor: Executor,
-        mut settings: Settings,
+        settings: Settings,
     ) -> Arc<Self> {
-        let manual_clock = ManualClock::of(&**engine.clock());
-        if manual_clock.is_some() {
-            // A test does not know of these pauses, so it would not advance the clock past them.
-            (settings.yield_time, settings.expiry_delay_ms) = (Duration::ZERO, 0);
-        }
-        let core = Arc::new(Self {
-            renewal: Renewal::new(Arc::clone(&engine), settings.response_limit),
+        Arc::new(Self {
+            renewal: Renewal::new(Arc::clone(&engine), Arc::clone(&time), settings.response_limit),
             engine,
             settings,
             executor,
@@ -180,7 +169,7 @@ impl Core {
             process_cache: Mutex::default(),
             holder_lookups: Mutex::default(),
             carried: Arc::default(),
-            manual_clock,
+            time,
             releases: Arc::default(),
             hold_clean_up: CleanUpWindow::new(),
             attempt_clean_up: CleanUpWindow::new(),
@@ -188,16 +177,12 @@ impl Core {
             owners: OwnerSource::of(id),
             meters: Arc::new(Meters::new()),
             closed: SetOnce::new(),
-        });
-        if let Some(clock) = &core.manual_clock {
-            clock.add_core(&core);
-        }
-        core
+        })
     }
 
-    /// Reads the deadline clock. The embedded engine first runs the renewals that are due.
+    /// Reads the deadline clock. In virtual time, this first runs the renewals that are due.
     pub(crate) fn now(&self) -> Moment {
-        self.engine.settle()
+        self.time.now()
     }
 
     /// Reads the deadline clock without side effects.
@@ -208,10 +193,7 @@ impl Core {
     /// Sleeps until the deadline clock reaches `moment`, never less. Works on any thread.
     pub(crate) async fn sleep_until(&self, moment: Moment) {
         while self.clock_now() < moment {
-            match &self.manual_clock {
-                Some(clock) => clock.timer(moment).await,
-                None => self.timer(moment).await,
-            }
+            self.time.timer(moment, &self.executor).await;
         }
     }
 
@@ -222,17 +204,6 @@ impl Core {
             output = work => Some(output),
             () = self.sleep_until(moment) => None,
         }
-    }
-
-    /// A tokio timer for `moment` that may fire early. Outside a runtime, the keeper's executor drives it.
-    pub(crate) fn timer(&self, moment: Moment) -> Sleep {
-        let mut span = moment.since(self.clock_now());
-        // The embedded engine uses the runtime's clock, so timers never fall behind it.
-        if !self.engine.is_immediate() {
-            span = span.min(CLOCK_CHECK_INTERVAL);
-        }
-        let _context = Handle::try_current().is_err().then(|| self.executor.handle().enter());
-        tokio::time::sleep(span)
     }
 
     /// When a lease of `lease_ms` has certainly expired, if no further request is sent for it.
@@ -289,17 +260,12 @@ impl Drop for Core {
     }
 }
 
-/// Locks a mutex, ignoring poison: guards must still be released while a panic unwinds.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Runs a closure when dropped. Futures use it to clean up when they are cancelled.
 #[must_use = "the closure runs as soon as this is dropped"]
-struct OnDrop<F: FnOnce()>(Option<F>);
+pub(crate) struct OnDrop<F: FnOnce()>(Option<F>);
 
 impl<F: FnOnce()> OnDrop<F> {
-    const fn new(action: F) -> Self {
+    pub(crate) const fn new(action: F) -> Self {
         Self(Some(action))
     }
 

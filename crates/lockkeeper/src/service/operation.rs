@@ -58,7 +58,6 @@ pub(crate) async fn ask_once<S: TypedStep>(
     wanted: ObjectKind,
 ) -> Result<S::Reply, Error> {
     core.check_open()?;
-    core.engine.settle();
     let limit = core.settings.response_limit;
     let answer = core.engine.ask(Lane::Foreground, step, limit).await;
     Ok(answer.map_err(|error| error.into_error_of(doing, name, wanted))?.reply)

@@ -53,8 +53,8 @@ fn park_on(executor: &Executor, core: Option<&Core>, poll: &mut dyn FnMut(&mut C
         woken: AtomicBool::new(false),
         is_polling: AtomicBool::new(true),
     });
-    if let Some(clock) = core.and_then(|core| core.manual_clock.as_ref()) {
-        clock.add_thread(&parked);
+    if let Some(core) = core {
+        core.time.add_thread(&parked);
     }
     let waker = Waker::from(Arc::clone(&parked));
     while poll(&mut Context::from_waker(&waker)).is_pending() {
@@ -68,7 +68,7 @@ fn park_on(executor: &Executor, core: Option<&Core>, poll: &mut dyn FnMut(&mut C
     }
 }
 
-pub(super) struct ParkedThread {
+pub(crate) struct ParkedThread {
     thread: Thread,
     woken: AtomicBool,
     is_polling: AtomicBool,
@@ -76,7 +76,7 @@ pub(super) struct ParkedThread {
 
 impl ParkedThread {
     /// Whether this is another thread, which polls its future or is about to.
-    pub(super) fn is_busy_elsewhere(&self) -> bool {
+    pub(crate) fn is_busy_elsewhere(&self) -> bool {
         let is_busy = self.woken.load(Ordering::Acquire) || self.is_polling.load(Ordering::Acquire);
         is_busy && self.thread.id() != thread::current().id()
     }
@@ -93,7 +93,7 @@ impl Wake for ParkedThread {
 ///
 /// A task has a limited cooperative budget, while `spawn_blocking` and `block_in_place` have no limit. So this function
 /// tries to exhaust the budget, and then restores it.
-pub(super) fn check_may_block() -> Result<(), Error> {
+pub(crate) fn check_may_block() -> Result<(), Error> {
     /// More than tokio's budget for one poll.
     const MAX_PROBES: usize = 256;
     if Handle::try_current().is_err() {

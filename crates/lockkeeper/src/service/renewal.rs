@@ -9,8 +9,8 @@ use futures_util::FutureExt;
 use tokio::sync::Notify;
 
 use super::hold::{AtomicMoment, Hold};
-use super::{CLOCK_CHECK_INTERVAL, lock};
-use crate::backend::embedded::{EmbeddedEngine, ScheduledWork};
+use super::lock;
+use super::time::{CLOCK_CHECK_INTERVAL, Timebase};
 use crate::base::clock::Moment;
 use crate::engine::{Answer, Engine, Lane, Renew, Renewed, StepError};
 use crate::error::LossReason;
@@ -29,11 +29,12 @@ type BatchAnswer = Result<Answer<Vec<Result<Renewed, StepError>>>, StepError>;
 
 /// The renewal schedule of one keeper.
 ///
-/// It has two drivers. For Redis, [`drive`](Self::drive) runs on the keeper's thread. The embedded engine instead runs
-/// the due renewals before each step.
+/// It has two drivers. In real time, [`drive`](Self::drive) runs on the keeper's thread. Virtual time instead calls
+/// [`renew_at`](Self::renew_at) for each due time that it passes.
 #[derive(Debug)]
 pub(crate) struct Renewal {
     engine: Arc<dyn Engine>,
+    time: Arc<dyn Timebase>,
     response_limit: Duration,
     /// The holds in order of their due time; see [`key_of`].
     holds: Mutex<BTreeMap<(Moment, u64), Arc<Hold>>>,
@@ -46,10 +47,11 @@ pub(crate) struct Renewal {
 }
 
 impl Renewal {
-    pub(super) fn new(engine: Arc<dyn Engine>, response_limit: Duration) -> Arc<Self> {
+    pub(super) fn new(engine: Arc<dyn Engine>, time: Arc<dyn Timebase>, response_limit: Duration) -> Arc<Self> {
         Arc::new(Self {
             can_fail_over: engine.failovers().is_some(),
             engine,
+            time,
             response_limit,
             holds: Mutex::default(),
             failovers: AtomicU64::new(0),
@@ -137,7 +139,7 @@ impl Renewal {
             self.wake.notify_one();
         }
         drop(holds);
-        self.engine.expect(due);
+        self.time.expect_renewal(due);
     }
 
     /// Decides when the driver wakes next.
@@ -258,17 +260,17 @@ impl Renewal {
     fn clock_now(&self) -> Moment {
         Moment::of(&**self.engine.clock())
     }
-}
 
-impl ScheduledWork for Renewal {
-    fn next_due(&self) -> Option<Moment> {
+    /// When the next hold is due.
+    pub(crate) fn next_due(&self) -> Option<Moment> {
         lock(&self.holds).keys().next().map(|(due, _)| *due)
     }
 
-    fn run_due(&self, at: Moment, engine: &EmbeddedEngine) {
+    /// Renews holds that are due at the time `at`, with a step that completes at once.
+    pub(crate) fn renew_at(&self, at: Moment, perform: impl FnOnce(Vec<Renew>) -> BatchAnswer) {
         let batch = self.take_due(at, |_| Duration::ZERO);
         if !batch.is_empty() {
-            self.apply(&batch, engine.perform_at(at, steps(&batch, at)), at);
+            self.apply(&batch, perform(steps(&batch, at)), at);
         }
     }
 }
@@ -318,7 +320,9 @@ fn next_due(hold: &Hold, sent: Moment) -> Moment {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backend::embedded::EmbeddedEngine;
     use crate::base::name::Name;
+    use crate::base::process::ProcessId;
     use crate::engine::{MUTEX, Target};
     use crate::object::options::Options;
     use crate::service::attempt::Attempt;
@@ -328,6 +332,7 @@ mod tests {
     /// A core whose schedule has no driver.
     fn core() -> Arc<Core> {
         Core::new(
+            ProcessId::random(),
             Arc::new(EmbeddedEngine::new()),
             Executor::thread_or_panic(),
             Settings::default(),

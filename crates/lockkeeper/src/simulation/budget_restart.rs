@@ -11,6 +11,7 @@ use super::survives;
 use super::world::Scenario;
 use crate::backend::embedded::EmbeddedEngine;
 use crate::base::name::Name;
+use crate::base::process::ProcessId;
 use crate::engine::{ForceRelease, MUTEX};
 use crate::object::options::Options;
 use crate::service::executor::Executor;
@@ -36,7 +37,12 @@ async fn is_handed_off_after_a_forced_unlock(plan: Plan, later: Duration) -> boo
     let mut settings = Settings::default();
     (settings.handoff.time, settings.response_limit) = (BUDGET, BUDGET * 5 / 2);
     let engine = Arc::new(FaultyConnection::new(&server, &traffic));
-    let core = Core::new(engine, Executor::shared(Handle::current()), settings);
+    let core = Core::new(
+        ProcessId::random(),
+        engine,
+        Executor::shared(Handle::current()),
+        settings,
+    );
     let queue = core.queue(&MUTEX, Name::new("seat").unwrap());
     let [direct, first, second, _third] = [(); 4].map(|()| {
         let queue = Arc::clone(&queue);

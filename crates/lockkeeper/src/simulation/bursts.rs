@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::network::{FaultyConnection, Network, Plan, Traffic};
 use crate::backend::embedded::EmbeddedEngine;
 use crate::base::name::Name;
+use crate::base::process::ProcessId;
 use crate::engine::{FAIR_MUTEX, MUTEX, ObjectSpec, READER};
 use crate::error::Error;
 use crate::object::options::Options;
@@ -25,7 +26,12 @@ fn client() -> (Arc<Core>, Arc<Traffic>) {
     let server = Arc::new(EmbeddedEngine::new());
     let traffic = Traffic::new(&server, &Plan::default(), Network::default());
     let engine = Arc::new(FaultyConnection::new(&server, &traffic));
-    let core = Core::new(engine, Executor::shared(Handle::current()), Settings::default());
+    let core = Core::new(
+        ProcessId::random(),
+        engine,
+        Executor::shared(Handle::current()),
+        Settings::default(),
+    );
     (core, traffic)
 }
 
@@ -63,7 +69,7 @@ async fn live_callers_overtake_the_clean_up() {
         sleep(ROUND_TRIP).await;
         assert!(core.queues.all().iter().all(|queue| {
             let is_dropped_guard = queue.target.name.as_str() == BURST.to_string();
-            !(is_dropped_guard && queue.is_in_flight())
+            !(is_dropped_guard && queue.is_releasing())
         }));
 
         // These names are the last to be cleaned up.

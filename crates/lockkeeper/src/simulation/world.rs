@@ -12,6 +12,7 @@ use crate::backend::embedded::EmbeddedEngine;
 use crate::base::clock::Moment;
 use crate::base::lease::Lease;
 use crate::base::name::Name;
+use crate::base::process::ProcessId;
 use crate::engine::{Action, Engine, Inspect, ObjectSpec, Operation, SEMAPHORE};
 use crate::object::options::Options;
 use crate::service::executor::Executor;
@@ -81,7 +82,12 @@ impl Scenario {
         for number in 0..3 {
             let connection = Arc::new(FaultyConnection::new(&server, &traffic));
             let engine: Arc<dyn Engine> = Arc::<FaultyConnection>::clone(&connection);
-            let core = Core::new(engine, Executor::shared(Handle::current()), self.settings.clone());
+            let core = Core::new(
+                ProcessId::random(),
+                engine,
+                Executor::shared(Handle::current()),
+                self.settings.clone(),
+            );
             core.executor.spawn(Arc::clone(&core.renewal).drive());
             let client = Client {
                 number,

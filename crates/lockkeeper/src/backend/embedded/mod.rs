@@ -102,6 +102,21 @@ impl EmbeddedEngine {
         self.timeline.enroll(work);
     }
 
+    /// Announces that scheduled work is due at this time.
+    pub(crate) fn expect(&self, due: Moment) {
+        self.timeline.expect(due);
+    }
+
+    /// Runs all work that is due, and returns the time reached.
+    pub(crate) fn settle(&self) -> Moment {
+        let now = Moment::of(&*self.clock);
+        if self.timeline.advance_to(now, self) {
+            now
+        } else {
+            self.state().reached
+        }
+    }
+
     /// Performs a step at its due time. Only [`ScheduledWork::run_due`] calls this.
     pub(crate) fn perform_at<S: TypedStep>(&self, at: Moment, step: S) -> Result<Answer<S::Reply>, StepError> {
         self.run(step.into(), |reached| reached.max(at))?.of::<S>()
@@ -244,25 +259,8 @@ impl Engine for EmbeddedEngine {
         self.signals.subscribe(&target.channel_of(topic))
     }
 
-    fn expect(&self, due: Moment) {
-        self.timeline.expect(due);
-    }
-
-    fn is_immediate(&self) -> bool {
-        true
-    }
-
     fn hands_off(&self) -> bool {
         true
-    }
-
-    fn settle(&self) -> Moment {
-        let now = Moment::of(&*self.clock);
-        if self.timeline.advance_to(now, self) {
-            now
-        } else {
-            self.state().reached
-        }
     }
 
     fn round_trips(&self) -> u64 {

@@ -13,7 +13,7 @@ use crate::base::clock::Moment;
 ///
 /// The engine has no thread, so it runs due work before any later step or query.
 pub(crate) trait ScheduledWork: fmt::Debug + Send + Sync {
-    /// The earliest time at which work is due. After it becomes earlier, call `Engine::expect`.
+    /// The earliest time at which work is due. After it becomes earlier, call [`EmbeddedEngine::expect`].
     fn next_due(&self) -> Option<Moment>;
 
     /// Runs some or all of the work due at `at`, using [`EmbeddedEngine::perform_at`].

@@ -1,19 +1,26 @@
-//! Hedged requests: a step is sent again on another connection if its first connection stays silent.
+//! Hedged requests: a step is repeated on another connection if its first connection stays silent.
 //!
-//! A firewall can drop a connection without a reset, and the client cannot distinguish that from a slow server. So the
-//! client keeps waiting for the first reply while it sends the same request on another connection. It uses whichever
-//! reply arrives first. The repeat is harmless, because each request carries an owner id or an idempotency key.
+//! A firewall can drop a connection without a reset, and the client cannot distinguish that from a slow server. So it
+//! does not give up on the first request:
+//!
+//! 1. The client sends the step, and waits for as long as any replies arrive on that connection.
+//! 2. Once the connection has been silent for the *hedge delay*, the client also repeats the step on a new one. It does
+//!    so again after pauses that double.
+//! 3. The first reply to any of these requests is the result.
+//!
+//! A repeat is harmless, because each request carries an owner id or an idempotency key.
 
 use std::ops::Deref;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Either, select};
+use futures_util::future::ready;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::confirming::{ConfirmingPool, PoolCheckout};
 use super::connection::Connection;
@@ -26,8 +33,6 @@ use crate::engine::{
 
 type HedgeResult = Result<Answer, StepError>;
 
-type PendingReply<'a> = Pin<&'a mut (dyn Future<Output = HedgeResult> + Send + 'a)>;
-
 /// Performs one step within `limit`.
 pub(super) async fn perform(
     reconnecting: &Arc<ReconnectingConnection>,
@@ -35,113 +40,151 @@ pub(super) async fn perform(
     step: &Step,
     limit: Duration,
 ) -> HedgeResult {
-    let until = Instant::now() + limit;
-    let confirming = confirming.and_then(|pool| Some((pool, pool.slots_for(step)?)));
-    let route = StepRoute {
+    let hedge = HedgedStep {
+        step,
         reconnecting,
-        confirming,
-        urgency: match step {
-            Step::Renew(_) => Urgency::Renewal,
-            _ => Urgency::Ordinary,
-        },
+        confirming: confirming.and_then(|pool| Some((pool, pool.slots_for(step)?))),
+        until: Instant::now() + limit,
     };
-    let connection = route.connection(until).await?;
-    request(route, connection, step, route.hedge_delay(step, limit), until).await
-}
-
-/// Sends a step and waits for the reply. If the connection is silent for `delay`, also sends it on others.
-async fn request(
-    route: StepRoute<'_>,
-    connection: StepConnection<'_>,
-    step: &Step,
-    delay: Duration,
-    until: Instant,
-) -> HedgeResult {
-    let sent = Instant::now();
-    let replied = {
-        let mut reply = pin!(send(&connection, step, until));
-        let mut now = sent;
-        loop {
-            let replies = connection.replies();
-            if let Ok(outcome) = timeout_at(until.min(now + delay), &mut reply).await {
-                break Some((outcome, true));
-            }
-            now = Instant::now();
-            if now >= until {
-                break None;
-            }
-            if connection.replies() == replies {
-                let is_repeated = AtomicBool::new(false);
-                let others = request_elsewhere(route, connection.id, step, delay, until, &is_repeated);
-                break timeout_at(until, first_reply(reply, others, &is_repeated).boxed())
-                    .await
-                    .ok();
+    let delay = hedge.delay(limit);
+    let connection = hedge.first_connection().await?;
+    let (id, shared, sent) = (connection.id, connection.shared(), Instant::now());
+    let replies = || shared.as_ref().map(|connection| connection.replies());
+    let mut first = pin!(hedge.request(connection));
+    let mut now = sent;
+    while now < hedge.until {
+        let replies_before = replies();
+        if let Ok(result) = timeout_at(hedge.until.min(now + delay), &mut first).await {
+            return result;
+        }
+        now = Instant::now();
+        if now < hedge.until && replies() == replies_before {
+            match hedge.race(first, id, delay).boxed().await {
+                Some(result) => return result,
+                None => break,
             }
         }
-    };
-    let (outcome, is_own_reply) = replied.unwrap_or_else(|| {
-        // Measured up to the limit rather than now, because a busy client notices the timeout late.
-        let silence = connection.server.silence(until - sent);
-        (Err(StepError::possible(Cause::NoReply("answer", silence))), false)
-    });
-    if is_own_reply && !is_unanswered(&outcome) {
-        connection.check_in();
     }
-    outcome
+    // Measured up to the limit rather than now, because a busy client notices the timeout late.
+    let silence = reconnecting.server.silence(hedge.until - sent);
+    Err(StepError::possible(Cause::NoReply("answer", silence)))
 }
 
-/// Sends the step on other connections until one replies. The caller cancels it at `until`.
-///
-/// The future is boxed because each of these requests is hedged in turn.
-fn request_elsewhere<'a>(
-    route: StepRoute<'a>,
-    silent: u64,
+/// A step, and where it gets its connections from.
+struct HedgedStep<'a> {
     step: &'a Step,
-    delay: Duration,
+    reconnecting: &'a Arc<ReconnectingConnection>,
+    /// Set if replicas must confirm the step.
+    confirming: Option<(&'a ConfirmingPool, &'a Semaphore)>,
     until: Instant,
-    is_repeated: &'a AtomicBool,
-) -> BoxFuture<'a, HedgeResult> {
-    Box::pin(async move {
-        loop {
-            if let Some(connection) = route.another(silent, until).await {
-                is_repeated.store(true, Ordering::Relaxed);
-                let outcome = request(route, connection, step, delay * 2, until).await;
-                if !is_unanswered(&outcome) {
-                    return outcome;
+}
+
+impl<'a> HedgedStep<'a> {
+    /// How long the first connection may be silent. Another one must still fit into the limit, and into the lease.
+    fn delay(&self, limit: Duration) -> Duration {
+        let useful = match self.step {
+            Step::Acquire(acquire) => limit.min(Duration::from_millis(acquire.lease)),
+            // A second request could release a lock that another owner acquired in between.
+            Step::ForceRelease(_) => return limit,
+            // A second request would report that another participant broke the round.
+            Step::Operate(operation) if operation.action == Action::Barrier(BarrierAction::Leave) => return limit,
+            _ => limit,
+        };
+        match self.confirming {
+            // The reply waits for the replicas, and nothing else uses the connection meanwhile.
+            Some(_) => useful * 2 / 3,
+            None => (useful / 4).clamp(MIN_HEDGE_DELAY, NO_REPLY_AFTER),
+        }
+    }
+
+    /// Sends the step once. A connection whose request is never answered gets probed or closed when it is dropped.
+    async fn request(&self, connection: StepConnection<'a>) -> HedgeResult {
+        let result = send(&connection, self.step, self.until).await;
+        if !is_unanswered(&result) {
+            connection.check_in();
+        }
+        result
+    }
+
+    /// Races the first request against repeats. Returns `None` at the time limit.
+    async fn race(
+        &self,
+        first: impl Future<Output = HedgeResult>,
+        silent_id: u64,
+        delay: Duration,
+    ) -> Option<HedgeResult> {
+        let outstanding = AtomicUsize::new(1);
+        let repeats = self.repeats(silent_id, delay, &outstanding);
+        let mut results = pin!(stream::select(stream::once(first), repeats));
+        let mut result = timeout_at(self.until, results.next()).await.ok()??;
+        // A release that finds nothing proves nothing while another request may have released the lock.
+        while let Ok(Answer {
+            reply: Reply::Released(released @ Released::NotThere),
+            ..
+        }) = &mut result
+            && outstanding.fetch_sub(1, Ordering::Relaxed) > 1
+        {
+            match timeout_at(self.until.min(Instant::now() + MIN_HEDGE_DELAY), results.next()).await {
+                Ok(Some(Ok(next))) => result = Ok(next),
+                _ => *released = Released::Unclear,
+            }
+        }
+        Some(result)
+    }
+
+    /// Sends the repeats, and counts them in `sent`. Yields their replies.
+    fn repeats<'b>(&'b self, silent_id: u64, delay: Duration, sent: &'b AtomicUsize) -> BoxStream<'b, HedgeResult> {
+        let requests = self.other_connections(silent_id, delay).map(|connection| {
+            sent.fetch_add(1, Ordering::Relaxed);
+            self.request(connection)
+        });
+        // A broken connection decides nothing while the first request is pending.
+        let results = requests.buffer_unordered(usize::MAX);
+        results.filter(|result| ready(!is_unanswered(result))).boxed()
+    }
+
+    /// Yields a connection for each repeat: the first at once, the others after pauses that double.
+    fn other_connections(&self, silent_id: u64, delay: Duration) -> impl Stream<Item = StepConnection<'a>> {
+        stream::unfold((silent_id, Duration::ZERO), move |(last_id, pause)| async move {
+            sleep(pause).await;
+            loop {
+                match self.connection_instead_of(last_id).await {
+                    Some(connection) => {
+                        let next = (connection.id, delay.max(pause * 2));
+                        return Some((connection, next));
+                    }
+                    None => sleep(delay).await,
                 }
             }
-            sleep(delay).await;
-        }
-    })
-}
-
-/// Returns the first reply, and whether it belongs to the first request.
-async fn first_reply(
-    first: PendingReply<'_>,
-    mut others: BoxFuture<'_, HedgeResult>,
-    is_repeated: &AtomicBool,
-) -> (HedgeResult, bool) {
-    match select(first, others.as_mut()).await {
-        Either::Left((outcome, others)) if is_repeated.load(Ordering::Relaxed) => {
-            (resolve_release(outcome, others).await, true)
-        }
-        Either::Left((outcome, _)) => (outcome, true),
-        Either::Right((outcome, first)) => (resolve_release(outcome, first).await, false),
+        })
     }
-}
 
-/// Interprets [`Released::NotThere`] for a release that was sent twice.
-///
-/// The other request may have released the lock, and its reply may still be in flight.
-async fn resolve_release(outcome: HedgeResult, other: PendingReply<'_>) -> HedgeResult {
-    let mut answer = outcome?;
-    if let Reply::Released(released @ Released::NotThere) = &mut answer.reply {
-        match timeout(MIN_HEDGE_DELAY, other).await {
-            Ok(Ok(other)) => return Ok(other),
-            _ => *released = Released::Unclear,
+    async fn first_connection(&self) -> Result<StepConnection<'a>, StepError> {
+        if let Some((pool, slots)) = self.confirming {
+            return Ok(StepConnection::Pooled(Box::new(
+                pool.checkout(slots, self.until).boxed().await?,
+            )));
+        }
+        let connection = self.reconnecting.connection_with(self.urgency(), self.until).await?;
+        Ok(StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
+    }
+
+    /// Returns a new connection, or `None` if connecting failed or the silent one replied to a ping.
+    async fn connection_instead_of(&self, silent_id: u64) -> Option<StepConnection<'a>> {
+        if let Some((pool, _)) = self.confirming {
+            return Some(StepConnection::Pooled(Box::new(pool.checkout_new().await.ok()?)));
+        }
+        let reconnect = self.reconnecting.reconnect(Some(silent_id), self.urgency(), self.until);
+        let connection = reconnect.await.ok().filter(|connection| connection.id != silent_id)?;
+        Some(StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
+    }
+
+    const fn urgency(&self) -> Urgency {
+        match self.step {
+            Step::Renew(_) => Urgency::Renewal,
+            _ => Urgency::Ordinary,
         }
     }
-    Ok(answer)
 }
 
 /// Sends a step once. The rarer steps are boxed, because each request copies a future of the largest size.
@@ -174,62 +217,6 @@ fn is_unanswered(outcome: &HedgeResult) -> bool {
     }
 }
 
-/// Where one step gets its connections from.
-#[derive(Clone, Copy)]
-struct StepRoute<'a> {
-    reconnecting: &'a Arc<ReconnectingConnection>,
-    /// Set if replicas must confirm the step.
-    confirming: Option<(&'a ConfirmingPool, &'a Semaphore)>,
-    urgency: Urgency,
-}
-
-impl<'a> StepRoute<'a> {
-    /// How long the first connection may be silent. Another one must still fit into the limit, and into the lease.
-    fn hedge_delay(self, step: &Step, limit: Duration) -> Duration {
-        let useful = match step {
-            Step::Acquire(acquire) => limit.min(Duration::from_millis(acquire.lease)),
-            // A second request could release a lock that another owner acquired in between.
-            Step::ForceRelease(_) => return limit,
-            // A second request would report that another participant broke the round.
-            Step::Operate(operation) if operation.action == Action::Barrier(BarrierAction::Leave) => return limit,
-            _ => limit,
-        };
-        match self.confirming {
-            // The reply waits for the replicas, and nothing else uses the connection meanwhile.
-            Some(_) => useful * 2 / 3,
-            None => (useful / 4).clamp(MIN_HEDGE_DELAY, NO_REPLY_AFTER),
-        }
-    }
-
-    async fn connection(self, until: Instant) -> Result<StepConnection<'a>, StepError> {
-        match self.confirming {
-            Some((pool, slots)) => pool
-                .checkout(slots, until)
-                .boxed()
-                .await
-                .map(Box::new)
-                .map(StepConnection::Pooled),
-            None => {
-                let connection = self.reconnecting.connection_with(self.urgency, until).await?;
-                Ok(StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
-            }
-        }
-    }
-
-    /// Returns another connection, or `None` if connecting failed or the silent one replied after all.
-    async fn another(self, silent: u64, until: Instant) -> Option<StepConnection<'a>> {
-        if let Some((pool, _)) = self.confirming {
-            return pool.checkout_new().await.ok().map(Box::new).map(StepConnection::Pooled);
-        }
-        let connection = self
-            .reconnecting
-            .reconnect(Some(silent), self.urgency, until)
-            .await
-            .ok()?;
-        (connection.id != silent).then(|| StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
-    }
-}
-
 /// A connection that carries one request of a step.
 enum StepConnection<'a> {
     Shared(Checkout<'a>),
@@ -237,6 +224,14 @@ enum StepConnection<'a> {
 }
 
 impl StepConnection<'_> {
+    /// The connection, if other requests use it too and their replies show that it is alive.
+    fn shared(&self) -> Option<Arc<Connection>> {
+        match self {
+            Self::Shared(checkout) => Some(Arc::clone(checkout)),
+            Self::Pooled(_) => None,
+        }
+    }
+
     fn check_in(self) {
         match self {
             Self::Shared(checkout) => checkout.check_in(),

@@ -29,7 +29,7 @@ type ConnectResult = Result<Arc<Connection>, StepError>;
 /// A silent connection may be dead, or its server may be slow. To find out, the client pings it while it opens another
 /// connection, and keeps the one that replies first.
 pub(super) struct ReconnectingConnection {
-    server: Arc<Server>,
+    pub(super) server: Arc<Server>,
     pub(super) runtime: Handle,
     state: RwLock<ReconnectState>,
 }

@@ -40,7 +40,6 @@ pub(super) fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<Obs
     Box::pin(async move {
         let (core, target) = (&queue.core, &queue.target);
         core.check_open()?;
-        core.engine.settle();
         let until = core.clock_now().plus(core.settings.unreachable_after);
         let inspect = || Inspect(target.name.clone());
         let answer = tokio::select! {

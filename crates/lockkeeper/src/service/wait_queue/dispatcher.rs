@@ -149,10 +149,6 @@ impl Dispatcher {
 
     /// Suspends the polling of a fair waiter that is not the first of its process.
     fn leave_polling_to_first(&self, state: &mut QueueState, seen: Option<Seen>) {
-        // On a manual clock, waiters enqueue at the same server time, so the first of them is unknown.
-        if self.queue.core.manual_clock.is_some() {
-            return;
-        }
         // The state is locked, so a first waiter that leaves now resumes the polling afterwards.
         if let Some(seen) = seen.filter(|_| self.position.as_ref().is_some_and(|own| !own.is_first())) {
             state.suspend_polling(seen);

@@ -9,6 +9,7 @@
 //!
 //! [`state`] makes the decisions, without I/O. The other modules carry them out.
 
+mod closing;
 mod conversion;
 mod dispatcher;
 mod guard;
@@ -29,9 +30,12 @@ use tokio::sync::Notify;
 use tokio::task::coop::cooperative;
 use tracing::Instrument;
 
+pub(crate) use self::closing::ClosingQueue;
 pub(crate) use self::guard::GuardInner;
 use self::poll_order::PollOrder;
+use self::registry::QueueKey;
 pub(crate) use self::registry::QueueRegistry;
+pub(crate) use self::state::ReleaseOutcome;
 use self::state::{Admission, QueueState};
 use self::waiter::LocalWaiter;
 use super::attempt::{Attempt, AttemptOutcome, Budget, Grant, Request};
@@ -48,8 +52,7 @@ use crate::error::{Error, LossReason};
 pub(crate) struct WaitQueue {
     pub(crate) core: Arc<Core>,
     pub(crate) target: Arc<Target>,
-    /// 0 for the shared queue of the object; unique for the private queue of one caller.
-    serial: u64,
+    key: QueueKey,
     state: Mutex<QueueState>,
     /// Wakes the dispatcher.
     changed: Notify,
@@ -67,7 +70,7 @@ impl WaitQueue {
         let queue = if self.target.spec.has_local_queue() || request.budget == Budget::Try {
             Arc::clone(self)
         } else {
-            self.core.private_queue(&self.target)
+            self.private()
         };
         let result = queue.acquire_from(request, started).instrument(span).await;
         // If the keeper closed meanwhile, this drops the guard and so releases it.
@@ -236,6 +239,16 @@ impl WaitQueue {
                 held_by: self.core.last_seen_holder(&self.target),
             }),
         }
+    }
+
+    /// The holds, and the number of callers that are waiting for one.
+    pub(crate) fn users(&self) -> (Vec<Arc<Hold>>, usize) {
+        lock(&self.state).users()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_releasing(&self) -> bool {
+        lock(&self.state).is_releasing()
     }
 
     fn busy_error(&self, member: usize, time_left: Option<Duration>) -> Error {

@@ -22,7 +22,7 @@ const CALLERS_PER_FREE_LOCK: u32 = 32;
 #[derive(Debug, Default)]
 pub(super) struct PollOrder {
     /// Their private queues, by the server time of their enqueuing and their serial number.
-    waiters: Mutex<BTreeMap<(u64, u64), Arc<WaitQueue>>>,
+    waiters: Mutex<BTreeMap<(u64, Option<u64>), Arc<WaitQueue>>>,
     callers: AtomicU32,
 }
 
@@ -36,7 +36,7 @@ impl PollOrder {
 /// One waiter's position in the [`PollOrder`]. Dropping the first makes the next waiter poll.
 pub(super) struct PollPosition {
     shared: Arc<WaitQueue>,
-    key: (u64, u64),
+    key: (u64, Option<u64>),
     /// How soon after the drop the next waiter polls.
     pub(super) next_poll: Duration,
 }
@@ -45,13 +45,15 @@ impl PollPosition {
     /// Adds the waiter of a private queue, which the server enqueued at `server_time`.
     pub(super) fn new(queue: &Arc<WaitQueue>, server_time: u64) -> Self {
         let shared = queue.shared();
-        let (key, next_poll) = ((server_time, queue.serial), FIRST_POLL_DELAY);
+        let (key, next_poll) = ((server_time, queue.key.caller), FIRST_POLL_DELAY);
         lock(&shared.poll_order.waiters).insert(key, Arc::clone(queue));
         Self { shared, key, next_poll }
     }
 
+    /// Whether no waiter was enqueued earlier. Any of those with the same time may be the first, so they all poll.
     pub(super) fn is_first(&self) -> bool {
-        lock(&self.shared.poll_order.waiters).keys().next() == Some(&self.key)
+        let waiters = lock(&self.shared.poll_order.waiters);
+        waiters.keys().next().is_some_and(|first| first.0 == self.key.0)
     }
 
     /// Makes all waiters poll after the first has failed to, so that each of them reports the failure in time.
@@ -67,12 +69,15 @@ impl Drop for PollPosition {
     fn drop(&mut self) {
         let mut waiters = lock(&self.shared.poll_order.waiters);
         let _removed = waiters.remove(&self.key);
-        let next = waiters.first_key_value().filter(|(key, _)| **key > self.key);
-        let next = next.map(|(_, queue)| Arc::clone(queue));
+        let first = waiters
+            .keys()
+            .next()
+            .map(|key| key.0)
+            .filter(|first| *first > self.key.0);
+        let next = waiters.iter().take_while(|(key, _)| Some(key.0) == first);
+        let next: Vec<_> = next.map(|(_, queue)| Arc::clone(queue)).collect();
         drop(waiters);
-        if let Some(next) = next {
-            resume_polling(&next, self.next_poll);
-        }
+        next.iter().for_each(|queue| resume_polling(queue, self.next_poll));
     }
 }
 

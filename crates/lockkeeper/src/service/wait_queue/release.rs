@@ -168,7 +168,7 @@ impl Revocation {
         let core = Arc::clone(&self.queue.core);
         let running = core.revocations.begin();
         let first = core.releases.begin(&self.release.target, core.clock_now());
-        let mut task = FutureExt::boxed(async move {
+        let task = FutureExt::boxed(async move {
             let core = Arc::clone(&self.queue.core);
             let window = if self.is_of_hold {
                 &core.hold_clean_up
@@ -191,10 +191,7 @@ impl Revocation {
             self.report(None);
             drop(running);
         });
-        // The embedded engine replies at once, so one poll finishes the task without a runtime.
-        if !core.engine.is_immediate() || (&mut task).now_or_never().is_none() {
-            core.executor.handle().spawn(task);
-        }
+        core.executor.spawn_short(task);
     }
 
     /// Sends the release once. Returns when to repeat it, or `None` if the result is final.

@@ -7,7 +7,7 @@ use super::steps::Stage;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::{
-    Acquire, Acquired, Action, Busy, Engine, FAIR_MUTEX, HandoffMessage, MUTEX, Operation, PLAIN_MUTEX, Release,
+    Acquire, Acquired, Action, Busy, FAIR_MUTEX, HandoffMessage, MUTEX, Operation, PLAIN_MUTEX, Release,
     Released, Subscription, Target, Topic, Waiting,
 };
 

@@ -7,7 +7,7 @@
 //! So the client writes a key with a random name, and looks for it with scripts that other keys route. Only if all of
 //! them find it does one server have all keys. Each connection does this before it first combines names.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout};
 use super::Connection;
 use crate::backend::recipes::script::{Script, ScriptCall};
 use crate::backend::redis::slot::slot_of;
+use crate::base::lock;
 use crate::engine::{Cause, StepError, Target};
 use crate::error::Refusal;
 
@@ -171,10 +172,6 @@ pub(super) fn cross_slot() -> StepError {
 /// Whether a request was refused because its names cannot share a script.
 pub(in crate::backend::redis) fn is_cross_slot(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Refused(Refusal::Slot, detail) if detail.starts_with(CROSS_SLOT))
-}
-
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn probe_key(number: u64) -> String {

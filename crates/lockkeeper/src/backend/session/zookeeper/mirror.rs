@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::mem::take;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -17,6 +17,7 @@ use zookeeper_client::{AddWatchMode, Client, EventType, PersistentWatcher, Stat}
 
 use super::error::{DriverResult, if_present};
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE};
+use crate::base::lock;
 use crate::base::task;
 
 /// A mirror and its watch end after this time without a read, or after twice that.
@@ -171,8 +172,4 @@ impl ChildMirror {
         self.stat = *stat;
         (usize::try_from(stat.num_children) == Ok(self.children.len())).then_some(self)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -49,8 +49,8 @@ pub(super) struct QueueState {
     /// The number of releases in flight.
     releasing: u32,
     releasing_since: Moment,
-    /// The result of the last release since the last grant; `Some(None)` if the server never confirmed it.
-    pub(super) last_release: Option<Option<Released>>,
+    /// The result of the last release since the last grant.
+    pub(super) last_release: Option<ReleaseOutcome>,
     /// The failures since the last grant or refusal.
     failures: Option<FailureStreak>,
     backoff: Backoff,
@@ -365,9 +365,11 @@ impl QueueState {
     pub(super) fn released(&mut self, reply: Option<Released>, settings: &Settings, now: Moment) {
         self.releasing = self.releasing.saturating_sub(1);
         // Revoking a mere waiter must not hide the result of releasing a hold.
-        if reply != Some(Released::NotThere) || self.last_release.is_none() {
-            self.last_release = Some(reply);
-        }
+        self.last_release = match reply {
+            Some(Released::NotThere) => self.last_release.or(Some(ReleaseOutcome::NothingHeld)),
+            Some(_) => Some(ReleaseOutcome::Freed),
+            None => Some(ReleaseOutcome::Unconfirmed),
+        };
         if let Some(Released::Freed { receivers }) = reply {
             let is_subscribed = self.dispatcher.live_channel().is_some();
             self.yielding.freed(receivers, is_subscribed, settings, now);
@@ -381,9 +383,22 @@ impl QueueState {
         self.yielding.until(self.dispatcher.signals(), now)
     }
 
-    /// Whether an attempt may still be granted, and whether a release is in flight.
-    pub(super) const fn in_flight(&self) -> (bool, bool) {
-        let is_attempting = self.dispatcher.is_running || self.direct_attempts > 0;
-        (is_attempting, self.releasing > 0)
+    /// Whether an attempt may still be granted.
+    pub(super) const fn is_attempting(&self) -> bool {
+        self.dispatcher.is_running || self.direct_attempts > 0
     }
+
+    pub(super) const fn is_releasing(&self) -> bool {
+        self.releasing > 0
+    }
+}
+
+/// How a release ended. A later variant says more about a name than an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ReleaseOutcome {
+    /// There was no hold, as when the release only removed a waiter.
+    NothingHeld,
+    Freed,
+    /// The server refused the release, or has not replied.
+    Unconfirmed,
 }

@@ -199,7 +199,8 @@ impl Model {
         let is_running = !matches!(self.dispatcher, Task::Stopped);
         self.check(is_running || self.waiters.is_empty(), "waiters have a dispatcher");
         let in_flight = (is_running || !self.sent.is_empty(), self.releases > 0);
-        self.check(self.bench.state.in_flight() == in_flight, "all requests are counted");
+        let counted = (self.bench.state.is_attempting(), self.bench.state.is_releasing());
+        self.check(counted == in_flight, "all requests are counted");
     }
 
     fn arrive(&mut self, waits: bool) {

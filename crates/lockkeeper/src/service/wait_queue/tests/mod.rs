@@ -12,6 +12,7 @@ use super::waiter::LocalWaiter;
 use crate::backend::embedded::EmbeddedEngine;
 use crate::base::clock::Moment;
 use crate::base::name::Name;
+use crate::base::process::ProcessId;
 use crate::engine::{
     Busy, COUNTING_SEMAPHORE, Cause, FENCED_MUTEX, MUTEX, ObjectSpec, Released, SEMAPHORE, StepError, Target, Topic,
     WRITER,
@@ -27,6 +28,7 @@ use crate::service::{Core, Settings};
 /// Supplies owner ids and metrics. No request is sent through it.
 static CORE: LazyLock<Arc<Core>> = LazyLock::new(|| {
     Core::new(
+        ProcessId::random(),
         Arc::new(EmbeddedEngine::new()),
         Executor::thread_or_panic(),
         Settings::default(),
@@ -281,5 +283,5 @@ fn revoking_a_waiter_does_not_hide_a_release() {
         bench.state.begin_release(bench.now());
         bench.state.released(reply, &settings, bench.now());
     }
-    assert_eq!(bench.state.last_release, Some(Some(Released::Freed { receivers: 1 })));
+    assert_eq!(bench.state.last_release, Some(super::ReleaseOutcome::Freed));
 }

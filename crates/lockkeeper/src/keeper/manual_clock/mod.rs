@@ -13,11 +13,11 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use self::idle::IdleWait;
-use super::parking::{ParkedThread, block_on_alone};
-use super::{Core, OnDrop, lock};
-use crate::backend::embedded::ScheduledWork;
 use crate::base::clock::{Clock, Moment};
+use crate::base::lock;
 use crate::error::Error;
+use crate::service::parking::{ParkedThread, block_on_alone};
+use crate::service::{Core, OnDrop};
 
 /// A clock for tests that moves only when you advance it.
 ///
@@ -124,7 +124,7 @@ impl ManualClock {
     fn move_to(&self, moment: Moment) {
         self.0.nanos.fetch_max(moment.as_nanos(), Ordering::SeqCst);
         for core in upgraded(&self.0.cores) {
-            core.engine.settle();
+            core.now();
         }
         let mut timers = lock(&self.0.timers);
         let later = timers.split_off(&(moment, u64::MAX));
@@ -135,7 +135,7 @@ impl ManualClock {
     }
 
     /// Returns `clock` as a manual clock, if it is one.
-    pub(crate) fn of(clock: &dyn Clock) -> Option<Self> {
+    pub(super) fn of(clock: &dyn Clock) -> Option<Self> {
         (clock as &dyn Any).downcast_ref().cloned()
     }
 

@@ -1,0 +1,135 @@
+//! Embedded keepers, and the virtual time in which they run.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use super::manual_clock::ManualClock;
+use super::{Keeper, KeeperBuilder};
+use crate::backend::embedded::{EmbeddedEngine, ScheduledWork};
+use crate::base::clock::Moment;
+use crate::base::process::ProcessId;
+use crate::engine::Engine;
+use crate::service::executor::Executor;
+use crate::service::parking::ParkedThread;
+use crate::service::renewal::Renewal;
+use crate::service::time::Timebase;
+use crate::service::{Core, Settings};
+
+impl KeeperBuilder {
+    /// Creates a keeper with an embedded engine. See [`Keeper::embedded`].
+    #[must_use]
+    pub fn embedded(self) -> Keeper {
+        let engine = match self.clock {
+            Some(clock) => EmbeddedEngine::on(clock),
+            None => EmbeddedEngine::new(),
+        };
+        Keeper::on_embedded(Arc::new(engine), self.settings, self.flush)
+    }
+}
+
+impl Keeper {
+    /// Creates a keeper with an in-process engine that behaves like a server.
+    ///
+    /// The keeper is bound to the tokio runtime in which it is created, and uses that runtime's clock. Outside a
+    /// runtime, it uses the system clock. The guide's chapter on [testing](crate::guide::testing) shows how to control
+    /// the time.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// let guard = keeper.mutex("seat:12").try_lock().await?;
+    /// assert!(keeper.mutex("seat:12").try_lock().await.is_err());
+    /// # drop(guard); Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    #[must_use]
+    pub fn embedded() -> Self {
+        Self::builder().embedded()
+    }
+
+    /// Creates another keeper on the same embedded engine.
+    ///
+    /// It acts like a second process on the same server, which is useful in tests. Returns `None` if this keeper is not
+    /// embedded.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let first = lockkeeper::Keeper::embedded();
+    /// let second = first.embedded_peer().unwrap();
+    /// let guard = first.mutex("seat:12").lock().await?;
+    /// assert!(second.mutex("seat:12").try_lock().await.is_err());
+    /// # drop(guard); Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    #[must_use]
+    pub fn embedded_peer(&self) -> Option<Self> {
+        let engine = self.extras.embedded.clone()?;
+        Some(Self::on_embedded(engine, self.core.settings.clone(), None))
+    }
+
+    fn on_embedded(engine: Arc<EmbeddedEngine>, mut settings: Settings, flush: Option<Duration>) -> Self {
+        let manual_clock = ManualClock::of(&**engine.clock());
+        if manual_clock.is_some() {
+            // A test does not know of these pauses, so it would not advance the clock past them.
+            (settings.yield_time, settings.expiry_delay_ms) = (Duration::ZERO, 0);
+            engine.disable_timed_turns();
+        }
+        let time = Arc::new(VirtualTime {
+            engine: Arc::clone(&engine),
+            manual_clock: manual_clock.clone(),
+        });
+        let core = Core::in_time(
+            time,
+            ProcessId::random(),
+            engine.clone(),
+            Executor::embedded(),
+            settings,
+        );
+        let renewal = Arc::downgrade(&core.renewal);
+        engine.enroll(renewal);
+        if let Some(clock) = manual_clock {
+            clock.add_core(&core);
+        }
+        Self::new(core, Some(engine), flush)
+    }
+}
+
+/// The time of the embedded engine. It follows a manual clock, or else tokio's, which may be paused.
+#[derive(Debug)]
+struct VirtualTime {
+    engine: Arc<EmbeddedEngine>,
+    manual_clock: Option<ManualClock>,
+}
+
+impl Timebase for VirtualTime {
+    fn now(&self) -> Moment {
+        self.engine.settle()
+    }
+
+    fn timer(&self, moment: Moment, executor: &Executor) -> BoxFuture<'_, ()> {
+        match &self.manual_clock {
+            Some(clock) => clock.timer(moment),
+            None => Box::pin(executor.sleep(moment.since(Moment::of(&**self.engine.clock())))),
+        }
+    }
+
+    fn expect_renewal(&self, due: Moment) {
+        self.engine.expect(due);
+    }
+
+    fn add_thread(&self, thread: &Arc<ParkedThread>) {
+        if let Some(clock) = &self.manual_clock {
+            clock.add_thread(thread);
+        }
+    }
+}
+
+impl ScheduledWork for Renewal {
+    fn next_due(&self) -> Option<Moment> {
+        self.next_due()
+    }
+
+    fn run_due(&self, at: Moment, engine: &EmbeddedEngine) {
+        self.renew_at(at, |step| engine.perform_at(at, step));
+    }
+}
