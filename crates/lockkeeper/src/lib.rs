@@ -34,6 +34,8 @@
 //!
 //! # Where to start
 //!
+//! The [guide] begins with a [tutorial](guide::tutorial), and defines the terms used here.
+//!
 //! [`Keeper`] is the client and creates all objects:
 //!
 //! - For mutual exclusion: [`Mutex`] (also [fair](Keeper::fair_mutex), [fenced](Keeper::fenced_mutex) or
@@ -55,7 +57,7 @@
 //!
 //! - **No other caller holds the lock before your guard's deadline.** This assumes that the server keeps its data, its
 //!   clock does not jump, and clocks drift apart by at most 1%. Time in suspend counts towards the deadline on
-//!   [Linux, macOS and Windows](guide::operating#platforms).
+//!   [Linux, macOS and Windows](guide::choosing#platforms).
 //! - **You learn of a lost lock** from the local clock, at the deadline at the latest. See [`MutexGuard::state`],
 //!   [`MutexGuard::lost`] and [`Mutex::run`], which cancels the work.
 //! - **Each exclusive guard has a [fencing token](Token)** that rises with every grant.
@@ -74,27 +76,9 @@
 //! - **Arrival order between processes**, except with the [fair mutex](Keeper::fair_mutex). Within a process, waiters
 //!   get a mutex in arrival order. A call that does not wait, such as [`Semaphore::try_acquire`], can overtake them.
 //!
-//! # The guide
-//!
-//! The [guide] defines the terms used in this documentation and has these chapters:
-//!
-//! - [Choosing](guide::choosing): objects, URLs, leases, time limits, layouts and re-entry.
-//! - [Read-write locks](guide::reading): fairness, upgrade and downgrade.
-//! - [Semaphores, latches and barriers](guide::semaphores): limiting concurrency and waiting for other processes.
-//! - [Fleets](guide::fleets): leader election and scheduled jobs.
-//! - [Fencing](guide::fencing): protecting writes from paused holders.
-//! - [Cancellation](guide::cancellation): dropped futures and guards, process exit and unknown outcomes.
-//! - [Testing your code](guide::testing): contention, timeouts and lost locks without a server.
-//! - [Failover](guide::failover): what each deployment promises when servers fail.
-//! - [Managed Redis](guide::managed): the URL and the promises for each provider.
-//! - [etcd and ZooKeeper](guide::consensus): locks that survive the loss of a server.
-//! - [Moving](guide::moving): taking a lock from Redis to etcd or ZooKeeper without a stop.
-//! - [Operating](guide::operating): the program in cron and CI, monitoring with the console, and platforms.
-//! - [Security](guide::security): TLS, credentials, ACL permissions and preloaded scripts.
-//! - [Observing](guide::observing): logs, metrics and inspecting locks.
-//!
 //! # Cargo features
 //!
+//! - `redis`, the only default, enables every deployment of Redis and Valkey.
 //! - `etcd` and `zookeeper` enable the URLs of [these stores](guide::consensus).
 //! - `serde` implements `Serialize` and `Deserialize` for [`Token`], and `Serialize` for [`Stats`].
 //! - `tls` enables `rediss://`, `etcds://` and `zookeepers://`. Certificates are [always verified](guide::security).

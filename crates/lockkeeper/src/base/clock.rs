@@ -63,7 +63,7 @@ fn nanos(span: Duration) -> u64 {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The system's clock. The guide lists the [platforms](crate::guide::operating#platforms) on which it includes suspend.
+/// The system's clock. The guide lists the [platforms](crate::guide::choosing#platforms) on which it includes suspend.
 #[derive(Debug, Default)]
 pub(crate) struct SystemClock;
 

@@ -1,4 +1,4 @@
-//! Checks the tables of events and metrics in `observing.md` against the code.
+//! Checks the links between the chapters, and the tables of events and metrics against the code.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -145,4 +145,41 @@ fn the_table_of_events_matches_the_code() {
         missing.is_empty() && stale.is_empty(),
         "in the code, not in guide/observing.md: {missing:?}; in the guide, not in the code: {stale:?}"
     );
+}
+
+/// The anchors of a chapter's headings, which rustdoc and code hosts derive in the same way.
+fn anchors(chapter: &str) -> impl Iterator<Item = String> {
+    let titles = chapter.lines().filter(|line| line.starts_with('#'));
+    titles.map(|title| title.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-"))
+}
+
+#[test]
+fn links_between_chapters_work_on_a_code_host_and_in_rustdoc() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/guide");
+    let read = |file: &str| fs::read_to_string(folder.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+    let mut expected = BTreeSet::new();
+    for entry in fs::read_dir(&folder).expect("the guide") {
+        let file = entry.expect("the guide").file_name().into_string().expect("a name");
+        if Path::new(&file).extension().is_none_or(|extension| extension != "md") {
+            continue;
+        }
+        let text = read(&file);
+        assert!(
+            !text.contains("](crate::"),
+            "{file} has a link that only rustdoc can follow"
+        );
+        for (label, target) in text
+            .lines()
+            .filter_map(|line| line.strip_prefix('[')?.split_once("]: "))
+        {
+            assert_eq!(target.replacen(".md", "", 1), label, "in {file}");
+            let (page, anchor) = target.split_once('#').unwrap_or((target, ""));
+            let page = read(page);
+            let exists = anchor.is_empty() || anchors(&page).any(|found| found == anchor);
+            assert!(exists, "{file} links to {target}, which does not exist");
+            expected.insert(format!("[{label}]: crate::guide::{label}"));
+        }
+    }
+    let overrides = read("rustdoc-links.txt");
+    assert_eq!(expected, overrides.trim().lines().map(str::to_owned).collect());
 }

@@ -60,10 +60,10 @@ async fn metrics_are_totals_per_pattern_and_scrapes_share_a_scan() {
     assert_eq!(again.matches("{pattern=").count(), 6 * 4, "{again}");
     assert_eq!(proxy.requests_of("SCAN") + proxy.requests_of("EVALSHA"), scans);
 
-    let guide = include_str!("../../../../lockkeeper/src/guide/operating.md");
+    let readme = include_str!("../../../README.md");
     for line in text.lines().filter_map(|line| line.strip_prefix("# HELP ")) {
         let row = format!("| `{} |", line.replacen(' ', "` | ", 1));
-        assert!(guide.contains(&row), "the guide lacks {row}");
+        assert!(readme.contains(&row), "the README lacks {row}");
     }
 }
 

@@ -7,8 +7,8 @@ use super::steps::Stage;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::{
-    Acquire, Acquired, Action, Busy, FAIR_MUTEX, HandoffMessage, MUTEX, Operation, PLAIN_MUTEX, Release,
-    Released, Subscription, Target, Topic, Waiting,
+    Acquire, Acquired, Action, Busy, FAIR_MUTEX, HandoffMessage, MUTEX, Operation, PLAIN_MUTEX, Release, Released,
+    Subscription, Target, Topic, Waiting,
 };
 
 const LEASE: u64 = 30_000;
