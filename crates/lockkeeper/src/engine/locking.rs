@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{InFlightRequests, Layout, RemovalNotice, SessionProof, Target};
+use super::{InFlightRequests, RemovalNotice, SessionProof, Target};
 use crate::base::owner::Owner;
 
 /// Acquires the object, or reports how long the present hold has left.
@@ -25,8 +25,10 @@ pub(crate) struct Acquire {
     pub(crate) total_permits: Option<u32>,
     /// Set if a refused caller will wait. Some objects then record it on the server.
     pub(crate) waiting: Option<Waiting>,
-    /// Whether a refused caller will enqueue for a mutex with a later step. Otherwise it waits outside the queue.
-    pub(crate) will_queue: bool,
+    /// Whether the caller is refused while a free mutex is left to outside waiters.
+    pub(crate) yields: bool,
+    /// For how many milliseconds a refused caller counts as polling for a mutex, which makes its releases yield.
+    pub(crate) polls_for: u64,
     /// The candidate's description, which observers of an election see.
     pub(crate) candidate: Option<Arc<str>>,
     pub(crate) requests: Arc<InFlightRequests>,
@@ -45,7 +47,8 @@ impl Acquire {
             permits: 1,
             total_permits: None,
             waiting: None,
-            will_queue: false,
+            yields: false,
+            polls_for: 0,
             candidate: None,
             requests: Arc::new(InFlightRequests::new()),
         }
@@ -56,18 +59,12 @@ impl Acquire {
         self.lease.max(self.period)
     }
 
-    /// Whether a refused caller will enqueue with a later step, and the object has such a queue.
-    pub(crate) fn queues_later(&self) -> bool {
-        self.will_queue && self.target.hands_off_remotely()
-    }
-
     /// The queue entry that this step creates if the mutex is busy.
     pub(crate) fn queue_entry(&self) -> Option<QueueEntry> {
         let waiting = self.waiting.filter(|_| self.target.hands_off_remotely())?;
         Some(QueueEntry {
             life: waiting.grace.clamp(1, self.lease.max(1)),
             block: self.block.max(1),
-            pause: waiting.pause,
         })
     }
 }
@@ -79,8 +76,6 @@ pub(crate) struct Waiting {
     pub(crate) waited: u64,
     /// How long the server reserves a queue position, or a lock handed off, for a silent waiter, in milliseconds.
     pub(crate) grace: u64,
-    /// The longest poll interval in milliseconds; 0 for a caller that is woken by messages.
-    pub(crate) pause: u64,
 }
 
 /// An entry in the queue of a mutex: the terms of a remote hand-off to its owner.
@@ -90,31 +85,31 @@ pub(crate) struct QueueEntry {
     pub(crate) life: u64,
     /// How many tokens to reserve.
     pub(crate) block: u32,
-    /// The longest poll interval in milliseconds; 0 for a process that is woken by messages.
-    pub(crate) pause: u64,
 }
 
 impl QueueEntry {
     /// Parses a stored entry.
     pub(crate) fn read(entry: &str) -> Option<(Owner, Self)> {
-        let mut words = entry.splitn(4, ' ');
+        let mut words = entry.splitn(3, ' ');
         let queue_entry = Self {
             life: words.next()?.parse().ok()?,
             block: words.next()?.parse().ok()?,
-            pause: words.next()?.parse().ok()?,
         };
         Some((Owner::from_text(words.next()?), queue_entry))
     }
 
     /// Formats the entry as it is stored.
     pub(crate) fn entry(self, owner: &Owner) -> String {
-        format!("{} {} {} {}", self.life, self.block, self.pause, owner.as_str())
+        format!("{} {} {}", self.life, self.block, owner.as_str())
     }
 }
 
 /// The longest time between two polls of a queued waiter, in milliseconds. The lock may have been handed off to a
 /// process that never reacts.
 pub(crate) const QUEUE_POLL_INTERVAL: u64 = 5_000;
+
+/// The longest time for which a contended mutex is left free for outside waiters.
+pub(crate) const MAX_YIELD_US: u64 = 100_000;
 
 /// The time for which a name stays reserved after a hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +127,7 @@ pub(crate) struct Release {
     pub(crate) owner: Owner,
     /// The owner's entry in the queue of a mutex, if it may have one.
     pub(crate) queue_entry: Option<QueueEntry>,
-    /// Whether other processes probably wait. See [`skips_queue`](Self::skips_queue).
+    /// Whether the holder had to wait, so that other processes probably wait too.
     pub(crate) is_contended: bool,
     /// Keeps the name reserved for the rest of a job's period. Without it, the period ends with the hold.
     pub(crate) cooldown: Option<Cooldown>,
@@ -152,13 +147,6 @@ impl Release {
             cooldown: None,
             needs_time: true,
         }
-    }
-
-    /// Whether the step only deletes a plain lock and signals the waiters outside its queue.
-    ///
-    /// If that signal has receivers, the client repeats the step as a contended one, which hands the free lock off.
-    pub(crate) fn skips_queue(&self) -> bool {
-        self.target.spec.layout == Layout::Plain && self.is_uncontended()
     }
 
     /// Whether the step only ends a hold for which no waiter is known.

@@ -36,10 +36,6 @@ pub(crate) enum Action {
     ///
     /// `lease` is in milliseconds. The idempotency key is the owner id.
     RaiseToken { floor: u64, lease: u64 },
-    /// Returns 1 if this owner holds the mutex and no other client is known to wait for it, else 0.
-    ///
-    /// The idempotency key is the owner id.
-    CheckWaiters,
     /// An operation on a barrier.
     Barrier(BarrierAction),
     /// Creates a semaphore unless it exists, with an optional TTL in milliseconds. Returns 1 if it did, else 0.
@@ -61,7 +57,7 @@ impl Action {
     pub(crate) const fn is_change(self) -> bool {
         match self {
             Self::Count | Self::AwaitLatch { .. } | Self::CountPermits => false,
-            Self::RaiseToken { .. } | Self::CheckWaiters => false,
+            Self::RaiseToken { .. } => false,
             // A participant's seat already makes its steps idempotent.
             Self::Barrier(action) => matches!(action, BarrierAction::Reset { .. }),
             _ => true,

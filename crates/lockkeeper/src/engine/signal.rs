@@ -182,8 +182,6 @@ pub(crate) enum Topic {
     Change { member: usize, waiter: Option<Owner> },
     /// The lock was handed off to this process.
     Handoff { process: Arc<str> },
-    /// Carries no messages. Queued processes subscribe to it, so the server can count the outside subscribers.
-    Queue,
 }
 
 impl Topic {

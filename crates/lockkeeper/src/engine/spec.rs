@@ -13,6 +13,7 @@ pub(crate) static MUTEX: ObjectSpec = ObjectSpec {
 };
 pub(crate) static PLAIN_MUTEX: ObjectSpec = ObjectSpec {
     layout: Layout::Plain,
+    server_queue: ServerQueue::None,
     ..MUTEX
 };
 pub(crate) static FENCED_MUTEX: ObjectSpec = ObjectSpec {

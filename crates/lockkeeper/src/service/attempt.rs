@@ -17,9 +17,6 @@ use crate::engine::{
 /// The time allowed for the first renewal after a remote hand-off, including its delay.
 const FIRST_RENEWAL_ALLOWANCE: Duration = Duration::from_millis(100);
 
-/// The time allowed for one request of a polling waiter.
-const POLL_ALLOWANCE: Duration = Duration::from_millis(100);
-
 /// How far the token in a hand-off message may be ahead of the server's time.
 ///
 /// Tokens follow that time, but each reserved block can move them slightly ahead. Beyond this limit, the client asks
@@ -91,6 +88,8 @@ impl Request {
 pub(super) struct Attempt {
     pub(super) step: Acquire,
     pub(super) spec: HoldSpec,
+    /// Whether the dispatcher sends it, for a caller that had to wait.
+    pub(super) is_dispatched: bool,
     /// When the caller began to wait, if it asks for a queue entry.
     waits_since: Option<Moment>,
     /// The time added to a fixed lease for local hand-offs.
@@ -147,7 +146,7 @@ impl Attempt {
             permits: spec.permits,
             total_permits: spec.total_permits,
             period: whole_milliseconds(spec.period),
-            will_queue: request.budget != Budget::Try,
+            yields: request.budget != Budget::Try,
             candidate: spec.candidate.clone(),
             ..Acquire::new(target, &owner, spec.terms.milliseconds.saturating_add(extra_ms))
         };
@@ -158,6 +157,7 @@ impl Attempt {
         Self {
             step,
             spec,
+            is_dispatched: false,
             waits_since: None,
             handoff_time,
             replied_at: AtomicU64::new(0),
@@ -165,22 +165,16 @@ impl Attempt {
     }
 
     /// Makes the attempt ask for a queue entry in case it is refused.
-    ///
-    /// `poll_pause` is the longest pause between the waiter's requests, or zero if a message wakes it.
-    pub(super) fn request_entry(&mut self, settings: &Settings, since: Moment, poll_pause: Duration) {
-        let grace = if !self.step.target.hands_off_remotely() {
-            settings.fair_grace
-        } else if poll_pause > Duration::ZERO {
-            // The server reserves the lock for two polls.
-            poll_pause * 2 + POLL_ALLOWANCE
-        } else {
+    pub(super) fn request_entry(&mut self, settings: &Settings, since: Moment) {
+        let grace = if self.step.target.hands_off_remotely() {
             self.provisional_lease()
+        } else {
+            settings.fair_grace
         };
         self.waits_since = Some(since);
         self.step.waiting = Some(Waiting {
             waited: 0,
             grace: whole_milliseconds(grace),
-            pause: whole_milliseconds(poll_pause),
         });
     }
 
@@ -208,9 +202,8 @@ impl Attempt {
     }
 
     /// Whether this attempt and its queue entry can be reused for `request`.
-    pub(super) fn suits(&self, request: &Request, block: u32, poll_pause: Duration) -> bool {
-        let pause_ms = self.step.waiting.map_or(0, |waiting| waiting.pause);
-        self.spec == request.spec && self.step.block >= block && pause_ms == whole_milliseconds(poll_pause)
+    pub(super) fn suits(&self, request: &Request, block: u32) -> bool {
+        self.spec == request.spec && self.step.block >= block
     }
 
     /// Sends the request, and retries transient failures up to `until`.

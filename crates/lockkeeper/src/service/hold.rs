@@ -289,14 +289,12 @@ impl Hold {
         }
     }
 
-    /// Builds the step that releases this hold. `hands_off` says whether the engine has remote hand-off.
-    pub(super) fn release_step(&self, hands_off: bool) -> Release {
+    /// Builds the step that releases this hold.
+    pub(super) fn release_step(&self) -> Release {
         let queue_entry = self.grant.attempt.step.queue_entry();
         Release {
             queue_entry: queue_entry.filter(|_| self.grant.may_enqueue_late),
-            // Local waiters would retake the lock before a queued poller, which no signal reveals. An engine without
-            // remote hand-off sends no second step, but other clients of its server may have enqueued.
-            is_contended: queue_entry.is_some() || self.grant.block > 1 || !hands_off,
+            is_contended: self.grant.attempt.is_dispatched,
             cooldown: self.cooldown(),
             needs_time: self.grant.attempt.is_unresolved(),
             ..Release::new(self.target(), self.owner())

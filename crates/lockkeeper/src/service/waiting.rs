@@ -63,15 +63,15 @@ impl Polling {
         self.attempts.map(|attempts| attempts.max(1))
     }
 
-    /// The upper bound of all pauses, including jitter.
+    /// The longest pause, without jitter.
     pub(super) fn longest_pause(&self) -> Duration {
-        longest_jittered(self.longest.max(self.pause).max(Duration::from_millis(1)))
+        self.longest.max(self.pause)
     }
 
     /// The pause that follows attempt number `attempts`.
     pub(super) fn pause_after(&self, attempts: u32) -> Duration {
         let exponent = i32::try_from(attempts.saturating_sub(1)).unwrap_or(i32::MAX);
-        let longest = self.longest.max(self.pause).as_secs_f64();
+        let longest = self.longest_pause().as_secs_f64();
         let seconds = (self.pause.as_secs_f64() * self.growth.max(1.0).powi(exponent)).min(longest);
         jittered(Duration::try_from_secs_f64(seconds).unwrap_or(self.longest)).max(Duration::from_millis(1))
     }
@@ -80,11 +80,6 @@ impl Polling {
 /// Adds up to 10% of random jitter, so that waiters do not retry at the same moment.
 fn jittered(pause: Duration) -> Duration {
     pause.saturating_add(pause.mul_f64(fastrand::f64() / 10.0))
-}
-
-/// The upper bound of [`jittered`].
-pub(super) fn longest_jittered(pause: Duration) -> Duration {
-    pause.saturating_add(pause / 10)
 }
 
 /// How long a refused waiter sleeps if no signal arrives. `live` says whether its subscription is confirmed.

@@ -9,7 +9,6 @@
 //! A run takes milliseconds. `LOCKKEEPER_SIMULATIONS` sets the number of runs per kind of object, and
 //! `LOCKKEEPER_SIMULATION_SEED` replays the fault plans of one seed.
 
-mod budget_restart;
 mod bursts;
 mod network;
 mod world;
@@ -57,12 +56,22 @@ random_faults! {
     a_semaphore_survives_random_faults: &SEMAPHORE;
 }
 
-#[test]
-fn a_mutex_survives_every_single_fault() {
-    let scenario = Scenario::new(&MUTEX);
+fn survives_every_single_fault(scenario: &Scenario) {
     let requests = scenario.run(&Plan::default()).unwrap();
     let plans = (0..requests).flat_map(|request| Fault::ALL.map(|fault| Plan::from([(request, fault)])));
-    survives(&scenario, plans);
+    survives(scenario, plans);
+}
+
+#[test]
+fn a_mutex_survives_every_single_fault() {
+    survives_every_single_fault(&Scenario::new(&MUTEX));
+}
+
+#[test]
+fn local_handoffs_survive_every_single_fault() {
+    let mut scenario = Scenario::new(&MUTEX);
+    (scenario.has_bursts, scenario.settings.handoff.time) = (true, Duration::from_millis(8));
+    survives_every_single_fault(&scenario);
 }
 
 /// The worst case for a deadline: a slow reply to a renewal, followed by a partition.

@@ -37,7 +37,7 @@ pub(super) struct Scenario {
     kind: &'static ObjectSpec,
     pub(super) network: Network,
     pub(super) settings: Settings,
-    /// Whether the clients start one after another and make many short holds, so that hand-off budgets restart.
+    /// Whether the clients start one after another and make many short holds, which they hand off locally.
     pub(super) has_bursts: bool,
 }
 

@@ -49,7 +49,7 @@ impl Matcher {
 
     /// Script calls, and the compare-and-delete commands that replace one on newer servers.
     pub fn scripts() -> Self {
-        Self::commands(["EVAL", "EVALSHA", "FCALL", "DELEX", "DELIFEQ"])
+        Self::commands(["EVAL", "EVALSHA", "FCALL"])
     }
 
     /// Connections that have sent `SUBSCRIBE`, `PSUBSCRIBE` or `SSUBSCRIBE`, from that request on.

@@ -87,15 +87,6 @@ impl ServerVersion {
         self.at_least(7, 0)
     }
 
-    /// The command that deletes a string if it has a given value, in lower case.
-    #[must_use]
-    pub fn compare_and_delete(&self) -> Option<&'static str> {
-        match self.kind {
-            ServerKind::Redis => self.at_least(8, 4).then_some("delex"),
-            ServerKind::Valkey => self.at_least(9, 0).then_some("delifeq"),
-        }
-    }
-
     /// Whether `SSUBSCRIBE` and `SPUBLISH` exist (from 7.0).
     #[must_use]
     pub fn has_sharded_channels(&self) -> bool {

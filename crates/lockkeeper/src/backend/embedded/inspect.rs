@@ -6,7 +6,7 @@ use crate::backend::recipes::store::{Store, Value, signed, token};
 use crate::backend::recipes::stored::{KeyContent, LeasedPermits, NEVER, StoredKeys};
 use crate::backend::recipes::{self};
 use crate::base::name::Name;
-use crate::engine::{Holder, Inspection, MUTEX, PLAIN_MUTEX, Target};
+use crate::engine::{Holder, Inspection, MUTEX, Target};
 
 pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
     let now = store.now;
@@ -22,8 +22,7 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
             (content, entry.time_left(now))
         }
     };
-    let is_plain = matches!(content, KeyContent::Text(_));
-    let target = Target::new(if is_plain { &PLAIN_MUTEX } else { &MUTEX }, name.clone());
+    let target = Target::new(&MUTEX, name.clone());
     let stored = StoredKeys {
         time_left,
         token: token::last_known(store, &target),

@@ -18,7 +18,9 @@ impl BatchKind {
     /// The kind of batch that suits a step. There is none if the client already knows of contention.
     pub(crate) fn of(step: &Step) -> Option<Self> {
         let (spec, lease) = match step {
-            Step::Acquire(step) if step.block <= 1 && step.waiting.is_none() => (step.target.spec, Some(step.lease)),
+            Step::Acquire(step) if step.block <= 1 && step.waiting.is_none() && step.polls_for == 0 => {
+                (step.target.spec, Some(step.lease))
+            }
             Step::Release(step) if step.is_uncontended() => (step.target.spec, None),
             _ => return None,
         };
@@ -28,7 +30,7 @@ impl BatchKind {
 
     /// Builds the call for steps of this kind.
     pub(crate) fn call(self, steps: &[&Step], window: Window) -> ScriptCall {
-        let (mut keys, mut owners) = (Vec::with_capacity(4 * steps.len()), Vec::with_capacity(steps.len()));
+        let (mut keys, mut owners) = (Vec::with_capacity(5 * steps.len()), Vec::with_capacity(steps.len()));
         let (mut records, mut queues) = (Vec::new(), Vec::new());
         for step in steps {
             match step {
@@ -41,13 +43,13 @@ impl BatchKind {
                     keys.extend([target.key(), &target.channel]);
                     owners.push(owner.as_str());
                     if self.layout == Layout::Redisson {
-                        queues.push((&*target.queue_key, target.fair_queue_key()));
+                        queues.push((&*target.queue_key, &*target.yield_key, target.fair_queue_key()));
                     }
                 }
                 _ => {}
             }
         }
-        keys.extend(queues.iter().flat_map(|(queue, fair)| [*queue, fair]));
+        keys.extend(queues.iter().flat_map(|(queue, record, fair)| [*queue, record, fair]));
         let (acquire, release) = match self.layout {
             Layout::Redisson => (&mutex::ACQUIRE_BATCH, &mutex::RELEASE_BATCH),
             Layout::Plain => (&plain_mutex::ACQUIRE_BATCH, &plain_mutex::RELEASE_BATCH),

@@ -18,7 +18,7 @@ pub(crate) struct ObjectKeys {
     pub(crate) peer_token_key: String,
     /// The queue of a mutex. It is also the prefix of the process channels.
     pub(crate) queue_key: String,
-    /// The record of when the queue yields to outside waiters.
+    /// The record of when a mutex yields to outside waiters.
     pub(crate) yield_key: String,
 }
 
@@ -28,10 +28,7 @@ impl ObjectKeys {
             channel: channel(spec, name).into(),
             token_key: name.prefixed("lockkeeper_token"),
             peer_token_key: name.prefixed("redisson_lock_token"),
-            queue_key: name.prefixed(match spec.layout {
-                Layout::Redisson => "lockkeeper_queue",
-                Layout::Plain => "lockkeeper_plain_queue",
-            }),
+            queue_key: name.prefixed("lockkeeper_queue"),
             yield_key: name.prefixed("lockkeeper_yield"),
         }
     }
@@ -115,7 +112,6 @@ impl Target {
                 Arc::clone(self.members.get(*member).map_or(&self.channel, |one| &one.channel))
             }
             Topic::Handoff { process } => self.process_channel(process),
-            Topic::Queue => self.queue_key.as_str().into(),
         }
     }
 

@@ -44,11 +44,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     let asking = Acquire::new(target, owner, LEASE);
     let mut steps = vec![Step::Inspect(Inspect(target.name.clone()))];
     if calls.acquire(&asking, WINDOW).is_ok() {
-        let waiting = |waited| Waiting {
-            waited,
-            grace: 2_000,
-            pause: 0,
-        };
+        let waiting = |waited| Waiting { waited, grace: 2_000 };
         steps.extend([None, Some(0), Some(LEASE)].map(|waited| {
             Step::Acquire(Acquire {
                 waiting: waited.map(waiting),
@@ -82,12 +78,10 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
             }));
         }
         steps.push(Step::Release(Release::new(target, owner)));
-        if Release::new(target, owner).skips_queue() {
-            steps.push(Step::Release(Release {
-                is_contended: true,
-                ..Release::new(target, owner)
-            }));
-        }
+        steps.push(Step::Release(Release {
+            is_contended: true,
+            ..Release::new(target, owner)
+        }));
     }
     let mut changes = 0;
     for action in calls.operations() {

@@ -11,8 +11,7 @@
 -- KEYS[8]   the leased permits: a sorted set of ids, scored by expiry in milliseconds
 -- KEYS[9]   the kind record: which kind of semaphore or latch the counter belongs to
 -- KEYS[10]  the participants of the barrier's current round, scored by lease expiry in milliseconds
--- KEYS[11]  the queue of a mutex: entries "ttl tokens pause owner"
--- KEYS[12]  the same for the plain layout
+-- KEYS[11]  the queue of a mutex: entries "ttl tokens owner"
 --
 -- ARGV[1]   maximum number of hash fields, waiters and permits to list
 --
@@ -26,7 +25,7 @@
 --           held, expired: the numbers of such permits; both -1 if KEYS[8] does not exist
 --           permits: pairs of a held permit's id and its expiry
 --           participants: pairs of a waiting participant and the expiry of its lease
---           queue: the entries whose process polls or is subscribed, head first
+--           queue: the entries whose process is subscribed, head first
 --
 -- Cost      13 commands, 3 more for a hash and for held permits, 1 more per field, per waiter and per read hold
 --           (${MAX_READ_HOLDS} at most); O(log(held)) plus the length of the lists.
@@ -63,14 +62,14 @@ if call('TYPE', KEYS[8]).ok == 'zset' then
   held = call('ZCARD', KEYS[8]) - expired
   permits = call('ZRANGEBYSCORE', KEYS[8], after_now, '+inf', 'WITHSCORES', 'LIMIT', 0, ARGV[1])
 end
-local queue, key_queue = {}, kind == 'string' and KEYS[12] or KEYS[11]
+local queue = {}
 -- A mutex with a fair queue is a fair mutex, and has no other queue.
-local entries = #fair_queue == 0 and pcall('ZRANGEBYSCORE', key_queue, '-inf', '+inf', 'LIMIT', 0, ARGV[1]) or {}
+local entries = #fair_queue == 0 and pcall('ZRANGEBYSCORE', KEYS[11], '-inf', '+inf', 'LIMIT', 0, ARGV[1]) or {}
 for _, entry in ipairs(entries) do
   -- A disconnected process keeps its entry until a release skips it. A user without PUBSUB gets all entries.
-  local pause, process = string.match(entry, '^%d+ %d+ (%d+) ([^:]*)')
-  local subscribers = pcall('PUBSUB', 'NUMSUB', key_queue .. ':' .. (process or ''))
-  if subscribers.err or subscribers[2] > 0 or tonumber(pause or 0) > 0 then
+  local process = string.match(entry, '^%d+ %d+ ([^:]*)')
+  local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS[11] .. ':' .. (process or ''))
+  if subscribers.err or subscribers[2] > 0 then
     queue[#queue + 1] = entry
   end
 end

@@ -11,7 +11,7 @@ use crate::backend::recipes::script::{Script, ScriptCall};
 use crate::backend::recipes::stored::{KeyContent, LeasedPermits, NEVER, NUMBER_LIMIT, StoredKeys};
 use crate::backend::recipes::{self};
 use crate::base::name::Name;
-use crate::engine::{Answer, Holder, MUTEX, PLAIN_MUTEX, QueueEntry, Reply, StepError, Target};
+use crate::engine::{Answer, Holder, MUTEX, QueueEntry, Reply, StepError, Target};
 
 pub(super) static INSPECT: Script = Script::new("inspect", &[recipes::RWLOCK_LUA], include_str!("inspect.lua"));
 
@@ -30,7 +30,6 @@ pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answ
 }
 
 pub(super) fn inspect_call(name: Name) -> ScriptCall {
-    let plain = Target::new(&PLAIN_MUTEX, name.clone());
     let target = Target::new(&MUTEX, name);
     let keys = [
         target.key(),
@@ -44,7 +43,6 @@ pub(super) fn inspect_call(name: Name) -> ScriptCall {
         &target.kind_record_key(),
         &target.barrier_parties_key(),
         &target.queue_key,
-        &plain.queue_key,
     ];
     INSPECT.call(&keys, &[&MAX_LISTED])
 }

@@ -90,14 +90,6 @@ fn check_grant(connection: &Connection, after: &[Value], server_time: u64) -> Re
 
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
     connection.check_one_server(&step.target).await?;
-    let script = || release_by_script(connection, step);
-    match &connection.compare_and_delete {
-        Some(command) if command.suits(step) => command.release(connection, step, script).await,
-        _ => script().await,
-    }
-}
-
-async fn release_by_script(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
     let call = calls_of(step.target.spec).release(step)?;
     let parse = |reply: &ScriptReply<'_>| {
         Some(Reply::Released(match (reply.status, reply.rest) {

@@ -57,7 +57,6 @@ impl FairQueueStage {
             waiting: waiting.then_some(Waiting {
                 waited: 0,
                 grace: GRACE,
-                pause: 0,
             }),
             ..Acquire::new(&self.target, &owner(caller), LEASE)
         };
@@ -66,9 +65,9 @@ impl FairQueueStage {
 
     /// A request of a caller that has waited for long.
     async fn poll(&self, caller: u64, grace: u64) -> Acquired {
-        let (waited, pause) = (60_000, 0);
+        let waited = 60_000;
         let mut step = Acquire::new(&self.target, &owner(caller), LEASE);
-        step.waiting = Some(Waiting { waited, grace, pause });
+        step.waiting = Some(Waiting { waited, grace });
         self.perform(step).await
     }
 

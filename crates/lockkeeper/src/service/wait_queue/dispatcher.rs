@@ -13,17 +13,21 @@ use super::release::Revocation;
 use super::state::{DispatcherPause, DispatcherStep, QueueState};
 use super::waiter::LocalWaiter;
 use crate::base::clock::Moment;
-use crate::engine::{HandoffMessage, Lane, Seen, Subscription, Topic};
+use crate::base::lease::whole_milliseconds;
+use crate::engine::{HandoffMessage, Lane, MAX_YIELD_US, Seen, Subscription, Topic};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant, Request};
 use crate::service::hold::Hold;
 use crate::service::lock;
-use crate::service::waiting::{confirmation, longest_jittered};
+use crate::service::waiting::confirmation;
+
+/// The time allowed for one request of a polling waiter.
+const POLL_ALLOWANCE: Duration = Duration::from_millis(100);
 
 pub(super) fn start(queue: &Arc<WaitQueue>) {
     let dispatcher = Dispatcher {
         queue: Arc::clone(queue),
         subscription: None,
-        handoff_subscriptions: None,
+        handoff_subscription: None,
         handoffs_seen: 0,
         position: None,
     };
@@ -34,8 +38,8 @@ struct Dispatcher {
     queue: Arc<WaitQueue>,
     /// The subscription to releases of the object.
     subscription: Option<Subscription>,
-    /// The process channel, which delivers hand-off messages, and the channel that all queued processes subscribe to.
-    handoff_subscriptions: Option<[Subscription; 2]>,
+    /// The process channel, which delivers hand-off messages.
+    handoff_subscription: Option<Subscription>,
     /// The signal count of the process channel when it was last read.
     handoffs_seen: u64,
     /// Set while a subscribed caller waits for a fair mutex.
@@ -79,8 +83,8 @@ impl Dispatcher {
             }
         };
         let handed_off = async {
-            match &self.handoff_subscriptions {
-                Some([process, _]) => process.channel().changed(self.handoffs_seen).await,
+            match &self.handoff_subscription {
+                Some(process) => process.channel().changed(self.handoffs_seen).await,
                 None => pending().await,
             }
         };
@@ -173,9 +177,11 @@ impl Dispatcher {
     /// Reuses the attempt that has the queue entry if it suits the waiter. Otherwise prepares a new one.
     fn attempt_for(&self, waiter: &LocalWaiter, block: u32) -> Arc<Attempt> {
         let (queue, request) = (&self.queue, &waiter.request);
-        let poll_pause = self.poll_pause(request);
+        let is_woken = request.polling.is_none() && self.is_subscribed();
+        // A remote hand-off goes only to a process that hears of it.
+        let may_enqueue = !queue.target.hands_off_remotely() || (is_woken && self.handoff_subscription.is_some());
         if let Some(entry) = queue.update(QueueState::take_entry) {
-            if poll_pause.is_some_and(|pause| entry.suits(request, block, pause)) {
+            if may_enqueue && entry.suits(request, block) {
                 // The earlier requests were refused, so the lease need not count from them.
                 entry.step.requests.forget_answered();
                 return entry;
@@ -183,37 +189,39 @@ impl Dispatcher {
             queue.revoke(&entry);
         }
         let mut attempt = Attempt::new(&queue.core, &queue.target, request, block);
-        if let Some(pause) = poll_pause {
-            attempt.request_entry(&queue.core.settings, waiter.since, pause);
+        attempt.is_dispatched = true;
+        if may_enqueue {
+            attempt.request_entry(&queue.core.settings, waiter.since);
+        }
+        let refused_since = lock(&queue.state).refused_since();
+        if let Some((since, pause)) = refused_since.zip(self.poll_pause(request, is_woken)) {
+            attempt.step.polls_for = whole_milliseconds(pause.saturating_mul(2).saturating_add(POLL_ALLOWANCE));
+            // A yield is meant for pollers, but not for the one whose own release has just started it.
+            attempt.step.yields = is_woken || queue.core.clock_now().since(since) < Duration::from_micros(MAX_YIELD_US);
         }
         Arc::new(attempt)
     }
 
-    /// The longest pause between attempts, to be stored in the queue entry.
-    ///
-    /// It is zero if a message wakes the waiter, and `None` if the waiter cannot have an entry.
-    fn poll_pause(&self, request: &Request) -> Option<Duration> {
-        let core = &self.queue.core;
-        if !self.queue.target.hands_off_remotely() {
-            return Some(Duration::ZERO);
-        }
-        if !core.engine.hands_off() {
-            return None;
-        }
-        if let Some(polling) = request.polling {
-            return Some(polling.longest_pause());
-        }
+    /// Whether the server has confirmed all subscriptions, and there is one.
+    fn is_subscribed(&self) -> bool {
         let is_live = |subscription: &Subscription| subscription.channel().is_live();
-        if is_live(self.subscription.as_ref()?) && self.handoff_subscriptions.iter().flatten().all(is_live) {
-            return Some(Duration::ZERO);
+        self.subscription.as_ref().is_some_and(is_live) && self.handoff_subscription.iter().all(is_live)
+    }
+
+    /// The longest pause between the attempts of a waiter that depends on polling, without its jitter.
+    fn poll_pause(&self, request: &Request, is_woken: bool) -> Option<Duration> {
+        let settings = &self.queue.core.settings;
+        match request.polling {
+            Some(polling) => Some(polling.longest_pause()),
+            None if self.queue.target.spec.is_silent() => Some(settings.recheck_plain),
+            None => (!is_woken).then_some(settings.recheck_unsubscribed),
         }
-        Some(longest_jittered(core.settings.recheck_unsubscribed))
     }
 
     /// Returns the grant of a remote hand-off, if one has arrived on the process channel or a fair waiter's own.
     fn read_handoffs(&mut self, now: Moment) -> Option<Grant> {
-        let channel = match &self.handoff_subscriptions {
-            Some([process, _]) => process.channel(),
+        let channel = match &self.handoff_subscription {
+            Some(process) => process.channel(),
             None => self.position.as_ref().and(self.subscription.as_ref())?.channel(),
         };
         // Read the count first, so that a later message ends the next pause.
@@ -225,13 +233,12 @@ impl Dispatcher {
     /// Subscribes, and waits briefly for the confirmation.
     async fn subscribe(&mut self, topic: Topic) {
         let (core, target) = (&self.queue.core, &self.queue.target);
-        if target.hands_off_remotely() && core.engine.hands_off() && self.handoff_subscriptions.is_none() {
+        if target.hands_off_remotely() && core.engine.hands_off() && self.handoff_subscription.is_none() {
             let process = core.owners.process();
-            let topics = [Topic::Handoff { process }, Topic::Queue];
-            let subscriptions = topics.map(|topic| core.engine.subscribe(target, &topic));
+            let subscription = core.engine.subscribe(target, &Topic::Handoff { process });
             // Earlier messages were for waiters that have left.
-            while subscriptions[0].channel().next_handoff().is_some() {}
-            self.handoff_subscriptions = Some(subscriptions);
+            while subscription.channel().next_handoff().is_some() {}
+            self.handoff_subscription = Some(subscription);
         }
         if target.wakes_each_waiter() && !target.in_session {
             let enqueued = lock(&self.queue.state).entry_confirmed_at();

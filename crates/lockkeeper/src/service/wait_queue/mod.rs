@@ -44,7 +44,7 @@ use super::holder_lookup::lookup_time;
 use super::retry::is_long_silence;
 use super::{Core, OnDrop, lock};
 use crate::base::clock::Moment;
-use crate::engine::{Action, Cause, Lane, Operation, Released, StepError, Target};
+use crate::engine::{Cause, Lane, Released, StepError, Target};
 use crate::error::{Error, LossReason};
 
 /// The waiters and holds of one keeper for one object.
@@ -117,8 +117,8 @@ impl WaitQueue {
         let waits = request.budget != Budget::Try;
         let mut attempt = Attempt::new(core, &self.target, request, 1);
         // For a mutex, the dispatcher requests the queue entry later, once it has subscribed.
-        if waits && !self.target.hands_off_remotely() {
-            attempt.request_entry(settings, started, Duration::ZERO);
+        if waits && !self.target.hands_off_locally() {
+            attempt.request_entry(settings, started);
         }
         if waits
             && self.target.wakes_each_waiter()
@@ -307,20 +307,6 @@ impl WaitQueue {
         false
     }
 
-    /// Asks in the background whether other clients wait. Without a reply, the hand-off budget simply ends.
-    fn check_waiters(self: &Arc<Self>, hold: Arc<Hold>) {
-        let queue = Arc::clone(self);
-        let step = Operation::new(&self.target, Action::CheckWaiters, hold.owner());
-        self.core.executor.spawn(async move {
-            let limit = queue.core.settings.response_limit;
-            if let Ok(answer) = queue.core.engine.ask(Lane::Background, step, limit).await
-                && answer.reply.number() == 1
-            {
-                lock(&queue.state).found_no_waiters(&hold, answer.sent);
-            }
-        });
-    }
-
     /// Ends a hold locally, or returns why it was already lost.
     ///
     /// On success with `will_release`, the caller must send the release. Later attempts wait for its reply.
@@ -383,10 +369,6 @@ impl WaitQueue {
         }
         for (waiter, error) in commands.fail {
             waiter.finish(Err(error));
-        }
-        // Without remote hand-off, the server has no queue that would show the waiters.
-        if let Some(hold) = commands.check_waiters.filter(|_| self.core.engine.hands_off()) {
-            self.check_waiters(hold);
         }
         if commands.start_dispatcher {
             dispatcher::start(self);

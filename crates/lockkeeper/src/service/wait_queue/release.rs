@@ -32,8 +32,7 @@ impl WaitQueue {
         // The caller does not wait past the deadline, when the lease expires anyway.
         let deadline = hold.deadline();
         let limit = deadline.since(core.clock_now()).min(core.settings.response_limit);
-        let step = || hold.release_step(core.engine.hands_off());
-        let answer = send_release(core, Lane::Foreground, step, limit).await;
+        let answer = send_release(core, Lane::Foreground, hold.release_step(), limit).await;
         cancelled.disarm();
         let released = match answer {
             Ok(answer) => {
@@ -89,22 +88,10 @@ impl WaitQueue {
     }
 }
 
-/// Sends a release. If it skipped the queue although other processes wait, a second step hands the lock off.
-async fn send_release(
-    core: &Core,
-    lane: Lane,
-    step: impl Fn() -> Release,
-    limit: Duration,
-) -> Result<Answer<Released>, StepError> {
-    let answer = core.engine.ask(lane, step(), limit).await?;
+/// Sends a release, and notes that the server has replied.
+async fn send_release(core: &Core, lane: Lane, step: Release, limit: Duration) -> Result<Answer<Released>, StepError> {
+    let answer = core.engine.ask(lane, step, limit).await?;
     core.releases.silent_since.set(core.clock_now());
-    if matches!(answer.reply, Released::Freed { receivers: 1.. }) && core.engine.hands_off() && step().skips_queue() {
-        let mut contended = step();
-        contended.is_contended = true;
-        let left = answer.sent.plus(limit).since(core.clock_now());
-        // If this fails, the waiters find the free lock at their next poll.
-        let _ = core.engine.ask(lane, contended, left).await;
-    }
     Ok(answer)
 }
 
@@ -140,10 +127,9 @@ impl Revocation {
     }
 
     fn of_hold(queue: &Arc<WaitQueue>, hold: &Hold) -> Self {
-        let release = hold.release_step(queue.core.engine.hands_off());
         Self {
             is_of_hold: true,
-            ..Self::new(queue, &hold.grant.attempt, release, hold.longest_lease_ms())
+            ..Self::new(queue, &hold.grant.attempt, hold.release_step(), hold.longest_lease_ms())
         }
     }
 
@@ -197,9 +183,8 @@ impl Revocation {
     /// Sends the release once. Returns when to repeat it, or `None` if the result is final.
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
         let (core, limit) = (&self.queue.core, self.queue.core.settings.response_limit);
-        // Only a script reports the time. So a retry also gets past a proxy that disconnects on a native command.
-        self.release.needs_time = self.requests.is_open() || self.may_have_released;
-        let pause = match send_release(core, Lane::Background, || self.release.clone(), limit).await {
+        self.release.needs_time = self.requests.is_open();
+        let pause = match send_release(core, Lane::Background, self.release.clone(), limit).await {
             Ok(answer) => {
                 self.report(Some(match answer.reply {
                     Released::NotThere if self.may_have_released => Released::Unclear,

@@ -1,4 +1,4 @@
-//! The remote hand-off of a mutex, and the queue's yields to outside waiters.
+//! The remote hand-off of a mutex, and its yields to outside waiters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,8 +7,8 @@ use super::steps::Stage;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::{
-    Acquire, Acquired, Action, Busy, FAIR_MUTEX, HandoffMessage, MUTEX, Operation, PLAIN_MUTEX, Release, Released,
-    Subscription, Target, Topic, Waiting,
+    Acquire, Acquired, Busy, FAIR_MUTEX, HandoffMessage, MUTEX, PLAIN_MUTEX, Release, Released, Subscription,
+    Target, Waiting,
 };
 
 const LEASE: u64 = 30_000;
@@ -23,11 +23,10 @@ struct Scene {
     target: Arc<Target>,
 }
 
-/// A process, subscribed to its process channel, the queue's and the lock's, unless it is dead or polls.
+/// A process, subscribed to its process channel and the lock's, unless it is dead.
 struct WaitingProcess {
     owner: Owner,
     ears: Vec<Subscription>,
-    pause: u64,
 }
 
 fn retry_after(milliseconds: u64) -> HandoffMessage {
@@ -42,7 +41,7 @@ impl WaitingProcess {
     }
 
     fn has_the_lock(&self) -> bool {
-        matches!(self.messages().first(), Some(HandoffMessage::Granted(..)))
+        matches!(self.messages().last(), Some(HandoffMessage::Granted(..)))
     }
 }
 
@@ -57,35 +56,18 @@ impl Scene {
     fn process(&self) -> WaitingProcess {
         let owner = OwnerSource::new().next();
         let target = &self.target;
-        let channels = [
-            target.process_channel(owner.process()),
-            target.channel_of(&Topic::Queue),
-            Arc::clone(&target.channel),
-        ];
+        let channels = [target.process_channel(owner.process()), Arc::clone(&target.channel)];
         WaitingProcess {
             owner,
             ears: channels.map(|channel| self.stage.engine.listen(&channel)).into(),
-            pause: 0,
-        }
-    }
-
-    fn polling(&self, pause: u64) -> WaitingProcess {
-        WaitingProcess {
-            owner: OwnerSource::new().next(),
-            ears: Vec::new(),
-            pause,
         }
     }
 
     fn ask(&self, process: &WaitingProcess) -> Acquire {
         Acquire {
             block: 7,
-            waiting: Some(Waiting {
-                waited: 0,
-                grace: LIFE,
-                pause: process.pause,
-            }),
-            will_queue: true,
+            waiting: Some(Waiting { waited: 0, grace: LIFE }),
+            yields: true,
             ..Acquire::new(&self.target, &process.owner, LEASE)
         }
     }
@@ -108,18 +90,21 @@ impl Scene {
 
     /// Sends one acquire from outside the queue.
     fn try_once(&self) -> Acquired {
-        let owner = OwnerSource::new().next();
+        self.poll(0)
+    }
+
+    /// Sends one acquire from outside the queue, whose caller then counts as polling.
+    fn poll(&self, polls_for: u64) -> Acquired {
         self.acquire(Acquire {
-            owner,
-            waiting: None,
-            will_queue: false,
-            ..self.ask(&self.polling(0))
+            polls_for,
+            ..Acquire::new(&self.target, &self.stage.owner(), LEASE)
         })
     }
 
     fn release(&self, process: &WaitingProcess, waits: bool) -> Released {
         let step = Release {
             queue_entry: self.ask(process).queue_entry().filter(|_| waits),
+            is_contended: true,
             ..Release::new(&self.target, &process.owner)
         };
         self.stage.reply(step).unwrap()
@@ -205,14 +190,13 @@ fn the_lock_is_free_where_nobody_listens() {
 }
 
 /// Lets two processes alternate in holds of `LONG_TURN`. Returns the holds after which the queue yielded.
-fn turns_of_others(scene: &Scene, turns: usize, mut between: impl FnMut()) -> Vec<usize> {
+fn turns_of_others(scene: &Scene, turns: usize) -> Vec<usize> {
     let [mut holder, mut waiting] = [(); 2].map(|()| scene.process());
     scene.wait(&holder);
     scene.enqueue(&waiting);
     let mut free = Vec::new();
     for turn in 0..turns {
         scene.stage.pass(LONG_TURN);
-        between();
         scene.release(&holder, false);
         let left = scene.enqueue(&holder).time_left;
         if !waiting.has_the_lock() {
@@ -229,7 +213,7 @@ fn turns_of_others(scene: &Scene, turns: usize, mut between: impl FnMut()) -> Ve
 fn outside_subscribers_get_a_turn_however_long_the_holds_are() {
     let scene = Scene::new();
     let java = scene.stage.engine.listen(&scene.target.channel);
-    let free = turns_of_others(&scene, 12, || {});
+    let free = turns_of_others(&scene, 12);
     assert!(
         free.len() >= 4 && free.len() <= 6,
         "a third to a half of the turns: {free:?}"
@@ -238,16 +222,32 @@ fn outside_subscribers_get_a_turn_however_long_the_holds_are() {
 }
 
 #[test]
-fn a_refused_attempt_without_an_entry_brings_a_turn_for_others() {
-    let scene = Scene::new();
-    assert!(turns_of_others(&scene, 6, || {}).is_empty(), "nobody waits outside");
-    let scene = Scene::new();
-    let free = turns_of_others(&scene, 12, || drop(scene.try_once()));
-    assert!(free.len() >= 3 && free.len() <= 6, "{free:?}");
+fn waiters_that_leave_no_trace_get_a_turn() {
+    let free = turns_of_others(&Scene::new(), 12);
+    assert!(free.len() >= 4 && free.len() <= 6, "{free:?}");
 }
 
 #[test]
-fn the_time_for_which_the_lock_was_free_does_not_lengthen_a_yield() {
+fn the_queue_yields_once_in_a_round() {
+    let scene = Scene::new();
+    let processes = [(); 4].map(|()| scene.process());
+    for process in &processes {
+        scene.wait(process);
+        scene.stage.pass(1);
+    }
+    for pair in processes.windows(2) {
+        scene.stage.pass(1_000);
+        scene.release(&pair[0], false);
+        assert!(pair[1].has_the_lock());
+        scene.stage.pass(1);
+        scene.enqueue(&pair[0]);
+    }
+    scene.release(&processes[3], false);
+    assert_eq!(processes[0].messages().last(), Some(&retry_after(100)));
+}
+
+#[test]
+fn the_time_for_which_the_lock_was_free_earns_no_yield() {
     let scene = Scene::new();
     let [first, second, third] = [(); 3].map(|()| scene.process());
     scene.wait(&first);
@@ -259,29 +259,7 @@ fn the_time_for_which_the_lock_was_free_does_not_lengthen_a_yield() {
     scene.enqueue(&third);
     scene.stage.pass(1);
     scene.release(&first, false);
-    assert_eq!(third.messages(), [retry_after(5)]);
-}
-
-#[test]
-fn a_check_finds_every_waiter_that_leaves_a_trace() {
-    let scene = Scene::new();
-    let [holder, other] = [(); 2].map(|()| scene.process());
-    let is_alone = |process: &WaitingProcess| {
-        let check = Operation::new(&scene.target, Action::CheckWaiters, &process.owner);
-        scene.stage.reply(check).unwrap().number() == 1
-    };
-    scene.wait(&holder);
-    assert!(is_alone(&holder) && !is_alone(&other));
-    let java = scene.stage.engine.listen(&scene.target.channel);
-    assert!(!is_alone(&holder));
-    drop(java);
-    assert!(is_alone(&holder));
-    scene.try_once();
-    assert!(!is_alone(&holder));
-    scene.stage.pass(501);
-    assert!(is_alone(&holder), "the refused caller did not return");
-    scene.enqueue(&other);
-    assert!(!is_alone(&holder));
+    assert!(third.has_the_lock());
 }
 
 #[test]
@@ -295,7 +273,6 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
     let wait = || {
         scene.acquire(Acquire {
             target: Arc::clone(&fair),
-            will_queue: false,
             ..scene.ask(&waiter)
         })
     };
@@ -319,28 +296,29 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
 }
 
 #[test]
-fn a_waiter_that_polls_is_served_in_its_turn_and_a_slow_one_less_often() {
-    for (pause, turns) in [(5, 1), (40, 4)] {
-        let scene = Scene::new();
-        let [mut holder, mut waiting] = [(); 2].map(|()| scene.process());
-        let polling = scene.polling(pause);
-        scene.wait(&holder);
-        scene.enqueue(&polling);
-        let mut handed = 0;
-        loop {
-            scene.stage.pass(1);
-            scene.enqueue(&waiting);
-            scene.stage.pass(LONG_TURN);
+fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
+    for spec in [&MUTEX, &PLAIN_MUTEX] {
+        let scene = Scene {
+            target: Arc::new(Target::new(spec, Name::new("a").unwrap())),
+            ..Scene::new()
+        };
+        let holder = scene.process();
+        let hold_and_return = |milliseconds| {
+            scene.stage.pass(milliseconds);
             scene.release(&holder, false);
-            if !waiting.has_the_lock() {
-                break;
-            }
-            handed += 1;
-            std::mem::swap(&mut holder, &mut waiting);
-        }
-        assert!(handed < turns && (pause == 5 || handed > 1), "{handed} turns before it");
-        assert_eq!(scene.left(), Some(LIFE), "kept for it until its next poll");
-        assert!(matches!(scene.wait(&polling), Acquired::Granted { .. }));
+            scene.acquire(Acquire {
+                waiting: None,
+                ..scene.ask(&holder)
+            })
+        };
+        scene.wait(&holder);
+        scene.poll(300);
+        assert!(matches!(hold_and_return(1), Acquired::Granted { .. }));
+        assert!(matches!(hold_and_return(39), Acquired::Granted { .. }));
+        assert_eq!(hold_and_return(41), Acquired::Busy(Busy::until(Some(10))));
+        assert!(matches!(hold_and_return(10), Acquired::Granted { .. }));
+        assert!(matches!(hold_and_return(210), Acquired::Granted { .. }));
+        assert_eq!(scene.stage.engine.text(&scene.target.yield_key), None);
     }
 }
 
@@ -371,11 +349,12 @@ fn turn_of_others(scene: &Scene) -> (WaitingProcess, WaitingProcess) {
     scene.enqueue(&released);
     scene.release(&first, false);
     assert!(released.has_the_lock());
-    scene.try_once();
     scene.stage.pass(LONG_TURN);
     scene.enqueue(&first);
+    let seen = first.ears[1].channel().seen(true);
     scene.release(&released, false);
-    assert!(!first.has_the_lock(), "the turn of others");
+    assert_eq!(first.messages(), [retry_after(5)], "the turn of others");
+    assert!(first.ears[1].channel().is_unchanged(seen), "the queue was woken");
     (released, first)
 }
 
@@ -408,32 +387,4 @@ fn leaving_the_queue_of_a_free_lock_wakes_the_next_waiter() {
     scene.enqueue(&first);
     assert_eq!(scene.release(&released, true), Released::NotThere);
     assert_eq!(first.messages(), []);
-}
-
-#[test]
-fn a_plain_queue_is_served_by_a_second_step_and_yields_to_unseen_pollers() {
-    let scene = Scene {
-        target: Arc::new(Target::new(&PLAIN_MUTEX, Name::new("a").unwrap())),
-        ..Scene::new()
-    };
-    let [holder, first, second] = [(); 3].map(|()| scene.process());
-    scene.wait(&holder);
-    scene.enqueue(&first);
-    let seen = first.ears[2].channel().seen(true);
-    assert_eq!(scene.release(&holder, false), Released::Freed { receivers: 3 });
-    assert_eq!(scene.release(&holder, true), Released::NotThere);
-    assert!(first.has_the_lock());
-
-    scene.stage.pass(60);
-    scene.enqueue(&second);
-    scene.stage.pass(20);
-    scene.release(&first, true);
-    assert_eq!(second.messages(), [retry_after(10)]);
-    assert!(first.ears[2].channel().is_unchanged(seen), "the queue was woken");
-    let direct = Acquire {
-        waiting: None,
-        ..scene.ask(&holder)
-    };
-    assert_eq!(scene.acquire(direct), Acquired::Busy(Busy::until(Some(10))));
-    assert!(matches!(scene.try_once(), Acquired::Granted { .. }));
 }

@@ -25,11 +25,7 @@ fn sides(name: &str) -> (Arc<Target>, Arc<Target>) {
 
 fn asking(target: &Arc<Target>, owner: &Owner, lease: u64, waited: Option<u64>) -> Acquire {
     Acquire {
-        waiting: waited.map(|waited| Waiting {
-            waited,
-            grace: 5_000,
-            pause: 0,
-        }),
+        waiting: waited.map(|waited| Waiting { waited, grace: 5_000 }),
         ..Acquire::new(target, owner, lease)
     }
 }

@@ -93,7 +93,13 @@ fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
     let (ttl, woken) = (handoff_ttl(&head)?, queue.woken_key(&head)?);
     let (store, channel) = (&mut *queue.store, target.waiter_channel(&head));
     // Waiters of other mutexes need a free lock. The lock still exists only if another client added a field.
-    let obstacles = [target.key(), &target.peer_token_key, &target.queue_key, &woken];
+    let obstacles = [
+        target.key(),
+        &target.peer_token_key,
+        &target.queue_key,
+        &target.yield_key,
+        &woken,
+    ];
     if obstacles.iter().any(|key| store.get(key).is_some())
         || store.subscribers(&target.channel) > 0
         || store.subscribers(&channel) == 0

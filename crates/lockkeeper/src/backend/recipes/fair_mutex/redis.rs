@@ -30,7 +30,13 @@ impl Calls for FairMutexSteps {
         let target = &*step.target;
         let (queue, timeouts) = (target.fair_queue_key(), target.timeout_key());
         let common = [target.key(), &target.token_key, &target.peer_token_key];
-        let keys = [&*queue, &timeouts, &target.channel, &target.queue_key];
+        let keys = [
+            &*queue,
+            &timeouts,
+            &target.channel,
+            &target.queue_key,
+            &target.yield_key,
+        ];
         Ok(RELEASE.call_joined(&common, &keys, &[&step.owner]))
     }
 

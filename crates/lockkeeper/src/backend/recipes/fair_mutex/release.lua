@@ -9,6 +9,7 @@
 -- KEYS[5]  the timeouts of the fair waiters, in milliseconds of server time
 -- KEYS[6]  the signal channel; also the prefix of each waiter's channel
 -- KEYS[7]  the queue of the ordinary mutex; also the prefix of the wake-up records
+-- KEYS[8]  the yield record of the ordinary mutex, which exists while its waiters poll
 --
 -- ARGV[1]  owner id
 --
@@ -34,7 +35,7 @@ end
 local function hand_off()
   local head_process, ttl = process_of(head), handoff_ttl(head)
   -- Waiters of other mutexes need a free lock. The lock still exists only if another client added a field.
-  if not ttl or pcall('EXISTS', KEYS[1], KEYS[3], KEYS[7]) ~= 0 then
+  if not ttl or pcall('EXISTS', KEYS[1], KEYS[3], KEYS[7], KEYS[8]) ~= 0 then
     return
   end
   local key_channel = KEYS[6] .. ':' .. head

@@ -4,7 +4,6 @@
 -- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
 -- KEYS[2]  the token record of an ordinary mutex of this name: a floor, never changed here
 -- KEYS[3]  Redisson's token, an integer without expiry
--- KEYS[4]  the yield record for waiters outside the queue: "since until", in microseconds of server time
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
@@ -17,7 +16,7 @@
 --          {3, server time, kind}      a key holds another kind of object
 --          TOKENEXHAUSTED              no token is left, or a token key is invalid
 --
--- Cost     8 commands when granted, 6 when busy (3 more if the lock has no expiry), each O(1). All checks come before
+-- Cost     8 commands when granted, 5 when busy (3 more if the lock has no expiry), each O(1). All checks come before
 --          the first write.
 if ARGV[2] + 0 < 1 then
   return redis.error_reply('ERR bad arguments')
@@ -27,9 +26,6 @@ if is_late(ARGV[3], ARGV[4]) then
 end
 local refusal, is_holder = check_mutex(ARGV[1])
 if refusal then
-  if refusal[1] == 1 then
-    record_outside_waiter(KEYS[4])
-  end
   return refusal
 end
 

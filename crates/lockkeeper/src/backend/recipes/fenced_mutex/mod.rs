@@ -46,12 +46,7 @@ impl Calls for FencedMutexSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
-        let keys = [
-            target.key(),
-            &target.token_key,
-            &target.peer_token_key,
-            &target.yield_key,
-        ];
+        let keys = [target.key(), &target.token_key, &target.peer_token_key];
         Ok(ACQUIRE.call(&keys, &[&step.owner, &step.lease, &window]))
     }
 

@@ -5,7 +5,6 @@
 -- KEYS[2n+1..3n]  Redisson's tokens: floors for ours, raised if they exist, never created
 -- KEYS[3n+1..4n]  the signal channels
 -- KEYS[4n+1..5n]  the fair queues
--- KEYS[5n+1..6n]  the yield records
 --
 -- ARGV[1]         owner id
 -- ARGV[2]         lease in milliseconds
@@ -21,7 +20,7 @@
 --
 -- Cost            7 commands per lock when granted; when busy 3 per lock plus 1, and 4 more if the lock has no expiry;
 --                 each O(1). All checks come before the first grant.
-local owner, count = ARGV[1], #KEYS / 6
+local owner, count = ARGV[1], #KEYS / 5
 if ARGV[2] + 0 < 1 or ARGV[3] + 0 < 1 or count < 1 or count ~= math.floor(count) then
   return redis.error_reply('ERR bad arguments')
 end
@@ -49,7 +48,6 @@ if left == -1 and is_data(KEYS[busy]) then
   return {3, now, 'hash', busy}
 end
 if busy then
-  record_outside_waiter(KEYS[5 * count + busy])
   -- Holding some locks while waiting for the others could deadlock.
   for i = 1, count do
     if ours[i] then

@@ -20,7 +20,6 @@ impl Steps for MultiMutexSteps {
         }
         if let Some(member) = holders.iter().position(|holder| *holder == HeldBy::Other) {
             let busy = mutex::busy(store, &members[member]).map_err(|error| of_member(error, member))?;
-            mutex::record_outside_waiter(store, &members[member]);
             release_all(store, &step.target, &step.owner);
             return Ok(Acquired::Busy(Busy { member, ..busy }));
         }

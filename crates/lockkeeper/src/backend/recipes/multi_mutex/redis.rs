@@ -25,7 +25,6 @@ impl Calls for MultiMutexSteps {
         keys.extend(members.iter().map(|member| &*member.peer_token_key));
         keys.extend(members.iter().map(|member| &*member.channel));
         keys.extend(fair_queues.iter().map(String::as_str));
-        keys.extend(members.iter().map(|member| &*member.yield_key));
         Ok(ACQUIRE.call(&keys, &[&step.owner, &step.lease, &record_ttl(step.lease), &window]))
     }
 

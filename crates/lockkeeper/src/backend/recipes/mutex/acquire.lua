@@ -3,7 +3,7 @@
 -- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
 -- KEYS[2]  our token record: "token", or "last first size"
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
--- KEYS[4]  the yield record for waiters outside the queue: "since until", in microseconds of server time
+-- KEYS[4]  the yield record: "ends polled", in microseconds of server time
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  TTL in milliseconds: the lease, or the period of a job lock if that is longer
@@ -11,7 +11,8 @@
 -- ARGV[4]  number of tokens to reserve
 -- ARGV[5]  use-by: the server time in microseconds after which this request has no effect
 -- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[7]  0 if a refused caller waits outside the queue; omitted if it will enqueue with a later request
+-- ARGV[7]  0 if the caller may take the lock during a yield; omitted with ARGV[8] if they are 1 and 0
+-- ARGV[8]  how long a refused caller counts as polling, in milliseconds
 --
 -- Reply    "token"                                granted with one token, which is the server time
 --          {0, server time, first token, tokens}  granted; a retry gets the same tokens
@@ -21,7 +22,7 @@
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     5 commands for a new name, 6 for a name used before, up to 12 after contention or if KEYS[3] exists; about 6
+-- Cost     5 commands for a new name, 6 for a name used before, up to 12 after contention or if KEYS[3] exists; 5 to 9
 --          when busy; each O(1). All checks come before the first write, which a server that is out of memory refuses.
 local token = grant_uncontended()
 if token then
@@ -31,16 +32,7 @@ if token then
 end
 
 local function check(owner)
-  local refusal, is_holder = check_mutex(owner)
-  if ARGV[7] == '0' then
-    if refusal and refusal[1] == 1 then
-      record_outside_waiter(KEYS[4])
-    end
-  elseif not refusal and not is_holder then
-    local left = yield_left(KEYS[4])
-    refusal = left and {1, now, left}
-  end
-  return refusal, is_holder
+  return check_yield(KEYS[4], check_mutex(owner))
 end
 
 return grant(check, function(owner)

@@ -1,7 +1,7 @@
 //! The embedded steps of a mutex, in both layouts.
 
-use super::key::{HeldBy, busy, end_hold, held_by, signal, start_cooldown, write_hold};
-use super::{MutexSteps, hand_off};
+use super::key::{HeldBy, busy, end_hold, held_by, release_without_handoff, signal, start_cooldown, write_hold};
+use super::{MutexSteps, hand_off, yielding};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, signed, token};
 use crate::engine::{
@@ -24,17 +24,18 @@ impl Steps for MutexSteps {
         if let Some(cooldown) = step.cooldown {
             return start_cooldown(store, step, cooldown);
         }
-        if step.skips_queue() {
-            let was_held = end_hold(store, target, owner)?;
-            return Ok(Released::of(
-                was_held.then(|| signal(store, target, Message::OutsideTurn)),
-            ));
+        if target.spec.layout == Layout::Plain {
+            let released = release_without_handoff(store, target, owner)?;
+            if step.is_contended && released != Released::NotThere {
+                yielding::start(store, target, None);
+            }
+            return Ok(released);
         }
         if let Some(entry) = step.queue_entry {
             store.remove_score(&target.queue_key, &entry.entry(owner));
         }
         if !end_hold(store, target, owner)? {
-            if step.queue_entry.is_some() || target.spec.layout == Layout::Plain {
+            if step.queue_entry.is_some() {
                 hand_off::advance(store, target);
             }
             return Ok(Released::NotThere);
@@ -55,12 +56,15 @@ impl Steps for MutexSteps {
     }
 
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
-        let (target, owner) = (&*step.target, &step.idempotency_key);
-        Ok(Outcome::Number(match step.action {
-            Action::RaiseToken { floor, lease } => signed(token::raise(store, target, floor, lease)?),
-            Action::CheckWaiters => hand_off::is_uncontended(store, target, owner).into(),
-            _ => return Err(StepError::not_offered(target)),
-        }))
+        let Action::RaiseToken { floor, lease } = step.action else {
+            return Err(StepError::not_offered(&step.target));
+        };
+        Ok(Outcome::Number(signed(token::raise(
+            store,
+            &step.target,
+            floor,
+            lease,
+        )?)))
     }
 }
 
@@ -74,19 +78,17 @@ pub(crate) fn acquire(
 ) -> Result<Acquired, StepError> {
     let target = &*step.target;
     let entry = step.queue_entry().map(|entry| entry.entry(&step.owner));
-    let uses_queue = step.queues_later() || entry.is_some();
     let holder = held_by(store, target, step.owner.as_str())?;
     let refusal = match holder {
         HeldBy::Other => Some(busy(store, target)?),
-        HeldBy::Nobody if uses_queue => hand_off::yield_left(store, target).map(|left| Busy::until(Some(left))),
-        _ => None,
+        HeldBy::Nobody => yielding::refusal(store, step).map(|left| Busy::until(Some(left))),
+        HeldBy::Caller => None,
     };
     if let Some(refusal) = refusal {
         if let Some(entry) = entry {
             hand_off::enqueue(store, target, entry);
-        } else if !uses_queue && target.spec.layout == Layout::Redisson {
-            hand_off::record_outside_waiter(store, target);
         }
+        yielding::record_poll(store, step);
         return Ok(Acquired::Busy(refusal));
     }
     let granted = grant(store, step, holder == HeldBy::Caller)?;

@@ -1,13 +1,16 @@
 //! Reads and writes the hold of a mutex, in both layouts.
 
 use crate::backend::recipes::number;
+use crate::backend::recipes::script::{LuaLibrary, library};
 use crate::backend::recipes::store::{Store, Value, wrong_kind};
 use crate::backend::recipes::stored::{cooldown_marker, is_data, is_number};
 use crate::base::owner::Owner;
 use crate::engine::{Busy, Cooldown, Layout, Message, Release, Released, StepError, Target};
 
 /// How many fair waiters a release tries to wake before it gives up.
-pub(super) const MAX_FAIR_WAKE_UPS: usize = 64;
+const MAX_FAIR_WAKE_UPS: usize = 64;
+
+pub(crate) const MUTEX_LUA: LuaLibrary = library!("shared.lua", MAX_FAIR_WAKE_UPS);
 
 /// The holder of a lock, as one owner sees it.
 #[derive(Clone, Copy, PartialEq, Eq)]

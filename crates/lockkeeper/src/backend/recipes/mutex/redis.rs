@@ -1,14 +1,14 @@
 //! The script calls of the mutex in Redisson's layout.
 
-use super::MutexSteps;
-use super::hand_off::{HANDOFF_LUA, MUTEX_LUA, YIELD_RATIO};
+use super::hand_off::HANDOFF_LUA;
+use super::{MUTEX_LUA, MutexSteps, YIELD_LUA, yield_arguments};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
-use crate::backend::recipes::script::{Script, ScriptCall, library, scripts};
+use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::store::token::record_ttl;
 use crate::backend::recipes::stored::cooldown_marker;
 use crate::engine::{Acquire, Action, Cooldown, Operation, Release, StepError, Target};
 
-scripts! { "mutex" with [MUTEX_LUA, library!("layout.lua", YIELD_RATIO), HANDOFF_LUA];
+scripts! { "mutex" with [MUTEX_LUA, YIELD_LUA, HANDOFF_LUA];
     ACQUIRE = "acquire";
     WAIT = "wait";
     RELEASE = "release";
@@ -17,7 +17,6 @@ scripts! { "mutex" with [MUTEX_LUA, library!("layout.lua", YIELD_RATIO), HANDOFF
     COOLDOWN = "cooldown";
     FORCE_RELEASE = "force_release";
     RAISE_TOKEN = "raise_token";
-    CHECK_WAITERS = "check_waiters";
 }
 
 impl Calls for MutexSteps {
@@ -29,13 +28,7 @@ impl Calls for MutexSteps {
         let (queue_key, yield_key) = (&step.target.queue_key, &step.target.yield_key);
         Ok(match step.queue_entry() {
             Some(entry) => grant_call(&WAIT, step, window, &[queue_key, yield_key], &entry.entry(&step.owner)),
-            None => grant_call(
-                &ACQUIRE,
-                step,
-                window,
-                &[yield_key],
-                &(!step.queues_later()).then_some(0),
-            ),
+            None => grant_call(&ACQUIRE, step, window, &[yield_key], &yield_arguments(step)),
         })
     }
 
@@ -64,17 +57,6 @@ impl Calls for MutexSteps {
     }
 
     fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
-        if step.action == Action::CheckWaiters {
-            let (target, fair_queue) = (&*step.target, step.target.fair_queue_key());
-            let keys = [
-                target.key(),
-                &target.channel,
-                &target.queue_key,
-                &target.yield_key,
-                &fair_queue,
-            ];
-            return Ok(CHECK_WAITERS.call(&keys, &[&step.idempotency_key]));
-        }
         let Action::RaiseToken { floor, lease } = step.action else {
             return Err(StepError::not_offered(&step.target));
         };
@@ -84,7 +66,7 @@ impl Calls for MutexSteps {
 
     #[cfg(test)]
     fn operations(&self) -> Vec<Action> {
-        vec![Action::RaiseToken { floor: 7, lease: 5_000 }, Action::CheckWaiters]
+        vec![Action::RaiseToken { floor: 7, lease: 5_000 }]
     }
 }
 

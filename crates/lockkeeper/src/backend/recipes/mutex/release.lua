@@ -3,14 +3,14 @@
 --
 -- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
 -- KEYS[2]  the signal channel
--- KEYS[3]  the queue; also the channel of all queued processes, and the prefix of their process channels
+-- KEYS[3]  the queue; also the prefix of the process channels
 -- KEYS[4]  our token record: "token", or "last first size"
 -- KEYS[5]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
--- KEYS[6]  the yield record for waiters outside the queue: "since until", in microseconds of server time
+-- KEYS[6]  the yield record: "ends polled", in microseconds of server time
 -- KEYS[7]  the fair queue: a list of owner ids, head first
 --
 -- ARGV[1]  owner id
--- ARGV[2]  the owner's queue entry, "ttl tokens pause owner", or empty; omitted if the caller has no entry and does
+-- ARGV[2]  the owner's queue entry, "ttl tokens owner", or empty; omitted if the caller has no entry and does
 --          not need the server time
 --
 -- Reply    receivers                    released, if ARGV[2] is omitted
@@ -27,7 +27,7 @@ end
 -- One command checks the type and the owner and releases the lock, because Redis deletes an empty hash.
 local removed = pcall('HDEL', KEYS[1], ARGV[1])
 -- A user who may not read the queues can still release.
-local queues = removed == 1 and pcall('EXISTS', KEYS[3], KEYS[7])
+local queues = removed == 1 and pcall('EXISTS', KEYS[3], KEYS[6], KEYS[7])
 local receivers = (queues == 0 or type(queues) == 'table') and publish(KEYS[2], '0')
 if receivers and not ARGV[2] then
   return receivers

@@ -1,20 +1,20 @@
--- mutex/release_batch: releases each of n mutexes that its owner holds and that has no queue, and skips the others
+-- mutex/release_batch: releases each of n mutexes that its owner holds and that has no waiters, and skips the others
 -- (Redisson's layout).
 --
 -- KEYS[1..2n]     for each mutex: the lock and the signal channel
--- KEYS[2n+1..4n]  for each mutex: the queue and the fair queue
+-- KEYS[2n+1..5n]  for each mutex: the queue, the yield record and the fair queue
 --
 -- ARGV[1..n]      the owner ids
 --
 -- Reply           {0, server time, i, receivers, ..}  done; lists each mutex i whose signal had receivers, or that
 --                                                     was skipped (-1)
 --
--- Cost            2 commands per mutex, 3 if any has a queue, O(1) and O(subscribers). Works when the server is out of
+-- Cost            2 commands per mutex, 3 if any has waiters, O(1) and O(subscribers). Works when the server is out of
 --                 memory.
 local queues = 2 * #ARGV
 local has_none = pcall('EXISTS', unpack(KEYS, queues + 1)) == 0
 
-return release_batch('0', function(key, owner, i)
-  local is_unqueued = has_none or pcall('EXISTS', KEYS[queues + 2 * i - 1], KEYS[queues + 2 * i]) == 0
+return release_batch(function(key, owner, i)
+  local is_unqueued = has_none or pcall('EXISTS', unpack(KEYS, queues + 3 * i - 2, queues + 3 * i)) == 0
   return is_unqueued and pcall('HDEL', key, owner) == 1
 end)

@@ -1,4 +1,4 @@
--- Functions for all mutexes in Redisson's layout. hand_off.rs explains outside waiters and the yield record.
+-- Functions for all mutexes in Redisson's layout.
 
 -- Whether a hash without expiry is application data, for which a caller would wait forever. A mutex has exactly one
 -- field, the owner id, with a hold count.
@@ -30,29 +30,4 @@ local function signal(key_channel, key_fair_queue, message)
     end
   end
   return receivers
-end
-
--- Returns both times of the yield record: since when outside waiters wait, and when their last turn ends. Returns
--- nothing if there is no record, or if it was written before the server's clock stepped back.
-local function read_yield(key)
-  local record = pcall('GETRANGE', key, '0', '255')
-  local since, last = string.match(type(record) == 'string' and record or '', '^(%d+) (%d+)$')
-  since, last = tonumber(since), tonumber(last)
-  if since and last <= now + ${MAX_YIELD_US} and since <= now + ${MAX_YIELD_US} + ${BLIND_YIELD_INTERVAL_US} then
-    return since, last
-  end
-end
-
--- Records that a refused caller waits outside the queue from now on.
-local function record_outside_waiter(key)
-  local since, last = read_yield(key)
-  if since and since > now then
-    pcall('SET', key, string.format('%.0f %.0f', now, last), 'KEEPTTL')
-  end
-end
-
--- Returns the milliseconds left of the outside waiters' turn, if it is their turn.
-local function yield_left(key)
-  local _, last = read_yield(key)
-  return last and last > now and math.ceil((last - now) / 1000)
 end

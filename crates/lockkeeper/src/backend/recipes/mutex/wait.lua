@@ -5,7 +5,7 @@
 -- KEYS[2]  our token record: "token", or "last first size"
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the queue: a sorted set of entries, scored by arrival in microseconds of server time
--- KEYS[5]  the yield record for waiters outside the queue: "since until", in microseconds of server time
+-- KEYS[5]  the yield record: "ends polled", in microseconds of server time
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
@@ -13,7 +13,7 @@
 -- ARGV[4]  number of tokens to reserve
 -- ARGV[5]  use-by: the server time in microseconds after which this request has no effect
 -- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[7]  the queue entry: "ttl tokens pause owner"
+-- ARGV[7]  the queue entry: "ttl tokens owner"
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, left}                 enqueued; held by another owner, or reserved for outside waiters, for
@@ -24,6 +24,23 @@
 --
 -- Cost     9 commands when granted (11 if KEYS[3] exists), 6 when busy (2 more if the lock has no expiry), each
 --          O(log(waiters)).
-return grant_or_enqueue(function(owner)
-  return check_mutex(owner)
+local function check(owner)
+  local refusal, is_holder = check_yield(KEYS[5], check_mutex(owner))
+  if refusal and refusal[1] == 1 then
+    -- LT: an entry made before the server's clock stepped back counts from now.
+    local added = pcall('ZADD', KEYS[4], 'LT', integer(now), ARGV[7])
+    if type(added) == 'number' then
+      call('PEXPIRE', KEYS[4], '${QUEUE_TTL}')
+    elseif string.find(added.err, 'READONLY', 1, true) then
+      -- This server became a replica, so the queue is elsewhere. After other errors the caller has no entry.
+      return added
+    end
+  end
+  return refusal, is_holder
+end
+
+return grant(check, function(owner)
+  call('HSET', KEYS[1], owner, '1')
+  call('PEXPIRE', KEYS[1], ARGV[2])
+  pcall('ZREM', KEYS[4], ARGV[7])
 end)

@@ -4,7 +4,7 @@
 -- KEYS[2]  our token record: "token", or "last first size"
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the kind record: which kind of semaphore or latch the counter belongs to
--- KEYS[5]  the yield record for waiters outside the queue; omitted if the caller is one of them
+-- KEYS[5]  the yield record: "ends polled", in microseconds of server time
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  TTL in milliseconds: the lease, or the period of a job lock if that is longer
@@ -12,6 +12,8 @@
 -- ARGV[4]  number of tokens to reserve
 -- ARGV[5]  use-by: the server time in microseconds after which this request has no effect
 -- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[7]  0 if the caller may take the lock during a yield; omitted with ARGV[8] if they are 1 and 0
+-- ARGV[8]  how long a refused caller counts as polling, in milliseconds
 --
 -- Reply    "token"                                granted with one token, which is the server time
 --          {0, server time, first token, tokens}  granted; a retry gets the same tokens
@@ -21,7 +23,7 @@
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     4 commands for a new name, 5 for a name used before, up to 11 after contention or if KEYS[3] exists; about 5
+-- Cost     4 commands for a new name, 5 for a name used before, up to 11 after contention or if KEYS[3] exists; 3 to 8
 --          when busy; each O(1). All checks come before the first write, which a server that is out of memory refuses.
 local token = grant_uncontended()
 if token then
@@ -29,12 +31,23 @@ if token then
   return token
 end
 
+-- Returns the reply that refuses the request; or nothing, and whether the owner is the holder.
+local function check_plain(owner)
+  local holder = get_string(KEYS[1])
+  if not holder or holder == owner then
+    return nil, holder == owner
+  end
+  if type(holder) ~= 'string' then
+    return is_failure(holder) and holder or {3, now, kind_of(KEYS[1])}
+  end
+  local kind = string.find(holder, '^%-?%d+$') and kind_on_record(KEYS[4])
+  return kind and {3, now, kind} or {1, now, call('PTTL', KEYS[1])}
+end
+
 local function check(owner)
-  local refusal, is_holder = check_plain(owner, KEYS[4])
-  local left = not refusal and not is_holder and KEYS[5] and yield_left(KEYS[5])
-  return left and {1, now, left} or refusal, is_holder
+  return check_yield(KEYS[5], check_plain(owner))
 end
 
 return grant(check, function(owner)
-  write_hold(owner, ARGV[2])
+  call('SET', KEYS[1], owner, 'PX', ARGV[2])
 end)

@@ -1,22 +1,20 @@
 //! The mutex in the plain layout: a string with the owner id, as `SET name value NX PX ms` writes it.
 //!
-//! It shares its embedded steps with the [`mutex`](super::mutex), and its queue works in the same way. But an
-//! uncontended hold is released without reading the queue, which keeps that step as cheap as a compare-and-delete.
+//! It shares its embedded steps with the [`mutex`](super::mutex), but has no queue. A release wakes all waiters, and
+//! they also poll, because other libraries release without a message.
 
 use super::calls::{Calls, RenewalPart, Window, grant_call, renew_locks_call};
-use super::mutex::{HANDOFF_LUA, MUTEX_LUA, MutexSteps, PLAIN_YIELD_RATIO, cooldown_call};
+use super::mutex::{MutexSteps, YIELD_LUA, cooldown_call, yield_arguments};
 use super::number::NUMBER_LUA;
-use crate::backend::recipes::script::{Script, ScriptCall, library, scripts};
+use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target};
 
 pub(super) struct PlainMutexSteps;
 
-scripts! { "plain_mutex" with [NUMBER_LUA, MUTEX_LUA, library!("layout.lua", PLAIN_YIELD_RATIO), HANDOFF_LUA];
+scripts! { "plain_mutex" with [NUMBER_LUA, YIELD_LUA];
     ACQUIRE = "acquire";
-    WAIT = "wait";
     RENEW = "renew";
     RELEASE = "release";
-    RELEASE_TO_QUEUE = "release_to_queue";
     ACQUIRE_BATCH = "acquire_batch";
     RELEASE_BATCH = "release_batch";
     COOLDOWN = "cooldown";
@@ -29,14 +27,9 @@ impl Calls for PlainMutexSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let (target, kind_record) = (&*step.target, step.target.kind_record_key());
-        if let Some(entry) = step.queue_entry() {
-            let keys = [&*target.queue_key, &target.yield_key, &kind_record];
-            return Ok(grant_call(&WAIT, step, window, &keys, &entry.entry(&step.owner)));
-        }
-        let keys = [&*kind_record, &target.yield_key];
-        let keys = if step.queues_later() { &keys } else { &keys[..1] };
-        Ok(grant_call(&ACQUIRE, step, window, keys, &None::<&str>))
+        let kind_record = step.target.kind_record_key();
+        let keys = [&*kind_record, &step.target.yield_key];
+        Ok(grant_call(&ACQUIRE, step, window, &keys, &yield_arguments(step)))
     }
 
     fn renewal(&self, _: &ObjectSpec) -> &'static Script {
@@ -52,16 +45,7 @@ impl Calls for PlainMutexSteps {
         let keys = [target.key(), &target.channel];
         Ok(match step.cooldown {
             Some(cooldown) => cooldown_call(&COOLDOWN, &keys, step, cooldown),
-            None if !step.skips_queue() => {
-                let more = [
-                    &*target.queue_key,
-                    &target.token_key,
-                    &target.peer_token_key,
-                    &target.yield_key,
-                ];
-                let entry = step.queue_entry.map(|entry| entry.entry(&step.owner));
-                RELEASE_TO_QUEUE.call_joined(&keys, &more, &[&step.owner, &entry.unwrap_or_default()])
-            }
+            None if step.is_contended => RELEASE.call_joined(&keys, &[&target.yield_key], &[&step.owner, &""]),
             None => RELEASE.call(&keys, &[&step.owner, &step.needs_time.then_some("")]),
         })
     }

@@ -9,6 +9,6 @@
 --                                                     was skipped (-1)
 --
 -- Cost            3 commands per mutex, O(1) and O(subscribers). Works when the server is out of memory.
-return release_batch('${OUTSIDE_TURN}', function(key, owner)
+return release_batch(function(key, owner)
   return pcall('GETRANGE', key, '0', '255') == owner and pcall('DEL', key) == 1
 end)

@@ -47,12 +47,12 @@ local function grant_batch(write_hash)
   return reply
 end
 
--- Releases mutexes, and publishes `message` for each.
+-- Releases mutexes, and wakes their waiters.
 --   remove(key, owner, i)  ends the hold and returns true, or changes nothing
-local function release_batch(message, remove)
+local function release_batch(remove)
   local reply = {0, now}
   for i = 1, #ARGV do
-    local receivers = remove(KEYS[2 * i - 1], ARGV[i], i) and publish(KEYS[2 * i], message) or -1
+    local receivers = remove(KEYS[2 * i - 1], ARGV[i], i) and publish(KEYS[2 * i], '0') or -1
     if receivers ~= 0 then
       reply[#reply + 1], reply[#reply + 2] = i, receivers
     end

@@ -7,7 +7,7 @@ use redis::{PushInfo, PushKind, Value};
 use tokio::time::{Instant, timeout};
 
 use super::sharding::ShardingProof;
-use super::{Batcher, CompareAndDelete, Connection, MASTER_CHANGED, Quarantine, ReplyFuture, Server, ServerOffset};
+use super::{Batcher, Connection, MASTER_CHANGED, Quarantine, ReplyFuture, Server, ServerOffset};
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::endpoint::{Endpoint, PushHandler, connect};
 use crate::backend::redis::naming::connection_name;
@@ -83,10 +83,6 @@ impl Connection {
         let replies = replies.map_err(|error| not_connected(config, &error))?;
         let server_time = check_replies(server, &replies).map_err(StepError::none)?;
         server.note_reply();
-        // A request that follows a redirect to a migrating slot is rare, and always runs a script.
-        let program = field(&replies[0], "server")
-            .zip(version_of(&replies[0]))
-            .filter(|_| !config.asking);
         let connection = Self {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             server: Arc::clone(server),
@@ -94,7 +90,6 @@ impl Connection {
             offset: ServerOffset::new(server_time, sent, received),
             quarantine: None,
             is_named: !matches!(replies[1], Value::ServerError(_)),
-            compare_and_delete: program.and_then(|(name, version)| CompareAndDelete::of(name, version)),
             batcher: Batcher::new(),
             sharding: ShardingProof::default(),
             driver,

@@ -6,7 +6,6 @@
 
 pub(super) mod batching;
 mod handshake;
-mod native;
 mod offset;
 pub(super) mod quarantine;
 pub(super) mod sharding;
@@ -20,7 +19,6 @@ use redis::{Cmd, Pipeline, RedisResult, Value};
 use tokio::time::{Instant, timeout_at};
 
 use self::batching::Batcher;
-use self::native::CompareAndDelete;
 use self::offset::ServerOffset;
 use self::quarantine::Quarantine;
 use self::sharding::{ShardingProof, is_cross_slot};
@@ -53,7 +51,6 @@ pub(super) struct Connection {
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) offset: ServerOffset,
     pub(super) quarantine: Option<Quarantine>,
-    pub(super) compare_and_delete: Option<CompareAndDelete>,
     /// Whether the server accepted the connection's name.
     pub(super) is_named: bool,
     batcher: Batcher,

@@ -86,12 +86,11 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
                 );
                 assert_eq!(stage.release(&target, &owner).await, Ok(Released::NotThere));
             }
-            let zero = if layout == Layout::Plain && !forced { "00" } else { "0" };
             // Messages arrive in order, so an unwanted one would arrive first.
             let message = tokio::time::timeout(PATIENCE, messages.next()).await.unwrap().unwrap();
             assert_eq!(
                 (message.get_channel_name(), message.get_payload_bytes()),
-                (channel, zero.as_bytes())
+                (channel, &b"0"[..])
             );
         }
     }

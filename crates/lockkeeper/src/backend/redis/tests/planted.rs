@@ -107,7 +107,7 @@ const PLANTED: [Planted; 10] = [
     Planted {
         what: "many members",
         make: "if is_smaller(300000, 'ZCARD') then
-              fill(300000, 'ZADD', function(i) return '9000000000000', '1000 1 0 waiter:' .. i end)
+              fill(300000, 'ZADD', function(i) return '9000000000000', '1000 1 waiter:' .. i end)
             end
             redis.call('ZADD', key, '9000000000000', asker)",
         under: |target| {
@@ -263,7 +263,6 @@ async fn the_queue_length_is_limited() {
         waiting: Some(Waiting {
             waited: 0,
             grace: 2_000,
-            pause: 0,
         }),
         ..asking(&target, &owner())
     };

@@ -229,7 +229,6 @@ async fn every_key_has_a_ttl_and_one_slot() {
             Some(Waiting {
                 waited: 5_000,
                 grace: 1,
-                pause: 0,
             }),
         );
         stage.granted(&asking(&write, &one.writing())).await;
@@ -276,12 +275,9 @@ async fn a_full_server_renews_and_frees() {
         })
     ));
     let patient = Acquire {
-        waiting: Some(Waiting {
-            waited: 0,
-            grace: 1,
-            pause: 0,
-        }),
-        will_queue: false,
+        waiting: Some(Waiting { waited: 0, grace: 1 }),
+        yields: false,
+        polls_for: 0,
         ..asking(&write, &owner().writing())
     };
     // The reply is "busy" even if the writer cannot register as waiting.

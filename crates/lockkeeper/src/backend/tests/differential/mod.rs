@@ -137,15 +137,17 @@ const PLANTED: &[(&str, Alteration)] = &[
             acquire.waiting.get_or_insert(Waiting {
                 waited: 0,
                 grace: 1_000,
-                pause: 0,
             });
         }
     }),
-    ("a polling waiter that gets a message", |step| {
-        if let Step::Acquire(acquire) = step
-            && let Some(waiting) = &mut acquire.waiting
-        {
-            waiting.pause = 0;
+    ("a poll that is not recorded", |step| {
+        if let Step::Acquire(acquire) = step {
+            acquire.polls_for = 0;
+        }
+    }),
+    ("a caller that takes the lock during a yield", |step| {
+        if let Step::Acquire(acquire) = step {
+            acquire.yields = false;
         }
     }),
     ("not enqueued", |step| {

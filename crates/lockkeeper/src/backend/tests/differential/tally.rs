@@ -5,8 +5,8 @@ use std::fmt;
 
 use super::moves::fair_waiters;
 use crate::engine::{
-    Acquired, Action, Cause, HandoffMessage, Outcome, ParticipantState, READER, Release, Released, Renewed, Reply,
-    Step, StepError, WRITER,
+    Acquired, Cause, HandoffMessage, Outcome, ParticipantState, READER, Release, Released, Renewed, Reply, Step,
+    StepError, WRITER,
 };
 
 /// Most times agree within this many milliseconds: one engine rounds down, the other up.
@@ -108,10 +108,6 @@ impl Tally {
                 ParticipantState::OtherParties(_) => "other parties",
                 ParticipantState::Full { .. } => "full",
             }),
-            Ok(Reply::Operated(Outcome::Number(1))) if matches!(step, Step::Operate(step) if step.action == Action::CheckWaiters) =>
-            {
-                count("uncontended");
-            }
             Ok(Reply::Operated(_)) => count("operated"),
             Ok(Reply::Inspected(_)) => count("inspected"),
             Err(StepError {
@@ -155,7 +151,6 @@ impl Tally {
             "not held",
             "read",
             "written",
-            "uncontended",
             "cooldown",
         ] {
             expect(reply, 10_000);

@@ -14,7 +14,7 @@ use super::tally::Tally;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::{
     Acquired, Cause, Engine, HandoffMessage, Inspect, Lane, Outcome, ParticipantState, Released, Reply, Step,
-    StepError, Subscription, Target, Topic,
+    StepError, Subscription, Target,
 };
 
 /// Times may differ by this plus the delay of the call. Redis counts an expiry from its command, which may run later
@@ -56,7 +56,6 @@ pub(super) struct Walk {
     tally: Tally,
     heard: Vec<[Subscription; 2]>,
     counts: Vec<[u64; 2]>,
-    has_compare_and_delete: bool,
     /// The hand-off messages of the embedded engine on each channel.
     handoffs: Vec<Vec<HandoffMessage>>,
 }
@@ -71,13 +70,11 @@ impl Walk {
         let channels: BTreeSet<_> = targets.iter().map(|target| Arc::clone(&target.channel)).collect();
         let queued = || targets.iter().filter(|target| target.hands_off_remotely());
         let ears: BTreeSet<_> = queued().map(|target| target.process_channel(PROCESS)).collect();
-        let queues: BTreeSet<_> = queued().map(|target| target.channel_of(&Topic::Queue)).collect();
         for channel in &channels
             .into_iter()
             .step_by(2)
             .chain(ears.iter().filter(|ear| ear.contains("line")).cloned())
             .chain(ears.iter().filter(|ear| !ear.contains("line")).step_by(2).cloned())
-            .chain(queues.into_iter().step_by(3))
             .chain(waiters.into_iter().skip(2))
             .collect::<Vec<_>>()
         {
@@ -102,7 +99,6 @@ impl Walk {
             handoffs: vec![Vec::new(); heard.len()],
             heard,
             counts,
-            has_compare_and_delete: server.version().compare_and_delete().is_some(),
         }
     }
 
@@ -192,17 +188,6 @@ impl Walk {
             && let Ok(Reply::Acquired(Acquired::Granted { .. } | Acquired::GrantedAll { .. })) = &reported
         {
             moves.note_granted(&acquire.target, &acquire.owner);
-        }
-        if let Step::Release(release) = step
-            && self.has_compare_and_delete
-            && release.skips_queue()
-            && !release.needs_time
-            && !matches!(reported, Ok(Reply::Released(Released::Freed { .. })))
-        {
-            // The signal behind a native command is unconditional.
-            for (pair, counts) in self.heard.iter().zip(&mut self.counts) {
-                counts[0] += u64::from(*pair[0].channel().name() == release.target.channel);
-            }
         }
         self.tally.count(step, &reported);
         if let Some(line) = self.history.back_mut() {

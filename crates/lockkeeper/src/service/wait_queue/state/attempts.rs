@@ -61,10 +61,12 @@ impl QueueState {
         settings: &Settings,
         now: Moment,
     ) {
+        let since = self.refused_since().unwrap_or(now);
         self.attempt_answered();
         self.yielding.refused();
         let expires = busy.time_left.map(|left| now.plus(Duration::from_millis(left)));
         self.dispatcher.last_refusal = Some(LastRefusal {
+            since,
             member: busy.member,
             expires,
             fresh_until: expires.unwrap_or(Moment::MAX).min(now.plus(settings.recheck_plain)),
@@ -81,6 +83,11 @@ impl QueueState {
             let until = now.plus(recheck_after(settings, self.target.spec, busy, channel.is_live()));
             self.dispatcher.pause = Some(DispatcherPause { until, seen });
         }
+    }
+
+    /// Since when the server has refused this process.
+    pub(crate) fn refused_since(&self) -> Option<Moment> {
+        self.dispatcher.last_refusal.map(|refusal| refusal.since)
     }
 
     /// The index of the member that was busy at the last refusal.

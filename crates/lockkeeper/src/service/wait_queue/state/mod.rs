@@ -5,7 +5,6 @@
 
 mod attempts;
 mod next;
-mod run;
 mod yielding;
 
 use std::collections::VecDeque;
@@ -14,7 +13,6 @@ use std::time::Duration;
 
 use self::next::DispatcherState;
 pub(super) use self::next::{DispatcherPause, DispatcherStep};
-use self::run::HandoffRun;
 use self::yielding::Yielding;
 use super::waiter::LocalWaiter;
 use crate::base::backoff::Backoff;
@@ -36,7 +34,8 @@ pub(super) struct QueueState {
     holds: Vec<Arc<Hold>>,
     /// The number of guards that the shared hold has had.
     tokens_used: u32,
-    run: HandoffRun,
+    /// The start of the hand-off budget of the shared hold.
+    budget_since: Moment,
     /// The waiters that may not have picked up their guard yet, each with the time of its hand-off.
     not_picked_up: VecDeque<(Arc<LocalWaiter>, Moment)>,
     dispatcher: DispatcherState,
@@ -65,8 +64,6 @@ pub(super) struct QueueState {
 pub(super) struct QueueCommands {
     pub(super) revoke: Option<Arc<Attempt>>,
     pub(super) fail: Vec<(Arc<LocalWaiter>, Error)>,
-    /// The hold for which to ask the server whether other clients wait.
-    pub(super) check_waiters: Option<Arc<Hold>>,
     pub(super) start_dispatcher: bool,
     pub(super) wake_dispatcher: bool,
 }
@@ -89,7 +86,7 @@ impl QueueState {
             waiters: VecDeque::new(),
             holds: Vec::new(),
             tokens_used: 0,
-            run: HandoffRun::new(Moment::from_nanos(0), false),
+            budget_since: Moment::from_nanos(0),
             not_picked_up: VecDeque::new(),
             dispatcher: DispatcherState::default(),
             direct_attempts: 0,
@@ -259,8 +256,9 @@ impl QueueState {
         if self.target.spec.has_one_hold() {
             replaced = self.holds.pop();
             self.tokens_used = 0;
-            // After a refusal, a check would most likely find the other process again.
-            self.run = HandoffRun::of(hold, self.dispatcher.last_refusal.is_some(), now);
+            // Counting from the arrival keeps a slow network from using the budget up. But the key of a fixed lease
+            // outlives it by only one budget, counted from the request.
+            self.budget_since = if hold.is_renewed() { now } else { hold.grant.since };
             self.not_picked_up.clear();
         }
         self.holds.push(Arc::clone(hold));
@@ -297,12 +295,10 @@ impl QueueState {
             return None;
         }
         if self.tokens_used > 0 {
-            let is_in_budget = self.tokens_used < hold.grant.block && self.run.is_within(settings.handoff.time, now);
+            let is_in_budget =
+                self.tokens_used < hold.grant.block && now.since(self.budget_since) <= settings.handoff.time;
             if !is_in_budget || hold.spec().max_hold.is_some() {
                 return None;
-            }
-            if self.run.handed_off(settings.handoff.time, now) {
-                self.commands.check_waiters = Some(Arc::clone(hold));
             }
             self.yielding.count_grant(now);
             self.not_picked_up.clear();
@@ -310,13 +306,6 @@ impl QueueState {
         let next = self.waiters.pop_front()?;
         self.not_picked_up.push_back((Arc::clone(&next), now));
         Some((next, self.next_token(hold)))
-    }
-
-    /// Records the server's reply that no other client waits for `hold`, to a check sent at `sent`.
-    pub(super) fn found_no_waiters(&mut self, hold: &Arc<Hold>, sent: Moment) {
-        if self.position_of(hold).is_some() {
-            self.run.restart(sent);
-        }
     }
 
     fn position_of(&self, hold: &Arc<Hold>) -> Option<usize> {

@@ -43,6 +43,8 @@ impl DispatcherState {
 /// The server's latest reply that the object is busy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LastRefusal {
+    /// When the first of the refusals since the last grant arrived.
+    pub(super) since: Moment,
     /// The index of the busy name in a multi mutex; otherwise 0.
     pub(super) member: usize,
     /// When the holder's lease expires, if known.

@@ -34,11 +34,9 @@ enum Event {
     ReleaseReply,
     Lose,
     Tick,
-    /// The oldest check for waiters finds none. Any other outcome is the same as no reply.
-    NoWaiters,
 }
 
-const EVENTS: [Event; 13] = [
+const EVENTS: [Event; 12] = [
     Event::Lock,
     Event::TryLock,
     Event::CancelHead,
@@ -51,7 +49,6 @@ const EVENTS: [Event; 13] = [
     Event::ReleaseReply,
     Event::Lose,
     Event::Tick,
-    Event::NoWaiters,
 ];
 
 const OBJECTS: [&ObjectSpec; 3] = [&MUTEX, &FENCED_MUTEX, &SEMAPHORE];
@@ -79,9 +76,7 @@ struct Model {
     /// The hold of each live guard.
     guards: VecDeque<Arc<Hold>>,
     releases: u32,
-    /// The checks for waiters in flight, each with the time of its request.
-    checks: VecDeque<(Arc<Hold>, Moment)>,
-    /// When the latest hold was granted, or last known to have no other waiters.
+    /// When the latest hold was granted.
     budget_since: Moment,
     tick_ms: u64,
     last_reserved_token: u64,
@@ -105,7 +100,6 @@ impl Model {
             sent: VecDeque::new(),
             guards: VecDeque::new(),
             releases: 0,
-            checks: VecDeque::new(),
             tick_ms: 20,
             last_reserved_token: 0,
             last_used_token: 0,
@@ -147,7 +141,6 @@ impl Model {
             Event::Signal | Event::Tick => matches!(self.dispatcher, Task::Asleep(..) | Task::AwaitingReply),
             Event::Unlock => !self.guards.is_empty(),
             Event::ReleaseReply => self.releases > 0,
-            Event::NoWaiters => !self.checks.is_empty(),
             Event::Lose => self.guards.front().is_some_and(|hold| hold.is_live()),
         }
     }
@@ -176,21 +169,9 @@ impl Model {
             }
             Event::Lose => self.guards[0].lose(LossReason::GoneOnServer),
             Event::Tick => self.bench.now += self.tick_ms,
-            Event::NoWaiters => {
-                let (hold, sent) = self.checks.pop_front().unwrap();
-                self.bench.state.found_no_waiters(&hold, sent);
-                if hold.is_live() {
-                    self.budget_since = sent;
-                }
-            }
         }
         let commands = std::mem::take(&mut self.bench.state.commands);
         self.check(commands.fail.is_empty(), "a short outage fails no waiter");
-        if let Some(hold) = commands.check_waiters {
-            let is_first = self.checks.iter().all(|(other, _)| !Arc::ptr_eq(other, &hold));
-            self.check(is_first, "a hold has one check in flight");
-            self.checks.push_back((hold, now));
-        }
         self.is_woken |= commands.wake_dispatcher;
         if commands.start_dispatcher {
             self.check(matches!(self.dispatcher, Task::Stopped), "only one dispatcher runs");
@@ -350,10 +331,9 @@ fn random_orders_of_events_keep_the_rules() {
     }
 }
 
-/// Short ticks and a full queue, so that checks for waiters cross the other events.
+/// Short ticks and a full queue, so that the end of the budget crosses the other events.
 #[test]
-fn random_orders_with_budget_restarts_keep_the_rules() {
-    let mut replies = 0;
+fn random_orders_with_local_handoffs_keep_the_rules() {
     for seed in 0..1_000 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut model = Model::new(&MUTEX);
@@ -369,10 +349,8 @@ fn random_orders_with_budget_restarts_keep_the_rules() {
                 });
             }
             let event = random.choice(events).unwrap_or(Event::Tick);
-            replies += u32::from(event == Event::NoWaiters);
             model.apply(event);
         }
         model.finish();
     }
-    assert!(replies > 300, "{replies} replies to checks");
 }

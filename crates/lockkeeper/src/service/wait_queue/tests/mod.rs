@@ -1,7 +1,6 @@
 //! Tests of the state machine. Each one replays, in a few events, a race first seen with real servers.
 
 mod exploration;
-mod run;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};

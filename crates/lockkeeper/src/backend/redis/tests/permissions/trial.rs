@@ -132,11 +132,7 @@ impl Trial {
     async fn acquire(&self, target: &Arc<Target>, owner: &Owner, lease: u64, waited: Option<u64>) {
         let acquire = Acquire {
             lease,
-            waiting: waited.map(|waited| Waiting {
-                waited,
-                grace: 2000,
-                pause: 0,
-            }),
+            waiting: waited.map(|waited| Waiting { waited, grace: 2000 }),
             ..asking(target, owner)
         };
         self.step(Step::Acquire(acquire)).await;
@@ -193,7 +189,7 @@ impl Trial {
         self.release(&target, &third).await;
         // A fenced mutex hands off to waiters of an ordinary mutex.
         let next = owner();
-        let queue_entry = format!("1000 1 0 {}", next.as_str());
+        let queue_entry = format!("1000 1 {}", next.as_str());
         self.admin(&["ZADD", &target.queue_key, "1", &queue_entry]).await;
         let listener = self.listener(&target.process_channel(next.process())).await;
         self.step(Step::Release(Release {
@@ -422,7 +418,7 @@ impl Trial {
             self.admin(&["DEL", name.as_str()]).await;
             self.admin(&command).await;
             self.admin(&["ZADD", &target.permits_key(), "1", "id"]).await;
-            self.admin(&["ZADD", &target.queue_key, "1", "1000 1 0 u:3"]).await;
+            self.admin(&["ZADD", &target.queue_key, "1", "1000 1 u:3"]).await;
             self.step(Step::Inspect(Inspect(name.clone()))).await;
             self.admin(&["RPUSH", &target.fair_queue_key(), "u:2"]).await;
             self.step(Step::Inspect(Inspect(name.clone()))).await;

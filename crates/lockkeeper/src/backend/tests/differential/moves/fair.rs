@@ -35,7 +35,6 @@ impl Moves {
                 waited: [0, 0, 1_000][self.random.usize(0..3)],
                 // The deadline of a wake-up record passes only in real time.
                 grace: [1, 5_000, 200_000][self.random.usize(0..3)],
-                pause: 0,
             }),
             ..Acquire::new(&target, &owner, 60_000)
         })

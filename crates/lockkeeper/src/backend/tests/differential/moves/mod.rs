@@ -167,7 +167,8 @@ impl Moves {
         }
         match self.random.u32(0..1120) {
             0..240 => Move::Step(self.acquire()),
-            240..320 => Move::Step(self.queue_step()),
+            240..316 => Move::Step(self.queue_step()),
+            316..320 => self.write_yield(),
             320..370 => self.barrier(),
             370..420 => Move::Step(self.convert()),
             420..570 => Move::Step(self.release()),

@@ -76,6 +76,20 @@ impl Moves {
         }
     }
 
+    /// Writes a yield record whose yield is long over, is in progress, or lies in the future. A walk is too fast to
+    /// earn many by itself.
+    pub(super) fn write_yield(&mut self) -> Move {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = i64::try_from(now.as_micros()).unwrap_or(0);
+        let ends = now + [-5_000_000, -100_000, 90_000, 3_600_000_000][self.random.usize(0..4)];
+        let polled = [0, now + 30_000_000][self.random.usize(0..2)];
+        Move::Write {
+            key: self.queue_target().yield_key.clone(),
+            value: Foreign::Text(format!("{ends} {polled}")),
+            life: None,
+        }
+    }
+
     /// Writes fair waiters with future, past or missing timeouts, or a value of a wrong type.
     pub(super) fn write_fair_queue(&mut self) -> Move {
         let target = self.target().1;

@@ -66,9 +66,9 @@ impl Moves {
             waiting: self.random.bool().then(|| Waiting {
                 waited: [0, 600, 1_000, 1_500][self.random.usize(0..4)],
                 grace: self.random.u64(1..=8_000),
-                pause: [0, 0, 1, 400][self.random.usize(0..4)],
             }),
-            will_queue: self.random.bool(),
+            yields: self.random.bool(),
+            polls_for: [0, 0, 0, 3_000][self.random.usize(0..4)],
             candidate: self
                 .random
                 .bool()
@@ -78,14 +78,19 @@ impl Moves {
         self.waits(acquire)
     }
 
+    /// The contended mutex on which the next steps work.
+    pub(super) fn queue_target(&self) -> Arc<Target> {
+        let place = NAMES.len() * KINDS.len() + RWLOCK_NAMES.len() * RWLOCK_KINDS.len();
+        Arc::clone(&self.targets[place + self.queue])
+    }
+
     /// A step of one of a few owners that enqueue for a mutex, release it, or leave its queue.
     pub(super) fn queue_step(&mut self) -> Step {
-        let place = NAMES.len() * KINDS.len() + RWLOCK_NAMES.len() * RWLOCK_KINDS.len();
         // Several steps in a row use one name, so that its queue grows before its lock expires.
         if self.random.u32(0..20) == 0 {
             self.queue = self.random.usize(0..QUEUE_NAMES.len());
         }
-        let target = Arc::clone(&self.targets[place + self.queue]);
+        let target = self.queue_target();
         let owner = self.owners[self.random.usize(0..3)].clone();
         let what = self.random.u32(0..12);
         let leaving = self.queue_entries.get(&target.name).filter(|_| what == 0).cloned();
@@ -94,9 +99,6 @@ impl Moves {
                 queue_entry: Some(queue_entry),
                 ..Release::new(&target, &owner)
             });
-        }
-        if self.random.bool() {
-            self.planned = Some(Step::Operate(Operation::new(&target, Action::CheckWaiters, &owner)));
         }
         if what < 6 {
             return Step::Release(Release {
@@ -107,12 +109,12 @@ impl Moves {
         }
         let acquire = Acquire {
             block: self.random.u32(1..3),
-            waiting: (what < 11).then(|| Waiting {
+            waiting: (what < 10).then(|| Waiting {
                 waited: 0,
                 grace: [2_000, 2_000, 12_000][self.random.usize(0..3)],
-                pause: u64::from(self.random.u32(0..4) == 0),
             }),
-            will_queue: what < 11,
+            yields: self.random.u32(0..4) > 0,
+            polls_for: [0, 3_000, 100_000][self.random.usize(0..3)],
             ..Acquire::new(&target, &owner, 30_000)
         };
         self.waits(acquire)

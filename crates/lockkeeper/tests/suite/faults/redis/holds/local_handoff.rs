@@ -106,32 +106,9 @@ async fn the_budget_ends_by_time(layout: Layout) {
     assert!(third.token().get() > token + 1);
 }
 
-/// Each section takes a millisecond, so the budget alone allows one local hand-off.
-#[tokio::test(start_paused = true)]
-async fn the_budget_restarts_until_the_hold_is_gone() {
-    let keeper = Keeper::embedded();
-    let mutex = keeper.mutex("turns");
-    let mut guard = mutex.lock().await.unwrap();
-    let mut released = Vec::new();
-    for section in 0..10 {
-        let next = queued(&mutex);
-        tokio::time::sleep(ms(1)).await;
-        if section == 7 {
-            keeper.force_unlock("turns").await.unwrap();
-        }
-        if guard.unlock().await != Ok(Unlocked::HandedOff) {
-            released.push(section);
-        }
-        guard = next.await.unwrap();
-    }
-    assert_eq!(released, [0, 8]);
-}
-
 async fn the_budget_ends_by_count(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(Duration::from_secs(10), 3);
     let turns = Turns::new(layout, builder, long_lease()).await;
-    // Load the script of a contended release before counting.
-    turns.begin(0).await.0.unlock().await.unwrap();
     let (mut guard, queue) = turns.begin(6).await;
     let before = turns.keeper.round_trips();
     let mut owners = vec![(guard.owner().to_owned(), guard.token())];

@@ -10,22 +10,16 @@ use crate::fixture::bed::{locking, traffic};
 use crate::fixture::scripts::acquires;
 use crate::fixture::{Bed, SOON, soon};
 
-crate::fixture::in_both_layouts!(
-    a_handed_off_lock_is_soon_held_for_its_whole_lease,
-    a_dead_waiter_costs_nothing,
-    a_handoff_to_a_departed_caller_reaches_the_next_waiter,
-);
-
-pub(super) const NAME: &str = "baton";
+const NAME: &str = "baton";
 
 /// The waiters' lease. A lock handed to a silent waiter is reserved for a third of it, plus the margin and the time for
 /// one renewal.
 const LEASE: Duration = Duration::from_secs(6);
 const RESERVATION: Duration = Duration::from_millis(2_762);
 
-pub(super) async fn queued(bed: &Bed, count: usize) {
+async fn queued(bed: &Bed, count: usize) {
     wait_until("the expected queue length", SOON, async || {
-        let length: usize = bed.ask(cmd("ZCARD").arg(bed.queue_key(NAME))).await;
+        let length: usize = bed.ask(cmd("ZCARD").arg(format!("lockkeeper_queue:{{{NAME}}}"))).await;
         if length == count { Ok(()) } else { Err(length) }
     })
     .await;
@@ -69,8 +63,9 @@ async fn a_release_is_the_only_script_of_a_turn() {
 }
 
 /// A hand-off grants a short lease at first. The first renewal extends it to the full lease.
-async fn a_handed_off_lock_is_soon_held_for_its_whole_lease(layout: Layout) {
-    let bed = Bed::new(layout);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
+    let bed = Bed::new(Layout::Redisson);
     let (first, second) = (bed.direct().await, bed.direct().await);
     for (lease, at_once) in [
         (Lease::renewed(Duration::from_secs(30)), false),
@@ -99,8 +94,9 @@ async fn a_handed_off_lock_is_soon_held_for_its_whole_lease(layout: Layout) {
 }
 
 /// The release script skips a disconnected waiter, so it causes no delay.
-async fn a_dead_waiter_costs_nothing(layout: Layout) {
-    let bed = Bed::new(layout);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_waiter_costs_nothing() {
+    let bed = Bed::new(Layout::Redisson);
     let (first, dead, last) = (bed.direct().await, bed.behind_proxy().await, bed.direct().await);
     let guard = holder(&bed, &first).await;
     let buried = locking(&bed.mutex(&dead, NAME));
@@ -293,8 +289,9 @@ async fn a_late_request_leaves_no_entry_in_the_queue() {
 }
 
 /// A caller that is cancelled during its hand-off does not block the next waiter.
-async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter(layout: Layout) {
-    let bed = Bed::new(layout);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter() {
+    let bed = Bed::new(Layout::Redisson);
     let (first, second, third) = (bed.direct().await, bed.behind_proxy().await, bed.direct().await);
     for round in 0..20 {
         let guard = holder(&bed, &first).await;

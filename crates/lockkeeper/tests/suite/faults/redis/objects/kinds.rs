@@ -3,8 +3,9 @@
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, Keeper, Layout, Polling};
+use lockkeeper::{Error, Keeper, Layout, Mutex, Polling};
 use lockkeeper_testkit::{real_time, wait_until};
+use redis::cmd;
 use tokio::task::JoinSet;
 
 use crate::fixture::{Bed, SOON, soon};
@@ -70,9 +71,11 @@ async fn crowd(bed: &Bed, processes: usize) -> JoinSet<()> {
     let mut crowd = JoinSet::new();
     for _ in 0..processes {
         let keeper = bed.direct().await;
+        let mutex = bed.mutex(&keeper, NAME);
         crowd.spawn(async move {
+            let _keeper = keeper;
             loop {
-                let guard = keeper.mutex(NAME).lock().await.unwrap();
+                let guard = mutex.lock().await.unwrap();
                 real_time::sleep(Duration::from_millis(20)).await;
                 guard.unlock().await.unwrap();
             }
@@ -105,4 +108,57 @@ async fn a_waiter_that_polls_has_its_turns_beside_a_queue() {
         }
     };
     soon("five turns by trying", trying).await;
+}
+
+/// Without yields the lock would hardly ever be free, because each release wakes a waiter.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_foreign_poller_gets_its_turn_and_may_release_in_silence() {
+    let bed = Bed::new(Layout::Plain);
+    let _crowd = crowd(&bed, 4).await;
+    let set_nx = async || -> bool { bed.ask(cmd("SET").arg(&[NAME, "foreign", "NX", "PX", "60000"])).await };
+    for _ in 0..3 {
+        bed.somebody_listens(NAME).await;
+        wait_until("a waiter's hold", SOON, async || bed.is_locked(NAME).await).await;
+        wait_until("a yield", SOON * 3, set_nx).await;
+        let () = bed.ask(cmd("DEL").arg(NAME)).await;
+    }
+}
+
+/// In virtual time no time passes between a release and the next acquire, so only a yield lets a poller in.
+#[tokio::test(start_paused = true)]
+async fn pollers_get_their_turns_however_long_the_holds_are() {
+    // Processes, their tasks, and whether those poll too.
+    let crowds = [(1, 1, false), (1, 3, false), (1, 3, true), (4, 1, false), (4, 2, true)];
+    for layout in [Layout::Redisson, Layout::Plain] {
+        // A lone task in the plain layout releases without reading the yield record.
+        for (processes, tasks, polls) in crowds.into_iter().skip(usize::from(layout == Layout::Plain)) {
+            for hold in [3, 70, 2_000].map(Duration::from_millis) {
+                let keeper = Keeper::embedded();
+                let mut crowd = JoinSet::new();
+                for peer in (0..processes).map(|_| keeper.embedded_peer().unwrap()) {
+                    let mutex = if polls { peer.spin_mutex(NAME) } else { peer.mutex(NAME) };
+                    for mutex in vec![mutex.layout(layout); tasks] {
+                        crowd.spawn(hold_again_and_again(mutex, hold));
+                    }
+                }
+                let spinning = keeper.spin_mutex(NAME).layout(layout);
+                for _ in 0..3 {
+                    tokio::time::sleep(hold * 2).await;
+                    let turn = spinning.clone().wait(Duration::from_secs(40) + hold * 200).lock().await;
+                    assert!(
+                        turn.is_ok(),
+                        "{layout:?} {processes} {tasks} {polls} {hold:?}: {turn:?}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+async fn hold_again_and_again(mutex: Mutex, hold: Duration) {
+    for _ in 0..100_000 {
+        let guard = mutex.lock().await.unwrap();
+        tokio::time::sleep(hold).await;
+        guard.unlock().await.unwrap();
+    }
 }

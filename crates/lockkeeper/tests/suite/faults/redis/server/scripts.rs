@@ -19,26 +19,24 @@ in_both_layouts!(
     every_prefix_of_requests_leaves_only_keys_that_end,
 );
 
-/// Each operation is one `EVALSHA`, or a native release with its signal. The script source is not sent again.
+/// Each operation is one `EVALSHA`. The script source is not sent again.
 /// From mike-marcacci/node-redlock#77.
 async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
     let mutex = bed.mutex(&keeper, "bytes");
     bed.proxy().clear_log();
-    let is_native = layout == Layout::Plain && bed.server().version().compare_and_delete().is_some();
-    let per_pair = 2 + u64::from(is_native);
     let requests = bed.proxy().requests();
     for _ in 0..100 {
         mutex.lock().await.unwrap().unlock().await.unwrap();
     }
-    assert_eq!(bed.proxy().requests() - requests, 100 * per_pair);
+    assert_eq!(bed.proxy().requests() - requests, 200);
     let guard = mutex.lock().await.unwrap();
     guard.extend(Duration::from_secs(40)).await.unwrap();
     guard.unlock().await.unwrap();
-    assert_eq!(bed.proxy().requests() - requests, 101 * per_pair + 1);
+    assert_eq!(bed.proxy().requests() - requests, 203);
     for request in bed.proxy().log() {
-        assert!(is_native || request.command == "EVALSHA", "{request:?}");
+        assert_eq!(request.command, "EVALSHA", "{request:?}");
         let bytes: usize = request.arguments.iter().map(Vec::len).sum();
         assert!(bytes < 300, "{bytes} bytes");
     }
@@ -144,10 +142,6 @@ async fn a_flush_right_before_the_call_every_time_is_not_noticed(layout: Layout)
 async fn a_busy_server_is_waited_for(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.behind_proxy().await;
-    // A native release does not load the script that a revocation needs.
-    for script in lockkeeper::redis::scripts() {
-        let _: String = bed.ask(cmd("SCRIPT").arg("LOAD").arg(&script.text)).await;
-    }
     let mut killer = bed.server().connection().await;
     let mut culprit = bed.server().connection().await;
     let () = bed.ask(cmd("CONFIG").arg("SET").arg("lua-time-limit").arg(50)).await;

@@ -252,8 +252,7 @@ async fn a_lost_release_is_repeated(layout: Layout) {
 async fn a_repeated_request_has_one_effect(layout: Layout) {
     let bed = Bed::recorded(layout);
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let native = bed.server().version().compare_and_delete().unwrap_or_default();
-    let steps = async || bed.server().calls("evalsha").await + bed.server().calls(native).await;
+    let steps = async || bed.server().calls("evalsha").await;
     let ran = steps().await;
     let twice = bed
         .proxy()
