@@ -127,13 +127,10 @@ pub(crate) struct Release {
     pub(crate) owner: Owner,
     /// The owner's entry in the queue of a mutex, if it may have one.
     pub(crate) queue_entry: Option<QueueEntry>,
-    /// Whether the holder had to wait, so that other processes probably wait too.
+    /// Whether other processes probably wait, so that a batch would skip this step.
     pub(crate) is_contended: bool,
     /// Keeps the name reserved for the rest of a job's period. Without it, the period ends with the hold.
     pub(crate) cooldown: Option<Cooldown>,
-    /// Whether the answer must carry the server time, to prove that no earlier request can still run. Reading the time
-    /// would be a third of the server's work for an ordinary release.
-    pub(crate) needs_time: bool,
 }
 
 impl Release {
@@ -145,7 +142,6 @@ impl Release {
             queue_entry: None,
             is_contended: false,
             cooldown: None,
-            needs_time: true,
         }
     }
 

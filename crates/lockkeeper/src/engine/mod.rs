@@ -33,8 +33,8 @@ pub(crate) use handoff::{HandoffMessage, RemoteGrant};
 pub use inspection::{Holder, Inspection};
 pub(crate) use listing::{Cursor, Listing, Page};
 pub(crate) use locking::{
-    Acquire, Acquired, Busy, Cooldown, ForceRelease, MAX_YIELD_US, QUEUE_POLL_INTERVAL, QueueEntry, Release, Released, Renew,
-    Renewed, Waiting,
+    Acquire, Acquired, Busy, Cooldown, ForceRelease, MAX_YIELD_US, QUEUE_POLL_INTERVAL, QueueEntry, Release, Released,
+    Renew, Renewed, Waiting,
 };
 pub(crate) use operation::BarrierState;
 pub(crate) use operation::{

@@ -88,8 +88,6 @@ impl Request {
 pub(super) struct Attempt {
     pub(super) step: Acquire,
     pub(super) spec: HoldSpec,
-    /// Whether the dispatcher sends it, for a caller that had to wait.
-    pub(super) is_dispatched: bool,
     /// When the caller began to wait, if it asks for a queue entry.
     waits_since: Option<Moment>,
     /// The time added to a fixed lease for local hand-offs.
@@ -157,7 +155,6 @@ impl Attempt {
         Self {
             step,
             spec,
-            is_dispatched: false,
             waits_since: None,
             handoff_time,
             replied_at: AtomicU64::new(0),

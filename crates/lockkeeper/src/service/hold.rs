@@ -294,9 +294,8 @@ impl Hold {
         let queue_entry = self.grant.attempt.step.queue_entry();
         Release {
             queue_entry: queue_entry.filter(|_| self.grant.may_enqueue_late),
-            is_contended: self.grant.attempt.is_dispatched,
+            is_contended: self.grant.attempt.step.waiting.is_some() || self.grant.block > 1,
             cooldown: self.cooldown(),
-            needs_time: self.grant.attempt.is_unresolved(),
             ..Release::new(self.target(), self.owner())
         }
     }

@@ -47,7 +47,7 @@ impl Matcher {
         }
     }
 
-    /// Script calls, and the compare-and-delete commands that replace one on newer servers.
+    /// Script calls.
     pub fn scripts() -> Self {
         Self::commands(["EVAL", "EVALSHA", "FCALL"])
     }

@@ -1,5 +1,7 @@
 //! Which steps of a mutex can share a script, and the call of that script. Each connection collects them.
 
+use std::borrow::Cow;
+
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::script::ScriptCall;
 use crate::backend::recipes::store::token::record_ttl;
@@ -31,7 +33,7 @@ impl BatchKind {
     /// Builds the call for steps of this kind.
     pub(crate) fn call(self, steps: &[&Step], window: Window) -> ScriptCall {
         let (mut keys, mut owners) = (Vec::with_capacity(5 * steps.len()), Vec::with_capacity(steps.len()));
-        let (mut records, mut queues) = (Vec::new(), Vec::new());
+        let (mut records, mut waiters) = (Vec::new(), Vec::new());
         for step in steps {
             match step {
                 Step::Acquire(Acquire { target, owner, .. }) => {
@@ -42,14 +44,15 @@ impl BatchKind {
                 Step::Release(Release { target, owner, .. }) => {
                     keys.extend([target.key(), &target.channel]);
                     owners.push(owner.as_str());
+                    waiters.push(Cow::Borrowed(&*target.yield_key));
                     if self.layout == Layout::Redisson {
-                        queues.push((&*target.queue_key, &*target.yield_key, target.fair_queue_key()));
+                        waiters.extend([Cow::Borrowed(&*target.queue_key), target.fair_queue_key().into()]);
                     }
                 }
                 _ => {}
             }
         }
-        keys.extend(queues.iter().flat_map(|(queue, record, fair)| [*queue, record, fair]));
+        keys.extend(waiters.iter().map(|key| &**key));
         let (acquire, release) = match self.layout {
             Layout::Redisson => (&mutex::ACQUIRE_BATCH, &mutex::RELEASE_BATCH),
             Layout::Plain => (&plain_mutex::ACQUIRE_BATCH, &plain_mutex::RELEASE_BATCH),

@@ -78,10 +78,6 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
             }));
         }
         steps.push(Step::Release(Release::new(target, owner)));
-        steps.push(Step::Release(Release {
-            is_contended: true,
-            ..Release::new(target, owner)
-        }));
     }
     let mut changes = 0;
     for action in calls.operations() {

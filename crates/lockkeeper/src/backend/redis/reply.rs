@@ -22,9 +22,6 @@ pub(crate) enum Status {
 }
 
 /// The reply of a script: a status, the server's time in microseconds, and values that depend on the script.
-///
-/// An array is costly for both sides, so the uncontended steps of a mutex reply with a single value. A string is a
-/// token that equals the server's time. An integer is a result without a time, for which `server_time` is 0.
 #[derive(Debug)]
 pub(crate) struct ScriptReply<'a> {
     pub(crate) status: Status,
@@ -35,12 +32,7 @@ pub(crate) struct ScriptReply<'a> {
 impl<'a> ScriptReply<'a> {
     pub(crate) fn parse(reply: &'a Value) -> Result<Self, StepError> {
         let Some([Value::Int(status), server_time, rest @ ..]) = reply.as_sequence() else {
-            let server_time = number(reply).map_or_else(|| text(reply)?.parse().ok(), |_| Some(0));
-            return Ok(Self {
-                status: Status::Done,
-                server_time: server_time.ok_or_else(not_understood)?,
-                rest: std::slice::from_ref(reply),
-            });
+            return Err(not_understood());
         };
         Ok(Self {
             status: match status {

@@ -101,16 +101,16 @@ fn calls() -> Vec<SampleCall> {
         for step in samples::steps(&target, &samples::owner(spec)) {
             if let Some(kind) = BatchKind::of(&step) {
                 let (script, command) = kind.call(&[&step; 3], samples::WINDOW);
-                let keys = if script.name() == "plain_mutex/release_batch" {
-                    6
-                } else {
-                    12
+                let keys = match script.name() {
+                    "plain_mutex/release_batch" => 9,
+                    "mutex/release_batch" => 15,
+                    _ => 12,
                 };
                 calls.push((script, command, Some((keys, 3))));
             }
-            // The multi mutex sends six or three keys for each of the three names.
+            // The multi mutex sends five or three keys for each of the three names.
             let beyond = match &step {
-                Step::Acquire(_) if several => Some((18, 0)),
+                Step::Acquire(_) if several => Some((15, 0)),
                 Step::Release(_) if several => Some((9, 0)),
                 Step::Renew(_) => continue,
                 _ => None,
@@ -198,8 +198,6 @@ fn what_is_sent_is_what_is_declared() {
         let (declared_keys, declared_arguments) = (declared(script, "KEYS"), declared(script, "ARGV"));
         let (more_keys, more_arguments) = batch.unwrap_or_default();
         assert_eq!(declared_keys.ranges, batch.is_some(), "{}", script.name());
-        // A caller that waits outside the queue omits the yield record.
-        let keys = keys + usize::from(script.name() == "plain_mutex/acquire");
         assert_eq!(keys, declared_keys.numbers.len() + more_keys, "{}", script.name());
         assert_eq!(
             arguments,

@@ -67,7 +67,6 @@ fn parse_acquired(target: &Target, reply: &ScriptReply<'_>) -> Option<Acquired> 
             let tokens: Box<[u64]> = tokens.iter().map(number).collect::<Option<_>>()?;
             (tokens.len() == target.members.len()).then_some(Acquired::GrantedAll { tokens })?
         }
-        (Status::Done, [Value::BulkString(_)]) => Acquired::granted(reply.server_time, 1),
         (Status::Done, [first, size]) => Acquired::granted(number(first)?, number(size)?.try_into().ok()?),
         (Status::Done, []) => Acquired::WITHOUT_TOKEN,
         (Status::Not, [left, optional @ ..]) if optional.len() <= 2 => Acquired::Busy(Busy {
@@ -153,9 +152,7 @@ pub(super) async fn run_with(
     let (value, after) = connection.evaluate(script, command, follow_ups).await?;
     let reply = ScriptReply::parse(&value)?;
     let server_time = reply.server_time;
-    if server_time > 0 {
-        connection.offset.learn(server_time, sent, connection.server.now());
-    }
+    connection.offset.learn(server_time, sent, connection.server.now());
     reply.check()?;
     let answer = Answer {
         reply: parse(&reply).ok_or_else(not_understood)?,

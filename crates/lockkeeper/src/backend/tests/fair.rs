@@ -374,7 +374,7 @@ async fn a_turn_takes_few_commands_however_many_wait() {
     queue.release(100).await;
     assert!(!queue.is_granted(199).await);
     let between = counts().await;
-    assert_within(before, between, 2, 20);
+    assert_within(before, between, 2, 35);
     queue.poll(199, GRACE).await;
     assert_within(between, counts().await, 1, 21);
 }

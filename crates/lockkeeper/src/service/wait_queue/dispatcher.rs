@@ -189,7 +189,6 @@ impl Dispatcher {
             queue.revoke(&entry);
         }
         let mut attempt = Attempt::new(&queue.core, &queue.target, request, block);
-        attempt.is_dispatched = true;
         if may_enqueue {
             attempt.request_entry(&queue.core.settings, waiter.since);
         }

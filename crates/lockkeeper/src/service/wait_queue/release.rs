@@ -183,7 +183,6 @@ impl Revocation {
     /// Sends the release once. Returns when to repeat it, or `None` if the result is final.
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
         let (core, limit) = (&self.queue.core, self.queue.core.settings.response_limit);
-        self.release.needs_time = self.requests.is_open();
         let pause = match send_release(core, Lane::Background, self.release.clone(), limit).await {
             Ok(answer) => {
                 self.report(Some(match answer.reply {

@@ -104,7 +104,6 @@ impl Scene {
     fn release(&self, process: &WaitingProcess, waits: bool) -> Released {
         let step = Release {
             queue_entry: self.ask(process).queue_entry().filter(|_| waits),
-            is_contended: true,
             ..Release::new(&self.target, &process.owner)
         };
         self.stage.reply(step).unwrap()

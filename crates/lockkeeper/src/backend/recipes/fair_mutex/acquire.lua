@@ -17,40 +17,18 @@
 -- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
 -- ARGV[7]  grace: how long a silent waiter keeps its position, in milliseconds. 0 if the caller does not wait; it then
 --          neither enqueues nor overtakes
--- ARGV[8]  how long the caller has waited, in milliseconds
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, left}                 held, or reserved for the head, for `left` milliseconds
---          {1, server time, left, retry}          the same, or `left` is -1 if unknown; the caller's process must poll
---                                                 in `retry` milliseconds
+--          {1, server time, left, retry}          the same; the caller's process must poll in `retry` milliseconds
 --          {2, server time}                       the use-by has passed or is too far ahead
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     6 commands to enqueue behind one of our waiters, about 20 to poll or to grant to the head, each
---          O(log(waiters)). 1 more per Redisson waiter at the front, up to ${MAX_PEER_SCAN}, and 6 per dead head, up to
---          ${MAX_WAITERS_PER_STEP}. Callers beyond ${MAX_QUEUE_LEN} waiters are not enqueued.
+-- Cost     about 20 commands, each O(log(waiters)). 1 more per Redisson waiter at the front, up to ${MAX_PEER_SCAN},
+--          and 6 per dead head, up to ${MAX_WAITERS_PER_STEP}. Callers beyond ${MAX_QUEUE_LEN} are not enqueued.
 local owner, grace = ARGV[1], ARGV[7] + 0
 local tail = pcall('LINDEX', KEYS[4], '-1')
-if not tail and grant_uncontended() then
-  call('HSET', KEYS[1], owner, '1')
-  call('PEXPIRE', KEYS[1], ARGV[2])
-  return {0, now, now, 1}
-end
-
--- A new waiter that accepts a hand-off need not know the state of the lock, because its process polls.
-local is_arrival = grace > 0 and ARGV[8] + 0 < ${FAIR_POLL_INTERVAL} and handoff_ttl(owner)
-local inherited = is_arrival and type(tail) == 'string' and after_number(tail) and pcall('ZSCORE', KEYS[5], tail)
-if type(inherited) == 'string' and not is_late(ARGV[5], ARGV[6]) and pcall('HEXISTS', KEYS[1], owner) == 0 then
-  local timeout = inherited + 0 >= now_ms + grace and inherited or integer(now_ms + grace)
-  if call('ZADD', KEYS[5], 'NX', timeout, owner) == 1 then
-    if call('RPUSH', KEYS[4], owner) <= ${MAX_QUEUE_LEN} then
-      return {1, now, -1, ${FAIR_POLL_INTERVAL}}
-    end
-    call('LREM', KEYS[4], '-1', owner)
-    call('ZREM', KEYS[5], owner)
-  end
-end
 
 -- Enqueues the caller, or extends its timeout and that of the last waiter.
 local function enqueue(timeout)

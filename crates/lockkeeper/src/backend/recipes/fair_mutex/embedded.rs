@@ -17,12 +17,6 @@ impl Steps for FairMutexSteps {
         let mut busy = Busy::until(None);
         busy.retry_after = grace.and(Some(FAIR_POLL_INTERVAL));
         let mut queue = FairQueue::new(store, target);
-        // A waiter that was removed must clear its wake-up record, or it would be removed again and again.
-        let is_arrival = step.waiting.is_some_and(|waiting| waiting.waited < FAIR_POLL_INTERVAL);
-        if let Some(grace) = grace.filter(|_| is_arrival && queue.can_append(owner)) {
-            queue.append(owner, grace, 0);
-            return Ok(Acquired::Busy(busy));
-        }
         let holder = mutex::held_by(queue.store, target, owner)?;
         busy.time_left = match holder {
             HeldBy::Caller => return MutexSteps.acquire(store, step),

@@ -129,17 +129,8 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         Some((tail.clone(), self.timeout(&tail)?, process_of(&tail).is_some()))
     }
 
-    /// Whether a caller can be appended without examining the lock or the front. Its process's polls do that.
-    pub(super) fn can_append(&mut self, owner: &str) -> bool {
-        let lock = self.store.get(self.target.key()).map(|entry| &entry.value);
-        lock.is_none_or(|lock| matches!(lock, Value::Hash(fields) if !fields.contains_key(owner)))
-            && handoff_ttl(owner).is_some()
-            && matches!((self.len(), self.tail()), (..MAX_QUEUE_LEN, Some((_, _, true))))
-            && self.timeout(owner).is_none()
-    }
-
     /// Appends a waiter. As in Redisson, its timeout is no earlier than its predecessor's, and the keys have no expiry.
-    pub(super) fn append(&mut self, owner: &str, grace: i64, lock_left: i64) {
+    fn append(&mut self, owner: &str, grace: i64, lock_left: i64) {
         let (_, inherited, is_ours) = self.tail().unwrap_or_default();
         match self.store.list(&self.waiters) {
             Some(waiters) => waiters.push_back(owner.into()),

@@ -22,8 +22,7 @@ impl Calls for FairMutexSteps {
         let (queue, timeouts) = (target.fair_queue_key(), target.timeout_key());
         let keys = [&*queue, &timeouts, &target.channel, &target.queue_key];
         let grace = step.waiting.map_or(0, |waiting| waiting.grace.max(1));
-        let waited = step.waiting.map_or(0, |waiting| waiting.waited);
-        Ok(grant_call(&ACQUIRE, step, window, &keys, &(grace, waited)))
+        Ok(grant_call(&ACQUIRE, step, window, &keys, &grace))
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {

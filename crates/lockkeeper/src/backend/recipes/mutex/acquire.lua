@@ -11,28 +11,20 @@
 -- ARGV[4]  number of tokens to reserve
 -- ARGV[5]  use-by: the server time in microseconds after which this request has no effect
 -- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[7]  0 if the caller may take the lock during a yield; omitted with ARGV[8] if they are 1 and 0
+-- ARGV[7]  1 if the caller is refused during a yield, else 0
 -- ARGV[8]  how long a refused caller counts as polling, in milliseconds
 --
--- Reply    "token"                                granted with one token, which is the server time
---          {0, server time, first token, tokens}  granted; a retry gets the same tokens
+-- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, left}                 held by another owner, or reserved for outside waiters, for `left`
 --                                                 milliseconds
 --          {2, server time}                       the use-by has passed or is too far ahead
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     5 commands for a new name, 6 for a name used before, up to 12 after contention or if KEYS[3] exists; 5 to 9
---          when busy; each O(1). All checks come before the first write, which a server that is out of memory refuses.
-local token = grant_uncontended()
-if token then
-  call('HSET', KEYS[1], ARGV[1], '1')
-  call('PEXPIRE', KEYS[1], ARGV[2])
-  return token
-end
-
+-- Cost     9 commands when granted (11 if KEYS[3] exists), 3 to 8 when busy, each O(1). All checks come before the
+--          first write, which a server that is out of memory refuses.
 local function check(owner)
-  return check_yield(KEYS[4], check_mutex(owner))
+  return check_yield(KEYS[4], ARGV[7], ARGV[8], check_mutex(owner))
 end
 
 return grant(check, function(owner)

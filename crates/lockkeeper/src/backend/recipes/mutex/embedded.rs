@@ -26,7 +26,7 @@ impl Steps for MutexSteps {
         }
         if target.spec.layout == Layout::Plain {
             let released = release_without_handoff(store, target, owner)?;
-            if step.is_contended && released != Released::NotThere {
+            if released != Released::NotThere {
                 yielding::start(store, target, None);
             }
             return Ok(released);

@@ -10,6 +10,6 @@ pub(crate) use self::embedded::{acquire, renew};
 pub(crate) use self::hand_off::{grant_remotely, queued};
 pub(crate) use self::key::{HeldBy, MUTEX_LUA, busy, end_hold, held_by, release_without_handoff, signal, write_hold};
 pub(crate) use self::redis::{ACQUIRE_BATCH, FORCE_RELEASE, RELEASE, RELEASE_BATCH, cooldown_call};
-pub(crate) use self::yielding::{YIELD_LUA, yield_arguments};
+pub(crate) use self::yielding::{YIELD_LUA, yield_terms};
 
 pub(super) struct MutexSteps;

@@ -1,7 +1,7 @@
 //! The script calls of the mutex in Redisson's layout.
 
 use super::hand_off::HANDOFF_LUA;
-use super::{MUTEX_LUA, MutexSteps, YIELD_LUA, yield_arguments};
+use super::{MUTEX_LUA, MutexSteps, YIELD_LUA, yield_terms};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::store::token::record_ttl;
@@ -28,7 +28,7 @@ impl Calls for MutexSteps {
         let (queue_key, yield_key) = (&step.target.queue_key, &step.target.yield_key);
         Ok(match step.queue_entry() {
             Some(entry) => grant_call(&WAIT, step, window, &[queue_key, yield_key], &entry.entry(&step.owner)),
-            None => grant_call(&ACQUIRE, step, window, &[yield_key], &yield_arguments(step)),
+            None => grant_call(&ACQUIRE, step, window, &[yield_key], &yield_terms(step)),
         })
     }
 
@@ -48,8 +48,7 @@ impl Calls for MutexSteps {
             &fair_queue,
         ];
         let entry = step.queue_entry.map(|entry| entry.entry(&step.owner));
-        let entry = entry.or(step.needs_time.then(String::new));
-        Ok(RELEASE.call(&keys, &[&step.owner, &entry]))
+        Ok(RELEASE.call(&keys, &[&step.owner, &entry.unwrap_or_default()]))
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {

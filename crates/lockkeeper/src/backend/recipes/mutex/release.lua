@@ -10,34 +10,26 @@
 -- KEYS[7]  the fair queue: a list of owner ids, head first
 --
 -- ARGV[1]  owner id
--- ARGV[2]  the owner's queue entry, "ttl tokens owner", or empty; omitted if the caller has no entry and does
---          not need the server time
+-- ARGV[2]  the owner's queue entry, "ttl tokens owner", or empty
 --
--- Reply    receivers                    released, if ARGV[2] is omitted
---          {0, server time, receivers}  released; 0 receivers after a hand-off
+-- Reply    {0, server time, receivers}  released; 0 receivers after a hand-off
 --          {1, server time}             not held by this owner
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     3 commands without waiters, O(1) and O(subscribers); 14 for a hand-off, O(log(waiters)). Works when the
+-- Cost     4 commands without waiters, O(1) and O(subscribers); 14 for a hand-off, O(log(waiters)). Works when the
 --          server is out of memory.
-local has_entry = ARGV[2] and ARGV[2] ~= ''
+local has_entry = ARGV[2] ~= ''
 if has_entry then
   pcall('ZREM', KEYS[3], ARGV[2])
 end
 -- One command checks the type and the owner and releases the lock, because Redis deletes an empty hash.
 local removed = pcall('HDEL', KEYS[1], ARGV[1])
--- A user who may not read the queues can still release.
-local queues = removed == 1 and pcall('EXISTS', KEYS[3], KEYS[6], KEYS[7])
-local receivers = (queues == 0 or type(queues) == 'table') and publish(KEYS[2], '0')
-if receivers and not ARGV[2] then
-  return receivers
-end
-
-if receivers then
-  return {0, now, receivers}
-end
-
 if removed == 1 then
+  -- A user who may not read these keys can still release.
+  local waiters = pcall('EXISTS', KEYS[3], KEYS[6], KEYS[7])
+  if waiters == 0 or type(waiters) == 'table' then
+    return {0, now, publish(KEYS[2], '0')}
+  end
   local message = hand_off()
   return {0, now, message and signal(KEYS[2], KEYS[7], message) or 0}
 end

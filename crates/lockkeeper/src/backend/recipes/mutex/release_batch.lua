@@ -2,7 +2,7 @@
 -- (Redisson's layout).
 --
 -- KEYS[1..2n]     for each mutex: the lock and the signal channel
--- KEYS[2n+1..5n]  for each mutex: the queue, the yield record and the fair queue
+-- KEYS[2n+1..5n]  for each mutex: the yield record, the queue and the fair queue
 --
 -- ARGV[1..n]      the owner ids
 --
@@ -11,10 +11,6 @@
 --
 -- Cost            2 commands per mutex, 3 if any has waiters, O(1) and O(subscribers). Works when the server is out of
 --                 memory.
-local queues = 2 * #ARGV
-local has_none = pcall('EXISTS', unpack(KEYS, queues + 1)) == 0
-
-return release_batch(function(key, owner, i)
-  local is_unqueued = has_none or pcall('EXISTS', unpack(KEYS, queues + 3 * i - 2, queues + 3 * i)) == 0
-  return is_unqueued and pcall('HDEL', key, owner) == 1
+return release_batch(3, function(key, owner)
+  return pcall('HDEL', key, owner) == 1
 end)

@@ -25,7 +25,7 @@
 -- Cost     9 commands when granted (11 if KEYS[3] exists), 6 when busy (2 more if the lock has no expiry), each
 --          O(log(waiters)).
 local function check(owner)
-  local refusal, is_holder = check_yield(KEYS[5], check_mutex(owner))
+  local refusal, is_holder = check_yield(KEYS[5], '1', '0', check_mutex(owner))
   if refusal and refusal[1] == 1 then
     -- LT: an entry made before the server's clock stepped back counts from now.
     local added = pcall('ZADD', KEYS[4], 'LT', integer(now), ARGV[7])

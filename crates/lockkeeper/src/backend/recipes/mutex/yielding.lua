@@ -17,18 +17,18 @@ local function yield_left(key)
   return ends > now and math.ceil((ends - now) / 1000)
 end
 
--- Takes and returns the results of `check` in `grant`. Refuses a free lock during a yield unless ARGV[7] is 0, and
--- records that a refused caller polls for ARGV[8] milliseconds.
-local function check_yield(key, refusal, is_holder)
-  if not refusal and not is_holder and ARGV[7] ~= '0' then
+-- Takes and returns the results of `check` in `grant`. Refuses a free lock during a yield if the caller `yields`, and
+-- records that a refused caller polls for `ttl` milliseconds.
+local function check_yield(key, yields, ttl, refusal, is_holder)
+  if not refusal and not is_holder and yields == '1' then
     local left = yield_left(key)
     refusal = left and {1, now, left}
   end
-  if refusal and refusal[1] == 1 and (ARGV[8] or '0') ~= '0' then
+  if refusal and refusal[1] == 1 and ttl ~= '0' then
     local ends, polled = read_yield(key)
-    polled = math.max(polled, now + ARGV[8] * 1000)
+    polled = math.max(polled, now + ttl * 1000)
     if pcall('SET', key, integer(ends) .. ' ' .. integer(polled), 'KEEPTTL').ok then
-      extend(key, ARGV[8])
+      extend(key, ttl)
     end
   end
   return refusal, is_holder

@@ -33,7 +33,7 @@ pub(crate) const YIELD_LUA: LuaLibrary = library!(
 );
 
 /// Whether an acquire is refused during a yield, and for how many milliseconds its caller then counts as polling.
-fn terms(step: &Acquire) -> (bool, u64) {
+pub(crate) fn yield_terms(step: &Acquire) -> (bool, u64) {
     if step.queue_entry().is_some() {
         (true, 0)
     } else if step.target.hands_off_locally() {
@@ -41,11 +41,6 @@ fn terms(step: &Acquire) -> (bool, u64) {
     } else {
         (false, 0)
     }
-}
-
-/// The [`terms`] as script arguments. The most common ones are omitted.
-pub(crate) fn yield_arguments(step: &Acquire) -> Option<(bool, u64)> {
-    Some(terms(step)).filter(|terms| *terms != (true, 0))
 }
 
 /// Reads the yield record: when the last yield ends, and until when a poller waits, in microseconds of server time.
@@ -68,12 +63,12 @@ pub(super) fn time_left(store: &mut Store<'_>, target: &Target) -> Option<u64> {
 
 /// The milliseconds for which a yield keeps this caller from the free lock.
 pub(super) fn refusal(store: &mut Store<'_>, step: &Acquire) -> Option<u64> {
-    time_left(store, &step.target).filter(|_| terms(step).0)
+    time_left(store, &step.target).filter(|_| yield_terms(step).0)
 }
 
 /// Records that a refused caller polls, if it does.
 pub(super) fn record_poll(store: &mut Store<'_>, step: &Acquire) {
-    if let (_, ttl @ 1..) = terms(step) {
+    if let (_, ttl @ 1..) = yield_terms(step) {
         let (ends, polled) = read(store, &step.target);
         let polled = polled.max(store.now.server_time + ttl * 1_000);
         store.update(&step.target.yield_key, Value::Text(format!("{ends} {polled}")));

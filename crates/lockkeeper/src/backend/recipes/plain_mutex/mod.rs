@@ -4,7 +4,7 @@
 //! they also poll, because other libraries release without a message.
 
 use super::calls::{Calls, RenewalPart, Window, grant_call, renew_locks_call};
-use super::mutex::{MutexSteps, YIELD_LUA, cooldown_call, yield_arguments};
+use super::mutex::{MutexSteps, YIELD_LUA, cooldown_call, yield_terms};
 use super::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target};
@@ -29,7 +29,7 @@ impl Calls for PlainMutexSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let kind_record = step.target.kind_record_key();
         let keys = [&*kind_record, &step.target.yield_key];
-        Ok(grant_call(&ACQUIRE, step, window, &keys, &yield_arguments(step)))
+        Ok(grant_call(&ACQUIRE, step, window, &keys, &yield_terms(step)))
     }
 
     fn renewal(&self, _: &ObjectSpec) -> &'static Script {
@@ -45,8 +45,7 @@ impl Calls for PlainMutexSteps {
         let keys = [target.key(), &target.channel];
         Ok(match step.cooldown {
             Some(cooldown) => cooldown_call(&COOLDOWN, &keys, step, cooldown),
-            None if step.is_contended => RELEASE.call_joined(&keys, &[&target.yield_key], &[&step.owner, &""]),
-            None => RELEASE.call(&keys, &[&step.owner, &step.needs_time.then_some("")]),
+            None => RELEASE.call_joined(&keys, &[&target.yield_key], &[&step.owner]),
         })
     }
 

@@ -1,5 +1,13 @@
 -- The common part of the scripts that acquire or release several mutexes for different owners.
 
+-- Whether a lock can be granted with the server time as its token, given that `found` of its keys exist. Only the token
+-- record may exist, and its last token must be a recent time.
+local function is_uncontended(found, key_record)
+  -- A time has 16 digits, so this reads the first word of a valid record.
+  local last = found == 1 and tonumber(pcall('GETRANGE', key_record, '0', '16'))
+  return found == 0 or last and last < now and last > now - 1e12
+end
+
 -- Grants each uncontended mutex. A lock is a string, unless `write_hash(key, owner)` is given.
 local function grant_batch(write_hash)
   if ARGV[3] + 0 < 1 or ARGV[4] + 0 < 1 then
@@ -47,12 +55,15 @@ local function grant_batch(write_hash)
   return reply
 end
 
--- Releases mutexes, and wakes their waiters.
---   remove(key, owner, i)  ends the hold and returns true, or changes nothing
-local function release_batch(remove)
-  local reply = {0, now}
+-- Releases mutexes and wakes their subscribers. After the locks and channels come `count` keys for each mutex, any of
+-- which shows that it has waiters and is skipped.
+--   remove(key, owner)  ends the hold and returns true, or changes nothing
+local function release_batch(count, remove)
+  local reply, before = {0, now}, 2 * #ARGV
+  local has_none = pcall('EXISTS', unpack(KEYS, before + 1)) == 0
   for i = 1, #ARGV do
-    local receivers = remove(KEYS[2 * i - 1], ARGV[i], i) and publish(KEYS[2 * i], '0') or -1
+    local is_alone = has_none or pcall('EXISTS', unpack(KEYS, before + count * (i - 1) + 1, before + count * i)) == 0
+    local receivers = is_alone and remove(KEYS[2 * i - 1], ARGV[i]) and publish(KEYS[2 * i], '0') or -1
     if receivers ~= 0 then
       reply[#reply + 1], reply[#reply + 2] = i, receivers
     end

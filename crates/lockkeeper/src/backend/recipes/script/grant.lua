@@ -50,29 +50,6 @@ local function record_block(key_record, key_peer, first, size, ttl)
   return token
 end
 
--- Whether a lock can be granted with the server time as its token, given that `found` of its keys exist. Only the token
--- record may exist, and its last token must be a recent time.
-local function is_uncontended(found, key_record)
-  -- A time has 16 digits, so this reads the first word of a valid record.
-  local last = found == 1 and tonumber(pcall('GETRANGE', key_record, '0', '16'))
-  return found == 0 or last and last < now and last > now - 1e12
-end
-
--- The short way to the result of `grant`, for one token of an uncontended lock. Records the token and returns it as a
--- string; the caller then writes the hold. In any other case it returns nothing and has written nothing.
-local function grant_uncontended()
-  local left = ARGV[4] == '1' and ARGV[5] - now
-  if not left or left < 0 or left > 2 * ARGV[6] or ARGV[2] + 0 < 1 then
-    return
-  end
-  if not is_uncontended(call('EXISTS', unpack(KEYS)), KEYS[2]) then
-    return
-  end
-  local token = now % 1e6 >= 1e5 and time[1] .. time[2] or string.format('%.0f', now)
-  call('SET', KEYS[2], token, 'PX', ARGV[3])
-  return token
-end
-
 -- Grants a lock with a block of tokens. Reads the first three keys and the first six arguments.
 --   check(owner)         returns the reply that refuses the request; or nothing, and whether the owner is the holder
 --   write(owner, token)  writes a new hold

@@ -6,7 +6,7 @@
 //! A script that builds key names starts with `--!df flags=allow-undeclared-keys`. Dragonfly requires that line, and
 //! for Redis it is a comment.
 //!
-//! Lua files are split into paragraphs at empty lines, so a function must not contain one. In a library, a paragraph
+//! A library is split into paragraphs at empty lines, so its functions must not contain one. Each paragraph
 //! defines one `local` and may use only those above it.
 
 use std::fmt::Display;
@@ -110,23 +110,22 @@ impl Script {
         (source, hash)
     }
 
-    /// Inserts each library definition before the first paragraph that uses it, and fills in the constants.
+    /// Puts the library definitions that the script uses before its body, and fills in the constants.
     ///
-    /// The server creates a closure for each function on every call. So unused functions are left out, and a script
-    /// that returns early pays neither for the later ones nor for reading the time.
+    /// The others are left out, because the permissions of an object are derived from the commands in its scripts.
     fn assemble(&self) -> String {
         let header = self
             .file
             .split_inclusive('\n')
             .take_while(|line| line.starts_with("--"));
         let (header, body) = self.file.split_at(header.map(str::len).sum());
-        let mut paragraphs: Vec<&str> = body.split("\n\n").collect();
+        let mut paragraphs = vec![body];
         let libraries = || COMMON.iter().chain(self.libraries).rev();
         for definition in libraries().flat_map(|library| library.source.trim_end().rsplit("\n\n")) {
             if let Some(name) = defined_name(definition)
-                && let Some(first) = paragraphs.iter().position(|paragraph| uses(paragraph, name))
+                && paragraphs.iter().any(|paragraph| uses(paragraph, name))
             {
-                paragraphs.insert(first, definition);
+                paragraphs.insert(0, definition);
             }
         }
         let mut source = [header, &paragraphs.join("\n\n")].concat();

@@ -47,15 +47,15 @@ async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
 #[tokio::test]
 async fn an_uncontended_pair_runs_few_commands() {
     let stage = Stage::new().await;
-    // The first pair of a name has no token record to read.
-    for (layout, counts) in [(Layout::Redisson, [8, 9]), (Layout::Plain, [7, 8])] {
+    // The first pair of a name has no token record, and reading a missing key takes two commands.
+    for (layout, counts) in [(Layout::Redisson, [13, 12]), (Layout::Plain, [14, 13])] {
         let target = target(layout, &format!("{layout:?}"));
         for expected in counts {
-            let acquire = asking(&target, &owner());
-            let release = Release {
-                needs_time: false,
-                ..Release::new(&target, &acquire.owner)
+            let acquire = Acquire {
+                yields: true,
+                ..asking(&target, &owner())
             };
+            let release = Release::new(&target, &acquire.owner);
             let calls = calls_of(target.spec);
             let (seconds, _): (u64, u64) = stage.ask(&["TIME"]).await;
             let window = Window {

@@ -17,7 +17,6 @@ mod size;
 mod survey;
 mod tree;
 mod tunnel;
-mod uncontended;
 mod watch;
 mod write;
 

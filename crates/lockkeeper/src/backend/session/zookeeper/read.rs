@@ -62,7 +62,7 @@ pub(super) async fn revision_of(client: &Client, path: String) -> DriverResult<u
     Ok(revisions.max().unwrap_or(0))
 }
 
-pub(super) fn empty_snapshot(name: &Name) -> Snapshot {
+fn empty_snapshot(name: &Name) -> Snapshot {
     Snapshot {
         name: name.clone(),
         revision: 0,

@@ -11,7 +11,6 @@ use super::error::{DriverResult, if_present};
 use super::mirror::ChildMirrors;
 use super::node::serial_of;
 use super::size::SessionSize;
-use super::uncontended::SoleEntries;
 use crate::backend::session::config::ConsensusConfig;
 use crate::backend::session::path::escape;
 use crate::backend::session::snapshot::Entry;
@@ -31,7 +30,6 @@ pub(super) struct NodeTree {
     acl: Vec<Acl>,
     /// The parents that existed when they were last read. A wrong guess costs one round trip.
     known_paths: Mutex<HashSet<String>>,
-    sole_entries: Mutex<SoleEntries>,
     /// Starts each serial, so that it is unique among all sessions.
     serial_prefix: String,
     next_serial: AtomicU64,
@@ -68,7 +66,6 @@ impl NodeTree {
             emptied: Mutex::default(),
             acl,
             known_paths: Mutex::default(),
-            sole_entries: Mutex::default(),
             serial_prefix: format!("{:x}.", client.session_id().0),
             next_serial: AtomicU64::new(0),
             round_trips,
@@ -114,10 +111,6 @@ impl NodeTree {
             }
             known.insert(path.to_owned());
         }
-    }
-
-    pub(super) fn sole_entries(&self) -> MutexGuard<'_, SoleEntries> {
-        self.sole_entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn emptied(&self) -> MutexGuard<'_, HashMap<String, Instant>> {

@@ -15,10 +15,9 @@ use super::connection::empty_write;
 use super::containers::CONTAINER_MARK;
 use super::error::{DriverResult, if_present};
 use super::node::{self, RECORD, STAMP, parent_of};
-use super::read::{empty_snapshot, read_nodes};
+use super::read::read_nodes;
 use super::size::path_bytes;
 use super::tree::NodeTree;
-use super::uncontended::SoleEntry;
 use crate::backend::session::snapshot::{Entry, Role, Snapshot};
 use crate::backend::session::store::{Committed, NameChange, NewEntry};
 use crate::base::lease::whole_milliseconds;
@@ -80,19 +79,8 @@ impl NodeTree {
             let written = writer.commit();
             *effect = Effect::Possible;
             self.count_round_trip();
-            let (written, listed) = if let Some(previous) = self.expects_to_be_alone(changes, &writes) {
-                let written = written.await;
-                let added = written.as_deref().ok().and_then(|results| self.last_added(results));
-                if let Some(entry) = added.filter(|entry| previous.is_none_or(|sole| sole.vouches_for(entry))) {
-                    return Ok(self.committed_alone(&changes[0], entry));
-                }
-                self.count_round_trip();
-                (written, self.list_all(client, changes).await)
-            } else {
-                let listed = self.list_all(client, changes).await;
-                (written.await, listed)
-            };
-            let (index, error) = match written {
+            let listed = self.list_all(client, changes).await;
+            let (index, error) = match written.await {
                 Ok(results) => return self.committed(client, listed?, &results).await,
                 Err(MultiWriteError::OperationFailed { index, source }) => (index, source),
                 Err(MultiWriteError::RequestFailed { source }) => return Err(source),
@@ -138,52 +126,6 @@ impl NodeTree {
         .await
     }
 
-    /// Returns `Some` if the transaction only adds one entry, either to a new parent or after a sole entry.
-    fn expects_to_be_alone(&self, changes: &[NameChange], writes: &NodeWrites<'_>) -> Option<Option<SoleEntry>> {
-        let (
-            [change],
-            [
-                parents @ ..,
-                (path, NodeWrite::Create(CreateMode::EphemeralSequential, _)),
-            ],
-        ) = (changes, &writes[..])
-        else {
-            return None;
-        };
-        match parents {
-            _ if change.add.iter().any(|entry| node::folder_of(entry.role).is_some()) => None,
-            [] => self.sole_entries().take_removed(parent_of(path)).map(Some),
-            [(_, NEW_PARENT)] => Some(None),
-            _ => None,
-        }
-    }
-
-    /// The entry that a transaction ended with, if the reply has its token.
-    fn last_added(&self, results: &[MultiWriteResult]) -> Option<Entry> {
-        let MultiWriteResult::Create { path, stat } = results.last()? else {
-            return None;
-        };
-        let (parent, child) = path.rsplit_once('/')?;
-        Some(Entry {
-            token: Some(token_of(stat)?),
-            ..node::parse(parent, None, child, self.uses_selector)?
-        })
-    }
-
-    fn committed_alone(&self, change: &NameChange, entry: Entry) -> Committed {
-        self.set_known(parent_of(&entry.key), true);
-        self.sole_entries().insert(entry.clone());
-        let snapshot = Snapshot {
-            revision: entry.token.unwrap_or_default(),
-            entries: vec![entry],
-            ..empty_snapshot(&change.name)
-        };
-        Committed {
-            is_applied: true,
-            snapshots: vec![snapshot],
-        }
-    }
-
     /// Completes the snapshots with the tokens of the new entries. A refused transaction has no `results`.
     async fn committed(
         &self,
@@ -206,13 +148,6 @@ impl NodeTree {
             snapshot
                 .entries
                 .retain(|entry| entry.token.is_some() || !lacks_token(&entry.key));
-            if let [entry] = &snapshot.entries[..]
-                && matches!(tokens.get(entry.key.as_str()), Some(Some(_)))
-                && snapshot.record.is_none()
-                && !self.has_folders(&self.path_of(&snapshot.name))
-            {
-                self.sole_entries().insert(entry.clone());
-            }
         }
         Ok(Committed {
             is_applied: !results.is_empty(),
@@ -329,7 +264,6 @@ impl NodeTree {
         let mut existed = 0;
         for (entry, result) in entries.iter().zip(results) {
             if if_present(result)?.is_some() {
-                self.sole_entries().mark_removed(&entry.key);
                 if self.has_added(entry) && entry.role != Role::Cooldown {
                     self.size.subtract(epoch, path_bytes(&entry.key, false));
                 }

@@ -50,7 +50,7 @@ pub(super) struct Sides {
     epoch: u64,
 }
 
-pub(super) async fn time_on_redis(connection: &mut MultiplexedConnection) -> u64 {
+async fn time_on_redis(connection: &mut MultiplexedConnection) -> u64 {
     let (seconds, microseconds): (u64, u64) = redis::cmd("TIME").query_async(connection).await.unwrap();
     seconds * 1_000_000 + microseconds
 }

@@ -9,7 +9,7 @@ use lockkeeper_testkit::{RedisServer, wait_until};
 
 use super::Alteration;
 use super::moves::{Move, Moves, PROCESS, fair_waiters};
-use super::sides::{Sides, time_on_redis};
+use super::sides::Sides;
 use super::tally::Tally;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::{
@@ -160,11 +160,7 @@ impl Walk {
         let (began, requests) = (Instant::now(), self.sides.redis.round_trips());
         let reported = self.sides.redis.perform(Lane::Foreground, step.clone(), PATIENCE).await;
         if let Ok(answer) = &reported {
-            let time = match answer.server_time {
-                0 => time_on_redis(&mut self.sides.connection).await,
-                time => time,
-            };
-            self.sides.set_time(time);
+            self.sides.set_time(answer.server_time);
         }
         let held_up = began.elapsed();
         // If the request was hedged, the first one may have run at an unknown time.

@@ -92,28 +92,6 @@ async fn the_next_number_under_a_new_container_does_not_grant_the_lock() {
 }
 
 #[tokio::test]
-#[ignore = "needs a server of its own"]
-async fn an_uncontended_name_takes_one_request_to_lock_and_one_to_unlock() {
-    needs!(Store::ZooKeeper);
-    let builder = Ensemble::builder(Store::ZooKeeper).option("-Dznode.container.checkIntervalMs", 600_000);
-    let ensemble = builder.start().await;
-    let keeper = connect(&(ensemble.url() + "?session-timeout=600s")).await;
-    let received = async || -> u32 {
-        let status = ensemble.ask(0, "srvr").await;
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix("Received: ")?.parse().ok())
-            .unwrap()
-    };
-    let before = received().await;
-    for name in ["a", "a", "a", "b", "c"] {
-        keeper.mutex(name).lock().await.unwrap().unlock().await.unwrap();
-    }
-    // The status request counts too.
-    assert_eq!(received().await - before, 5 * 2 + 1);
-}
-
-#[tokio::test]
 async fn odd_names_are_separate_locks() {
     needs!(Store::ZooKeeper);
     let (site, _) = eager_site().await;

@@ -192,11 +192,7 @@ impl Trial {
         let queue_entry = format!("1000 1 {}", next.as_str());
         self.admin(&["ZADD", &target.queue_key, "1", &queue_entry]).await;
         let listener = self.listener(&target.process_channel(next.process())).await;
-        self.step(Step::Release(Release {
-            is_contended: true,
-            ..Release::new(&target, &first)
-        }))
-        .await;
+        self.release(&target, &first).await;
         drop(listener);
         self.acquire(&target, &third, 5_000, Some(0)).await;
         self.acquire(&target, &second, 5_000, Some(0)).await;

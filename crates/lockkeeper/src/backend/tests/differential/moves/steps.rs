@@ -102,7 +102,6 @@ impl Moves {
         }
         if what < 6 {
             return Step::Release(Release {
-                needs_time: self.random.bool(),
                 is_contended: self.random.bool(),
                 ..Release::new(&target, &owner)
             });
@@ -142,7 +141,6 @@ impl Moves {
                 ..Release::new(&target, &owner)
             }),
             _ => Step::Release(Release {
-                needs_time: self.random.bool(),
                 is_contended: self.random.bool(),
                 ..Release::new(&target, &owner)
             }),

@@ -130,8 +130,7 @@ async fn pollers_get_their_turns_however_long_the_holds_are() {
     // Processes, their tasks, and whether those poll too.
     let crowds = [(1, 1, false), (1, 3, false), (1, 3, true), (4, 1, false), (4, 2, true)];
     for layout in [Layout::Redisson, Layout::Plain] {
-        // A lone task in the plain layout releases without reading the yield record.
-        for (processes, tasks, polls) in crowds.into_iter().skip(usize::from(layout == Layout::Plain)) {
+        for (processes, tasks, polls) in crowds {
             for hold in [3, 70, 2_000].map(Duration::from_millis) {
                 let keeper = Keeper::embedded();
                 let mut crowd = JoinSet::new();
