@@ -7,8 +7,8 @@ use super::steps::Stage;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::{
-    Acquire, Acquired, Busy, FAIR_MUTEX, HandoffMessage, MUTEX, PLAIN_MUTEX, Release, Released, Subscription,
-    Target, Waiting,
+    Acquire, Acquired, Busy, FAIR_MUTEX, HandoffMessage, MUTEX, PLAIN_MUTEX, Release, Released, Subscription, Target,
+    Waiting,
 };
 
 const LEASE: u64 = 30_000;

@@ -74,7 +74,7 @@ async fn a_lock_is_held_and_waited_for_over_tls() {
     let waiting = tokio::spawn(async move { second.mutex("a").wait(PATIENCE).lock().await });
     wait_until("a subscriber", PATIENCE, async || {
         match bed.server.pubsub_channels().await {
-            channels if channels.len() == 3 => Ok(()),
+            channels if channels.len() == 2 => Ok(()),
             channels => Err(channels),
         }
     })
@@ -90,7 +90,7 @@ async fn a_lock_is_held_and_waited_for_over_tls() {
         ours.iter().all(|client| client.field("laddr").ends_with(&port)),
         "every connection is encrypted: {clients:?}"
     );
-    assert!(ours.iter().any(|client| client.subscriptions() == 3));
+    assert!(ours.iter().any(|client| client.subscriptions() == 2));
 
     // The renewal connection works over TLS too.
     let mut last = guard.remaining();

@@ -234,7 +234,7 @@ async fn a_waiter_resubscribes_at_the_new_master_behind_the_same_address() {
     make_replica(&group, 0, new.address()).await;
     wait_until("its subscriptions at the new master", SOON, async || {
         let channels = new.pubsub_channels().await;
-        if channels.len() == 3 { Ok(()) } else { Err(channels) }
+        if channels.len() == 2 { Ok(()) } else { Err(channels) }
     })
     .await;
     guard.unlock().await.unwrap();

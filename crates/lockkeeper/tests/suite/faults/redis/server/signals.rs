@@ -158,8 +158,8 @@ async fn a_refused_subscription_only_costs_speed() {
 /// From redisson/redisson#3577.
 async fn many_contended_names_share_one_connection(layout: Layout) {
     const NAMES: usize = 300;
-    // The lock's channel, its queue's channel, and the process channel for hand-offs.
-    let channels = 3;
+    // The lock's channel, and in Redisson's layout the process channel for hand-offs.
+    let channels = if layout == Layout::Plain { 1 } else { 2 };
     let bed = Bed::new(layout);
     let holder = bed.direct().await;
     let waiter = Keeper::connect(&(bed.server().url() + "?client-name=crowd"))
