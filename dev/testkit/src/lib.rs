@@ -16,7 +16,7 @@
 //! | [`proxy`] | delay, hold, lose, repeat and cut traffic at an exact request or reply |
 //! | [`relay`] | hold back or cut the traffic of any protocol |
 //! | [`process`] | run worker programs and kill or freeze them |
-//! | [`browser`] | open pages in a real headless browser |
+//! | `browser` | open pages in a real headless browser (feature `browser`) |
 //! | [`history`] | record which process held which lock when, and check the record |
 //! | [`register`] | the resource that a lock protects, with or without fencing |
 //! | [`port`] | choose a port that no other test gets |
@@ -28,6 +28,7 @@
 //! The kit panics with advice when it fails itself, for example if no server is installed or a wait times out. A test
 //! could not recover from such an error anyway.
 
+#[cfg(feature = "browser")]
 pub mod browser;
 pub mod certificates;
 pub mod clock;

@@ -1,19 +1,23 @@
-//! A minimal WebDriver client that drives a headless Chromium.
+//! A headless Chromium, driven through WebDriver.
 //!
 //! The browser and its driver are found on `PATH`. `LOCKKEEPER_BROWSER` and `LOCKKEEPER_BROWSER_DRIVER` override that.
 
-mod base64;
-mod wire;
-
+use std::fmt::Debug;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
+use fantoccini::wd::{Capabilities, WebDriverCompatibleCommand};
+use fantoccini::{Client, ClientBuilder, Locator};
+use hyper_util::client::legacy::connect::HttpConnector;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::runtime::Runtime;
+use url::Url;
 
-use crate::Process;
+use crate::{Process, real_time};
 
 /// Names under which distributions install the programs.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chrome"];
@@ -28,8 +32,9 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// A browser with one window. Dropping it ends its processes.
 #[derive(Debug)]
 pub struct Browser {
-    address: SocketAddr,
-    session: String,
+    client: Client,
+    /// Runs the client. `drop` needs it to end the session while the test's own runtime is blocked.
+    runtime: Option<Runtime>,
     _driver: Process,
     _profile: TempDir,
 }
@@ -61,12 +66,6 @@ impl Browser {
         };
         let profile = tempfile::tempdir().expect("a folder");
         let (driver, port) = start_driver(&driver).await;
-        let mut opened = Self {
-            address: SocketAddr::from(([127, 0, 0, 1], port)),
-            session: String::new(),
-            _driver: driver,
-            _profile: profile,
-        };
         let arguments = [
             "--headless".to_owned(),
             "--no-sandbox".to_owned(),
@@ -79,25 +78,43 @@ impl Browser {
             "--disable-dev-shm-usage".to_owned(),
             "--hide-scrollbars".to_owned(),
             format!("--window-size={},{}", window.width, window.height),
-            format!("--user-data-dir={}", opened._profile.path().display()),
+            format!("--user-data-dir={}", profile.path().display()),
         ];
-        let wanted = json!({"capabilities": {"alwaysMatch": {
+        let capabilities: Capabilities = serde_json::from_value(json!({
             "acceptInsecureCerts": true,
             "goog:chromeOptions": {"binary": browser, "args": arguments},
             "goog:loggingPrefs": {"browser": "ALL"},
-        }}});
-        let session = opened.call("POST", "/session", Some(wanted)).await;
-        opened.session = session["sessionId"].as_str().expect("a session").to_owned();
+        }))
+        .expect("an object");
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .expect("a runtime");
+        let connecting = runtime.spawn(async move {
+            let mut builder = ClientBuilder::new(HttpConnector::new());
+            reply(
+                "a session",
+                builder
+                    .capabilities(capabilities)
+                    .connect(&format!("http://127.0.0.1:{port}")),
+            )
+            .await
+        });
+        let opened = Self {
+            client: connecting.await.expect("a session"),
+            runtime: Some(runtime),
+            _driver: driver,
+            _profile: profile,
+        };
         // Override the viewport, because a headless window has a minimum width.
-        let size = json!({"cmd": "Emulation.setDeviceMetricsOverride", "params": {
+        let size = json!({
             "width": window.width, "height": window.height, "deviceScaleFactor": 1, "mobile": window.width < 600,
-        }});
-        opened.ask("POST", "/goog/cdp/execute", Some(size)).await;
+        });
+        opened.dev_tools("Emulation.setDeviceMetricsOverride", size).await;
         let scheme = if window.dark { "dark" } else { "light" };
-        let colours = json!({"cmd": "Emulation.setEmulatedMedia", "params": {
-            "features": [{"name": "prefers-color-scheme", "value": scheme}],
-        }});
-        opened.ask("POST", "/goog/cdp/execute", Some(colours)).await;
+        let colours = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
+        opened.dev_tools("Emulation.setEmulatedMedia", colours).await;
         Some(opened)
     }
 
@@ -107,7 +124,7 @@ impl Browser {
     ///
     /// If the driver reports an error. This applies to all methods.
     pub async fn visit(&self, url: &str) {
-        self.ask("POST", "/url", Some(json!({ "url": url }))).await;
+        reply(url, self.client.goto(url)).await;
     }
 
     /// Runs `script` in the page and returns its result.
@@ -116,8 +133,7 @@ impl Browser {
     ///
     /// If the script fails.
     pub async fn run(&self, script: &str) -> Value {
-        self.ask("POST", "/execute/sync", Some(json!({"script": script, "args": []})))
-            .await
+        reply(script, self.client.execute(script, Vec::new())).await
     }
 
     /// Clicks the first matching element, as a user would.
@@ -126,8 +142,8 @@ impl Browser {
     ///
     /// If the element is missing or not clickable.
     pub async fn click(&self, selector: &str) {
-        let id = self.element(selector).await;
-        self.ask("POST", &format!("/element/{id}/click"), Some(json!({}))).await;
+        let element = reply(selector, self.client.find(Locator::Css(selector))).await;
+        reply(selector, element.click()).await;
     }
 
     /// Replaces the content of a field by typing `text`.
@@ -136,10 +152,9 @@ impl Browser {
     ///
     /// If there is no such field.
     pub async fn fill(&self, selector: &str, text: &str) {
-        let id = self.element(selector).await;
-        self.ask("POST", &format!("/element/{id}/clear"), Some(json!({}))).await;
-        self.ask("POST", &format!("/element/{id}/value"), Some(json!({ "text": text })))
-            .await;
+        let field = reply(selector, self.client.find(Locator::Css(selector))).await;
+        reply(selector, field.clear()).await;
+        reply(selector, field.send_keys(text)).await;
     }
 
     /// Returns the visible text of the first matching element, or an empty string.
@@ -156,7 +171,7 @@ impl Browser {
     ///
     /// If the driver does not return its log.
     pub async fn complaints(&self) -> Vec<String> {
-        let log = self.ask("POST", "/se/log", Some(json!({"type": "browser"}))).await;
+        let log = self.extension("se/log", json!({"type": "browser"})).await;
         let entries = log.as_array().cloned().unwrap_or_default();
         let severe = entries
             .iter()
@@ -193,46 +208,64 @@ impl Browser {
             .run("return Math.max(document.documentElement.scrollHeight, window.innerHeight)")
             .await;
         let width = self.run("return window.innerWidth").await;
-        let command = json!({"cmd": "Page.captureScreenshot", "params": {
+        let options = json!({
             "format": "png", "captureBeyondViewport": true,
             "clip": {"x": 0, "y": 0, "width": width, "height": height, "scale": 1},
-        }});
-        let shot = self.ask("POST", "/goog/cdp/execute", Some(command)).await;
-        let bytes = base64::decode(shot["data"].as_str().expect("a picture"));
+        });
+        let shot = self.dev_tools("Page.captureScreenshot", options).await;
+        let bytes = BASE64_STANDARD
+            .decode(shot["data"].as_str().expect("a picture"))
+            .expect("base64");
         assert!(bytes.starts_with(b"\x89PNG"), "a PNG");
         std::fs::write(file, bytes).expect("the picture is kept");
     }
 
-    async fn element(&self, selector: &str) -> String {
-        let wanted = json!({"using": "css selector", "value": selector});
-        let found = self.ask("POST", "/element", Some(wanted)).await;
-        let id = found
-            .as_object()
-            .and_then(|found| found.values().next())
-            .and_then(Value::as_str);
-        id.unwrap_or_else(|| panic!("no {selector}")).to_owned()
-    }
-
-    async fn ask(&self, method: &str, path: &str, body: Option<Value>) -> Value {
-        self.call(method, &format!("/session/{}{path}", self.session), body)
+    /// Sends a command of the Chrome DevTools Protocol.
+    async fn dev_tools(&self, command: &str, parameters: Value) -> Value {
+        self.extension("goog/cdp/execute", json!({"cmd": command, "params": parameters}))
             .await
     }
 
-    async fn call(&self, method: &str, path: &str, body: Option<Value>) -> Value {
-        let (status, answer) = wire::send(self.address, method, path, body.as_ref(), LIMIT).await;
-        assert!(
-            status == 200,
-            "the driver answered {status} to {path}: {}",
-            answer["value"]["message"]
-        );
-        answer["value"].clone()
+    async fn extension(&self, path: &'static str, body: Value) -> Value {
+        reply(path, self.client.issue_cmd(Extension { path, body })).await
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
         // End the session first, or the browser would outlive the driver's process.
-        wire::end_session(self.address, &self.session);
+        if let Some(runtime) = self.runtime.take() {
+            let (client, (closed, has_closed)) = (self.client.clone(), mpsc::channel());
+            runtime.spawn(async move { closed.send(client.close().await.is_ok()) });
+            let _ = has_closed.recv_timeout(LIMIT);
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// A command that Chromium's driver adds to WebDriver.
+#[derive(Debug)]
+struct Extension {
+    path: &'static str,
+    body: Value,
+}
+
+impl WebDriverCompatibleCommand for Extension {
+    fn endpoint(&self, driver: &Url, session: Option<&str>) -> Result<Url, url::ParseError> {
+        driver.join(&format!("session/{}/{}", session.unwrap_or_default(), self.path))
+    }
+
+    fn method_and_body(&self, _: &Url) -> (http::Method, Option<String>) {
+        (http::Method::POST, Some(self.body.to_string()))
+    }
+}
+
+/// Waits for the driver's reply to a request about `subject`. Panics if it is an error, or does not arrive in time.
+async fn reply<T, E: Debug>(subject: &str, request: impl Future<Output = Result<T, E>>) -> T {
+    match real_time::timeout(LIMIT, request).await {
+        Ok(Ok(value)) => value,
+        Ok(Err(error)) => panic!("the driver failed for {subject}: {error:?}"),
+        Err(elapsed) => panic!("the driver did not reply for {subject}: {elapsed}"),
     }
 }
 
