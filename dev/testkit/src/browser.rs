@@ -17,11 +17,30 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use url::Url;
 
+use crate::skip::is_available;
 use crate::{Process, real_time};
 
 /// Names under which distributions install the programs.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chrome"];
 const DRIVER: &str = "chromedriver";
+/// The browser's options, without those that depend on the window.
+const OPTIONS: [&str; 13] = [
+    "--headless",
+    "--no-sandbox",
+    "--no-first-run",
+    "--hide-scrollbars",
+    "--disable-gpu",
+    "--disable-quic",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--disable-dev-shm-usage",
+    "--disable-extensions",
+    "--disable-software-rasterizer",
+    // Even a headless browser renders these parts of its own interface, which more than doubles the cost of its start.
+    "--disable-features=SpareRendererForSitePerProcess,WebUIOmniboxPopup,WebUIOmniboxAimPopup,InitialWebUI,\
+     WebUIReloadButton,PreloadTopChromeWebUI",
+];
 /// Prefix of the line in which the driver prints its port.
 const STARTED: &str = "ChromeDriver was started successfully on port ";
 /// How many ports the driver may try.
@@ -55,31 +74,21 @@ impl Browser {
     ///
     /// # Panics
     ///
-    /// If the installed browser does not start.
+    /// If the installed browser does not start, or none is installed and the environment has `CI=true`.
     pub async fn open(window: Window) -> Option<Self> {
-        let Some((browser, driver)) = programs() else {
-            println!(
-                "SKIPPED: no browser here. Install chromium and chromedriver (Debian: apt-get install chromium \
-                 chromium-driver), or name them in LOCKKEEPER_BROWSER and LOCKKEEPER_BROWSER_DRIVER, to run this test"
-            );
+        let programs = programs();
+        if !is_available(
+            "a browser (Debian: apt-get install chromium chromium-driver)",
+            programs.is_some(),
+        ) {
             return None;
-        };
+        }
+        let (browser, driver) = programs?;
         let profile = tempfile::tempdir().expect("a folder");
         let (driver, port) = start_driver(&driver).await;
-        let arguments = [
-            "--headless".to_owned(),
-            "--no-sandbox".to_owned(),
-            "--disable-gpu".to_owned(),
-            "--disable-quic".to_owned(),
-            "--no-first-run".to_owned(),
-            "--disable-background-networking".to_owned(),
-            "--disable-component-update".to_owned(),
-            "--disable-sync".to_owned(),
-            "--disable-dev-shm-usage".to_owned(),
-            "--hide-scrollbars".to_owned(),
-            format!("--window-size={},{}", window.width, window.height),
-            format!("--user-data-dir={}", profile.path().display()),
-        ];
+        let mut arguments = OPTIONS.map(str::to_owned).to_vec();
+        arguments.push(format!("--window-size={},{}", window.width, window.height));
+        arguments.push(format!("--user-data-dir={}", profile.path().display()));
         let capabilities: Capabilities = serde_json::from_value(json!({
             "acceptInsecureCerts": true,
             "goog:chromeOptions": {"binary": browser, "args": arguments},
@@ -107,15 +116,24 @@ impl Browser {
             _driver: driver,
             _profile: profile,
         };
+        opened.emulate(window).await;
+        Some(opened)
+    }
+
+    /// Changes the size and the colour scheme of the window.
+    pub async fn emulate(&self, window: Window) {
         // Override the viewport, because a headless window has a minimum width.
         let size = json!({
             "width": window.width, "height": window.height, "deviceScaleFactor": 1, "mobile": window.width < 600,
         });
-        opened.dev_tools("Emulation.setDeviceMetricsOverride", size).await;
+        self.dev_tools("Emulation.setDeviceMetricsOverride", size).await;
         let scheme = if window.dark { "dark" } else { "light" };
-        let colours = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
-        opened.dev_tools("Emulation.setEmulatedMedia", colours).await;
-        Some(opened)
+        // Without a GPU, an animation keeps a core busy.
+        let media = json!({"features": [
+            {"name": "prefers-color-scheme", "value": scheme},
+            {"name": "prefers-reduced-motion", "value": "reduce"},
+        ]});
+        self.dev_tools("Emulation.setEmulatedMedia", media).await;
     }
 
     /// Navigates to `url`.

@@ -35,7 +35,7 @@ fn program(words: &[&str]) -> Command {
 
 fn sell(words: &[&str]) -> Output {
     program(words)
-        .args(["--stock", "200", "--requests", "300"])
+        .args(["--stock", "100", "--requests", "180"])
         .output()
         .expect("the program")
 }
@@ -78,7 +78,7 @@ fn assert_all_strategies(reports: &[Value]) {
     assert!(count(&reports[0], "oversold") > 0, "{}", reports[0]);
     assert!(count(&reports[0], "lost_updates") > 0, "{}", reports[0]);
     for report in &reports[1..] {
-        assert_exact(report, 200);
+        assert_exact(report, 100);
     }
 }
 
@@ -185,7 +185,7 @@ async fn processes_share_one_stock_and_the_password_is_passed_on_unseen() {
     let url = format!("redis://{}", server.address());
     let mut command = program(&["--json", "--processes", "4", "--redis", &url]);
     command
-        .args(["--stock", "200", "--requests", "300"])
+        .args(["--stock", "100", "--requests", "180"])
         .env("LOCKKEEPER_PASSWORD", "canary");
     let output = command.output().expect("the program");
     assert!(!text(&output.stderr).contains("canary"));

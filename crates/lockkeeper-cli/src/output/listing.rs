@@ -261,6 +261,7 @@ mod tests {
                 owner: "8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:42".to_owned(),
                 holds: 2,
                 ttl_ms: Some(29_004),
+                mode: Some("write"),
                 ..HolderReport::default()
             }],
             waiters: (0..6)
@@ -282,7 +283,7 @@ mod tests {
         let text = String::from_utf8(bytes).expect("text");
         for part in [
             "a\\u{1b}[2J<b>",
-            "8f0c5b1e…:42 (2 holds)",
+            "8f0c5b1e…:42 (2 holds), writes",
             "30 s",
             "and 2 more",
             "1 in total",

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use lockkeeper_testkit::RedisServer;
 
-use super::stage::{Background, code, run, show, until};
+use super::stage::{Background, code, run, show, side_by_side, until};
 
 /// Runs `true` under the lock without waiting, and returns the exit code.
 fn try_run(server: &RedisServer, options: &[&str], name: &str) -> i32 {
@@ -165,7 +165,7 @@ fn each_kind_explains_why_it_is_busy() {
             "the job is running or has already run in this period",
         ),
     ];
-    for (place, (held, asked, printed)) in by_one.into_iter().enumerate() {
+    side_by_side(by_one.into_iter().enumerate(), |(place, (held, asked, printed))| {
         let name = format!("name-{place}");
         let holder = Background::start(&server, held, &name).started();
         for wait in ["0", "2s"] {
@@ -184,7 +184,7 @@ fn each_kind_explains_why_it_is_busy() {
         }
         holder.finish_command();
         assert_eq!(holder.ended().0.code(), Some(0));
-    }
+    });
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn a_name_of_another_kind_is_reported() {
 #[test]
 fn a_job_runs_once_per_period_and_exits_before_the_cooldown_ends() {
     let server = RedisServer::start();
-    for layout in ["redisson", "plain"] {
+    side_by_side(["redisson", "plain"], |layout| {
         let options = ["--layout", layout, "--at-least", "3s"];
         let words = [&["run"], &options[..], &[layout, "--", "true"]].concat();
         let before = Instant::now();
@@ -262,7 +262,7 @@ fn a_job_runs_once_per_period_and_exits_before_the_cooldown_ends() {
         assert!(before.elapsed() >= Duration::from_secs(3));
         assert_eq!(code(&run(&server, &["unlock", "--force", layout])), 0);
         assert_eq!(show(&server, layout)["state"], "free");
-    }
+    });
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::{Matcher, Proxy, RedisServer};
 use nix::sys::signal::Signal;
 
-use super::stage::{Background, code, lockkeeper, preloadable, until};
+use super::stage::{Background, code, lockkeeper, preloadable, side_by_side, until};
 
 /// The delay that a busy machine may add to a timeout. The faults under test add at least five seconds.
 const LEEWAY: Duration = Duration::from_millis(2_500);
@@ -87,12 +87,15 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
     };
     // Swallow traffic from the first script on, so that connecting still works.
     let hole = proxy.on(Matcher::scripts()).black_hole();
-    for options in [&[][..], &["--as", "permit"], &["--as", "permit", "--permits", "2"]] {
-        for (wait, limit) in [("0", 2), ("500ms", 1)] {
-            let (took, output) = try_run(wait, options);
-            assert!(took < Duration::from_secs(limit) + LEEWAY, "{took:?}: {output:?}");
-        }
-    }
+    side_by_side(
+        [&[][..], &["--as", "permit"], &["--as", "permit", "--permits", "2"]],
+        |options| {
+            for (wait, limit) in [("0", 2), ("500ms", 1)] {
+                let (took, output) = try_run(wait, options);
+                assert!(took < Duration::from_secs(limit) + LEEWAY, "{took:?}: {output:?}");
+            }
+        },
+    );
     drop(hole);
     proxy.clear();
     let _hole = proxy.on(Matcher::any()).black_hole();

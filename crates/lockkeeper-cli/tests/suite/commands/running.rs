@@ -7,7 +7,7 @@ use lockkeeper_testkit::RedisServer;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::stage::{Background, code, lockkeeper, run, show, until};
+use super::stage::{Background, code, lockkeeper, run, show, side_by_side, until};
 
 #[test]
 fn the_command_runs_under_the_lock_and_its_code_comes_back() {
@@ -45,7 +45,7 @@ fn a_command_that_cannot_run_frees_the_lock() {
 #[test]
 fn a_held_lock_is_not_acquired_in_time() {
     let server = RedisServer::start();
-    for layout in ["redisson", "plain"] {
+    side_by_side(["redisson", "plain"], |layout| {
         let holder = Background::start(&server, &["--layout", layout], layout).started();
         let once = run(
             &server,
@@ -67,7 +67,7 @@ fn a_held_lock_is_not_acquired_in_time() {
             &["run", "--wait", "0", "--layout", layout, layout, "--", "true"],
         );
         assert_eq!(code(&after), 0, "{after:?}");
-    }
+    });
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use lockkeeper_testkit::RedisServer;
 
-use super::stage::{Background, code, run, show, until};
+use super::stage::{Background, code, run, show, side_by_side, until};
 
 const KINDS: [&[&str]; 6] = [
     &["--as", "mutex"],
@@ -88,7 +88,7 @@ fn of_every_kind_all_are_held_or_none() {
 
 #[test]
 fn a_wait_that_ends_holds_none() {
-    for kind in KINDS {
+    side_by_side(KINDS, |kind| {
         let server = RedisServer::start();
         let holder = Background::start(&server, against(kind), "y").started();
         let words = [&["run", "--wait", "2s"], kind, &["x", "y", "--", "true"]].concat();
@@ -105,7 +105,7 @@ fn a_wait_that_ends_holds_none() {
         until("its release", || show(&server, "x")["state"] != "held");
         holder.finish_command();
         assert_eq!(holder.ended().0.code(), Some(0));
-    }
+    });
 }
 
 #[test]

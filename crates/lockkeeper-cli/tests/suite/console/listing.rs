@@ -39,6 +39,7 @@ async fn a_holder_is_named_before_and_after_its_crash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redisson_objects_are_listed_with_their_kind() {
+    let started = std::time::Instant::now();
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
     let found = listed(&server.url(), &[]);
@@ -79,16 +80,14 @@ async fn redisson_objects_are_listed_with_their_kind() {
     assert!(listed(&server.url(), &["nobody:*"]).is_empty());
 
     let table = text(&run(&server.url(), &["ls"]).stdout);
-    for part in [
-        JAVA_SHOWN,
-        "(2 holds)",
-        "8f0c5b1e…:43",
-        "600 s",
-        "1 acquired",
-        "6 in total",
-    ] {
+    for part in [JAVA_SHOWN, "(2 holds)", "8f0c5b1e…:43", "1 acquired", "6 in total"] {
         assert!(table.contains(part), "{part} in {table}");
     }
+    let mut seconds_left = 600 - started.elapsed().as_secs()..=600;
+    assert!(
+        seconds_left.any(|left| table.contains(&format!(" {left} s"))),
+        "{table}"
+    );
     assert!(!table.contains(JAVA), "the table shows no full owner id: {table}");
     assert!(text(&run(&server.url(), &["ls", "--limit", "2"]).stdout).contains("there are more (--limit)"));
     assert_eq!(run("redis://127.0.0.1:1", &["ls"]).status.code(), Some(69));

@@ -23,12 +23,16 @@ const PHONE: Window = Window {
 
 async fn opened(window: Window, url: &str) -> Option<Browser> {
     let browser = Browser::open(window).await?;
+    visit(&browser, url).await;
+    Some(browser)
+}
+
+async fn visit(browser: &Browser, url: &str) {
     browser.visit(url).await;
     wait_until("the page is live", TIMEOUT, async || {
         browser.text("#link").await == "live"
     })
     .await;
-    Some(browser)
 }
 
 /// The selector of a name's card.
@@ -233,14 +237,16 @@ async fn it_is_readable_at_night_and_on_a_phone() {
     waiting.spawn(async move { barrier.wait().await.map(drop) });
     let console = Console::start(&server, &[]).await;
     let away = tempfile::tempdir().expect("a folder");
+    let Some(browser) = Browser::open(DESK).await else {
+        return;
+    };
     for (window, name) in [
         (DESK, "console.png"),
         (NIGHT, "console-night.png"),
         (PHONE, "console-phone.png"),
     ] {
-        let Some(browser) = opened(window, &console.url).await else {
-            return;
-        };
+        browser.emulate(window).await;
+        visit(&browser, &console.url).await;
         shows(&browser, &card("counter:3"), "5 waiting, in this order").await;
         shows(&browser, &card("rendering"), "1 at the barrier").await;
         shows(&browser, &card("scheduler"), "node-7.eu-west").await;
