@@ -1,26 +1,60 @@
 //! The command line.
 
-use clap::{Parser, ValueEnum};
-use serde::{Deserialize, Serialize};
+use lexopt::prelude::*;
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// The output of `--help`.
+pub(crate) const HELP: &str = "\
+Sell tickets to many buyers at once, with and without a lock
+
+Usage: ticket-sale [OPTIONS]
+
+Options:
+  --stock NUMBER        Tickets for sale [default: 2000]
+  --requests NUMBER     Purchase attempts; use more than there are tickets, so that the last ones
+                        must be refused [default: 2200]
+  --buyers NUMBER       Concurrent buyers, across all processes [default: 32]
+  --processes NUMBER    Processes that run the buyers; more than one needs --redis [default: 1]
+  --work DURATION       Extra time between reading and writing the stock, such as 5ms for a slow
+                        database [default: 0]
+  --redis URL           The URL of a Redis server [default: the embedded engine]
+  --password-file FILE  A file whose first line is the server's password (or set
+                        LOCKKEEPER_PASSWORD); `ps` would show one in the URL
+  --strategy STRATEGY   Only this strategy; may be repeated [default: all]
+                          none        read, decrement, write back: oversells
+                          optimistic  WATCH, MULTI, EXEC with bounded retries
+                          spin        SET NX PX, retried after up to 20 ms, as hand-written locks do
+                          mutex       Lockkeeper's mutex
+  --json                Print one JSON object per line
+  -h, --help            Print this help
+
+Examples:
+  # Compare the strategies without a server
+  ticket-sale
+
+  # Sell from four processes, with a slow database
+  ticket-sale --redis redis://127.0.0.1:6379 --processes 4 --work 5ms";
+
 /// How concurrent buyers are synchronized.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Strategy {
-    /// Read, decrement, write back: oversells
     None,
-    /// WATCH, MULTI, EXEC with bounded retries
     Optimistic,
-    /// SET NX PX, retried after up to 20 ms, as hand-written locks do
     Spin,
-    /// Lockkeeper's mutex
     Mutex,
 }
 
 impl Strategy {
     /// All strategies, in the order of the result table.
     pub(crate) const ALL: [Self; 4] = [Self::None, Self::Optimistic, Self::Spin, Self::Mutex];
+
+    /// The strategy with this [`name`](Self::name).
+    pub(crate) fn named(name: &str) -> Result<Self, &'static str> {
+        let strategy = Self::ALL.into_iter().find(|strategy| strategy.name() == name);
+        strategy.ok_or("the strategies are none, optimistic, spin and mutex")
+    }
 
     /// The name on the command line and in the output.
     pub(crate) fn name(self) -> &'static str {
@@ -33,61 +67,69 @@ impl Strategy {
     }
 }
 
-const EXAMPLES: &str = "\
-Examples:
-  # Compare the strategies without a server
-  ticket-sale
-
-  # Sell from four processes, with a slow database
-  ticket-sale --redis redis://127.0.0.1:6379 --processes 4 --work 5ms";
-
-/// Sell tickets to many buyers at once, with and without a lock
-#[derive(Parser)]
-#[command(version, after_help = EXAMPLES)]
+/// The options, which [`HELP`] describes.
 pub(crate) struct Arguments {
-    /// Tickets for sale
-    #[arg(long, value_name = "NUMBER", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub(crate) stock: u64,
-
-    /// Purchase attempts; use more than there are tickets, so that the last ones must be refused
-    #[arg(long, value_name = "NUMBER", default_value_t = 2_200, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub(crate) requests: u64,
-
-    /// Concurrent buyers, across all processes
-    #[arg(long, value_name = "NUMBER", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub(crate) buyers: u32,
-
-    /// The number of processes that run the buyers; more than one needs --redis
-    #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
-    pub(crate) processes: u32,
-
-    /// Extra time between reading and writing the stock, such as 5ms for a slow database
-    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = humantime::parse_duration)]
+    pub(crate) buyers: u64,
+    pub(crate) processes: u64,
     pub(crate) work: Duration,
-
-    /// The URL of a Redis server [default: the embedded engine]
-    #[arg(long, value_name = "URL")]
     pub(crate) redis: Option<String>,
-
-    /// A file whose first line is the server's password (or set LOCKKEEPER_PASSWORD); `ps` shows one in the URL
-    #[arg(long, value_name = "FILE", requires = "redis")]
     pub(crate) password_file: Option<PathBuf>,
-
-    /// Only this strategy; may be repeated [default: all]
-    #[arg(long = "strategy", value_enum, value_name = "STRATEGY")]
-    pub(crate) strategies: Vec<Strategy>,
-
-    /// Print one JSON object per line
-    #[arg(long)]
+    strategies: Vec<Strategy>,
     pub(crate) json: bool,
 }
 
 impl Arguments {
+    /// Parses the words after the program's name. Returns `None` if they ask for help.
+    pub(crate) fn parse(words: impl IntoIterator<Item: Into<OsString>>) -> Result<Option<Self>, lexopt::Error> {
+        let mut arguments = Self {
+            stock: 2_000,
+            requests: 2_200,
+            buyers: 32,
+            processes: 1,
+            work: Duration::ZERO,
+            redis: None,
+            password_file: None,
+            strategies: Vec::new(),
+            json: false,
+        };
+        let mut parser = lexopt::Parser::from_args(words);
+        while let Some(option) = parser.next()? {
+            match option {
+                Long("stock") => arguments.stock = count("--stock", parser.value()?, 10_000_000)?,
+                Long("requests") => arguments.requests = count("--requests", parser.value()?, 10_000_000)?,
+                Long("buyers") => arguments.buyers = count("--buyers", parser.value()?, 100_000)?,
+                Long("processes") => arguments.processes = count("--processes", parser.value()?, 256)?,
+                Long("work") => arguments.work = parser.value()?.parse_with(humantime::parse_duration)?,
+                Long("redis") => arguments.redis = Some(parser.value()?.string()?),
+                Long("password-file") => arguments.password_file = Some(parser.value()?.into()),
+                Long("strategy") => arguments.strategies.push(parser.value()?.parse_with(Strategy::named)?),
+                Long("json") => arguments.json = true,
+                Short('h') | Long("help") => return Ok(None),
+                _ => return Err(option.unexpected()),
+            }
+        }
+        if arguments.redis.is_none() && arguments.processes > 1 {
+            return Err("--processes above 1 needs --redis: processes cannot share the embedded engine".into());
+        }
+        if arguments.redis.is_none() && arguments.password_file.is_some() {
+            return Err("--password-file needs --redis".into());
+        }
+        Ok(Some(arguments))
+    }
+
     /// The strategies to run, each once, in the order of the table.
     pub(crate) fn chosen(&self) -> Vec<Strategy> {
         let wanted = |strategy: &Strategy| self.strategies.is_empty() || self.strategies.contains(strategy);
         Strategy::ALL.into_iter().filter(wanted).collect()
     }
+}
+
+/// Parses the value of `option` as a number from 1 to `max`.
+fn count(option: &str, value: OsString, max: u64) -> Result<u64, lexopt::Error> {
+    let number = value.parse().ok().filter(|number| (1..=max).contains(number));
+    number.ok_or_else(|| format!("{option} needs a number from 1 to {max}").into())
 }
 
 #[cfg(test)]
@@ -96,10 +138,15 @@ mod tests {
 
     #[test]
     fn strategies_repeat_and_default_to_all() {
-        let chosen = |line: &str| Arguments::try_parse_from(line.split(' ')).expect(line).chosen();
-        assert_eq!(chosen("ticket-sale"), Strategy::ALL);
+        let chosen = |line: &str| {
+            Arguments::parse(line.split_whitespace())
+                .expect(line)
+                .expect(line)
+                .chosen()
+        };
+        assert_eq!(chosen(""), Strategy::ALL);
         assert_eq!(
-            chosen("ticket-sale --strategy mutex --strategy none"),
+            chosen("--strategy mutex --strategy none"),
             [Strategy::None, Strategy::Mutex]
         );
     }

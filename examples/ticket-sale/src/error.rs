@@ -1,6 +1,5 @@
 //! Errors and their exit codes.
 
-use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -20,8 +19,8 @@ pub(crate) fn print_error(problem: impl Display) {
     let _ = writeln!(io::stderr(), "ticket-sale: {text}");
 }
 
-/// Why a step of the sale failed. Workers send it to the parent as JSON.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+/// Why a step of the sale failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SaleError {
     /// The command line is invalid.
     #[error("{0}")]

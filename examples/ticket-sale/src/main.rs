@@ -37,13 +37,12 @@ mod strategy;
 mod tally;
 mod worker;
 
-use crate::arguments::{Arguments, Strategy};
+use crate::arguments::{Arguments, HELP, Strategy};
 use crate::error::{USAGE_EXIT_CODE, print_error};
 use crate::message::WORKER_SUBCOMMAND;
 use crate::report::{colour_wanted, write_json, write_table};
 use crate::server::Server;
-use clap::Parser;
-use std::io;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -64,12 +63,12 @@ async fn run() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == WORKER_SUBCOMMAND) {
         return worker::run().await;
     }
-    let arguments = match Arguments::try_parse() {
-        Ok(arguments) => arguments,
+    let arguments = match Arguments::parse(std::env::args_os().skip(1)) {
+        Ok(Some(arguments)) => arguments,
+        Ok(None) => return writeln!(io::stdout(), "{HELP}").map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS),
         Err(problem) => {
-            let _ = problem.print();
-            // `--help` and `--version` arrive as errors too.
-            return if problem.use_stderr() { USAGE_EXIT_CODE } else { 0 }.into();
+            print_error(format_args!("{problem}; see --help"));
+            return USAGE_EXIT_CODE.into();
         }
     };
     match Server::of(&arguments) {

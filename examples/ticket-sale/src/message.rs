@@ -1,26 +1,19 @@
-//! The messages between the program and its workers: lines of JSON on the worker's standard input and output.
+//! The messages between the program and its workers: lines of words on the worker's standard input and output.
 
 use crate::error::SaleError;
-use crate::plan::Plan;
 use crate::tally::Tally;
-use serde::{Deserialize, Serialize};
+use std::fmt::{self, Display, Formatter};
 
 /// The hidden subcommand that runs this program as a worker.
 pub(crate) const WORKER_SUBCOMMAND: &str = "__buyers";
 
-/// A message to a worker.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum ToWorker {
-    /// The first message. The worker connects and replies with `Ready`.
-    Prepare(Plan),
-    /// Starts the buyers. It is sent when all workers are ready.
-    Begin,
-}
+/// The second and last line to a worker, which is sent when all workers are ready. The first is its plan.
+pub(crate) const BEGIN: &str = "begin";
 
 /// A message from a worker.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 pub(crate) enum FromWorker {
-    /// The worker is connected and waits for `Begin`.
+    /// The worker is connected and waits for [`BEGIN`].
     Ready,
     /// The number of requests completed so far.
     Done(u64),
@@ -28,4 +21,31 @@ pub(crate) enum FromWorker {
     Finished(Tally),
     /// The worker failed. This is the last message.
     Failed(SaleError),
+}
+
+impl FromWorker {
+    /// Reads what `Display` wrote.
+    pub(crate) fn parse(line: &str) -> Option<Self> {
+        let (kind, rest) = line.split_once(' ').unwrap_or((line, ""));
+        Some(match kind {
+            "ready" => Self::Ready,
+            "done" => Self::Done(rest.parse().ok()?),
+            "finished" => Self::Finished(Tally::parse(rest)?),
+            "unreachable" => Self::Failed(SaleError::Unreachable(rest.to_owned())),
+            "failed" => Self::Failed(SaleError::Refused(rest.to_owned())),
+            _ => return None,
+        })
+    }
+}
+
+impl Display for FromWorker {
+    fn fmt(&self, formatter: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ready => write!(formatter, "ready"),
+            Self::Done(requests) => write!(formatter, "done {requests}"),
+            Self::Finished(tally) => write!(formatter, "finished {tally}"),
+            Self::Failed(SaleError::Unreachable(cause)) => write!(formatter, "unreachable {cause}"),
+            Self::Failed(error) => write!(formatter, "failed {error}"),
+        }
+    }
 }

@@ -1,15 +1,12 @@
 //! Divides a sale among processes.
 
 use crate::arguments::Strategy;
-use crate::server::Server;
-use serde::{Deserialize, Serialize};
+use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
 
-/// One process's share of a sale. A worker receives it as JSON through a pipe, which keeps the password from `ps`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// One process's share of a sale.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// The server, or `None` for the embedded engine.
-    pub(crate) server: Option<Server>,
     /// The prefix of all keys of this sale.
     pub(crate) prefix: String,
     /// How the buyers are synchronized.
@@ -26,9 +23,8 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// The whole sale in one process.
-    pub(crate) fn new(server: Option<Server>, prefix: String, strategy: Strategy, buyers: u64, requests: u64) -> Self {
+    pub(crate) fn new(prefix: String, strategy: Strategy, buyers: u64, requests: u64) -> Self {
         Self {
-            server,
             prefix,
             strategy,
             process: 0,
@@ -36,6 +32,19 @@ impl Plan {
             requests,
             work: Duration::ZERO,
         }
+    }
+
+    /// Reads what `Display` wrote for a worker.
+    pub(crate) fn parse(line: &str) -> Option<Self> {
+        let mut words = line.split_whitespace();
+        Some(Self {
+            prefix: words.next()?.to_owned(),
+            strategy: Strategy::named(words.next()?).ok()?,
+            process: words.next()?.parse().ok()?,
+            buyers: words.next()?.parse().ok()?,
+            requests: words.next()?.parse().ok()?,
+            work: Duration::from_micros(words.next()?.parse().ok()?),
+        })
     }
 
     /// Divides the sale evenly. Uses fewer processes if one would otherwise have no buyer or no request.
@@ -53,13 +62,23 @@ impl Plan {
     }
 }
 
+impl Display for Plan {
+    fn fmt(&self, formatter: &mut Formatter<'_>) -> fmt::Result {
+        let (strategy, work) = (self.strategy.name(), self.work.as_micros());
+        write!(
+            formatter,
+            "{} {strategy} {} {} {} {work}",
+            self.prefix, self.process, self.buyers, self.requests
+        )
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::Plan;
-    use crate::arguments::Strategy;
+    use super::*;
 
     fn plan(buyers: u64, requests: u64) -> Plan {
-        Plan::new(None, "p".to_owned(), Strategy::Spin, buyers, requests)
+        Plan::new("p".to_owned(), Strategy::Spin, buyers, requests)
     }
 
     #[test]
@@ -75,8 +94,11 @@ mod tests {
 
     #[test]
     fn a_plan_survives_serialization() {
-        let text = serde_json::to_string(&plan(1, 2)).expect("text");
-        let back: Plan = serde_json::from_str(&text).expect("a plan");
-        assert_eq!(back, plan(1, 2));
+        let plan = Plan {
+            process: 3,
+            work: Duration::from_millis(5),
+            ..plan(1, 2)
+        };
+        assert_eq!(Plan::parse(&plan.to_string()), Some(plan));
     }
 }

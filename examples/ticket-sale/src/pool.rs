@@ -1,8 +1,9 @@
 //! Starts and controls the worker processes, each of which runs a share of the buyers.
 
 use crate::error::SaleError;
-use crate::message::{FromWorker, ToWorker, WORKER_SUBCOMMAND};
+use crate::message::{BEGIN, FromWorker, WORKER_SUBCOMMAND};
 use crate::plan::Plan;
+use crate::server::Server;
 use crate::tally::Tally;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::process::Stdio;
@@ -30,11 +31,11 @@ struct Worker {
 
 impl WorkerPool {
     /// Starts a worker for each plan and waits until all are connected.
-    pub(crate) async fn start(plans: Vec<Plan>) -> Result<Self, SaleError> {
+    pub(crate) async fn start(plans: Vec<Plan>, server: &Server) -> Result<Self, SaleError> {
         let mut workers = Vec::new();
         for plan in plans {
-            let mut worker = Worker::start()?;
-            worker.send(&ToWorker::Prepare(plan)).await?;
+            let mut worker = Worker::start(server)?;
+            worker.send(&plan.to_string()).await?;
             workers.push(worker);
         }
         let deadline = Instant::now() + READY_TIMEOUT;
@@ -64,11 +65,12 @@ impl WorkerPool {
 }
 
 impl Worker {
-    fn start() -> Result<Self, SaleError> {
+    fn start(server: &Server) -> Result<Self, SaleError> {
         let failed = |error: std::io::Error| SaleError::Process(error.to_string());
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
         command
             .arg(WORKER_SUBCOMMAND)
+            .envs(server.to_environment())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true);
@@ -83,8 +85,8 @@ impl Worker {
         })
     }
 
-    async fn send(&mut self, message: &ToWorker) -> Result<(), SaleError> {
-        let line = serde_json::to_string(message).map_err(|error| SaleError::Process(error.to_string()))? + "\n";
+    async fn send(&mut self, message: &str) -> Result<(), SaleError> {
+        let line = format!("{message}\n");
         let written = self.stdin.write_all(line.as_bytes()).await;
         written.map_err(|error| SaleError::Process(error.to_string()))
     }
@@ -93,14 +95,14 @@ impl Worker {
     async fn receive(&mut self) -> FromWorker {
         let failed = |text: String| FromWorker::Failed(SaleError::Process(text));
         match self.stdout.next_line().await {
-            Ok(Some(line)) => serde_json::from_str(&line).unwrap_or_else(|error| failed(error.to_string())),
+            Ok(Some(line)) => FromWorker::parse(&line).unwrap_or_else(|| failed("invalid message".to_owned())),
             Ok(None) => failed("it exited before it finished".to_owned()),
             Err(error) => failed(error.to_string()),
         }
     }
 
     async fn work(mut self, done: Arc<AtomicU64>) -> Result<Tally, SaleError> {
-        self.send(&ToWorker::Begin).await?;
+        self.send(BEGIN).await?;
         let mut counted = 0;
         loop {
             match self.receive().await {

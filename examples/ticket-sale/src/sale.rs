@@ -35,10 +35,9 @@ pub(crate) async fn sell(
     strategy: Strategy,
 ) -> Result<SaleResult, SaleError> {
     let mut plan = Plan::new(
-        server.cloned(),
         format!("ticket-sale:{:016x}", fastrand::u64(..)),
         strategy,
-        arguments.buyers.into(),
+        arguments.buyers,
         arguments.requests,
     );
     plan.work = arguments.work;
@@ -87,7 +86,7 @@ impl SaleRunner<'_> {
         stock.fill(self.arguments.stock).await?;
         let done = Arc::new(AtomicU64::new(0));
         let (tally, time) = if self.arguments.processes > 1 {
-            let pool = WorkerPool::start(plan.share(self.arguments.processes.into())).await?;
+            let pool = WorkerPool::start(plan.share(self.arguments.processes), server).await?;
             self.watch(Box::pin(pool.work(Arc::clone(&done))), &done, Some(stock))
                 .await?
         } else {

@@ -3,15 +3,14 @@
 use crate::arguments::Arguments;
 use crate::error::SaleError;
 use lockkeeper::Keeper;
-use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::path::Path;
 
 /// The environment variable for the password. Unlike an argument, it is not shown by `ps`.
 const PASSWORD_VARIABLE: &str = "LOCKKEEPER_PASSWORD";
+/// The environment variable that gives a worker the URL.
+const URL_VARIABLE: &str = "TICKET_SALE_WORKER_URL";
 
 /// A server's URL and password.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Server {
     /// The URL. Do not print it, because it may contain a password.
     pub(crate) url: String,
@@ -23,10 +22,6 @@ impl Server {
     /// Returns the server of the command line, or `None` for the embedded engine.
     pub(crate) fn of(arguments: &Arguments) -> Result<Option<Self>, SaleError> {
         let Some(url) = arguments.redis.clone() else {
-            if arguments.processes > 1 {
-                let advice = "--processes above 1 needs --redis: processes cannot share the embedded engine";
-                return Err(SaleError::Usage(advice.to_owned()));
-            }
             return Ok(None);
         };
         if let Err(error) = redis::Client::open(url.as_str()) {
@@ -40,9 +35,25 @@ impl Server {
         }
         let password = match &arguments.password_file {
             Some(path) => Some(read_password(path)?),
-            None => std::env::var(PASSWORD_VARIABLE).ok().filter(|text| !text.is_empty()),
+            None => variable(PASSWORD_VARIABLE),
         };
         Ok(Some(Self { url, password }))
+    }
+
+    /// The environment that passes this server to a worker.
+    pub(crate) fn to_environment(&self) -> [(&str, &str); 2] {
+        [
+            (URL_VARIABLE, &self.url),
+            (PASSWORD_VARIABLE, self.password.as_deref().unwrap_or_default()),
+        ]
+    }
+
+    /// The server that a worker was given.
+    pub(crate) fn from_environment() -> Option<Self> {
+        Some(Self {
+            url: variable(URL_VARIABLE)?,
+            password: variable(PASSWORD_VARIABLE),
+        })
     }
 
     /// Connects a keeper that leaves no process record on the server.
@@ -55,10 +66,8 @@ impl Server {
     }
 }
 
-impl fmt::Debug for Server {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Server").finish_non_exhaustive()
-    }
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 
 fn read_password(path: &Path) -> Result<String, SaleError> {

@@ -3,40 +3,20 @@
 use crate::arguments::Strategy;
 use crate::report::SaleReport;
 use hdrhistogram::Histogram;
-use serde::{Deserialize, Serialize};
+use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
 
 /// The histogram's upper bound, one hour. Longer waits are clamped to it.
 const MAX_WAIT_US: u64 = 3_600_000_000;
 
-/// A histogram of waits in microseconds, with three significant digits. Serialized as pairs of value and count.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(from = "Vec<(u64, u64)>", into = "Vec<(u64, u64)>")]
+/// A histogram of waits in microseconds, with three significant digits.
+#[derive(Clone, Debug)]
 struct Waits(Histogram<u64>);
 
 impl Default for Waits {
     fn default() -> Self {
         // The bounds are constants that the histogram accepts.
         Self(Histogram::new_with_bounds(1, MAX_WAIT_US, 3).expect("constant bounds"))
-    }
-}
-
-impl From<Vec<(u64, u64)>> for Waits {
-    fn from(pairs: Vec<(u64, u64)>) -> Self {
-        let mut waits = Self::default();
-        for (value, count) in pairs {
-            waits.0.saturating_record_n(value, count);
-        }
-        waits
-    }
-}
-
-impl From<Waits> for Vec<(u64, u64)> {
-    fn from(waits: Waits) -> Self {
-        let recorded = waits.0.iter_recorded();
-        recorded
-            .map(|step| (step.value_iterated_to(), step.count_at_value()))
-            .collect()
     }
 }
 
@@ -52,7 +32,7 @@ pub(crate) enum PurchaseOutcome {
 }
 
 /// The combined results of several purchases.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
     /// Sales that were confirmed to a buyer.
     pub(crate) sold: u64,
@@ -63,7 +43,31 @@ pub(crate) struct Tally {
     waits: Waits,
 }
 
+impl Display for Tally {
+    /// Writes the three counters, and then each wait with its count.
+    fn fmt(&self, formatter: &mut Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} {} {}", self.sold, self.gave_up, self.round_trips)?;
+        let mut steps = self.waits.0.iter_recorded();
+        steps.try_for_each(|step| write!(formatter, " {} {}", step.value_iterated_to(), step.count_at_value()))
+    }
+}
+
 impl Tally {
+    /// Reads what `Display` wrote in a worker.
+    pub(crate) fn parse(line: &str) -> Option<Self> {
+        let mut numbers = line.split(' ').map(|word| word.parse().ok());
+        let mut tally = Self {
+            sold: numbers.next()??,
+            gave_up: numbers.next()??,
+            round_trips: numbers.next()??,
+            waits: Waits::default(),
+        };
+        while let Some(wait) = numbers.next() {
+            tally.waits.0.saturating_record_n(wait?, numbers.next()??);
+        }
+        Some(tally)
+    }
+
     /// Counts one purchase and its wait.
     pub(crate) fn count(&mut self, outcome: PurchaseOutcome, waited: Duration) {
         match outcome {
@@ -141,8 +145,7 @@ mod tests {
 
     #[test]
     fn deserialized_tallies_add_up() {
-        let travelled: Tally =
-            serde_json::from_str(&serde_json::to_string(&tally(40)).expect("text")).expect("a tally");
+        let travelled = Tally::parse(&tally(40).to_string()).expect("a tally");
         let mut whole = tally(60);
         whole.add(&travelled);
         let report = whole.report(Strategy::Mutex, 100, 102, 0, Duration::from_secs(1));

@@ -1,11 +1,12 @@
 //! The worker process: reads messages from standard input, runs its buyers, and reports on standard output.
 
 use crate::error::SaleError;
-use crate::message::{FromWorker, ToWorker};
-use crate::report::write_json;
+use crate::message::{BEGIN, FromWorker};
+use crate::plan::Plan;
+use crate::server::Server;
 use crate::shop::Shop;
 use crate::tally::Tally;
-use std::io::{self, BufRead};
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,16 +27,14 @@ pub(crate) async fn run() -> ExitCode {
 
 async fn work() -> Result<Tally, SaleError> {
     let failed = |error: io::Error| SaleError::Process(error.to_string());
-    let ToWorker::Prepare(plan) = receive()? else {
-        return Err(SaleError::Process("received Begin before Prepare".to_owned()));
+    let (Some(plan), Some(server)) = (Plan::parse(&receive().map_err(failed)?), Server::from_environment()) else {
+        return Err(SaleError::Process("it received no plan or no server".to_owned()));
     };
-    let server = plan.server.clone();
-    let server = server.ok_or_else(|| SaleError::Process("the plan has no server".to_owned()))?;
     let shop = Shop::connect(plan, &server).await?;
     send(&FromWorker::Ready).map_err(failed)?;
-    let ToWorker::Begin = receive()? else {
-        return Err(SaleError::Process("received Prepare twice".to_owned()));
-    };
+    if receive().map_err(failed)? != BEGIN {
+        return Err(SaleError::Process("it was not told to begin".to_owned()));
+    }
     std::thread::spawn(end_with_the_parent);
     let done = Arc::new(AtomicU64::new(0));
     let mut serving = std::pin::pin!(shop.serve(Arc::clone(&done)));
@@ -49,14 +48,12 @@ async fn work() -> Result<Tally, SaleError> {
 }
 
 fn send(message: &FromWorker) -> io::Result<()> {
-    write_json(&mut io::stdout(), message)
+    writeln!(io::stdout(), "{message}")
 }
 
-fn receive() -> Result<ToWorker, SaleError> {
-    let mut line = String::new();
-    let read = io::stdin().lock().read_line(&mut line);
-    read.map_err(|error| SaleError::Process(error.to_string()))?;
-    serde_json::from_str(&line).map_err(|error| SaleError::Process(error.to_string()))
+/// Reads a line. It is empty if the parent has exited.
+fn receive() -> io::Result<String> {
+    io::stdin().lines().next().transpose().map(Option::unwrap_or_default)
 }
 
 /// Exits when standard input closes. That happens when the parent exits, even if it is killed.

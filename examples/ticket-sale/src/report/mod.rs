@@ -3,7 +3,6 @@
 mod conclusion;
 
 use conclusion::conclusion;
-use serde::Serialize;
 use std::io::{self, IsTerminal, Write};
 
 /// The columns of the table. The first is aligned to the left.
@@ -22,8 +21,8 @@ const BOLD: &str = "1";
 const RED: &str = "31";
 const GREEN: &str = "32";
 
-/// One strategy's sale. The order of the fields is the order in JSON.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+/// One strategy's sale.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct SaleReport {
     /// The strategy's name.
     pub(crate) strategy: String,
@@ -58,9 +57,24 @@ impl SaleReport {
     }
 }
 
-/// Prints one line of JSON.
-pub(crate) fn write_json(out: &mut dyn Write, value: &impl Serialize) -> io::Result<()> {
-    writeln!(out, "{}", serde_json::to_string(value)?)?;
+/// Prints one sale as one line of JSON. A strategy's name needs no escaping.
+pub(crate) fn write_json(out: &mut dyn Write, sale: &SaleReport) -> io::Result<()> {
+    let fields = [
+        ("strategy", format!("\"{}\"", sale.strategy)),
+        ("stock", sale.stock.to_string()),
+        ("requests", sale.requests.to_string()),
+        ("sold", sale.sold.to_string()),
+        ("oversold", sale.oversold.to_string()),
+        ("lost_updates", sale.lost_updates.to_string()),
+        ("seconds", format!("{:?}", sale.seconds)),
+        ("requests_per_second", format!("{:?}", sale.requests_per_second)),
+        ("wait_p50_us", sale.wait_p50_us.to_string()),
+        ("wait_p99_us", sale.wait_p99_us.to_string()),
+        ("wait_max_us", sale.wait_max_us.to_string()),
+        ("round_trips_per_sale", format!("{:?}", sale.round_trips_per_sale)),
+    ];
+    let members = fields.map(|(name, value)| format!("\"{name}\":{value}"));
+    writeln!(out, "{{{}}}", members.join(","))?;
     out.flush()
 }
 
