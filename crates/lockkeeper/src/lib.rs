@@ -88,8 +88,11 @@
 
 // The unit tests need the test kit, which is not published. Outside the repository, their build is empty.
 #![cfg_attr(test, cfg(repository))]
+// Shared modules have items that only Redis uses, such as the constants of its scripts. The default build checks them.
+#![cfg_attr(not(feature = "redis"), allow(dead_code, unused_imports))]
 
 pub mod guide;
+#[cfg(feature = "redis")]
 pub mod redis;
 
 mod backend;

@@ -4,8 +4,10 @@
 //! implementation of the objects, in `session`.
 
 pub(crate) mod embedded;
+#[cfg(feature = "redis")]
 pub(crate) mod quorum;
 pub(crate) mod recipes;
+#[cfg(feature = "redis")]
 pub(crate) mod redis;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod session;

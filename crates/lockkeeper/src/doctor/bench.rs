@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures_util::future::try_join;
 use tokio::time::{Instant, sleep};
 
-use crate::backend::redis::TrialLog;
 use crate::base::lease::Lease;
 use crate::engine::diagnosis::{Trial, Verdict};
+use crate::engine::trial_log::TrialLog;
 use crate::error::{Error, NodeOutcome, Refusal};
 use crate::keeper::{Keeper, KeeperBuilder};
 

@@ -7,7 +7,6 @@ use tokio::time::timeout;
 
 use super::bench::{Bench, CALL_LIMIT, LEASE, Shortfall, TrialResult, failed, is_forbidden, judged, spread, within};
 use super::objects::{LATCH, SEMAPHORE};
-use crate::backend::redis::delete_keys;
 use crate::base::lease::Lease;
 use crate::engine::diagnosis::{Trial, Verdict};
 use crate::engine::{Subscription, Topic};
@@ -150,7 +149,7 @@ pub(super) async fn clean_up(bench: &Bench) -> TrialResult {
         );
     }
     let closed = join(first.close_within(CALL_LIMIT), bench.second.close_within(CALL_LIMIT)).await;
-    errors.extend(delete_keys(&bench.log).await.err());
+    errors.extend(bench.log.delete_keys().await.err());
     match errors.pop() {
         Some(error) => Err(Shortfall(Verdict::Fails, error.to_string())),
         None if has_sessions && (closed.0.timed_out || closed.1.timed_out) => Err(Shortfall(

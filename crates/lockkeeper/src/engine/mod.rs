@@ -16,6 +16,7 @@ mod requests;
 pub(crate) mod signal;
 mod spec;
 mod target;
+pub(crate) mod trial_log;
 
 use std::fmt;
 use std::sync::Arc;

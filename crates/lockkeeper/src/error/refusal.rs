@@ -19,8 +19,10 @@ pub enum Refusal {
     NotReady,
     /// The server cannot persist or replicate writes at the moment (`MISCONF`, `NOREPLICAS`).
     Durability,
-    /// The keys of one request are in different slots or on another node (`CROSSSLOT`, `MOVED`, `ASK`).
+    /// The keys of a request are on another node (`MOVED`, `ASK`).
     Slot,
+    /// The keys of one request are in different slots (`CROSSSLOT`).
+    CrossSlot,
     /// The server has reached its `maxclients` limit.
     TooManyClients,
     /// The server is older than Redis 6.2.
@@ -57,6 +59,7 @@ impl fmt::Display for Refusal {
             Self::NotReady => "not ready",
             Self::Durability => "durability",
             Self::Slot => "slot",
+            Self::CrossSlot => "cross slot",
             Self::TooManyClients => "too many clients",
             Self::TooOld => "too old",
             Self::Unsupported => "unsupported",

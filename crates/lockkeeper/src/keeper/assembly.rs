@@ -20,6 +20,7 @@ impl KeeperBuilder {
     /// Validates the configuration and creates the keeper, without waiting for any server.
     pub(super) fn build(self, url: &str) -> Result<Keeper, Error> {
         match store_of(url)? {
+            #[cfg(feature = "redis")]
             "redis" => self.build_on_redis(crate::backend::redis::Deployment::from_url(url)?),
             #[cfg(feature = "etcd")]
             "etcd" => self.build_on_etcd(url),
@@ -48,6 +49,7 @@ impl KeeperBuilder {
 
     /// Checks which guarantee the deployment gives, and what weakens it. The first diagnosis covers all of it.
     pub(crate) async fn check_settings(self, url: &str) -> Result<Vec<Diagnosis>, Error> {
+        #[cfg(feature = "redis")]
         if store_of(url)? == "redis" {
             use crate::backend::redis::{Deployment, diagnose};
             return diagnose(self.redis_deployment(Deployment::from_url(url)?)?).await;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Keeper;
-use crate::backend::redis::TrialLog;
 use crate::base::clock::Clock;
 use crate::base::process::ProcessId;
 use crate::connect::credentials::{Credentials, CredentialsSource};
+use crate::engine::trial_log::TrialLog;
 use crate::error::Error;
 use crate::service::{HandoffBudget, Settings};
 

@@ -10,6 +10,7 @@ mod force;
 mod inspection;
 mod lazy;
 mod manual_clock;
+#[cfg(feature = "redis")]
 mod redis;
 mod scan;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
@@ -48,6 +49,7 @@ pub struct Keeper {
     pub(crate) core: Arc<Core>,
     extras: Arc<KeeperExtras>,
     /// Optimistic updates, which need a single Redis master.
+    #[cfg(feature = "redis")]
     optimistic: Option<crate::redis::Updates>,
 }
 
@@ -101,6 +103,7 @@ impl Keeper {
         Self {
             core,
             extras,
+            #[cfg(feature = "redis")]
             optimistic: None,
         }
     }

@@ -55,7 +55,7 @@ impl BatchKind {
         keys.extend(waiters.iter().map(|key| &**key));
         let (acquire, release) = match self.layout {
             Layout::Redisson => (&mutex::ACQUIRE_BATCH, &mutex::RELEASE_BATCH),
-            Layout::Plain => (&plain_mutex::ACQUIRE_BATCH, &plain_mutex::RELEASE_BATCH),
+            Layout::Plain => (&plain_mutex::redis::ACQUIRE_BATCH, &plain_mutex::redis::RELEASE_BATCH),
         };
         match self.lease {
             Some(lease) => acquire.call_joined(&keys, &records, &[&window, &lease, &record_ttl(lease), &owners]),

@@ -96,6 +96,17 @@ pub(super) fn grant_call(
     )
 }
 
+/// Calls a script that uses `number.lua`. Its own `keys` follow the counter, the leased permits and the kind record.
+pub(super) fn counter_call(
+    script: &'static Script,
+    target: &Target,
+    keys: &[&str],
+    arguments: &[&dyn ScriptArg],
+) -> ScriptCall {
+    let common = [target.key(), &target.permits_key(), &target.kind_record_key()];
+    script.call_joined(&common, keys, arguments)
+}
+
 /// Calls a script that uses `renewal.lua`. Its own `arguments` come between the common ones and the owner ids.
 pub(super) fn renewal_call(
     script: &'static Script,

@@ -3,7 +3,9 @@
 //! The embedded steps are the specification. The differential test checks that the scripts give the same replies.
 
 pub(crate) mod barrier;
+#[cfg(feature = "redis")]
 pub(crate) mod batch;
+#[cfg(feature = "redis")]
 pub(crate) mod calls;
 mod counting_semaphore;
 mod election;
@@ -12,6 +14,7 @@ mod fenced_mutex;
 mod inspect;
 mod keys;
 mod latch;
+mod library;
 mod multi_mutex;
 pub(crate) mod mutex;
 mod number;
@@ -19,12 +22,18 @@ pub(crate) mod plain_mutex;
 mod rwlock;
 #[cfg(test)]
 pub(crate) mod samples;
+#[cfg(feature = "redis")]
 pub(crate) mod script;
 pub(crate) mod semaphore;
 mod steps;
 pub(crate) mod store;
 pub(crate) mod stored;
 
+// A build without Redis has no calls, so the table asks nothing more of an object.
+#[cfg(not(feature = "redis"))]
+use std::marker::Sync as Calls;
+
+#[cfg(feature = "redis")]
 use self::calls::Calls;
 use self::steps::Steps;
 use crate::engine::{

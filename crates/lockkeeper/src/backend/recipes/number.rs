@@ -3,7 +3,7 @@
 //! All three are a plain number under the name. Leased permits beside it identify a semaphore. Otherwise our *kind
 //! record* says which object created it. A counter that Redisson created has no record, and all three accept it.
 
-use crate::backend::recipes::script::{LuaLibrary, Script, ScriptArg, ScriptCall, library};
+use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::{Store, wrong_kind};
 use crate::backend::recipes::stored::{MAX_KIND_LEN, is_name, parse_counter};
 use crate::engine::{OwnerIds, StepError, Target};
@@ -12,17 +12,6 @@ use crate::engine::{OwnerIds, StepError, Target};
 const KIND_RECORD_TTL: u64 = 24 * 60 * 60 * 1000;
 
 pub(super) const NUMBER_LUA: LuaLibrary = library!("number.lua", KIND_RECORD_TTL, MAX_KIND_LEN);
-
-/// Calls a script whose own `keys` follow the counter, the leased permits and the kind record.
-pub(super) fn counter_call(
-    script: &'static Script,
-    target: &Target,
-    keys: &[&str],
-    arguments: &[&dyn ScriptArg],
-) -> ScriptCall {
-    let common = [target.key(), &target.permits_key(), &target.kind_record_key()];
-    script.call_joined(&common, keys, arguments)
-}
 
 /// Returns the counter, or `None` if there is none. Fails if the keys hold another kind of object.
 pub(super) fn read_counter(store: &mut Store<'_>, target: &Target) -> Result<Option<i64>, StepError> {

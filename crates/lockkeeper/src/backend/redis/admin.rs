@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redis::{Cmd, Value, cmd};
+use redis::{Arg, Cmd, Value, cmd};
 use tokio::time::Instant;
 
-use super::config::{RedisConfig, TrialLog};
+use super::config::RedisConfig;
 use super::connecting_error;
 use super::connection::Connection;
 use super::server::Server;
 use crate::base::clock::SystemClock;
+use crate::engine::trial_log::{DeleteKeys, TrialLog};
 use crate::error::{Error, Refusal};
 
 /// Opens a connection that writes nothing by itself.
@@ -29,16 +30,26 @@ pub(super) async fn request(connection: &Connection, command: &Cmd, limit: Durat
     reply.map_err(connecting_error)
 }
 
-/// Deletes the keys of a trial, each on the server that it was sent to. Returns the first error.
-pub(crate) async fn delete_keys(log: &TrialLog) -> Result<(), Error> {
-    let deletions = log.take_keys().map(|(config, keys)| delete_on(config, keys));
-    join_all(deletions).await.into_iter().collect()
+/// Records the keys of a script call for the clean-up after a trial.
+pub(super) fn note_keys(log: &TrialLog, config: &RedisConfig, call: &Cmd) {
+    let mut words = call.args_iter().skip(2).filter_map(|word| match word {
+        Arg::Simple(bytes) => std::str::from_utf8(bytes).ok(),
+        _ => None,
+    });
+    let count = words.next().and_then(|count| count.parse().ok()).unwrap_or(0);
+    // The keys of a migrating slot are found only with `ASKING`.
+    let route = format!("{} {}", config.server(), config.asking);
+    log.note_keys(route, words.take(count), || -> DeleteKeys {
+        let mut config = config.clone();
+        config.trial = None;
+        Box::new(|keys| Box::pin(delete_on(config, keys)))
+    });
 }
 
-async fn delete_on(config: RedisConfig, keys: BTreeSet<Vec<u8>>) -> Result<(), Error> {
+async fn delete_on(config: RedisConfig, keys: BTreeSet<String>) -> Result<(), Error> {
     let limit = config.options.response_limit;
     let connection = &connect(config).await?;
-    let delete = |key: Vec<u8>| async move {
+    let delete = |key: String| async move {
         match request(connection, cmd("EXISTS").arg(&key), limit).await {
             // The script was refused for the same reason.
             Err(Error::Refused {

@@ -56,8 +56,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-pub(crate) use self::admin::delete_keys;
-pub(crate) use self::config::{Deployment, QuorumConfig, RedisConfig, TrialLog};
+pub(crate) use self::config::{Deployment, QuorumConfig, RedisConfig};
 use self::confirming::ConfirmingPool;
 use self::connection::sharding::{Sharding, is_cross_slot};
 pub(crate) use self::diagnosis::diagnose;

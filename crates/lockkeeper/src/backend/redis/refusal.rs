@@ -24,7 +24,7 @@ const CODES: [(&str, Refusal); 21] = [
     ("TRYAGAIN", Refusal::NotReady),
     ("MOVED", Refusal::Slot),
     ("ASK", Refusal::Slot),
-    ("CROSSSLOT", Refusal::Slot),
+    ("CROSSSLOT", Refusal::CrossSlot),
     ("NOREPLICAS", Refusal::Durability),
     ("MISCONF", Refusal::Durability),
     ("NOAUTH", Refusal::Permission),
@@ -66,7 +66,11 @@ fn classify(code: &str, detail: &str) -> (Refusal, Effect) {
     let Some(&(_, refusal)) = found.or_else(|| PHRASES.iter().find(|(phrase, _)| detail.contains(phrase))) else {
         return (Refusal::Other, Effect::Possible);
     };
+    // The server quotes the command first, and may then quote its arguments.
+    let is_about_eval = (detail.split(['\'', '`']).nth(1)).is_some_and(|command| command.eq_ignore_ascii_case("eval"));
     match refusal {
+        // `EVAL` is the last way to send a script that the server lacks.
+        Refusal::Permission | Refusal::Unsupported if is_about_eval => (Refusal::ScriptMissing, Effect::None),
         // A forbidden or unknown command can fail in the middle of a script. Other errors precede its first write.
         Refusal::Permission | Refusal::Unsupported if detail.contains("script") => (refusal, Effect::Possible),
         _ => (refusal, Effect::None),
@@ -215,6 +219,21 @@ mod tests {
                 Effect::Possible,
             ),
             ("unknown command 'EVALSHA'", Refusal::Unsupported, Effect::None),
+            (
+                "unknown command `EVAL`, with args beginning with: `-- script`",
+                Refusal::ScriptMissing,
+                Effect::None,
+            ),
+            (
+                "this user has no permissions to run the 'eval' command",
+                Refusal::ScriptMissing,
+                Effect::None,
+            ),
+            (
+                "unknown command 'get', with args beginning with: 'eval'",
+                Refusal::Unsupported,
+                Effect::None,
+            ),
             ("something new", Refusal::Other, Effect::Possible),
         ] {
             assert_eq!(classify("ERR", detail), (refusal, effect), "{detail}");

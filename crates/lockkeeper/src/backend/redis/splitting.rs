@@ -34,7 +34,7 @@ pub(super) fn perform(engine: &dyn Engine, lane: Lane, step: Step, limit: Durati
             Step::Acquire(step) => acquire(call, &step, limit).await,
             Step::Release(step) => release(call, &split(&step.target), &step.owner).await,
             _ => Err(StepError::none(Cause::Refused(
-                Refusal::Slot,
+                Refusal::CrossSlot,
                 "this operation needs all of its names in one cluster slot".to_owned(),
             ))),
         }

@@ -2,6 +2,7 @@
 
 mod embedded;
 pub(crate) mod record;
+#[cfg(feature = "redis")]
 mod redis;
 
 use crate::backend::recipes::stored::StoredKeys;

@@ -4,7 +4,8 @@ use redis::Value;
 
 use super::{BARRIER_IDLE_TTL, BarrierSteps, MAX_BROKEN_ROUNDS, REVOKED_SEAT};
 use crate::backend::recipes::calls::{Calls, Window};
-use crate::backend::recipes::script::{LuaLibrary, Script, ScriptCall, library, scripts};
+use crate::backend::recipes::library::{LuaLibrary, library};
+use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::stored::BARRIER_MODE;
 use crate::engine::{
     Action, BarrierAction, BarrierSeat, BarrierState, Operation, Outcome, ParticipantState, StepError,

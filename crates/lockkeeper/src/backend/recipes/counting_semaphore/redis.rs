@@ -3,8 +3,8 @@
 use redis::Value;
 
 use super::CountingSemaphoreSteps;
-use crate::backend::recipes::calls::{Calls, Window};
-use crate::backend::recipes::number::{NUMBER_LUA, counter_call};
+use crate::backend::recipes::calls::{Calls, Window, counter_call};
+use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::semaphore::{SEMAPHORE_LUA, SHARED_SCRIPTS, SemaphoreSteps};
 use crate::engine::{Acquire, Action, Operation, Outcome, Release, StepError};

@@ -1,6 +1,7 @@
 //! The election: a hash in our own layout, with the term, the leader's owner id and its candidate's description.
 
 mod embedded;
+#[cfg(feature = "redis")]
 mod redis;
 
 use crate::backend::recipes::stored::{KeyContent, StoredKeys};

@@ -2,7 +2,8 @@
 
 use super::{ElectionSteps, TERM, TERM_ENDED, TERM_STARTED};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
-use crate::backend::recipes::script::{Script, ScriptCall, library, scripts};
+use crate::backend::recipes::library::library;
+use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::stored::ELECTION_MODE;
 use crate::engine::{Acquire, Release, StepError, Target};
 

@@ -2,6 +2,7 @@
 
 mod embedded;
 mod queue;
+#[cfg(feature = "redis")]
 mod redis;
 
 pub(crate) use self::queue::fair_queue;

@@ -1,9 +1,10 @@
 //! The mutex whose token is stored in Redisson's token key, which never expires. Only its acquire step is its own.
 
-use super::calls::{Calls, RENEW, Window};
-use super::mutex::{self, MUTEX_LUA, MutexSteps};
+#[cfg(feature = "redis")]
+mod redis;
+
+use super::mutex::{self, MutexSteps};
 use super::steps::Steps;
-use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::store::{Store, Value, token};
 use crate::engine::{Acquire, Acquired, Release, Released, Renew, Renewed, StepError, Target};
 
@@ -32,29 +33,5 @@ impl Steps for FencedMutexSteps {
 
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
         Steps::force_release(&MutexSteps, store, target)
-    }
-}
-
-scripts! { "fenced_mutex" with [MUTEX_LUA];
-    ACQUIRE = "acquire";
-}
-
-impl Calls for FencedMutexSteps {
-    fn scripts(&self) -> Vec<&'static Script> {
-        [SCRIPTS, &[&mutex::RELEASE, &mutex::FORCE_RELEASE, &RENEW]].concat()
-    }
-
-    fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let target = &*step.target;
-        let keys = [target.key(), &target.token_key, &target.peer_token_key];
-        Ok(ACQUIRE.call(&keys, &[&step.owner, &step.lease, &window]))
-    }
-
-    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
-        Calls::release(&MutexSteps, step)
-    }
-
-    fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
-        Calls::force_release(&MutexSteps, target)
     }
 }

@@ -3,9 +3,10 @@
 //! Our *end record* beside it says how and when the latch last ended, for a waiter that missed the message.
 
 mod embedded;
+#[cfg(feature = "redis")]
 mod redis;
 
-use crate::backend::recipes::script::{LuaLibrary, library};
+use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::engine::{LATCH_GONE, LATCH_OPENED, LATCH_REMOVED};
 
 /// TTL of the end record in milliseconds. It is longer than the time between two polls of a waiter.

@@ -3,8 +3,8 @@
 use redis::Value;
 
 use super::{LATCH_LUA, LatchSteps};
-use crate::backend::recipes::calls::{Calls, Window};
-use crate::backend::recipes::number::{NUMBER_LUA, counter_call};
+use crate::backend::recipes::calls::{Calls, Window, counter_call};
+use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::engine::{Action, Operation, Outcome, StepError};
 

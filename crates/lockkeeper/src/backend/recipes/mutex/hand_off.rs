@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::key::write_hold;
 use super::yielding::{self, QUEUE_TTL};
-use crate::backend::recipes::script::{LuaLibrary, library};
+use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::token::{self, RECORD_EXTRA_TTL, TokenBlock};
 use crate::backend::recipes::store::{Store, signed};
 use crate::base::owner::Owner;

@@ -1,7 +1,7 @@
 //! Reads and writes the hold of a mutex, in both layouts.
 
+use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::number;
-use crate::backend::recipes::script::{LuaLibrary, library};
 use crate::backend::recipes::store::{Store, Value, wrong_kind};
 use crate::backend::recipes::stored::{cooldown_marker, is_data, is_number};
 use crate::base::owner::Owner;

@@ -3,12 +3,14 @@
 mod embedded;
 mod hand_off;
 mod key;
+#[cfg(feature = "redis")]
 mod redis;
 mod yielding;
 
 pub(crate) use self::embedded::{acquire, renew};
 pub(crate) use self::hand_off::{grant_remotely, queued};
 pub(crate) use self::key::{HeldBy, MUTEX_LUA, busy, end_hold, held_by, release_without_handoff, signal, write_hold};
+#[cfg(feature = "redis")]
 pub(crate) use self::redis::{ACQUIRE_BATCH, FORCE_RELEASE, RELEASE, RELEASE_BATCH, cooldown_call};
 pub(crate) use self::yielding::{YIELD_LUA, yield_terms};
 

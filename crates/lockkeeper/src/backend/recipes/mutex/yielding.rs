@@ -7,7 +7,7 @@
 //!
 //! A client is known to wait if it has a queue entry, or if it has just polled and said so.
 
-use crate::backend::recipes::script::{LuaLibrary, library};
+use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::{Store, Value};
 use crate::engine::{Acquire, MAX_YIELD_US, Target};
 

@@ -3,57 +3,7 @@
 //! It shares its embedded steps with the [`mutex`](super::mutex), but has no queue. A release wakes all waiters, and
 //! they also poll, because other libraries release without a message.
 
-use super::calls::{Calls, RenewalPart, Window, grant_call, renew_locks_call};
-use super::mutex::{MutexSteps, YIELD_LUA, cooldown_call, yield_terms};
-use super::number::NUMBER_LUA;
-use crate::backend::recipes::script::{Script, ScriptCall, scripts};
-use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target};
+#[cfg(feature = "redis")]
+pub(super) mod redis;
 
 pub(super) struct PlainMutexSteps;
-
-scripts! { "plain_mutex" with [NUMBER_LUA, YIELD_LUA];
-    ACQUIRE = "acquire";
-    RENEW = "renew";
-    RELEASE = "release";
-    ACQUIRE_BATCH = "acquire_batch";
-    RELEASE_BATCH = "release_batch";
-    COOLDOWN = "cooldown";
-    FORCE_RELEASE = "force_release";
-}
-
-impl Calls for PlainMutexSteps {
-    fn scripts(&self) -> Vec<&'static Script> {
-        SCRIPTS.to_vec()
-    }
-
-    fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let kind_record = step.target.kind_record_key();
-        let keys = [&*kind_record, &step.target.yield_key];
-        Ok(grant_call(&ACQUIRE, step, window, &keys, &yield_terms(step)))
-    }
-
-    fn renewal(&self, _: &ObjectSpec) -> &'static Script {
-        &RENEW
-    }
-
-    fn renew(&self, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
-        renew_locks_call(&RENEW, None, batch, window)
-    }
-
-    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
-        let target = &*step.target;
-        let keys = [target.key(), &target.channel];
-        Ok(match step.cooldown {
-            Some(cooldown) => cooldown_call(&COOLDOWN, &keys, step, cooldown),
-            None => RELEASE.call_joined(&keys, &[&target.yield_key], &[&step.owner]),
-        })
-    }
-
-    fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
-        Ok(FORCE_RELEASE.call(&[target.key(), &target.channel, &target.kind_record_key()], &[]))
-    }
-
-    fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
-        MutexSteps.operate(step, window)
-    }
-}

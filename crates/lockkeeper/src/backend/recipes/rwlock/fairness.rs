@@ -14,7 +14,7 @@
 
 use super::hash::MAX_READ_HOLDS;
 use super::{WAKE_ALL, WAKE_ONE};
-use crate::backend::recipes::script::{LuaLibrary, library};
+use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::base::owner::Owner;
 use crate::engine::{Holder, Target};

@@ -3,6 +3,7 @@
 mod embedded;
 mod fairness;
 mod hash;
+#[cfg(feature = "redis")]
 mod redis;
 
 pub(crate) use self::fairness::{RWLOCK_LUA, waiting_writers};

@@ -9,30 +9,14 @@
 //! A library is split into paragraphs at empty lines, so its functions must not contain one. Each paragraph
 //! defines one `local` and may use only those above it.
 
-use std::fmt::Display;
 use std::sync::OnceLock;
 
 use redis::{Arg, Cmd, ToRedisArgs};
 
+use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::stored::{MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
 use crate::base::owner::Owner;
 use crate::engine::IDEMPOTENCY_TTL;
-
-/// Lua functions that several scripts share, and the constants that they and those scripts use.
-pub(crate) struct LuaLibrary {
-    pub(crate) source: &'static str,
-    pub(crate) constants: &'static [(&'static str, &'static (dyn Display + Sync))],
-}
-
-/// Makes a [`LuaLibrary`] from a file and a list of constants.
-macro_rules! library {
-    ($file:literal $(, $constant:ident)*) => {
-        $crate::backend::recipes::script::LuaLibrary {
-            source: include_str!($file),
-            constants: &[$((concat!("${", stringify!($constant), "}"), &$constant)),*],
-        }
-    };
-}
 
 /// Declares the scripts of one folder with the libraries that they use, and `SCRIPTS`, the list of them.
 macro_rules! scripts {
@@ -42,7 +26,7 @@ macro_rules! scripts {
         static SCRIPTS: &[&Script] = &[$(&$script),+];
     };
 }
-pub(crate) use {library, scripts};
+pub(crate) use scripts;
 
 /// The libraries that every script may use.
 const COMMON: &[LuaLibrary] = &[

@@ -2,9 +2,11 @@
 
 mod embedded;
 pub(crate) mod permits;
+#[cfg(feature = "redis")]
 mod redis;
 
 pub(crate) use self::permits::{add, has_expired};
+#[cfg(feature = "redis")]
 pub(crate) use self::redis::{SEMAPHORE_LUA, SHARED_SCRIPTS};
 
 pub(super) struct SemaphoreSteps;

@@ -4,9 +4,10 @@ use redis::Value;
 
 use super::SemaphoreSteps;
 use super::permits::OUT_OF_RANGE;
-use crate::backend::recipes::calls::{Calls, RenewalPart, Window, renewal_call};
-use crate::backend::recipes::number::{NUMBER_LUA, counter_call};
-use crate::backend::recipes::script::{LuaLibrary, Script, ScriptArg, ScriptCall, library, scripts};
+use crate::backend::recipes::calls::{Calls, RenewalPart, Window, counter_call, renewal_call};
+use crate::backend::recipes::library::{LuaLibrary, library};
+use crate::backend::recipes::number::NUMBER_LUA;
+use crate::backend::recipes::script::{Script, ScriptArg, ScriptCall, scripts};
 use crate::backend::recipes::stored::NEVER;
 use crate::engine::{Acquire, Action, ObjectSpec, Operation, Outcome, Release, StepError};
 

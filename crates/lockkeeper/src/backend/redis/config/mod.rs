@@ -5,7 +5,6 @@
 mod scrub;
 #[cfg(test)]
 mod tests;
-mod trial_log;
 mod url;
 
 use std::fmt;
@@ -14,11 +13,11 @@ use std::time::Duration;
 
 use redis::{ConnectionAddr, ConnectionInfo, ProtocolVersion, RedisConnectionInfo};
 
-pub(crate) use self::trial_log::TrialLog;
 use crate::base::process::ProcessId;
 use crate::connect::url::{Login, is_loopback};
 use crate::connect::{ConnectOptions, authority};
 use crate::engine::StepError;
+use crate::engine::trial_log::TrialLog;
 
 /// The servers that a URL names.
 #[derive(Debug)]

@@ -22,6 +22,7 @@ use self::batching::Batcher;
 use self::offset::ServerOffset;
 use self::quarantine::Quarantine;
 use self::sharding::{ShardingProof, is_cross_slot};
+use super::admin::note_keys;
 use super::endpoint::{DriverConnection, Endpoint};
 use super::refusal::{broken, is_replica, server_refused};
 use super::reply::not_understood;
@@ -79,7 +80,7 @@ impl Connection {
     /// Runs a script with `EVALSHA`, and sends its source if it is missing. The caller enforces the time limit.
     pub(super) async fn evaluate(&self, script: &Script, command: &Cmd, follow_ups: &FollowUps<'_>) -> RepliesResult {
         if let Some(log) = &self.server.config.trial {
-            log.note_keys(&self.server.config, command);
+            note_keys(log, &self.server.config, command);
         }
         let sharded = self.server.config.sharded.then(|| script.sharded_call(command));
         let command = sharded.as_ref().unwrap_or(command);
@@ -115,13 +116,12 @@ impl Connection {
             let result = self
                 .send(&script.whole_call(command, config.sharded), follow_ups())
                 .await;
-            result.map_err(|error| match &error.cause {
-                Cause::Refused(Refusal::Permission | Refusal::Unsupported, detail)
-                    if detail.to_lowercase().contains("'eval'") =>
-                {
+            result.map_err(|error| {
+                if is_script_missing(&error) {
                     not_loaded(script)
+                } else {
+                    error
                 }
-                _ => error,
             })
         })
     }

@@ -166,12 +166,12 @@ impl Connection {
 /// The client's own refusal of names that cannot share a script.
 pub(super) fn cross_slot() -> StepError {
     let detail = format!("{CROSS_SLOT} the names may be on different servers");
-    StepError::none(Cause::Refused(Refusal::Slot, detail))
+    StepError::none(Cause::Refused(Refusal::CrossSlot, detail))
 }
 
 /// Whether a request was refused because its names cannot share a script.
 pub(in crate::backend::redis) fn is_cross_slot(error: &StepError) -> bool {
-    matches!(&error.cause, Cause::Refused(Refusal::Slot, detail) if detail.starts_with(CROSS_SLOT))
+    matches!(error.cause, Cause::Refused(Refusal::CrossSlot, _))
 }
 
 fn probe_key(number: u64) -> String {

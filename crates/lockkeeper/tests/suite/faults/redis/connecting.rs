@@ -242,3 +242,38 @@ async fn a_blocked_credentials_function_stops_no_renewal() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_node_of_a_quorum_gets_its_own_password_from_the_function() {
+    let passwords = ["one", "two", "three"];
+    let servers = passwords.map(|password| RedisServer::builder().password(password).start());
+    let addresses = servers.each_ref().map(|server| server.address().to_string());
+    let url = format!("quorum://{}?durable=true", addresses.join(","));
+    let builder = Keeper::builder().credentials(move |server| {
+        let node = addresses.iter().position(|address| *address == server);
+        std::future::ready(Ok(Credentials::password(passwords[node.unwrap()])))
+    });
+    let keeper = builder.connect(&url).await.unwrap();
+    let _guard = keeper.mutex("job").wait(SOON).lock().await.unwrap();
+    for server in &servers {
+        wait_until("the lock on a node", SOON, async || {
+            server.query::<bool>(cmd("EXISTS").arg("job")).await
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_client_of_the_driver_gives_address_password_and_database() {
+    let server = RedisServer::builder().password("hunter2").start();
+    let client = redis::Client::open(server.url_for_db(3)).unwrap();
+    let keeper = Keeper::builder().connect_client(&client, "").await.unwrap();
+    let _guard = keeper.mutex("job").wait(SOON).lock().await.unwrap();
+    let mut connection = server.connection_for_db(3).await;
+    let is_there: bool = cmd("EXISTS").arg("job").query_async(&mut connection).await.unwrap();
+    assert!(is_there);
+
+    let careful = Keeper::builder().connect_client(&client, "replicas=1").await.unwrap();
+    let error = careful.mutex("other").try_lock().await.unwrap_err();
+    assert!(matches!(error, Error::Unconfirmed { wanted: 1, .. }), "{error:?}");
+}

@@ -213,7 +213,7 @@ async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
     }
     let split = first.latch("{orders}:42");
     let refused = split.try_set_count(1).await;
-    let slot = Refusal::Slot;
+    let slot = Refusal::CrossSlot;
     assert!(
         matches!(&refused, Err(Error::Refused { refusal, .. }) if *refusal == slot),
         "{refused:?}"

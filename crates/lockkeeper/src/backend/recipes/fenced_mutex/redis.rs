@@ -1,0 +1,31 @@
+//! The script calls of the fenced mutex.
+
+use super::FencedMutexSteps;
+use crate::backend::recipes::calls::{Calls, RENEW, Window};
+use crate::backend::recipes::mutex::{self, MUTEX_LUA, MutexSteps};
+use crate::backend::recipes::script::{Script, ScriptCall, scripts};
+use crate::engine::{Acquire, Release, StepError, Target};
+
+scripts! { "fenced_mutex" with [MUTEX_LUA];
+    ACQUIRE = "acquire";
+}
+
+impl Calls for FencedMutexSteps {
+    fn scripts(&self) -> Vec<&'static Script> {
+        [SCRIPTS, &[&mutex::RELEASE, &mutex::FORCE_RELEASE, &RENEW]].concat()
+    }
+
+    fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
+        let target = &*step.target;
+        let keys = [target.key(), &target.token_key, &target.peer_token_key];
+        Ok(ACQUIRE.call(&keys, &[&step.owner, &step.lease, &window]))
+    }
+
+    fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
+        Calls::release(&MutexSteps, step)
+    }
+
+    fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
+        Calls::force_release(&MutexSteps, target)
+    }
+}
