@@ -17,8 +17,8 @@ pub(super) struct Address {
 impl Address {
     /// Parses a URL. Returns `None` if it is malformed.
     pub(super) fn read(address: &str) -> Option<Self> {
-        let (scheme, rest) = address.split_once("://")?;
-        let (url, password) = split_login_password(address, scheme, rest)?;
+        let (scheme, rest) = address.split_once(':')?;
+        let (url, password) = split_login_password(address, scheme, rest.strip_prefix("//")?)?;
         Some(Self {
             redacted: without_parameters(&without_logins(&url)),
             url,
@@ -172,6 +172,11 @@ mod tests {
                 "{address}"
             );
         }
+    }
+
+    #[test]
+    fn a_list_of_urls_is_refused_because_its_passwords_would_be_shown() {
+        assert!(Address::read("quorum:redis://:canary@one redis://:canary@two redis://three").is_none());
     }
 
     #[test]

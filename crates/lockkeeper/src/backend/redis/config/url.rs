@@ -36,11 +36,11 @@ impl Deployment {
         let scheme = url.scheme.clone();
         let (protocol, form) = match &*scheme {
             "unix" | "quorum" => ("redis", &*scheme),
-            _ => scheme.split_once('+').unwrap_or((&scheme, "one")),
+            _ => scheme.split_once('+').unwrap_or((&scheme, "one server")),
         };
         let is_encrypted = match (protocol, form) {
-            ("redis" | "valkey", "one" | "sentinel" | "cluster" | "quorum" | "unix") => false,
-            ("rediss" | "valkeys", "one" | "sentinel" | "cluster" | "quorum") => true,
+            ("redis" | "valkey", "one server" | "sentinel" | "cluster" | "quorum" | "unix") => false,
+            ("rediss" | "valkeys", "one server" | "sentinel" | "cluster" | "quorum") => true,
             _ => return Err(unknown_scheme(&scheme)),
         };
         for (parameter, its_form) in [("sentinel-login", "sentinel"), ("db", "unix")] {
@@ -78,6 +78,16 @@ impl Deployment {
             password: settings.password().map(str::to_owned),
         };
         let parameters = UrlParameters::parse(parameters, &["replicas", "quarantine"])?;
+        let is_tls_setting = |name: &&str| name.starts_with("tls-") && parameters.get(name).is_some();
+        if let ConnectionAddr::TcpTls {
+            tls_params: Some(_), ..
+        } = info.addr()
+            && crate::connect::url::COMMON_PARAMETERS.iter().any(is_tls_setting)
+        {
+            return Err(invalid(
+                "the client has its own certificates, so TLS parameters would have no effect",
+            ));
+        }
         let options = ConnectOptions::new(login, &parameters, "redis", is_encrypted)?;
         let config = RedisConfig::new(info.clone(), &settings.db().to_string(), options, &parameters)?;
         Ok(Self::One(Box::new(config)))
