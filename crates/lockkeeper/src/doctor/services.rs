@@ -59,9 +59,14 @@ async fn release_once_prolonged(guard: MutexGuard) -> Result<(), Shortfall> {
     guard.unlock().await.map(drop).map_err(failed("releasing"))
 }
 
+fn has_sessions(bench: &Bench) -> bool {
+    let mutex = bench.first.mutex(SIGNAL);
+    mutex.queue.get().is_ok_and(|queue| queue.target.is_in_session())
+}
+
 /// The heartbeat is that of the session, or on Redis that of the signal connection.
 async fn signal_and_heartbeat(bench: &Bench) -> Vec<Trial> {
-    let (subscription, heartbeat) = if bench.first.core.engine.has_sessions() {
+    let (subscription, heartbeat) = if has_sessions(bench) {
         let (subscription, heartbeat) = join(signal(bench), session_heartbeat(bench)).await;
         (subscription, Some(heartbeat))
     } else {
@@ -136,7 +141,7 @@ async fn listing(bench: &Bench) -> TrialResult {
 
 pub(super) async fn clean_up(bench: &Bench) -> TrialResult {
     let (first, mut errors) = (&bench.first, Vec::new());
-    let has_sessions = first.core.engine.has_sessions();
+    let has_sessions = has_sessions(bench);
     if has_sessions {
         // Only these two outlive a session.
         let (semaphore, latch) = (first.semaphore(bench.name(SEMAPHORE)), first.latch(bench.name(LATCH)));

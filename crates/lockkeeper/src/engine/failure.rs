@@ -1,10 +1,8 @@
 //! Why a step failed, and the public error that reports it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Target;
-use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::error::{Effect, Error, NodeOutcome, Refusal, TlsFault, may_find_a_quorum, rounded};
@@ -34,6 +32,8 @@ pub(crate) enum Cause {
     /// The request arrived after its use-by time. The reply corrected the engine's estimate of the server's clock, so
     /// the step can be retried immediately.
     Late,
+    /// A release of the owner id has been sent, so the engine did not send this acquire. A new owner id may succeed.
+    Revoked,
     /// TLS failed, usually because one side rejected the other's certificate.
     Tls(TlsFault, String),
     /// The server replied with an error.
@@ -110,10 +110,25 @@ impl StepError {
         }
     }
 
+    /// Adds the error of a later request for the same purpose.
+    ///
+    /// A briefly missing reply does not replace a real cause: the last tries before a deadline have little time. If
+    /// either request may have taken effect, the combined error says so.
+    pub(crate) fn follow_with(&mut self, later: Self) {
+        if later.effect == Effect::Possible {
+            self.effect = Effect::Possible;
+        }
+        if !later.is_inconclusive() || self.is_inconclusive() {
+            self.cause = later.cause;
+        }
+    }
+
     /// Whether a retry may succeed without an operator's intervention.
     pub(crate) fn is_transient(&self) -> bool {
         match &self.cause {
-            Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Late | Cause::Quarantined { .. } => true,
+            Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Late | Cause::Revoked | Cause::Quarantined { .. } => {
+                true
+            }
             Cause::Refused(refusal, _) => refusal.is_transient(),
             Cause::WrongKind(_) | Cause::WrongMember(..) | Cause::NotHeld | Cause::Tls(..) => false,
             Cause::Unconfirmed { .. } | Cause::Lease(_) => false,
@@ -153,6 +168,7 @@ impl StepError {
             Cause::WrongKind(found) | Cause::WrongMember(_, found) => unreachable(found.to_string()),
             Cause::NoReply(missing, silence) => unreachable(no_reply(missing, silence)),
             Cause::Late => unreachable("too slow: every request arrived after its use-by time".to_owned()),
+            Cause::Revoked => unreachable("the attempt was rolled back after a part of it was granted".to_owned()),
             Cause::Tls(fault, detail) => Error::Tls {
                 fault: fault.as_str(),
                 detail,
@@ -173,44 +189,5 @@ impl StepError {
             Cause::Lease(error) => *error,
             Cause::NotHeld => Error::GONE,
         }
-    }
-}
-
-/// Why a hold or a session is not being renewed, for the report of its loss.
-///
-/// It has the time at which the first unconfirmed renewal was sent, and the last error since then.
-#[derive(Debug)]
-pub(crate) struct RenewalRecord(Mutex<Option<(Moment, Option<StepError>)>>);
-
-impl RenewalRecord {
-    pub(crate) const fn new() -> Self {
-        Self(Mutex::new(None))
-    }
-
-    fn state(&self) -> MutexGuard<'_, Option<(Moment, Option<StepError>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn sending(&self, now: Moment) {
-        self.state().get_or_insert((now, None));
-    }
-
-    pub(crate) fn confirmed(&self) {
-        *self.state() = None;
-    }
-
-    /// Records an error. The last tries before a deadline have little time, so their timeouts replace no other error.
-    pub(crate) fn failed(&self, error: &StepError) {
-        if let Some((_, last)) = &mut *self.state()
-            && (last.is_none() || !error.is_inconclusive())
-        {
-            *last = Some(error.clone());
-        }
-    }
-
-    /// Why the last renewal is unconfirmed, if it is.
-    pub(crate) fn failure(&self, now: Moment) -> Option<StepError> {
-        let (since, last) = self.state().clone()?;
-        Some(last.unwrap_or_else(|| StepError::possible(Cause::NoReply("answer", now.since(since)))))
     }
 }

@@ -61,6 +61,8 @@ pub struct Inspection {
     ///
     /// It is empty on other deployments. The other fields show the majority's view.
     pub nodes: Vec<(String, Option<Vec<Holder>>)>,
+    /// Whether the value is stored like a lock, but with contents that no lock has. A scan skips it.
+    pub(crate) may_be_data: bool,
 }
 
 /// A holder of an inspected object, or a [waiter](Inspection::waiting) for it.

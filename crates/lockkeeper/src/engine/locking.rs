@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{InFlightRequests, RemovalNotice, SessionProof, Target};
+use crate::base::clock::Moment;
 use crate::base::owner::Owner;
 
 /// Acquires the object, or reports how long the present hold has left.
@@ -87,23 +88,6 @@ pub(crate) struct QueueEntry {
     pub(crate) block: u32,
 }
 
-impl QueueEntry {
-    /// Parses a stored entry.
-    pub(crate) fn read(entry: &str) -> Option<(Owner, Self)> {
-        let mut words = entry.splitn(3, ' ');
-        let queue_entry = Self {
-            life: words.next()?.parse().ok()?,
-            block: words.next()?.parse().ok()?,
-        };
-        Some((Owner::from_text(words.next()?), queue_entry))
-    }
-
-    /// Formats the entry as it is stored.
-    pub(crate) fn entry(self, owner: &Owner) -> String {
-        format!("{} {} {}", self.life, self.block, owner.as_str())
-    }
-}
-
 /// The longest time between two polls of a queued waiter, in milliseconds. The lock may have been handed off to a
 /// process that never reacts.
 pub(crate) const QUEUE_POLL_INTERVAL: u64 = 5_000;
@@ -111,13 +95,15 @@ pub(crate) const QUEUE_POLL_INTERVAL: u64 = 5_000;
 /// The longest time for which a contended mutex is left free for outside waiters.
 pub(crate) const MAX_YIELD_US: u64 = 100_000;
 
-/// The time for which a name stays reserved after a hold.
+/// The period of a job, for which its name stays reserved after the hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cooldown {
-    /// The end, in milliseconds of server time.
-    pub(crate) until: u64,
-    /// The maximum length in milliseconds, in case the server's clock stepped back.
-    pub(crate) longest: u64,
+    /// The length in milliseconds. It counts from the grant, which the other fields identify.
+    pub(crate) period: u64,
+    pub(crate) token: u64,
+    pub(crate) stamp: u64,
+    /// When the grant had arrived.
+    pub(crate) arrived: Moment,
 }
 
 /// Releases this owner's hold and removes it from any queue. A mutex is handed off to its next waiter.
@@ -131,6 +117,8 @@ pub(crate) struct Release {
     pub(crate) is_contended: bool,
     /// Keeps the name reserved for the rest of a job's period. Without it, the period ends with the hold.
     pub(crate) cooldown: Option<Cooldown>,
+    /// The requests of the owner id, if some may still run. The answer then says whether this release is final.
+    pub(crate) unanswered: Option<Arc<InFlightRequests>>,
 }
 
 impl Release {
@@ -142,6 +130,7 @@ impl Release {
             queue_entry: None,
             is_contended: false,
             cooldown: None,
+            unanswered: None,
         }
     }
 

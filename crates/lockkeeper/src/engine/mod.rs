@@ -5,7 +5,6 @@
 
 pub(crate) mod diagnosis;
 mod failure;
-mod handoff;
 mod inspection;
 mod listing;
 mod locking;
@@ -13,7 +12,7 @@ mod operation;
 mod process;
 mod proof;
 mod requests;
-pub(crate) mod signal;
+mod signal;
 mod spec;
 mod target;
 pub(crate) mod trial_log;
@@ -27,10 +26,10 @@ use tokio::sync::watch;
 
 use crate::base::clock::{Clock, Moment};
 use crate::base::name::Name;
+use crate::base::pattern::Pattern;
 use crate::error::Error;
 
-pub(crate) use failure::{Cause, NO_REPLY_AFTER, NoQuorum, RenewalRecord, StepError, no_reply};
-pub(crate) use handoff::{HandoffMessage, RemoteGrant};
+pub(crate) use failure::{Cause, NO_REPLY_AFTER, NoQuorum, StepError, no_reply};
 pub use inspection::{Holder, Inspection};
 pub(crate) use listing::{Cursor, Listing, Page};
 pub(crate) use locking::{
@@ -44,14 +43,14 @@ pub(crate) use operation::{
 };
 pub(crate) use process::{ProcessFuture, ProcessList, ProcessRecord, ProcessRequest};
 pub(crate) use proof::{RemovalNotice, SessionProof};
-pub(crate) use requests::InFlightRequests;
-pub(crate) use signal::{Channel, Message, Seen, SignalChange, SignalTable, Subscription, Topic};
+pub(crate) use requests::{InFlightRequests, RenewalRecord};
+pub(crate) use signal::{Channel, Notice, RemoteGrant, Seen, SignalChange, SignalTable, Subscription, Topic};
 pub use spec::Layout;
 pub(crate) use spec::{
     BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX, ObjectSpec,
-    OwnerIds, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, SEMAPHORE, WRITER, all_specs, job_lock_in, mutex_in,
+    OwnerIds, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, SEMAPHORE, ServerQueue, WRITER, all_specs, job_lock_in, mutex_in,
 };
-pub(crate) use target::Target;
+pub(crate) use target::{Support, Target};
 
 /// A boxed future of an engine call.
 pub(crate) type StepFuture<'a> = BoxFuture<'a, Result<Answer, StepError>>;
@@ -72,14 +71,14 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Performs one step once, within `limit`. An error says whether the step may have run.
     ///
-    /// Dropping the future is safe for the connection, but the step may have been sent. Its [`InFlightRequests`] record
-    /// until when it could still run.
+    /// Dropping the future is safe for the connection, but the step may have been sent. The engine records that
+    /// in the [`InFlightRequests`] of the step.
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_>;
 
-    /// Returns the next page of keys that match a glob pattern.
+    /// Returns the next page of names that match a pattern.
     ///
-    /// A full scan returns each key that exists throughout it at least once. It may also return keys that do not match.
-    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a>;
+    /// A full scan returns each object that exists throughout it at least once. It may also return other names.
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a>;
 
     /// Records or looks up processes, within `limit`.
     ///
@@ -91,28 +90,9 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     /// Subscribes to a topic of an object. Dropping the last subscription of a topic unsubscribes.
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription;
 
-    /// Checks that the engine supports an object. The error says why not, and what to use instead.
-    fn supports(&self, _: &ObjectSpec) -> Result<(), &'static str> {
-        Ok(())
-    }
-
-    /// Batch key for renewals: holds with the same key are renewed in one step.
-    ///
-    /// Separate steps keep a slow shard from delaying the others. A single server needs only one key.
-    fn renewal_group(&self, _target: &Target) -> u16 {
-        0
-    }
-
-    /// Whether releasing a mutex can hand it off to another process.
-    ///
-    /// Remote hand-off is impossible if a grant needs a confirmation beyond the server that made it.
-    fn hands_off(&self) -> bool {
-        false
-    }
-
-    /// Whether holds belong to a session. The head of each wait queue then has an entry, and is woken by itself.
-    fn has_sessions(&self) -> bool {
-        false
+    /// Says how the engine serves an object. It is asked once for each target.
+    fn support(&self, target: &Target) -> Support {
+        Support::of(target.spec)
     }
 
     /// Diagnoses the members. Redis is diagnosed without an engine.
@@ -120,9 +100,11 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    /// Tries once to end the session, and opens no other. It runs on the keeper's thread, after the last release.
-    fn close_session(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {})
+    /// The attempt to end what the engine keeps on its servers, such as a session. `None` if it keeps nothing.
+    ///
+    /// The future does nothing until it is polled, on the keeper's thread and after the last release.
+    fn close(&self) -> Option<BoxFuture<'static, ()>> {
+        None
     }
 
     /// Counts failovers or lost sessions, after which some holds may be gone. `None` if there are never any.
@@ -155,23 +137,37 @@ pub(crate) enum Lane {
     Background,
 }
 
-/// A reply and its timestamps.
+/// A reply, and when its step ran.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer<R = Reply> {
     pub(crate) reply: R,
     /// When the answered request was sent, on the deadline clock.
     pub(crate) sent: Moment,
-    /// The server's time when the step ran, in microseconds. It may be 0 for a release that does not need it.
-    pub(crate) server_time: u64,
+    /// The step's position in the order of the store, or 0 if the engine has none. Redis uses its time.
+    ///
+    /// The services may compare stamps and give them back to the engine, but never compute with them.
+    pub(crate) stamp: u64,
+    /// For a release: how long an [unanswered](Release::unanswered) request may still run. `None` if none can.
+    pub(crate) open_for: Option<Duration>,
 }
 
 impl Answer {
+    pub(crate) const fn new(reply: Reply, sent: Moment, stamp: u64) -> Self {
+        Self {
+            reply,
+            sent,
+            stamp,
+            open_for: None,
+        }
+    }
+
     /// Converts the reply to the reply type of step `S`.
     pub(crate) fn of<S: TypedStep>(self) -> Result<Answer<S::Reply>, StepError> {
         Ok(Answer {
             reply: S::reply(self.reply)?,
             sent: self.sent,
-            server_time: self.server_time,
+            stamp: self.stamp,
+            open_for: self.open_for,
         })
     }
 }

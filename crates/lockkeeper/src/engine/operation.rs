@@ -28,7 +28,7 @@ pub(crate) enum Action {
     Count,
     /// Returns the count and TTL of a latch, or how it ended (such as [`LATCH_OPENED`]) after `since`.
     ///
-    /// `since` is the server time in microseconds at which the waiter saw it closed, or 0.
+    /// `since` is the version at which the waiter saw it closed, or 0.
     AwaitLatch { since: u64 },
     /// Deletes a latch whatever its count. Returns 1 if it existed, else 0.
     RemoveLatch,
@@ -95,7 +95,7 @@ pub(crate) enum Outcome {
     Latch {
         count: i64,
         time_left: Option<u64>,
-        /// Stands in for the server time as the waiter's next `since`, if the servers report no time.
+        /// The waiter's next `since`. Without it, the stamp of the answer is the version.
         version: Option<u64>,
     },
     /// For a participant of a barrier.

@@ -1,21 +1,20 @@
 //! Tracks unanswered requests, to decide when the release of an owner id is final.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::Answer;
+use super::{Cause, StepError};
 use crate::base::clock::Moment;
 use crate::error::Effect;
 
 /// The requests that were sent under one owner id.
 ///
-/// A sent request cannot be recalled. So each request that could grant or renew carries a use-by time, after which the
-/// server rejects it. Once the use-by times of all unanswered requests have passed, a release revokes the owner id for
-/// good.
+/// A sent request cannot be recalled. So a release revokes the owner id for good only once no unanswered request can
+/// run any more. The engine reports that in [`Answer::open_for`](super::Answer::open_for).
 #[derive(Debug)]
 pub(crate) struct InFlightRequests {
     first_sent: AtomicU64,
-    latest_use_by: AtomicU64,
+    last_stamp: AtomicU64,
     in_flight: AtomicU32,
     /// The client stopped waiting for the reply to some request.
     abandoned: AtomicBool,
@@ -31,7 +30,7 @@ impl InFlightRequests {
     pub(crate) const fn new() -> Self {
         Self {
             first_sent: AtomicU64::new(u64::MAX),
-            latest_use_by: AtomicU64::new(0),
+            last_stamp: AtomicU64::new(0),
             in_flight: AtomicU32::new(0),
             abandoned: AtomicBool::new(false),
             to_undo: AtomicBool::new(false),
@@ -42,11 +41,16 @@ impl InFlightRequests {
 
     /// Records a request that is about to be sent.
     ///
-    /// Call [`InFlightRequest::answered`] when its reply arrives. Otherwise the request stays open until `use_by`.
-    pub(crate) fn sending(&self, now: Moment, use_by: u64) -> InFlightRequest<'_> {
+    /// Call [`InFlightRequest::answered`] when its reply arrives. Otherwise the request stays open.
+    pub(crate) fn sending(&self, now: Moment) -> InFlightRequest<'_> {
+        self.sending_until(now, u64::MAX)
+    }
+
+    /// Like [`sending`](Self::sending), for a request that the store refuses after the stamp `last`.
+    pub(crate) fn sending_until(&self, now: Moment, last: u64) -> InFlightRequest<'_> {
         self.in_flight.fetch_add(1, Ordering::AcqRel);
         self.first_sent.fetch_min(now.as_nanos(), Ordering::AcqRel);
-        self.latest_use_by.fetch_max(use_by, Ordering::AcqRel);
+        self.last_stamp.fetch_max(last, Ordering::AcqRel);
         InFlightRequest {
             requests: self,
             answered: false,
@@ -73,7 +77,7 @@ impl InFlightRequests {
         self.to_undo.store(true, Ordering::Release);
     }
 
-    /// Records that a partial grant is being released. A release has no use-by, so the owner id must not ask again.
+    /// Records that a partial grant is being released. That release may run late, so the owner id must not ask again.
     pub(crate) fn retire(&self) {
         self.is_retired.store(true, Ordering::Release);
     }
@@ -87,21 +91,20 @@ impl InFlightRequests {
         self.open_until() > 0 || self.to_undo.load(Ordering::Acquire)
     }
 
+    /// These requests, for [`Release::unanswered`](super::Release::unanswered).
+    pub(crate) fn if_open(self: &Arc<Self>) -> Option<Arc<Self>> {
+        self.is_open().then(|| Arc::clone(self))
+    }
+
     /// Whether nothing was sent, or every request was refused without effect.
     pub(crate) fn are_void(&self) -> bool {
         self.in_flight.load(Ordering::Acquire) == 0 && !self.touched.load(Ordering::Acquire)
     }
 
-    /// How long after `answer` an earlier request may still run. `None` if the answer is final.
-    pub(crate) fn open_after<R>(&self, answer: &Answer<R>) -> Option<Duration> {
-        let micros = self.open_until().checked_sub(answer.server_time.max(1))?;
-        Some(Duration::from_micros(micros))
-    }
-
-    /// The latest use-by time, in microseconds of server time. 0 if every request was answered.
+    /// The last stamp at which a request may still run. 0 if every request was answered.
     pub(crate) fn open_until(&self) -> u64 {
         if self.in_flight.load(Ordering::Acquire) > 0 || self.abandoned.load(Ordering::Acquire) {
-            self.latest_use_by.load(Ordering::Acquire)
+            self.last_stamp.load(Ordering::Acquire)
         } else {
             0
         }
@@ -142,6 +145,42 @@ impl Drop for InFlightRequest<'_> {
     }
 }
 
+/// Why a hold or a session is not being renewed, for the report of its loss.
+///
+/// It has the time at which the first unconfirmed renewal was sent, and the last error since then.
+#[derive(Debug)]
+pub(crate) struct RenewalRecord(Mutex<Option<(Moment, Option<StepError>)>>);
+
+impl RenewalRecord {
+    pub(crate) const fn new() -> Self {
+        Self(Mutex::new(None))
+    }
+
+    fn state(&self) -> MutexGuard<'_, Option<(Moment, Option<StepError>)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn sending(&self, now: Moment) {
+        self.state().get_or_insert((now, None));
+    }
+
+    pub(crate) fn confirmed(&self) {
+        *self.state() = None;
+    }
+
+    pub(crate) fn failed(&self, error: &StepError) {
+        if let Some((_, last)) = &mut *self.state() {
+            last.get_or_insert_with(|| error.clone()).follow_with(error.clone());
+        }
+    }
+
+    /// Why the last renewal is unconfirmed, if it is.
+    pub(crate) fn failure(&self, now: Moment) -> Option<StepError> {
+        let (since, last) = self.state().clone()?;
+        Some(last.unwrap_or_else(|| StepError::possible(Cause::NoReply("answer", now.since(since)))))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -149,13 +188,13 @@ mod tests {
     #[test]
     fn an_answered_request_closes_and_a_dropped_one_stays_open() {
         let requests = InFlightRequests::new();
-        requests.sending(Moment::from_nanos(5), 100).answered();
+        requests.sending_until(Moment::from_nanos(5), 100).answered();
         assert_eq!(
             (requests.first_sent(), requests.open_until()),
             (Some(Moment::from_nanos(5)), 0)
         );
-        drop(requests.sending(Moment::from_nanos(7), 200));
-        requests.sending(Moment::from_nanos(9), 300).answered();
+        drop(requests.sending_until(Moment::from_nanos(7), 200));
+        requests.sending_until(Moment::from_nanos(9), 300).answered();
         assert_eq!(
             (requests.first_sent(), requests.open_until()),
             (Some(Moment::from_nanos(5)), 300)
@@ -166,26 +205,28 @@ mod tests {
     fn unsent_and_refused_requests_have_no_effect() {
         let requests = InFlightRequests::new();
         assert!(requests.are_void());
-        let first = requests.sending(Moment::from_nanos(5), 100);
+        let first = requests.sending_until(Moment::from_nanos(5), 100);
         assert!(!requests.are_void());
         first.refused(Effect::None);
         assert!(requests.are_void() && !requests.is_open());
-        requests.sending(Moment::from_nanos(6), 100).answered();
-        requests.sending(Moment::from_nanos(7), 100).refused(Effect::None);
+        requests.sending_until(Moment::from_nanos(6), 100).answered();
+        requests.sending_until(Moment::from_nanos(7), 100).refused(Effect::None);
         assert!(!requests.are_void());
         let half_done = InFlightRequests::new();
-        half_done.sending(Moment::from_nanos(5), 100).refused(Effect::Possible);
+        half_done
+            .sending_until(Moment::from_nanos(5), 100)
+            .refused(Effect::Possible);
         assert!(!half_done.are_void());
         let lost = InFlightRequests::new();
-        drop(lost.sending(Moment::from_nanos(5), 100));
+        drop(lost.sending_until(Moment::from_nanos(5), 100));
         assert!(!lost.are_void());
     }
 
     #[test]
     fn several_requests_may_be_in_flight() {
         let requests = InFlightRequests::new();
-        let renewal = requests.sending(Moment::from_nanos(5), 100);
-        let extension = requests.sending(Moment::from_nanos(6), 150);
+        let renewal = requests.sending_until(Moment::from_nanos(5), 100);
+        let extension = requests.sending_until(Moment::from_nanos(6), 150);
         renewal.answered();
         assert_eq!(requests.open_until(), 150);
         extension.answered();

@@ -4,13 +4,15 @@ use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-use super::HandoffMessage;
 use crate::base::owner::Owner;
 
-/// This process's view of one pub/sub channel: a rising count of signals.
+/// This process's view of one topic: a rising count of signals.
 ///
 /// Read [`count`](Self::count) before sending an attempt, and wait only while it is unchanged. A waiter then never
 /// misses a signal that overtakes the busy reply on another connection.
@@ -23,7 +25,7 @@ pub(crate) struct Channel {
     zeros: AtomicU64,
     /// Counts only the signals for waiters that have an entry in the queue of a mutex.
     for_queue: AtomicU64,
-    handoffs: Mutex<VecDeque<HandoffMessage>>,
+    notices: Mutex<VecDeque<Notice>>,
     live: AtomicBool,
     changed: Notify,
 }
@@ -35,8 +37,8 @@ pub(crate) struct Seen {
     in_queue: bool,
 }
 
-/// How many unread hand-off messages a channel keeps. The oldest is dropped first.
-const MAX_UNREAD_HANDOFFS: usize = 8;
+/// How many unread notices a channel keeps. The oldest is dropped first.
+const MAX_UNREAD_NOTICES: usize = 8;
 
 /// Stored as the last message if there was none, or if it was not a number.
 const NO_NUMBER: i64 = i64::MIN;
@@ -86,7 +88,7 @@ impl Channel {
         Some(self.last.load(Ordering::Acquire)).filter(|message| *message != NO_NUMBER)
     }
 
-    /// Counts messages. Unlike [`count`](Self::count), it excludes hand-offs and changes of liveness.
+    /// Counts messages. Unlike [`count`](Self::count), it excludes notices and changes of liveness.
     pub(crate) fn messages(&self) -> u64 {
         self.messages.load(Ordering::Acquire)
     }
@@ -117,21 +119,21 @@ impl Channel {
         self.changed.notify_waiters();
     }
 
-    /// Stores a hand-off message for the dispatcher and wakes it.
-    pub(crate) fn hand_off(&self, message: HandoffMessage) {
+    /// Stores a notice for the dispatcher and wakes it.
+    pub(crate) fn notify(&self, notice: Notice) {
         {
-            let mut handoffs = self.handoffs.lock().unwrap_or_else(PoisonError::into_inner);
-            if handoffs.len() == MAX_UNREAD_HANDOFFS {
-                handoffs.pop_front();
+            let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
+            if notices.len() == MAX_UNREAD_NOTICES {
+                notices.pop_front();
             }
-            handoffs.push_back(message);
+            notices.push_back(notice);
         }
         self.signal();
     }
 
-    /// Takes the oldest unread hand-off message.
-    pub(crate) fn next_handoff(&self) -> Option<HandoffMessage> {
-        self.handoffs.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
+    /// Takes the oldest unread notice.
+    pub(crate) fn next_notice(&self) -> Option<Notice> {
+        self.notices.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
     }
 
     /// Wakes all waiters, so that they retry.
@@ -192,33 +194,27 @@ impl Topic {
     };
 }
 
-/// A published message.
-#[derive(Debug)]
-pub(crate) enum Message {
-    Number(i64),
-    /// The lock is left free for outside subscribers. Redisson parses this message as the number 0.
-    OutsideTurn,
-    Handoff(HandoffMessage),
+/// What an engine tells a waiter that has an entry in its queue. It only saves a request, so it may be lost.
+#[derive(Clone, Debug)]
+#[cfg_attr(test, derive(PartialEq))]
+pub(crate) enum Notice {
+    /// The lock was handed off to this owner.
+    Granted(Owner, RemoteGrant),
+    /// The lock is reserved this long for another process, which may not respond. The next waiter retries then.
+    RetryAfter(Duration),
 }
 
-/// The payload of [`Message::OutsideTurn`].
-pub(crate) const OUTSIDE_TURN: &str = "00";
-
-impl Message {
-    /// Parses a payload. An unknown one still wakes the waiters, but carries no number.
-    pub(crate) fn parse(payload: &str) -> Self {
-        match HandoffMessage::read(payload) {
-            Some(message) => Self::Handoff(message),
-            None if payload == OUTSIDE_TURN => Self::OutsideTurn,
-            None => Self::Number(payload.parse().unwrap_or(NO_NUMBER)),
-        }
-    }
-}
-
-impl From<i64> for Message {
-    fn from(number: i64) -> Self {
-        Self::Number(number)
-    }
+/// A grant that the store made without a request, with a short lease.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RemoteGrant {
+    pub(crate) first_token: u64,
+    pub(crate) block: u32,
+    /// The length of that lease.
+    pub(crate) life: Duration,
+    /// The end of that lease, in the engine's own terms.
+    pub(crate) ends: u64,
+    /// How long the grant outlasts the refusal with this stamp. `None` if a request must confirm the grant.
+    pub(crate) outlasts: fn(&Self, u64) -> Option<Duration>,
 }
 
 /// The channels in use, with their numbers of subscriptions.
@@ -247,7 +243,26 @@ impl SignalTable {
         }
     }
 
-    pub(crate) fn subscribe(self: &Arc<Self>, name: &Arc<str>) -> Subscription {
+    /// A table that runs one task for each channel in use, and aborts it with the last subscription.
+    pub(crate) fn with_tasks(
+        keeper: &Handle,
+        task: impl Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        let (keeper, tasks) = (keeper.clone(), Mutex::new(HashMap::new()));
+        Arc::new(Self::new(move |change| {
+            let mut tasks = tasks.lock().unwrap_or_else(PoisonError::into_inner);
+            let unused = match change {
+                SignalChange::First(channel) => tasks.insert(Arc::clone(channel.name()), keeper.spawn(task(channel))),
+                SignalChange::Last(channel) => tasks.remove(channel.name()),
+            };
+            if let Some(task) = unused {
+                task.abort();
+            }
+        }))
+    }
+
+    pub(crate) fn subscribe(self: &Arc<Self>, name: &str) -> Subscription {
+        let name = &Arc::from(name);
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let (channel, users) = channels
             .entry(Arc::clone(name))
@@ -272,17 +287,6 @@ impl SignalTable {
     pub(crate) fn listeners(&self, name: &str) -> u64 {
         let channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         channels.get(name).map_or(0, |(_, users)| *users as u64)
-    }
-
-    /// Delivers a message to this process's subscribers.
-    pub(crate) fn publish(&self, name: &str, message: &Message) {
-        // The table must be unlocked here. Waking may drop a task of a stopped runtime, which then unsubscribes.
-        let Some(channel) = self.get(name) else { return };
-        match message {
-            Message::Number(number) => channel.message(Some(*number)),
-            Message::OutsideTurn => channel.outside_turn(),
-            Message::Handoff(message) => channel.hand_off(message.clone()),
-        }
     }
 
     fn unsubscribe(&self, name: &Arc<str>) {

@@ -144,6 +144,12 @@ pub(crate) enum ServerQueue {
     InOrder,
     /// An entry for each process that waits. A release hands the lock to the first of them.
     HandOff,
+    /// An entry for the head of each wait queue, in the engine's session. The engine watches it and wakes its waiter.
+    #[cfg_attr(
+        not(any(feature = "etcd", feature = "zookeeper")),
+        allow(dead_code, reason = "no engine has sessions")
+    )]
+    Session,
 }
 
 impl ObjectSpec {

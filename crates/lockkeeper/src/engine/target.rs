@@ -6,13 +6,41 @@ use std::sync::OnceLock;
 use super::spec::{LocalCallers, ObjectSpec, ServerQueue};
 use crate::base::name::Name;
 
+/// How an engine serves an object. The services act on this alone, and never ask which engine they have.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Support {
+    /// Why the engine cannot store the object, and what to use instead.
+    pub(crate) refusal: Option<&'static str>,
+    /// Whether a hold may pass from one local caller to the next without a request. That needs a block of tokens.
+    pub(crate) hands_off_locally: bool,
+    pub(crate) server_queue: ServerQueue,
+    /// Whether a release may grant the object to a waiter in that queue, and tell it in a [`Notice`](super::Notice).
+    ///
+    /// That is impossible if a grant needs a confirmation beyond the server that made it.
+    pub(crate) hands_off_remotely: bool,
+    /// Holds of one group are renewed in one step. Separate steps keep a slow shard from delaying the others.
+    pub(crate) renewal_group: u16,
+}
+
+impl Support {
+    /// Everything that the spec asks for.
+    pub(crate) fn of(spec: &ObjectSpec) -> Self {
+        Self {
+            refusal: None,
+            hands_off_locally: spec.local_callers == LocalCallers::HandOff,
+            server_queue: spec.server_queue,
+            hands_off_remotely: true,
+            renewal_group: 0,
+        }
+    }
+}
+
 /// One named object.
 #[derive(Debug)]
 pub(crate) struct Target {
     pub(crate) spec: &'static ObjectSpec,
     pub(crate) name: Name,
-    /// Whether the engine [has sessions](super::Engine::has_sessions), which overrides how the spec queues waiters.
-    pub(crate) in_session: bool,
+    pub(crate) support: Support,
     /// The members of a multi mutex, sorted by name; empty for other objects.
     pub(crate) members: Box<[Self]>,
     derived: OnceLock<Box<dyn Any + Send + Sync>>,
@@ -22,7 +50,7 @@ impl Target {
     pub(crate) fn new(spec: &'static ObjectSpec, name: Name) -> Self {
         Self {
             spec,
-            in_session: false,
+            support: Support::of(spec),
             members: Box::default(),
             derived: OnceLock::new(),
             name,
@@ -40,23 +68,32 @@ impl Target {
 
     /// Whether a hold may pass from one local caller to the next without a request.
     pub(crate) fn hands_off_locally(&self) -> bool {
-        // A grant in a session has only one token.
-        self.spec.local_callers == LocalCallers::HandOff && !self.in_session
+        self.support.hands_off_locally
     }
 
     /// Whether a release hands the lock to the next process in the server's queue.
     pub(crate) fn hands_off_remotely(&self) -> bool {
-        self.spec.server_queue == ServerQueue::HandOff && !self.in_session
+        self.support.server_queue == ServerQueue::HandOff && self.support.hands_off_remotely
     }
 
     /// Whether the server wakes one waiter at a time, each on a channel of its own.
     pub(crate) fn wakes_each_waiter(&self) -> bool {
-        self.spec.server_queue == ServerQueue::InOrder || self.in_session
+        matches!(self.support.server_queue, ServerQueue::InOrder | ServerQueue::Session)
+    }
+
+    /// Whether the server orders the single callers, so that the first waiter of a process can poll for the others.
+    pub(crate) fn queues_each_caller(&self) -> bool {
+        self.support.server_queue == ServerQueue::InOrder
+    }
+
+    /// Whether holds and waiters end with a session of the engine.
+    pub(crate) fn is_in_session(&self) -> bool {
+        self.support.server_queue == ServerQueue::Session
     }
 
     /// Whether a waiter that gives up must remove its entry from the server.
     pub(crate) fn keeps_entries(&self) -> bool {
-        self.spec.server_queue == ServerQueue::Intents || self.wakes_each_waiter()
+        self.support.server_queue == ServerQueue::Intents || self.wakes_each_waiter()
     }
 
     /// The objects that are stored: the members, or else this target.

@@ -97,12 +97,12 @@ impl Keeper {
             let deadline = core.clock_now().plus(limit);
             core.mark_closed();
             let mut closing = ClosingQueue::close_all(core);
-            let session_closed = core.engine.has_sessions().then(|| {
+            let session_closed = core.engine.close().map(|closed| {
                 let (shared, mut closing) = (Arc::clone(core), closing.clone());
                 // This task outlasts the call. The releases go first, because they may have periods to revoke.
                 task::run_on(core.executor.handle(), async move {
                     settled(&shared, &mut closing).await;
-                    shared.engine.close_session().await;
+                    closed.await;
                 })
             });
             let closed = async {

@@ -88,13 +88,13 @@ impl Keeper {
             tracing::warn!(%name, kind = %target.spec.kind, "freeing an object by force");
             // The scripts release permits one by one. A session's holder that loses one permit releases its others
             // itself, so there one step ends them all.
-            if target.spec == &SEMAPHORE && !target.in_session {
+            if target.spec == &SEMAPHORE && !target.is_in_session() {
                 return self.end_permits(&target, &found).await;
             }
             // The writer goes first, because it may downgrade meanwhile.
             let was_held = self.end_holds(&target).await?;
-            // On etcd and ZooKeeper, the readers that waited for this writer are holders by now.
-            let is_done = was_held && target.in_session && found.holders.iter().all(|holder| holder.writes);
+            // The readers that waited for this writer may be holders by now.
+            let is_done = was_held && found.holders.iter().all(|holder| holder.writes);
             if target.spec != &WRITER || is_done {
                 return Ok(was_held);
             }

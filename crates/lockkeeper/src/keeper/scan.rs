@@ -7,31 +7,20 @@ use futures_util::future::{BoxFuture, join_all};
 use super::Keeper;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
-use crate::base::owner::{has_owner_shape, may_be_plain};
 use crate::base::pattern::Pattern;
-use crate::engine::{Cursor, Inspection, Layout};
+use crate::engine::{Cursor, Inspection};
 use crate::error::Error;
 
 /// The number of names that are inspected concurrently.
 const MAX_CONCURRENT_INSPECTIONS: usize = 16;
-
-/// The prefix of a fair mutex's queue key, which reveals the mutex even while it has no holder.
-const FAIR_QUEUE_PREFIX: &str = "redisson_lock_queue:";
-
-/// The prefixes of Redisson's other helper keys.
-const HELPER_PREFIXES: [&str; 3] = [
-    "redisson_lock_token:",
-    "redisson_lock_timeout:",
-    "redisson_unlock_latch:",
-];
 
 /// An async iterator over locks and synchronizers, created by [`Keeper::scan`].
 #[derive(Debug)]
 pub struct Scan {
     keeper: Keeper,
     pattern: Pattern,
-    /// The remaining `SCAN` passes with their cursors, the current one first.
-    passes: VecDeque<(Pattern, Cursor)>,
+    /// `None` after the last page.
+    cursor: Option<Cursor>,
     names: VecDeque<Name>,
     found: VecDeque<Inspection>,
     seen: HashSet<Name>,
@@ -88,14 +77,10 @@ impl Keeper {
     /// ```
     pub fn scan(&self, pattern: impl AsRef<str>) -> Result<Scan, Error> {
         let pattern = Pattern::new(pattern.as_ref())?;
-        let mut passes = VecDeque::from([(pattern.clone(), Cursor::default())]);
-        if !pattern.is_everything() && !self.core.engine.has_sessions() {
-            passes.push_back((Pattern::new(&format!("{FAIR_QUEUE_PREFIX}*"))?, Cursor::default()));
-        }
         Ok(Scan {
             keeper: self.clone(),
             pattern,
-            passes,
+            cursor: Some(Cursor::default()),
             names: VecDeque::new(),
             found: VecDeque::new(),
             seen: HashSet::new(),
@@ -119,7 +104,7 @@ impl Scan {
             }
             if !self.names.is_empty() {
                 self.inspect_batch().await?;
-            } else if !self.passes.is_empty() {
+            } else if self.cursor.is_some() {
                 self.list_page().await?;
             } else {
                 return Ok(None);
@@ -135,30 +120,30 @@ impl Scan {
             let found = join_all(batch.map(|name| self.keeper.inspect_name(name.clone()))).await;
             let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
             self.names.drain(..count);
-            self.found.extend(found.into_iter().filter(is_recognised));
+            self.found.extend(
+                found
+                    .into_iter()
+                    .filter(|found| !matches!(found.kind, None | Some(ObjectKind::Other(_))) && !found.may_be_data),
+            );
             Ok(())
         })
     }
 
-    /// Lists the next page of keys.
+    /// Lists the next page of names.
     fn list_page(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let Some((pattern, cursor)) = self.passes.front() else {
+            let Some(cursor) = &self.cursor else {
                 return Ok(());
             };
             let core = &self.keeper.core;
             core.check_open()?;
             let limit = core.settings.response_limit;
-            let page = core.engine.list(cursor.clone(), pattern.as_str(), limit).await;
-            let (keys, next) = page.map_err(|error| error.into_nameless_error("listing"))?;
-            match next {
-                Some(next) => self.passes[0].1 = next,
-                None => drop(self.passes.pop_front()),
-            }
-            for key in keys {
-                let Some(name) = name_of(&key) else { continue };
-                if self.pattern.matches(name)
-                    && let Ok(name) = Name::new(name)
+            let page = core.engine.list(cursor.clone(), &self.pattern, limit).await;
+            let (names, next) = page.map_err(|error| error.into_nameless_error("listing"))?;
+            self.cursor = next;
+            for name in names {
+                if self.pattern.matches(&name)
+                    && let Ok(name) = Name::new(&name)
                     && self.seen.insert(name.clone())
                 {
                     self.names.push_back(name);
@@ -166,66 +151,5 @@ impl Scan {
             }
             Ok(())
         })
-    }
-}
-
-/// The name of the object that `key` reveals. `None` for a helper key, whose object is found by its main key.
-fn name_of(key: &str) -> Option<&str> {
-    if let Some(name) = key.strip_prefix(FAIR_QUEUE_PREFIX) {
-        let bare = name.strip_prefix('{').and_then(|name| name.strip_suffix('}'));
-        return Some(bare.filter(|bare| !bare.contains(['{', '}'])).unwrap_or(name));
-    }
-    let is_ours = key == "lockkeeper_quarantine" || key.starts_with("lockkeeper_") && key.contains(':');
-    let is_helper = is_ours || HELPER_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
-    (!is_helper && !is_read_hold(key)).then_some(key)
-}
-
-/// Whether `key` belongs to one read hold: `{name}:uuid:number:rwlock_timeout:1`.
-fn is_read_hold(key: &str) -> bool {
-    let parts = key.rsplit_once(':');
-    parts.is_some_and(|(start, number)| start.ends_with(":rwlock_timeout") && number.parse::<u64>().is_ok())
-}
-
-/// Whether the key is a lock or synchronizer, or is indistinguishable from one.
-fn is_recognised(found: &Inspection) -> bool {
-    let are_owners = || found.holders.iter().all(|holder| has_owner_shape(&holder.owner));
-    match (found.kind, found.layout) {
-        (Some(ObjectKind::Mutex), _) if found.cooldown.is_some() => true,
-        (Some(ObjectKind::Mutex), Some(Layout::Plain)) => {
-            let mut holders = found.holders.iter();
-            holders.all(|holder| may_be_plain(&holder.owner, holder.time_left.is_some()))
-        }
-        // Only Redis has layouts. On etcd and ZooKeeper, the owner ids of other libraries have any shape.
-        (Some(ObjectKind::Mutex | ObjectKind::RwLock), None) => true,
-        (Some(ObjectKind::Mutex), _) => found.holders.len() == 1 && are_owners(),
-        (Some(ObjectKind::RwLock), _) => are_owners() && found.holders.len() + found.waiting.len() > 0,
-        (None | Some(ObjectKind::Other(_)), _) => false,
-        _ => true,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::name_of;
-
-    #[test]
-    fn helper_keys_are_skipped_and_fair_queues_yield_their_name() {
-        for helper in [
-            "lockkeeper_token:{x}",
-            "lockkeeper_result:{x}:6f0a:1",
-            "lockkeeper_number:order{7}",
-            "redisson_lock_token:{x}",
-            "redisson_lock_timeout:{x}",
-            "redisson_unlock_latch:{x}:6f0a",
-            "{x}:6f0a:1:rwlock_timeout:2",
-            "lockkeeper_quarantine",
-        ] {
-            assert_eq!(name_of(helper), None, "{helper}");
-        }
-        assert_eq!(name_of("redisson_lock_queue:{x}"), Some("x"));
-        assert_eq!(name_of("redisson_lock_queue:{orders}:42"), Some("{orders}:42"));
-        for name in ["order:7", "lockkeeper_tests"] {
-            assert_eq!(name_of(name), Some(name));
-        }
     }
 }

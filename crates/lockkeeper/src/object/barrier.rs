@@ -93,7 +93,7 @@ impl Keeper {
     pub fn barrier(&self, name: impl AsRef<str>, parties: u32) -> Barrier {
         Barrier {
             core: Arc::clone(&self.core),
-            target: target(name.as_ref(), parties),
+            target: target(&self.core, name.as_ref(), parties),
             parties,
             lease: Lease::default().duration(),
             limit: None,
@@ -284,11 +284,11 @@ impl Barrier {
 }
 
 /// Validates the arguments. The handle stores an error and returns it from each call.
-fn target(name: &str, parties: u32) -> Result<Arc<Target>, Error> {
+fn target(core: &Core, name: &str, parties: u32) -> Result<Arc<Target>, Error> {
     let name = Name::new(name)?;
     let detail = match parties {
         0 => "a barrier needs at least one participant".to_owned(),
-        1..=MAX_PARTIES => return Ok(Arc::new(Target::new(&BARRIER, name))),
+        1..=MAX_PARTIES => return Ok(core.adapted(Target::new(&BARRIER, name))),
         _ => format!("a barrier takes at most {MAX_PARTIES} participants, not {parties}"),
     };
     Err(Error::invalid("number of parties", detail))

@@ -85,7 +85,7 @@ impl Keeper {
         let name = Name::new(name.as_ref());
         CountDownLatch {
             core: Arc::clone(&self.core),
-            target: name.map(|name| Arc::new(Target::new(&LATCH, name))),
+            target: name.map(|name| self.core.adapted(Target::new(&LATCH, name))),
             limit: None,
         }
     }
@@ -179,12 +179,12 @@ impl CountDownLatch {
     fn wait_within(&self, limit: Option<Duration>) -> BoxFuture<'_, Result<LatchEnd, Error>> {
         Box::pin(async move {
             let mut watch = Watch::new(&self.core, self.target()?, limit);
-            if self.core.engine.has_sessions() && limit != Some(Duration::ZERO) {
+            if self.target()?.is_in_session() && limit != Some(Duration::ZERO) {
                 // These servers keep how the latch ended only for processes that are subscribed.
                 self.core.check(self.target()?)?;
                 watch.subscribe_first();
             }
-            // The server time at which the latch was last seen closed, and the signal counts at that point if
+            // The version at which the latch was last seen closed, and the signal counts at that point if
             // subscribed.
             let mut since = 0;
             let mut closed: Option<SignalCounts> = None;
@@ -201,7 +201,7 @@ impl CountDownLatch {
                     (LATCH_REMOVED, _) => return Ok(LatchEnd::Removed),
                     (LATCH_GONE, Some(closed)) => return self.end_from_messages(&watch, closed).await,
                     _ => {
-                        since = version.unwrap_or(answer.server_time);
+                        since = version.unwrap_or(answer.stamp);
                         closed = heard;
                     }
                 }

@@ -8,20 +8,15 @@ use super::retry::ask_until;
 use super::waiting::Polling;
 use super::{Core, Settings};
 use crate::base::clock::Moment;
+use crate::base::kind::ObjectKind;
 use crate::base::lease::{Lease, Terms, whole_milliseconds};
 use crate::engine::{
-    Acquire, Acquired, Busy, Cause, Lane, NO_REPLY_AFTER, QUEUE_POLL_INTERVAL, RemoteGrant, RemovalNotice,
+    Acquire, Acquired, Busy, Cause, Cooldown, Lane, NO_REPLY_AFTER, QUEUE_POLL_INTERVAL, RemoteGrant, RemovalNotice,
     SessionProof, StepError, Target, Waiting,
 };
 
 /// The time allowed for the first renewal after a remote hand-off, including its delay.
 const FIRST_RENEWAL_ALLOWANCE: Duration = Duration::from_millis(100);
-
-/// How far the token in a hand-off message may be ahead of the server's time.
-///
-/// Tokens follow that time, but each reserved block can move them slightly ahead. Beyond this limit, the client asks
-/// the server to confirm the grant.
-const MAX_TOKEN_LEAD_MICROS: u64 = 60 * 60 * 1_000_000;
 
 /// The longest provisional lease of a fair mutex, in grace periods. It limits what a stalled waiter costs the others.
 const MAX_HANDOFF_GRACES: u32 = 3;
@@ -92,7 +87,7 @@ pub(super) struct Attempt {
     waits_since: Option<Moment>,
     /// The time added to a fixed lease for local hand-offs.
     handoff_time: Duration,
-    /// The server's time in the reply to the last request, or 0. Older hand-off messages are stale.
+    /// The stamp of the reply to the last request, or 0. Older remote grants are stale.
     replied_at: AtomicU64,
 }
 
@@ -116,8 +111,8 @@ pub(super) struct Grant {
     pub(super) block: u32,
     /// One token per name of a multi mutex.
     pub(super) member_tokens: Box<[u64]>,
-    /// The server's time at the grant, in microseconds. It may be slightly late, but never early.
-    pub(super) server_time: u64,
+    /// The period of a job lock.
+    pub(super) cooldown: Option<Cooldown>,
     /// Whether an unanswered request may still create a queue entry, which the release must then remove.
     pub(super) may_enqueue_late: bool,
     /// The session with which the hold ends, and its timeout as a lease.
@@ -184,7 +179,7 @@ impl Attempt {
         }
     }
 
-    /// The server's time in the reply to the last request, in microseconds. `None` if that request failed.
+    /// The stamp of the reply to the last request. `None` if that request failed.
     pub(super) fn replied_at(&self) -> Option<u64> {
         Some(self.replied_at.load(Ordering::Acquire)).filter(|time| *time > 0)
     }
@@ -221,12 +216,12 @@ impl Attempt {
             Ok(answer) => answer,
             Err(error) => return AttemptOutcome::Failed(error),
         };
-        self.replied_at.store(answer.server_time, Ordering::Release);
-        AttemptOutcome::Granted(match answer.reply {
-            Acquired::Granted { first_token, block } => self.grant(answer.sent, answer.server_time, first_token, block),
+        self.replied_at.store(answer.stamp, Ordering::Release);
+        let mut grant = match answer.reply {
+            Acquired::Granted { first_token, block } => self.grant(answer.sent, first_token, block),
             Acquired::GrantedAll { tokens } => Grant {
                 member_tokens: tokens,
-                ..self.grant(answer.sent, answer.server_time, 0, 1)
+                ..self.grant(answer.sent, 0, 1)
             },
             Acquired::InSession {
                 tokens,
@@ -240,8 +235,7 @@ impl Attempt {
                         return AttemptOutcome::Failed(StepError::none(Cause::Lease(Box::new(error))));
                     }
                 };
-                // These tokens are not times, so they say nothing about the time of the grant.
-                let mut grant = self.grant(answer.sent, answer.server_time, 0, 1);
+                let mut grant = self.grant(answer.sent, 0, 1);
                 // The engine restarts the lease with each reply, so earlier requests do not count.
                 grant.since = answer.sent;
                 grant.session = Some((session, terms));
@@ -253,10 +247,17 @@ impl Attempt {
                 grant
             }
             Acquired::Busy(busy) => return AttemptOutcome::Busy(busy),
-        })
+        };
+        grant.cooldown = (target.spec.kind == ObjectKind::JobLock).then(|| Cooldown {
+            period: self.step.period,
+            token: grant.first_token,
+            stamp: answer.stamp,
+            arrived: core.clock_now(),
+        });
+        AttemptOutcome::Granted(grant)
     }
 
-    pub(super) fn grant(self: &Arc<Self>, sent: Moment, server_time: u64, first_token: u64, block: u32) -> Grant {
+    pub(super) fn grant(self: &Arc<Self>, sent: Moment, first_token: u64, block: u32) -> Grant {
         Grant {
             attempt: Arc::clone(self),
             // Any of the retries may have acquired the lock. Counting from the oldest is safe.
@@ -265,44 +266,32 @@ impl Attempt {
             first_token,
             block,
             member_tokens: Box::default(),
-            // Both are upper bounds: the reply may belong to a retry, and the token may be ahead of the time.
-            server_time: match first_token {
-                0 => server_time,
-                token => token.min(server_time),
-            },
+            cooldown: None,
             may_enqueue_late: self.is_unresolved(),
             session: None,
             removal: None,
         }
     }
 
-    /// Turns a hand-off message that arrived at `now` into a grant.
+    /// Turns a remote grant that arrived at `now` into a grant.
     ///
     /// Returns `None` if the server must confirm the grant. A request with the same owner id then gets the full lease.
-    pub(super) fn handed_off(self: &Arc<Self>, message: RemoteGrant, now: Moment) -> Option<Grant> {
-        let (terms, life) = (&self.spec.terms, message.life);
-        let (expires_at, replied_at) = (message.ends * 1_000, self.replied_at()?);
-        let granted_at = expires_at.saturating_sub(u64::try_from(life.as_micros()).ok()?);
-        // Any client can publish on the channel, so reject values that the server would not send.
-        let is_plausible = (granted_at..=granted_at + MAX_TOKEN_LEAD_MICROS).contains(&message.first_token)
-            && message.block <= self.step.block;
-        // The server refused this owner id after the hand-off, which is dated in milliseconds. Or it did so more than
-        // one and a half polls before, and the possible drift since then would use up the first renewal's allowance.
-        let is_stale = granted_at + 1_000 <= replied_at || granted_at > replied_at + QUEUE_POLL_INTERVAL * 1_500;
+    pub(super) fn handed_off(self: &Arc<Self>, remote: RemoteGrant, now: Moment) -> Option<Grant> {
+        let (terms, life) = (&self.spec.terms, remote.life);
         // The holder of a fixed lease relies on all of it, so a provisional lease is not enough.
-        if !is_plausible || is_stale || !terms.lease.is_renewed() {
+        if !terms.lease.is_renewed() || remote.block > self.step.block {
             return None;
         }
         // Assume the worst: the server ran the last request the moment it was sent, and its clock is 1% fast.
-        let left = Duration::from_micros(expires_at.checked_sub(replied_at)?);
+        let left = (remote.outlasts)(&remote, self.replied_at()?)?;
         let expires = self.step.requests.first_sent()?.plus(left - left / 100);
-        // The first bound covers a delayed message, the second a step of the server's clock.
+        // The first bound covers a delayed notice, the second a step of the server's clock.
         let left = expires.since(now).min(life - life / 100);
         let trusted = left.checked_sub(terms.effective_margin() + Duration::from_millis(2))?;
         (trusted >= life / 4).then(|| Grant {
             since: now,
             trusted,
-            ..self.grant(now, granted_at, message.first_token, message.block)
+            ..self.grant(now, remote.first_token, remote.block)
         })
     }
 
@@ -333,6 +322,7 @@ mod tests {
     use super::*;
     use crate::backend::embedded::EmbeddedEngine;
     use crate::backend::embedded::tests::Foreign;
+    use crate::backend::recipes::message::remote_grant;
     use crate::base::name::Name;
     use crate::base::process::ProcessId;
     use crate::engine::MUTEX;
@@ -355,12 +345,7 @@ mod tests {
         holder.run(&core, Lane::Background, Moment::MAX).await;
         waiter.run(&core, Lane::Background, Moment::MAX).await;
         let refused_at = waiter.replied_at().unwrap();
-        let message = RemoteGrant {
-            first_token: refused_at,
-            block: 1,
-            ends: refused_at / 1_000 + 10_000,
-            life: Duration::from_secs(10),
-        };
+        let message = remote_grant(refused_at, 1, refused_at / 1_000 + 10_000, Duration::from_secs(10));
         assert!(waiter.handed_off(message, core.now()).is_some());
 
         // The possible clock drift of ten minutes would take six seconds from the lease.

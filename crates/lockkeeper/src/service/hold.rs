@@ -11,7 +11,7 @@ use super::meters::{Counted, Meters};
 use crate::base::clock::Moment;
 use crate::base::owner::Owner;
 use crate::base::token::Token;
-use crate::engine::{Cooldown, Release, Renew, RenewalRecord, Target};
+use crate::engine::{Release, Renew, RenewalRecord, Target};
 use crate::error::LossReason;
 
 /// The state of a hold, judged by the local clock without a request.
@@ -264,13 +264,6 @@ impl Hold {
         self.keeps_period.store(keeps, Ordering::SeqCst);
     }
 
-    /// The rest of the period, if the release must leave it.
-    fn cooldown(&self) -> Option<Cooldown> {
-        let longest = self.grant.attempt.step.period;
-        let until = self.grant.server_time.div_ceil(1_000).saturating_add(longest);
-        (self.keeps_period.load(Ordering::SeqCst)).then_some(Cooldown { until, longest })
-    }
-
     /// The longest lease that was ever requested for this hold, or a job's period if that is longer.
     pub(super) fn longest_lease_ms(&self) -> u64 {
         self.longest_lease_ms.load(Ordering::Acquire)
@@ -295,7 +288,8 @@ impl Hold {
         Release {
             queue_entry: queue_entry.filter(|_| self.grant.may_enqueue_late),
             is_contended: self.grant.attempt.step.waiting.is_some() || self.grant.block > 1,
-            cooldown: self.cooldown(),
+            cooldown: self.grant.cooldown.filter(|_| self.keeps_period.load(Ordering::SeqCst)),
+            unanswered: self.grant.attempt.step.requests.if_open(),
             ..Release::new(self.target(), self.owner())
         }
     }

@@ -208,7 +208,7 @@ impl Core {
 
     /// When a lease of `lease_ms` has certainly expired, if no further request is sent for it.
     fn latest_expiry(&self, lease_ms: u64) -> Moment {
-        // An unanswered request can run until its use-by time, one response limit after it was sent.
+        // An unanswered request can run for one response limit after it was sent.
         let last_request = self.clock_now().plus(self.settings.response_limit);
         last_request.plus(Duration::from_millis(lease_ms))
     }
@@ -226,13 +226,20 @@ impl Core {
         self.closed.get().map_or(Ok(()), |()| Err(Error::Closed))
     }
 
+    /// Asks the engine how it serves an object.
+    pub(crate) fn adapted(&self, mut target: Target) -> Arc<Target> {
+        target.support = self.engine.support(&target);
+        Arc::new(target)
+    }
+
     /// Checks that the keeper is open and that its engine supports the object.
     pub(crate) fn check(&self, target: &Target) -> Result<(), Error> {
         self.check_open()?;
         let kind = target.spec.kind;
-        self.engine
-            .supports(target.spec)
-            .map_err(|because| Error::Unsupported { kind, because })
+        target
+            .support
+            .refusal
+            .map_or(Ok(()), |because| Err(Error::Unsupported { kind, because }))
     }
 
     pub(crate) fn mark_closed(&self) {
@@ -250,10 +257,10 @@ impl Core {
 impl Drop for Core {
     /// Guards and revocations keep the core alive, so no hold relies on the session any more.
     fn drop(&mut self) {
-        if self.engine.has_sessions() {
-            let (engine, running) = (Arc::clone(&self.engine), self.revocations.begin());
+        if let Some(closed) = self.engine.close() {
+            let running = self.revocations.begin();
             self.executor.stop_after(async move {
-                engine.close_session().await;
+                closed.await;
                 drop(running);
             });
         }

@@ -234,7 +234,7 @@ impl Renewal {
     fn renew_due(self: &Arc<Self>, now: Moment) {
         let mut groups: HashMap<u16, Vec<Arc<Hold>>> = HashMap::new();
         for hold in self.take_due(now, batch_window) {
-            let group = self.engine.renewal_group(hold.target());
+            let group = hold.target().support.renewal_group;
             groups.entry(group).or_default().push(hold);
         }
         for batch in groups.into_values() {
@@ -347,7 +347,7 @@ mod tests {
     fn add(core: &Core, since: Moment) -> Arc<Hold> {
         let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
         let attempt = Arc::new(Attempt::new(core, &target, &Options::default().trying().unwrap(), 1));
-        let hold = Arc::new(Hold::new(attempt.grant(since, 1, 1, 1), Arc::clone(&core.meters)));
+        let hold = Arc::new(Hold::new(attempt.grant(since, 1, 1), Arc::clone(&core.meters)));
         core.renewal.add(&hold);
         hold
     }

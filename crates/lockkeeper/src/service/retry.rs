@@ -1,6 +1,5 @@
 //! The retry loop for steps, and the rules for reporting a server as unreachable.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Core, Settings};
@@ -8,12 +7,13 @@ use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::engine::{Answer, Cause, Lane, NO_REPLY_AFTER, Step, StepError, TypedStep};
-use crate::error::{Effect, Refusal};
+use crate::error::Refusal;
 
-/// How often a request that missed its use-by time is retried without a pause.
-///
-/// The refusal updates the client's estimate of the server's time, so the first retry usually succeeds.
+/// How often a request that arrived too late is retried without a pause. The first retry usually succeeds.
 const MAX_LATE_RETRIES: u32 = 3;
+
+const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(5);
+const MAX_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Performs a step, and retries transient failures up to `until`.
 ///
@@ -25,7 +25,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
     until: Moment,
     step: impl Fn() -> S,
 ) -> Result<Answer<S::Reply>, StepError> {
-    let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
+    let mut backoff = None;
     let mut late_retries = 0;
     let mut failures = None;
     loop {
@@ -33,10 +33,7 @@ pub(crate) async fn ask_until<S: TypedStep>(
         let left = until.since(sent).max(Duration::from_millis(1));
         let limit = left.min(core.settings.response_limit);
         let step = step().into();
-        let acquiring = match &step {
-            Step::Acquire(step) => Some(Arc::clone(&step.requests)),
-            _ => None,
-        };
+        let is_acquire = matches!(step, Step::Acquire(_));
         // The error of a single renewal is inside the reply, so the reply is unpacked before deciding to retry.
         let error = match core.engine.perform(lane, step, limit).await.and_then(Answer::of::<S>) {
             Ok(answer) => return Ok(answer),
@@ -44,16 +41,20 @@ pub(crate) async fn ask_until<S: TypedStep>(
         };
         let now = core.clock_now();
         let again = match error.cause {
-            // Waiters make a new attempt, with a new owner id.
-            _ if acquiring.as_ref().is_some_and(|requests| requests.is_retired()) => until,
+            // The error that caused the rollback says more. Waiters make a new attempt, with a new owner id.
+            Cause::Revoked => return Err(failures.map_or(error, |streak: FailureStreak| streak.error)),
             Cause::Late if late_retries < MAX_LATE_RETRIES => {
                 late_retries += 1;
                 continue;
             }
             // A returning replica needs a second or two. Waiters make a new attempt later; other callers fail now.
-            Cause::Refused(Refusal::Durability, _) if acquiring.is_some() => until,
+            Cause::Refused(Refusal::Durability, _) if is_acquire => until,
             Cause::Quarantined { left } => now.plus(left),
-            _ => now.plus(backoff.next()),
+            _ => now.plus(
+                backoff
+                    .get_or_insert_with(|| Backoff::new(FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE))
+                    .next(),
+            ),
         };
         // If the retry would come too late, fail now instead of sleeping first.
         let is_last = !error.is_transient() || again >= until;
@@ -78,9 +79,6 @@ pub(super) struct FailureStreak {
 
 impl FailureStreak {
     /// Adds a request that was sent at `sent` and has failed by `now`.
-    ///
-    /// A briefly missing reply does not replace an error from the server. If an earlier request may have taken effect,
-    /// the combined error says so too.
     pub(super) fn after(
         settings: &Settings,
         streak: Option<Self>,
@@ -91,12 +89,10 @@ impl FailureStreak {
         let Some(mut streak) = streak else {
             return Self { since: sent, error };
         };
-        if error.effect == Effect::Possible {
-            streak.error.effect = Effect::Possible;
+        if is_long_silence(settings, now.since(sent)) {
+            streak.error.cause = error.cause.clone();
         }
-        if is_outage(settings, &error, now.since(sent)) || streak.error.is_inconclusive() {
-            streak.error.cause = error.cause;
-        }
+        streak.error.follow_with(error);
         streak
     }
 }
@@ -116,6 +112,7 @@ pub(super) fn is_long_silence(settings: &Settings, silent_for: Duration) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::Effect;
 
     #[test]
     fn a_briefly_missing_reply_does_not_hide_a_refusal() {

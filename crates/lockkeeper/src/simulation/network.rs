@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use crate::backend::embedded::EmbeddedEngine;
 use crate::base::clock::{Clock, Moment};
 use crate::base::name::Name;
+use crate::base::pattern::Pattern;
 use crate::engine::{
     Acquired, Answer, Cause, Cursor, Engine, InFlightRequests, Inspect, Lane, Listing, Reply, SignalChange,
     SignalTable, Step, StepError, StepFuture, Subscription, Target, Topic,
@@ -111,7 +112,7 @@ impl Traffic {
     pub(super) fn new(server: &EmbeddedEngine, plan: &Plan, network: Network) -> Arc<Self> {
         let anything = server.perform_now(Inspect(Name::new("time").unwrap())).unwrap();
         Arc::new(Self {
-            began: (anything.sent, anything.server_time),
+            began: (anything.sent, anything.stamp),
             plan: plan.clone(),
             sent: AtomicUsize::new(0),
             in_flight: AtomicUsize::new(0),
@@ -248,8 +249,15 @@ impl Engine for FaultyConnection {
             fault,
         };
         let requests = in_flight_records(&step);
+        let unanswered = match &step {
+            Step::Release(release) => release.unanswered.clone(),
+            _ => None,
+        };
         Box::pin(async move {
-            let in_flight: Vec<_> = requests.iter().map(|one| one.sending(sent, request.use_by)).collect();
+            let in_flight: Vec<_> = requests
+                .iter()
+                .map(|one| one.sending_until(sent, request.use_by))
+                .collect();
             let (answer, answered) = oneshot::channel();
             let counts_from_the_answer = request.traffic.network.counts_from_the_answer;
             // The request travels on even if its sender is cancelled.
@@ -273,14 +281,16 @@ impl Engine for FaultyConnection {
                 }
             }
             let now = Moment::of(&**self.clock());
+            let use_by = unanswered.map_or(0, |requests| requests.open_until());
             reply.map(|answer| Answer {
+                open_for: use_by.checked_sub(answer.stamp).map(Duration::from_micros),
                 sent: if counts_from_the_answer { now } else { sent },
                 ..answer
             })
         })
     }
 
-    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a> {
         self.server.list(cursor, pattern, limit)
     }
 
@@ -293,12 +303,8 @@ impl Engine for FaultyConnection {
             return self.server.listen(channel);
         }
         let known = self.server.listen(channel);
-        self.muted.lock().unwrap().insert(Arc::clone(channel), known);
+        self.muted.lock().unwrap().insert(channel.as_str().into(), known);
         self.signals.subscribe(channel)
-    }
-
-    fn hands_off(&self) -> bool {
-        true
     }
 
     fn round_trips(&self) -> u64 {

@@ -18,10 +18,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use self::clock::RuntimeClock;
 use self::timeline::Timeline;
+use crate::backend::recipes::keys::name_of;
 use crate::backend::recipes::steps_of;
 use crate::backend::recipes::store::Store;
 use crate::backend::recipes::store::keyspace::{Keyspace, Now};
 use crate::base::clock::{Clock, Moment};
+use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::engine::{
     Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL, InFlightRequests, Inspect, Lane, Listing, Operation,
@@ -88,7 +90,7 @@ impl EmbeddedEngine {
 
     /// Subscribes to a channel by its name.
     #[cfg(test)]
-    pub(crate) fn listen(&self, channel: &Arc<str>) -> Subscription {
+    pub(crate) fn listen(&self, channel: &str) -> Subscription {
         self.signals.subscribe(channel)
     }
 
@@ -147,13 +149,9 @@ impl EmbeddedEngine {
         let outbox = store.outbox;
         drop(state);
         for (channel, message) in outbox {
-            self.signals.publish(&channel, &message);
+            message.deliver(&self.signals, &channel);
         }
-        Ok(Answer {
-            reply: reply?,
-            sent: at,
-            server_time: now.server_time,
-        })
+        Ok(Answer::new(reply?, at, now.server_time))
     }
 
     /// Advances the state to `due`, and returns the time reached.
@@ -217,7 +215,7 @@ fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError
 
 /// Records a request that is answered at once, so that its sending time is known.
 fn record_request(requests: &InFlightRequests, at: Moment) {
-    requests.sending(at, 0).answered();
+    requests.sending(at).answered();
 }
 
 impl fmt::Debug for EmbeddedEngine {
@@ -236,12 +234,13 @@ impl Engine for EmbeddedEngine {
         Box::pin(async move { self.perform_now(step) })
     }
 
-    /// All keys in one step, whether they match or not.
-    fn list<'a>(&'a self, _cursor: Cursor, _pattern: &'a str, _limit: Duration) -> Listing<'a> {
+    /// All names in one step, whether they match or not.
+    fn list<'a>(&'a self, _cursor: Cursor, _pattern: &'a Pattern, _limit: Duration) -> Listing<'a> {
         let now = self.settle();
         self.steps.fetch_add(1, Ordering::Relaxed);
         let keys = self.state().keyspace.keys(now);
-        Box::pin(async move { Ok((keys, None)) })
+        let names: Vec<_> = keys.iter().filter_map(|key| name_of(key)).map(str::to_owned).collect();
+        Box::pin(async move { Ok((names, None)) })
     }
 
     /// All keepers of this engine are in the calling process.
@@ -257,10 +256,6 @@ impl Engine for EmbeddedEngine {
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
         self.signals.subscribe(&target.channel_of(topic))
-    }
-
-    fn hands_off(&self) -> bool {
-        true
     }
 
     fn round_trips(&self) -> u64 {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 
 use super::broadcast::Broadcast;
-use super::owner_state::{OPEN_USE_BY, OwnerState};
+use super::owner_state::OwnerState;
 use super::tally::NodeTally;
 use super::{DUPLICATE_NODE, QuorumCall};
 use crate::engine::{Acquire, Acquired, Action, Busy, Cause, Operation, Reply, StepError, Target, TypedStep};
@@ -35,7 +35,7 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
     quorum.note_lease(step.lease);
     let state = quorum.owners.track(&step.owner, &step.requests, quorum.nodes.len());
     state.refused.store(false, Ordering::Release);
-    let in_flight = step.requests.sending(call.sent, OPEN_USE_BY);
+    let in_flight = step.requests.sending(call.sent);
 
     let result = match first_round(call, step, &state).await {
         Ok(FirstRound { grants, .. }) if grants.len() >= quorum.majority => {
@@ -121,7 +121,7 @@ async fn vote(call: QuorumCall, node: usize, step: Acquire, state: Arc<OwnerStat
     // Nothing has been sent yet, so a revocation need not wait for an unreachable node.
     let run = tokio::select! {
         run = quorum.nodes[node].check_uptime(&call) => run?,
-        () = state.wait_until(OwnerState::is_revoked) => return Err(StepError::none(Cause::Late)),
+        () = state.wait_until(OwnerState::is_revoked) => return Err(StepError::none(Cause::Revoked)),
     };
     // The check at start-up misses nodes that connect later.
     if quorum.is_duplicate(node) {
@@ -145,7 +145,7 @@ pub(super) async fn acquire_on_node(
 ) -> Result<Acquired, StepError> {
     let _acquiring = state.acquiring(node);
     if state.is_revoked() {
-        return Err(StepError::none(Cause::Late));
+        return Err(StepError::none(Cause::Revoked));
     }
     step.block = 1;
     // The nodes would yield at different times, which leaves holds on bare majorities.
@@ -153,7 +153,7 @@ pub(super) async fn acquire_on_node(
     step.requests = Arc::clone(&state.nodes[node].requests);
     let answer = call.on_node(node, step.into()).await?.of::<Acquire>()?;
     if !matches!(answer.reply, Acquired::Busy(_)) {
-        state.nodes[node].note_held(answer.server_time);
+        state.nodes[node].note_held(answer.stamp);
     }
     Ok(answer.reply)
 }

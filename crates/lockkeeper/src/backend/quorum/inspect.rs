@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::broadcast::Broadcast;
 use super::{CONNECT_GRACE, Quorum, QuorumCall};
+use crate::backend::recipes::may_be_data;
 use crate::engine::{Engine, Holder, Inspect, Inspection, ProcessList, ProcessRequest, StepError, TypedStep};
 
 /// Minimum wait for slow nodes once a majority has replied. It is long because an operator wants to see all nodes.
@@ -36,6 +37,7 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
         let holder = reached_by(majority, same_owner, |holder| holder.time_left.unwrap_or(Duration::MAX));
         merged.holders.extend(holder.cloned());
     }
+    merged.may_be_data = may_be_data(&merged);
     Ok(merged)
 }
 

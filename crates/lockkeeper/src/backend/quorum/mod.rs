@@ -29,13 +29,15 @@ use self::broadcast::Broadcast;
 use self::node::QuorumNode;
 use self::owner_state::OwnerStates;
 use crate::backend::redis::QuorumConfig;
+use crate::backend::redis::listing::ScanPosition;
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
+use crate::base::pattern::Pattern;
 use crate::base::task;
 use crate::connect::url::invalid;
 use crate::engine::{
-    Answer, Cause, Cursor, Engine, Lane, Listing, ObjectSpec, ProcessFuture, ProcessRequest, Reply, SignalTable, Step,
-    StepError, StepFuture, Subscription, Target, Topic,
+    Answer, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessRequest, Reply, SignalTable, Step, StepError,
+    StepFuture, Subscription, Support, Target, Topic,
 };
 use crate::error::Error;
 
@@ -167,14 +169,14 @@ async fn perform(quorum: Arc<Quorum>, lane: Lane, step: Step, limit: Duration) -
         quorum,
         lane,
     };
-    // A quorum has no single server time. Only a release reports one, to say that it is final.
-    let mut server_time = 0;
+    let mut open_for = None;
     let reply = match step {
         Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),
         Step::Renew(entries) => Reply::Renewed(renewal::renew(&call, entries).await),
         Step::Release(step) => {
             let (released, is_final) = release::release(&call, &step).await?;
-            server_time = if is_final { owner_state::FINAL_TIME } else { 0 };
+            // Each node has its own clock, so it is unknown how long a request may still run.
+            open_for = (step.unanswered.is_some() && !is_final).then_some(Duration::MAX);
             Reply::Released(released)
         }
         Step::ForceRelease(step) => Reply::ForceReleased(release::force_release(&call, step).await?),
@@ -182,9 +184,38 @@ async fn perform(quorum: Arc<Quorum>, lane: Lane, step: Step, limit: Duration) -
         Step::Inspect(step) => Reply::Inspected(Box::new(inspect::inspect(&call, step).await?)),
     };
     Ok(Answer {
-        reply,
-        sent: call.sent,
-        server_time,
+        open_for,
+        ..Answer::new(reply, call.sent, 0)
+    })
+}
+
+/// Why a quorum cannot store an object, if it cannot.
+fn refusal(kind: ObjectKind) -> Option<&'static str> {
+    Some(match kind {
+        ObjectKind::Mutex | ObjectKind::MultiMutex => return None,
+        ObjectKind::FencedMutex => {
+            "Redisson's token would have to rise alike on all nodes; use an ordinary mutex, whose tokens also rise"
+        }
+        ObjectKind::FairMutex => {
+            "its queue would have to be the same on all nodes; use an ordinary mutex, or one server"
+        }
+        ObjectKind::JobLock => "its cooldown would have to end at one moment on all nodes; use one server",
+        ObjectKind::RwLock => {
+            "the turns of its readers and writers would have to match on all nodes; use an ordinary mutex, or one server"
+        }
+        ObjectKind::Semaphore | ObjectKind::CountingSemaphore => {
+            "callers with different majorities could together hold more than its permits; use one server"
+        }
+        ObjectKind::Election => {
+            "its terms would have to be numbered alike on all nodes; use an ordinary mutex, or one server"
+        }
+        ObjectKind::Latch => {
+            "a node that was unreachable would keep an old count, so majorities could disagree; use one server"
+        }
+        ObjectKind::Barrier => {
+            "a node that was unreachable would keep an old round, so majorities could disagree; use one server"
+        }
+        _ => "it needs a single master; use an ordinary mutex, or one server",
     })
 }
 
@@ -218,17 +249,22 @@ impl Engine for QuorumEngine {
     }
 
     /// Scans the nodes in turn. An unreachable minority is skipped, since every held lock is also on another node.
-    fn list<'a>(&'a self, mut cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a> {
+        let mut at: ScanPosition = cursor.position();
         Box::pin(async move {
             let Quorum { nodes, majority, .. } = &*self.quorum;
-            let (keys, next) = match nodes[cursor.server].engine.list(cursor.clone(), pattern, limit).await {
-                Err(error) if error.is_unanswered() && cursor.skipped + 1 < *majority => {
-                    cursor.skipped += 1;
+            let (names, next) = match nodes[at.server]
+                .engine
+                .list(Cursor::at(at.clone()), pattern, limit)
+                .await
+            {
+                Err(error) if error.is_unanswered() && at.skipped + 1 < *majority => {
+                    at.skipped += 1;
                     (Vec::new(), None)
                 }
                 page => page?,
             };
-            Ok((keys, next.or_else(|| cursor.next_server(nodes.len()))))
+            Ok((names, next.or_else(|| at.next_server(nodes.len()))))
         })
     }
 
@@ -241,33 +277,12 @@ impl Engine for QuorumEngine {
         self.signals.subscribe(&target.channel_of(topic))
     }
 
-    fn supports(&self, spec: &ObjectSpec) -> Result<(), &'static str> {
-        Err(match spec.kind {
-            ObjectKind::Mutex | ObjectKind::MultiMutex => return Ok(()),
-            ObjectKind::FencedMutex => {
-                "Redisson's token would have to rise alike on all nodes; use an ordinary mutex, whose tokens also rise"
-            }
-            ObjectKind::FairMutex => {
-                "its queue would have to be the same on all nodes; use an ordinary mutex, or one server"
-            }
-            ObjectKind::JobLock => "its cooldown would have to end at one moment on all nodes; use one server",
-            ObjectKind::RwLock => {
-                "the turns of its readers and writers would have to match on all nodes; use an ordinary mutex, or one server"
-            }
-            ObjectKind::Semaphore | ObjectKind::CountingSemaphore => {
-                "callers with different majorities could together hold more than its permits; use one server"
-            }
-            ObjectKind::Election => {
-                "its terms would have to be numbered alike on all nodes; use an ordinary mutex, or one server"
-            }
-            ObjectKind::Latch => {
-                "a node that was unreachable would keep an old count, so majorities could disagree; use one server"
-            }
-            ObjectKind::Barrier => {
-                "a node that was unreachable would keep an old round, so majorities could disagree; use one server"
-            }
-            _ => "it needs a single master; use an ordinary mutex, or one server",
-        })
+    fn support(&self, target: &Target) -> Support {
+        Support {
+            refusal: refusal(target.spec.kind),
+            hands_off_remotely: false,
+            ..Support::of(target.spec)
+        }
     }
 
     fn round_trips(&self) -> u64 {

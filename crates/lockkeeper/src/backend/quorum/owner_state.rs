@@ -2,9 +2,7 @@
 //!
 //! Each node has its own clock, so each has its own [`InFlightRequests`]. A node is *clean* once it has run a release
 //! later than every request that could still grant to this owner.
-//!
-//! The services above expect one server time, so the engine gives them two symbolic ones. Every request has the
-//! use-by [`OPEN_USE_BY`]. Only a release that leaves all nodes clean reports the later [`FINAL_TIME`].
+//! A release is final when all nodes are clean.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -14,12 +12,6 @@ use tokio::sync::Notify;
 
 use crate::base::owner::Owner;
 use crate::engine::InFlightRequests;
-
-/// The use-by of every request, as the services see it.
-pub(super) const OPEN_USE_BY: u64 = u64::MAX - 1;
-
-/// The server time of a release that leaves every node clean.
-pub(super) const FINAL_TIME: u64 = u64::MAX;
 
 /// A smaller table is not swept for abandoned owner ids.
 const MIN_SWEEP_SIZE: usize = 256;
@@ -209,7 +201,7 @@ mod tests {
         let state = OwnerState::new(3, Weak::new());
         let node = &state.nodes[1];
         assert!(state.is_clean());
-        drop(node.requests.sending(Moment::from_nanos(1), 500));
+        drop(node.requests.sending_until(Moment::from_nanos(1), 500));
         assert!(!node.is_clean() && state.nodes[0].is_clean());
         // The unanswered request may still run at its use-by.
         node.note_released(false, 500);

@@ -127,7 +127,7 @@ async fn release_on_node(
     let _releasing = state.releasing(node);
     let answer = call.on_node(node, step.into()).await?;
     let freed = matches!(answer.reply, Reply::Released(Released::Freed { .. }));
-    state.nodes[node].note_released(freed, answer.server_time);
+    state.nodes[node].note_released(freed, answer.stamp);
     Ok(answer.reply)
 }
 

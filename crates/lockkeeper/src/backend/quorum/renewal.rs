@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::QuorumCall;
 use super::acquire::acquire_on_node;
 use super::broadcast::Broadcast;
-use super::owner_state::{OPEN_USE_BY, OwnerState};
+use super::owner_state::OwnerState;
 use super::tally::NodeTally;
 use crate::base::task;
 use crate::engine::{Acquire, Acquired, Renew, Renewed, Reply, StepError};
@@ -30,7 +30,7 @@ pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<
     let quorum = &call.quorum;
     let track = |entry: Renew| {
         quorum.note_lease(entry.lease);
-        drop(entry.requests.sending(call.sent, OPEN_USE_BY));
+        drop(entry.requests.sending(call.sent));
         let state = quorum.owners.track(&entry.owner, &entry.requests, quorum.nodes.len());
         (entry, state)
     };
@@ -102,7 +102,7 @@ async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) ->
     let answer = call.on_node(node, entries.into()).await?.of::<Vec<Renew>>()?;
     for (result, (_, state)) in answer.reply.iter().zip(&*batch) {
         if matches!(result, Ok(Renewed::Held)) {
-            state.nodes[node].note_held(answer.server_time);
+            state.nodes[node].note_held(answer.stamp);
         }
     }
     Ok(Reply::Renewed(answer.reply))

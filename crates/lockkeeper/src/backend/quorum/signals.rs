@@ -11,7 +11,6 @@ use futures_util::future::select_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::Quorum;
-use crate::backend::redis::relay::relayed_signals;
 use crate::engine::{Channel, SignalTable, Subscription};
 
 /// How long the first signal of a release waits for those of a majority. An earlier attempt would be refused.
@@ -22,7 +21,7 @@ const SIGNAL_DEDUP_WINDOW: Duration = Duration::from_millis(20);
 
 pub(super) fn start(quorum: &Arc<Quorum>) -> Arc<SignalTable> {
     let weak = Arc::downgrade(quorum);
-    relayed_signals(&quorum.keeper, move |channel| relay(weak.clone(), channel).boxed())
+    SignalTable::with_tasks(&quorum.keeper, move |channel| relay(weak.clone(), channel).boxed())
 }
 
 /// The subscription to a channel on one node.

@@ -1,7 +1,5 @@
 //! Which steps of a mutex can share a script, and the call of that script. Each connection collects them.
 
-use std::borrow::Cow;
-
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::script::ScriptCall;
 use crate::backend::recipes::store::token::record_ttl;
@@ -33,33 +31,32 @@ impl BatchKind {
     /// Builds the call for steps of this kind.
     pub(crate) fn call(self, steps: &[&Step], window: Window) -> ScriptCall {
         let (mut keys, mut owners) = (Vec::with_capacity(5 * steps.len()), Vec::with_capacity(steps.len()));
-        let (mut records, mut waiters) = (Vec::new(), Vec::new());
+        let mut later_keys = Vec::new();
         for step in steps {
             match step {
                 Step::Acquire(Acquire { target, owner, .. }) => {
-                    keys.extend([target.key(), &target.peer_token_key, &target.yield_key]);
-                    records.push(&*target.token_key);
+                    keys.extend([target.key(), target.peer_token_key(), target.yield_key()]);
+                    later_keys.push(target.token_key());
                     owners.push(owner.as_str());
                 }
                 Step::Release(Release { target, owner, .. }) => {
-                    keys.extend([target.key(), &target.channel]);
+                    keys.extend([target.key(), target.channel()]);
                     owners.push(owner.as_str());
-                    waiters.push(Cow::Borrowed(&*target.yield_key));
+                    later_keys.push(target.yield_key());
                     if self.layout == Layout::Redisson {
-                        waiters.extend([Cow::Borrowed(&*target.queue_key), target.fair_queue_key().into()]);
+                        later_keys.extend([target.queue_key(), target.fair_queue_key()]);
                     }
                 }
                 _ => {}
             }
         }
-        keys.extend(waiters.iter().map(|key| &**key));
         let (acquire, release) = match self.layout {
             Layout::Redisson => (&mutex::ACQUIRE_BATCH, &mutex::RELEASE_BATCH),
             Layout::Plain => (&plain_mutex::redis::ACQUIRE_BATCH, &plain_mutex::redis::RELEASE_BATCH),
         };
         match self.lease {
-            Some(lease) => acquire.call_joined(&keys, &records, &[&window, &lease, &record_ttl(lease), &owners]),
-            None => release.call(&keys, &[&owners]),
+            Some(lease) => acquire.call_joined(&keys, &later_keys, &[&window, &lease, &record_ttl(lease), &owners]),
+            None => release.call_joined(&keys, &later_keys, &[&owners]),
         }
     }
 }

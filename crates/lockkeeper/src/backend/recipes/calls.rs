@@ -88,7 +88,7 @@ pub(super) fn grant_call(
     argument: &dyn ScriptArg,
 ) -> ScriptCall {
     let (target, ttl, block) = (&step.target, record_ttl(step.lease), step.block.max(1));
-    let common = [target.key(), &target.token_key, &target.peer_token_key];
+    let common = [target.key(), target.token_key(), target.peer_token_key()];
     script.call_joined(
         &common,
         keys,
@@ -129,6 +129,6 @@ pub(super) fn renew_locks_call(
 ) -> ScriptCall {
     let mut keys: Vec<_> = batch.iter().map(|part| part.target.key()).collect();
     let refreshed = batch.iter().filter(|part| part.entry.refresh_token);
-    keys.extend(refreshed.map(|part| &*part.target.token_key));
+    keys.extend(refreshed.map(|part| part.target.token_key()));
     renewal_call(script, batch, window, &keys, &(record_ttl(batch[0].entry.lease), mode))
 }

@@ -9,7 +9,7 @@ use crate::backend::recipes::stored::{
 };
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
-use crate::base::owner::process_of;
+use crate::base::owner::{has_owner_shape, may_be_plain, process_of};
 use crate::base::token::Token;
 use crate::engine::{Holder, Inspection, Layout, all_specs};
 
@@ -55,7 +55,21 @@ pub(crate) fn inspect(name: &Name, stored: StoredKeys) -> Inspection {
     }
     Inspection {
         token: found.token.or(token),
+        may_be_data: may_be_data(&found),
         ..found
+    }
+}
+
+/// Whether an apparent lock has holders that no library writes.
+pub(crate) fn may_be_data(found: &Inspection) -> bool {
+    let are_owners = || found.holders.iter().all(|holder| has_owner_shape(&holder.owner));
+    let is_plain = |holder: &Holder| may_be_plain(&holder.owner, holder.time_left.is_some());
+    match found.kind {
+        Some(ObjectKind::Mutex) if found.cooldown.is_some() => false,
+        Some(ObjectKind::Mutex) if found.layout == Some(Layout::Plain) => !found.holders.iter().all(is_plain),
+        Some(ObjectKind::Mutex) => found.holders.len() != 1 || !are_owners(),
+        Some(ObjectKind::RwLock) => !are_owners() || found.holders.len() + found.waiting.len() == 0,
+        _ => false,
     }
 }
 

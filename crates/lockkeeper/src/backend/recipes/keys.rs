@@ -1,35 +1,39 @@
 //! The keys and channels of an object on Redis.
 
-use std::sync::Arc;
-
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{Layout, ObjectSpec, Target, Topic};
 
+/// The prefix of a fair mutex's queue key, which reveals the mutex even while it has no holder.
+pub(crate) const FAIR_QUEUE_PREFIX: &str = "redisson_lock_queue:";
+
+/// The prefixes of Redisson's other helper keys.
+const HELPER_PREFIXES: [&str; 3] = [
+    "redisson_lock_token:",
+    "redisson_lock_timeout:",
+    "redisson_unlock_latch:",
+];
+
 /// The keys that each step of a mutex needs. They are formatted once for each target.
-#[derive(Debug)]
-pub(crate) struct ObjectKeys {
-    /// The signal channel.
-    pub(crate) channel: Arc<str>,
-    /// Our record of the last token and of the current owner's block.
-    pub(crate) token_key: String,
-    /// Redisson's token key: a floor for our tokens, raised if it exists. Only the fenced mutex creates it.
-    pub(crate) peer_token_key: String,
-    /// The queue of a mutex. It is also the prefix of the process channels.
-    pub(crate) queue_key: String,
-    /// The record of when a mutex yields to outside waiters.
-    pub(crate) yield_key: String,
+struct ObjectKeys {
+    channel: String,
+    token: String,
+    peer_token: String,
+    queue: String,
+    fair_queue: String,
+    yielding: String,
 }
 
 impl ObjectKeys {
     fn new(spec: &ObjectSpec, name: &Name) -> Self {
         Self {
-            channel: channel(spec, name).into(),
-            token_key: name.prefixed("lockkeeper_token"),
-            peer_token_key: name.prefixed("redisson_lock_token"),
-            queue_key: name.prefixed("lockkeeper_queue"),
-            yield_key: name.prefixed("lockkeeper_yield"),
+            channel: channel(spec, name),
+            token: name.prefixed("lockkeeper_token"),
+            peer_token: name.prefixed("redisson_lock_token"),
+            queue: name.prefixed("lockkeeper_queue"),
+            fair_queue: name.prefixed("redisson_lock_queue"),
+            yielding: name.prefixed("lockkeeper_yield"),
         }
     }
 }
@@ -48,33 +52,54 @@ fn channel(spec: &ObjectSpec, name: &Name) -> String {
     })
 }
 
-impl std::ops::Deref for Target {
-    type Target = ObjectKeys;
-
-    fn deref(&self) -> &ObjectKeys {
+impl Target {
+    fn keys(&self) -> &ObjectKeys {
         self.derived(|| ObjectKeys::new(self.spec, &self.name))
     }
-}
 
-impl Target {
     /// A copy whose steps publish on a channel without subscribers.
-    pub(crate) fn without_signal(&self) -> Self {
+    pub(in crate::backend) fn without_signal(&self) -> Self {
         let mut quiet = Self::new(self.spec, self.name.clone());
         quiet.members = self.members.iter().map(Self::without_signal).collect();
         quiet.derived(|| ObjectKeys {
-            channel: self.name.prefixed("lockkeeper_quiet").into(),
+            channel: self.name.prefixed("lockkeeper_quiet"),
             ..ObjectKeys::new(self.spec, &self.name)
         });
         quiet
     }
 
     /// The main key, which is the name.
-    pub(crate) fn key(&self) -> &str {
+    pub(in crate::backend) fn key(&self) -> &str {
         self.name.as_str()
     }
 
+    /// The signal channel.
+    pub(in crate::backend) fn channel(&self) -> &str {
+        &self.keys().channel
+    }
+
+    /// Our record of the last token and of the current owner's block.
+    pub(in crate::backend) fn token_key(&self) -> &str {
+        &self.keys().token
+    }
+
+    /// Redisson's token key: a floor for our tokens, raised if it exists. Only the fenced mutex creates it.
+    pub(in crate::backend) fn peer_token_key(&self) -> &str {
+        &self.keys().peer_token
+    }
+
+    /// The queue of a mutex. It is also the prefix of the process channels.
+    pub(in crate::backend) fn queue_key(&self) -> &str {
+        &self.keys().queue
+    }
+
+    /// The record of when a mutex yields to outside waiters.
+    pub(in crate::backend) fn yield_key(&self) -> &str {
+        &self.keys().yielding
+    }
+
     /// The stored result for an idempotency key.
-    pub(crate) fn result_key(&self, idempotency_key: &Owner) -> String {
+    pub(in crate::backend) fn result_key(&self, idempotency_key: &Owner) -> String {
         format!(
             "{}:{}",
             self.name.prefixed("lockkeeper_result"),
@@ -83,75 +108,116 @@ impl Target {
     }
 
     /// The leased permits: ids of 16 bytes, scored by expiry in milliseconds of server time.
-    pub(crate) fn permits_key(&self) -> String {
+    pub(in crate::backend) fn permits_key(&self) -> String {
         self.name.suffixed("timeout")
     }
 
     /// The kind record, which says whether the counter belongs to a latch or to which semaphore.
-    pub(crate) fn kind_record_key(&self) -> String {
+    pub(in crate::backend) fn kind_record_key(&self) -> String {
         self.name.prefixed("lockkeeper_number")
     }
 
     /// How a latch last ended, and when.
-    pub(crate) fn latch_record_key(&self) -> String {
+    pub(in crate::backend) fn latch_record_key(&self) -> String {
         self.name.prefixed("lockkeeper_latch")
     }
 
     /// The participants of a barrier's current round, scored by lease expiry in milliseconds of server time.
-    pub(crate) fn barrier_parties_key(&self) -> String {
+    pub(in crate::backend) fn barrier_parties_key(&self) -> String {
         self.name.prefixed("lockkeeper_barrier_parties")
     }
 
     /// The channel of a topic.
-    pub(crate) fn channel_of(&self, topic: &Topic) -> Arc<str> {
+    pub(crate) fn channel_of(&self, topic: &Topic) -> String {
         match topic {
             Topic::Change {
                 waiter: Some(waiter), ..
             } if self.wakes_each_waiter() => self.waiter_channel(waiter.as_str()),
-            Topic::Change { member, .. } => {
-                Arc::clone(self.members.get(*member).map_or(&self.channel, |one| &one.channel))
-            }
+            Topic::Change { member, .. } => self.members.get(*member).unwrap_or(self).channel().to_owned(),
             Topic::Handoff { process } => self.process_channel(process),
         }
     }
 
     /// The channel of one waiter in the queue of a fair mutex.
-    pub(crate) fn waiter_channel(&self, waiter: &str) -> Arc<str> {
-        format!("{}:{waiter}", self.channel).into()
+    pub(in crate::backend) fn waiter_channel(&self, waiter: &str) -> String {
+        format!("{}:{waiter}", self.channel())
     }
 
     /// The channel on which a process receives hand-off messages.
-    pub(crate) fn process_channel(&self, process: &str) -> Arc<str> {
-        format!("{}:{process}", self.queue_key).into()
+    pub(in crate::backend) fn process_channel(&self, process: &str) -> String {
+        format!("{}:{process}", self.queue_key())
     }
 
     /// The queue of a fair mutex, head first.
-    pub(crate) fn fair_queue_key(&self) -> String {
-        self.name.prefixed("redisson_lock_queue")
+    pub(in crate::backend) fn fair_queue_key(&self) -> &str {
+        &self.keys().fair_queue
     }
 
     /// The timeouts of the fair waiters, in milliseconds of server time.
-    pub(crate) fn timeout_key(&self) -> String {
+    pub(in crate::backend) fn timeout_key(&self) -> String {
         self.name.prefixed("redisson_lock_timeout")
     }
 
     /// The key of an owner's first read hold. Our owners never have a second.
-    pub(crate) fn hold_key(&self, owner: &Owner) -> String {
+    pub(in crate::backend) fn hold_key(&self, owner: &Owner) -> String {
         self.name.suffixed(&format!("{}:rwlock_timeout:1", owner.as_str()))
     }
 
     /// The prefix of the keys of all read holds. The owner id follows it.
-    pub(crate) fn hold_key_prefix(&self) -> String {
+    pub(in crate::backend) fn hold_key_prefix(&self) -> String {
         self.name.suffixed("")
     }
 
     /// The write intents of a read-write lock, scored by expiry in milliseconds of server time.
-    pub(crate) fn writers_key(&self) -> String {
+    pub(in crate::backend) fn writers_key(&self) -> String {
         self.name.prefixed("lockkeeper_writer")
     }
 
     /// The reader priority: while this key exists, readers that have waited long come first.
-    pub(crate) fn readers_key(&self) -> String {
+    pub(in crate::backend) fn readers_key(&self) -> String {
         self.name.prefixed("lockkeeper_reader")
+    }
+}
+
+/// The name of the object that `key` reveals. `None` for a helper key, whose object is found by its main key.
+pub(crate) fn name_of(key: &str) -> Option<&str> {
+    if let Some(name) = key.strip_prefix(FAIR_QUEUE_PREFIX) {
+        let bare = name.strip_prefix('{').and_then(|name| name.strip_suffix('}'));
+        return Some(bare.filter(|bare| !bare.contains(['{', '}'])).unwrap_or(name));
+    }
+    let is_ours = key == "lockkeeper_quarantine" || key.starts_with("lockkeeper_") && key.contains(':');
+    let is_helper = is_ours || HELPER_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
+    (!is_helper && !is_read_hold(key)).then_some(key)
+}
+
+/// Whether `key` belongs to one read hold: `{name}:uuid:number:rwlock_timeout:1`.
+fn is_read_hold(key: &str) -> bool {
+    let parts = key.rsplit_once(':');
+    parts.is_some_and(|(start, number)| start.ends_with(":rwlock_timeout") && number.parse::<u64>().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::name_of;
+
+    #[test]
+    fn helper_keys_are_skipped_and_fair_queues_yield_their_name() {
+        for helper in [
+            "lockkeeper_token:{x}",
+            "lockkeeper_result:{x}:6f0a:1",
+            "lockkeeper_number:order{7}",
+            "redisson_lock_token:{x}",
+            "redisson_lock_timeout:{x}",
+            "redisson_unlock_latch:{x}:6f0a",
+            "{x}:6f0a:1:rwlock_timeout:2",
+            "lockkeeper_quarantine",
+        ] {
+            assert_eq!(name_of(helper), None, "{helper}");
+        }
+        assert_eq!(name_of("redisson_lock_queue:{x}"), Some("x"));
+        assert_eq!(name_of("redisson_lock_queue:{orders}:42"), Some("{orders}:42"));
+        for name in ["order:7", "lockkeeper_tests"] {
+            assert_eq!(name_of(name), Some(name));
+        }
     }
 }

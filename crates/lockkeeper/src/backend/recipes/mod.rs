@@ -12,9 +12,10 @@ mod election;
 mod fair_mutex;
 mod fenced_mutex;
 mod inspect;
-mod keys;
+pub(crate) mod keys;
 mod latch;
 mod library;
+pub(crate) mod message;
 mod multi_mutex;
 pub(crate) mod mutex;
 mod number;
@@ -42,7 +43,7 @@ use crate::engine::{
 };
 
 pub(crate) use fair_mutex::fair_queue;
-pub(crate) use inspect::inspect;
+pub(crate) use inspect::{inspect, may_be_data};
 pub(crate) use mutex::queued;
 pub(crate) use number::kind_on_record;
 pub(crate) use rwlock::{RWLOCK_LUA, read_hold_ttls, waiting_writers};

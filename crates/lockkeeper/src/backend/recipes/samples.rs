@@ -73,7 +73,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
         }
         if target.spec.kind == ObjectKind::JobLock {
             steps.push(Step::Release(Release {
-                cooldown: Some(Cooldown { until: 1, longest: 1 }),
+                cooldown: Some(Cooldown::ending_at(1, 1)),
                 ..Release::new(target, owner)
             }));
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
 use crate::base::token::Token;
-use crate::engine::{Holder, ObjectSpec, OwnerIds, WRITER, all_specs};
+use crate::engine::{Cooldown, Holder, ObjectSpec, OwnerIds, WRITER, all_specs};
 
 /// Tokens and counts stay below this, so that they are exact in Lua and JavaScript too.
 pub(crate) const NUMBER_LIMIT: u64 = Token::LIMIT;
@@ -29,6 +29,27 @@ const COOLDOWN_PREFIX: &str = "lockkeeper_cooldown:";
 /// The value that replaces the owner id during a cooldown.
 pub(crate) fn cooldown_marker(owner: &Owner) -> String {
     format!("{COOLDOWN_PREFIX}{}", owner.as_str())
+}
+
+impl Cooldown {
+    /// A cooldown that ends at `until`, in milliseconds of server time.
+    #[cfg(test)]
+    pub(in crate::backend) fn ending_at(until: u64, period: u64) -> Self {
+        let stamp = until.saturating_sub(period) * 1_000;
+        let arrived = crate::base::clock::Moment::from_nanos(0);
+        Self {
+            period,
+            token: stamp,
+            stamp,
+            arrived,
+        }
+    }
+
+    /// The end, in milliseconds of server time. If that clock steps back, the period still limits what is left.
+    pub(in crate::backend) fn until(self) -> u64 {
+        // Both are upper bounds of the grant's time: the reply may belong to a retry, and the token may be ahead.
+        self.token.min(self.stamp).div_ceil(1_000).saturating_add(self.period)
+    }
 }
 
 /// The prefix of the keys in which Redisson stores the result of an unlock. Old versions leave thousands behind.

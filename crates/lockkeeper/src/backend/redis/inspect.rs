@@ -33,16 +33,16 @@ pub(super) fn inspect_call(name: Name) -> ScriptCall {
     let target = Target::new(&MUTEX, name);
     let keys = [
         target.key(),
-        &target.token_key,
-        &target.peer_token_key,
-        &target.fair_queue_key(),
+        target.token_key(),
+        target.peer_token_key(),
+        target.fair_queue_key(),
         &target.timeout_key(),
         &target.writers_key(),
         &target.hold_key_prefix(),
         &target.permits_key(),
         &target.kind_record_key(),
         &target.barrier_parties_key(),
-        &target.queue_key,
+        target.queue_key(),
     ];
     INSPECT.call(&keys, &[&MAX_LISTED])
 }

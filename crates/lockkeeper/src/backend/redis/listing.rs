@@ -8,32 +8,68 @@ use tokio::time::Instant;
 use super::connection::Connection;
 use super::reconnecting::ReconnectingConnection;
 use super::reply::{any_text, not_understood, text, time_left};
+use crate::backend::recipes::keys::{FAIR_QUEUE_PREFIX, name_of};
 use crate::base::owner::{MAX_PLAIN_BYTES, may_be_plain};
+use crate::base::pattern::Pattern;
 use crate::engine::{Cause, Cursor, Page, StepError};
 use crate::error::Refusal;
 
 /// The `COUNT` of one `SCAN`. It is small because the server serves no other client meanwhile.
 const KEYS_PER_STEP: u32 = 100;
 
+/// The position of a scan. Each server is scanned for the pattern, and then for the queues of fair mutexes.
+#[derive(Clone, Default)]
+pub(crate) struct ScanPosition {
+    /// The index of the current server, among the nodes of a quorum or in `masters`.
+    pub(crate) server: usize,
+    /// Host and port of a cluster's masters when the scan began.
+    pub(super) masters: Vec<(String, u16)>,
+    /// How many unreachable nodes of a quorum were skipped.
+    pub(crate) skipped: usize,
+    is_in_queues: bool,
+    /// The current server's own `SCAN` cursor.
+    cursor: u64,
+    /// The number of failovers when the scan began. After another one, `cursor` is meaningless.
+    failovers: Option<u64>,
+}
+
+impl ScanPosition {
+    /// The start of the next server, or `None` after the last of `servers`.
+    pub(crate) fn next_server(self, servers: usize) -> Option<Cursor> {
+        let next = Self {
+            server: self.server + 1,
+            masters: self.masters,
+            skipped: self.skipped,
+            ..Self::default()
+        };
+        (next.server < servers).then(|| Cursor::at(next))
+    }
+}
+
 pub(super) async fn list(
     reconnecting: &Arc<ReconnectingConnection>,
-    mut cursor: Cursor,
-    pattern: &str,
+    mut at: ScanPosition,
+    pattern: &Pattern,
     until: Instant,
 ) -> Result<Page, StepError> {
     let connection = reconnecting.checkout(until).await?;
     let failovers = connection.server.failovers().map(|failovers| *failovers.borrow());
-    if cursor.failovers.is_some() && cursor.failovers != failovers {
+    if at.failovers.is_some() && at.failovers != failovers {
         return Err(master_replaced());
     }
     let mut scan = cmd("SCAN");
-    scan.arg((cursor.position, "MATCH", pattern, "COUNT", KEYS_PER_STEP));
+    let queues = format!("{FAIR_QUEUE_PREFIX}*");
+    let glob = if at.is_in_queues { &queues } else { pattern.as_str() };
+    scan.arg((at.cursor, "MATCH", glob, "COUNT", KEYS_PER_STEP));
     let reply = connection.request(&scan, until).await?;
-    let (position, keys) = parse_page(&reply).ok_or_else(not_understood)?;
+    let (cursor, keys) = parse_page(&reply).ok_or_else(not_understood)?;
     let keys = possible_objects(&connection, keys, until).await?;
     connection.check_in();
-    (cursor.position, cursor.failovers) = (position, failovers);
-    Ok((keys, (position != 0).then_some(cursor)))
+    let is_last = cursor == 0 && (at.is_in_queues || pattern.is_everything());
+    at.is_in_queues |= cursor == 0;
+    (at.cursor, at.failovers) = (cursor, failovers);
+    let names = keys.iter().filter_map(|key| name_of(key)).map(str::to_owned);
+    Ok((names.collect(), (!is_last).then(|| Cursor::at(at))))
 }
 
 /// Keeps the keys whose type and value could belong to an object.

@@ -20,7 +20,7 @@ mod diagnosis;
 mod endpoint;
 mod hedging;
 mod inspect;
-mod listing;
+pub(crate) mod listing;
 mod loading;
 mod naming;
 pub(crate) mod optimistic;
@@ -30,7 +30,6 @@ mod pool;
 mod process;
 mod reconnecting;
 mod refusal;
-pub(crate) mod relay;
 mod renewal;
 mod replicas;
 pub(crate) mod reply;
@@ -67,10 +66,11 @@ use self::reconnecting::ReconnectingConnection;
 use self::server::Server;
 use self::uptime::ServerRun;
 use crate::base::clock::Clock;
+use crate::base::pattern::Pattern;
 use crate::base::task::{request_on, spawn};
 use crate::engine::{
     Acquire, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessRequest, Release, SignalTable, Step,
-    StepError, StepFuture, Subscription, Target, Topic,
+    StepError, StepFuture, Subscription, Support, Target, Topic,
 };
 use crate::error::{Error, Refusal};
 
@@ -215,7 +215,7 @@ impl RedisEngine {
     }
 
     /// Subscribes to a channel by its name.
-    pub(crate) fn listen(&self, channel: &Arc<str>) -> Subscription {
+    pub(crate) fn listen(&self, channel: &str) -> Subscription {
         self.signals.subscribe(channel)
     }
 
@@ -274,18 +274,25 @@ impl Engine for RedisEngine {
                 (Err(error), Some(began)) if is_cross_slot(&error) => {
                     splitting::perform(self, lane, step, limit.saturating_sub(began.elapsed())).await
                 }
+                (Ok(mut answer), _) => {
+                    if let Step::Release(release) = &step {
+                        answer.open_for = steps::open_for(release, answer.stamp);
+                    }
+                    Ok(answer)
+                }
                 (result, _) => result,
             }
         })
     }
 
-    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a> {
+        let position = cursor.position();
         Box::pin(async move {
             if let Some(connection) = self.choose(Lane::Foreground) {
-                return listing::list(&connection, cursor, pattern, Instant::now() + limit).await;
+                return listing::list(&connection, position, pattern, Instant::now() + limit).await;
             }
-            let (background, pattern) = (Arc::clone(&self.background), pattern.to_owned());
-            self.on_keeper(async move { listing::list(&background, cursor, &pattern, Instant::now() + limit).await })
+            let (background, pattern) = (Arc::clone(&self.background), pattern.clone());
+            self.on_keeper(async move { listing::list(&background, position, &pattern, Instant::now() + limit).await })
                 .await
         })
     }
@@ -303,8 +310,11 @@ impl Engine for RedisEngine {
         self.listen(&target.channel_of(topic))
     }
 
-    fn hands_off(&self) -> bool {
-        self.server.config.hands_off()
+    fn support(&self, target: &Target) -> Support {
+        Support {
+            hands_off_remotely: self.server.config.hands_off(),
+            ..Support::of(target.spec)
+        }
     }
 
     fn failovers(&self) -> Option<watch::Receiver<u64>> {

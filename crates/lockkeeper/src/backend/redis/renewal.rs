@@ -35,7 +35,7 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
     // Deadlines count from the sending of the request. With several batches, the earliest one is safe for all.
     let now = connection.server.now();
     let sent = answers.iter().flatten().map(|answer| answer.sent).min();
-    let server_time = answers.iter().flatten().map(|answer| answer.server_time).min();
+    let server_time = answers.iter().flatten().map(|answer| answer.stamp).min();
     let mut results: RenewalResults = vec![Ok(Renewed::Held); entries.len()];
     for (batch, answer) in batches.iter().zip(answers) {
         let of_parts = answer.map_or_else(|error| vec![Err(error); batch.len()], |answer| answer.reply);
@@ -46,11 +46,11 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
             }
         }
     }
-    Ok(Answer {
-        reply: Reply::Renewed(results),
-        sent: sent.unwrap_or(now),
-        server_time: server_time.unwrap_or_else(|| connection.offset.server_time(now)),
-    })
+    Ok(Answer::new(
+        Reply::Renewed(results),
+        sent.unwrap_or(now),
+        server_time.unwrap_or_else(|| connection.offset.server_time(now)),
+    ))
 }
 
 /// Parts with the same script, mode, lease and longest lease can share a batch, if they are on the same server.
@@ -101,7 +101,7 @@ async fn renew_once(
     let call = calls_of(batch[0].target.spec).renew(batch, window);
     let requests: Vec<_> = batch
         .iter()
-        .map(|part| part.entry.requests.sending(sent, window.use_by))
+        .map(|part| part.entry.requests.sending_until(sent, window.use_by))
         .collect();
     let wait = || wait_command(&connection.server.config, until).into_iter().collect();
     let parse = |reply: &ScriptReply<'_>| {

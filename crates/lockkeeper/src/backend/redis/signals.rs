@@ -18,9 +18,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::connection::Connection;
 use super::reply::text;
 use super::server::Server;
+use crate::backend::recipes::message::Message;
 use crate::base::backoff::Backoff;
 use crate::base::task::spawn;
-use crate::engine::{Channel, Message, SignalChange, SignalTable};
+use crate::engine::{Channel, SignalChange, SignalTable};
 
 /// The maximum number of subscription changes in one pipeline.
 const MAX_BATCH: usize = 500;
@@ -243,7 +244,7 @@ impl PushState {
             PushKind::Message | PushKind::SMessage => {
                 let part = |index| push.data.get(index).and_then(text);
                 if let (Some(table), Some(name)) = (table.upgrade(), part(0)) {
-                    table.publish(name, &Message::parse(part(1).unwrap_or_default()));
+                    Message::parse(part(1).unwrap_or_default()).deliver(&table, name);
                 }
             }
             // After an unsolicited unsubscription the driver matches all later replies to the wrong requests.

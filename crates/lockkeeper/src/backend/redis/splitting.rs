@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::slot::{slot_of, slot_of_target};
+use super::steps::open_for;
 use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -32,7 +33,11 @@ pub(super) fn perform(engine: &dyn Engine, lane: Lane, step: Step, limit: Durati
         match step {
             Step::Renew(entries) => Ok(renew(call, &entries).await),
             Step::Acquire(step) => acquire(call, &step, limit).await,
-            Step::Release(step) => release(call, &split(&step.target), &step.owner).await,
+            Step::Release(step) => {
+                let mut answer = release(call, &split(&step.target), &step.owner).await?;
+                answer.open_for = open_for(&step, answer.stamp);
+                Ok(answer)
+            }
             _ => Err(StepError::none(Cause::Refused(
                 Refusal::CrossSlot,
                 "this operation needs all of its names in one cluster slot".to_owned(),
@@ -115,7 +120,7 @@ async fn acquire(call: SplitCall<'_>, step: &Acquire, limit: Duration) -> Result
     let may_hold_more = step.requests.is_open();
     let sent = call.now();
     // This stays unanswered if the future is dropped or the rollback fails, so the owner id is then revoked.
-    let in_flight = step.requests.sending(sent, 0);
+    let in_flight = step.requests.sending_until(sent, 0);
     let mut tokens = vec![0; step.target.members.len()];
     let mut server_time = u64::MAX;
     for index in 0..parts.len() {
@@ -134,7 +139,7 @@ async fn acquire(call: SplitCall<'_>, step: &Acquire, limit: Duration) -> Result
                     for (member, token) in members.iter().zip(granted) {
                         tokens[*member] = *token;
                     }
-                    server_time = server_time.min(answer.server_time);
+                    server_time = server_time.min(answer.stamp);
                     continue;
                 }
                 Reply::Acquired(Acquired::Granted { .. }) => continue,
@@ -155,11 +160,11 @@ async fn acquire(call: SplitCall<'_>, step: &Acquire, limit: Duration) -> Result
         return result;
     }
     in_flight.answered();
-    Ok(Answer {
-        reply: Reply::Acquired(Acquired::GrantedAll { tokens: tokens.into() }),
+    Ok(Answer::new(
+        Reply::Acquired(Acquired::GrantedAll { tokens: tokens.into() }),
         sent,
         server_time,
-    })
+    ))
 }
 
 /// Renews entries in all of their slots concurrently.
@@ -186,7 +191,7 @@ async fn renew(call: SplitCall<'_>, entries: &[Renew]) -> Answer {
         let renewed = match answer.and_then(Answer::of::<Vec<Renew>>) {
             Ok(answer) => {
                 sent = sent.min(answer.sent);
-                server_time = Some(server_time.unwrap_or(u64::MAX).min(answer.server_time));
+                server_time = Some(server_time.unwrap_or(u64::MAX).min(answer.stamp));
                 answer.reply
             }
             Err(error) => vec![Err(error); batch.len()],
@@ -199,11 +204,7 @@ async fn renew(call: SplitCall<'_>, entries: &[Renew]) -> Answer {
             }
         }
     }
-    Answer {
-        reply: Reply::Renewed(results),
-        sent,
-        server_time: server_time.unwrap_or(0),
-    }
+    Answer::new(Reply::Renewed(results), sent, server_time.unwrap_or(0))
 }
 
 /// Releases the parts concurrently. The answer has the earliest server time, so it is final only if all releases are.
@@ -220,7 +221,7 @@ async fn release(call: SplitCall<'_>, parts: &[SlotPart], owner: &Owner) -> Resu
             Err(error) if any_freed => return Err(StepError::possible(error.cause)),
             answer => answer?.of::<Release>()?,
         };
-        server_time = server_time.min(answer.server_time);
+        server_time = server_time.min(answer.stamp);
         match (&mut released, answer.reply) {
             (Released::Freed { receivers: total }, Released::Freed { receivers }) => *total += receivers,
             (_, Released::Freed { .. }) | (Released::NotThere, _) => {}
@@ -228,9 +229,5 @@ async fn release(call: SplitCall<'_>, parts: &[SlotPart], owner: &Owner) -> Resu
             _ => released = Released::NotThere,
         }
     }
-    Ok(Answer {
-        reply: Reply::Released(released),
-        sent,
-        server_time,
-    })
+    Ok(Answer::new(Reply::Released(released), sent, server_time))
 }

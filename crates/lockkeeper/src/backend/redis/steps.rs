@@ -1,5 +1,7 @@
 //! Runs the script of an acquire, a release or an operation, and parses its reply. The object builds the call.
 
+use std::time::Duration;
+
 use redis::Value;
 use tokio::time::Instant;
 
@@ -27,7 +29,7 @@ impl Window {
 
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
     if step.requests.is_retired() {
-        return Err(StepError::none(Cause::Late));
+        return Err(StepError::none(Cause::Revoked));
     }
     connection.check_one_server(&step.target).await?;
     let sent = connection.server.now();
@@ -37,7 +39,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     }
     let window = Window::of(connection, sent, until);
     let call = calls_of(step.target.spec).acquire(step, window)?;
-    let request = step.requests.sending(sent, window.use_by);
+    let request = step.requests.sending_until(sent, window.use_by);
     // `WAIT` comes last, because it blocks the commands behind it.
     let follow_ups = || {
         let record = quarantine.map(|_| Quarantine::read()).into_iter();
@@ -53,7 +55,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     let (answer, after) = result?;
     // A refusal needs no confirmation.
     if !matches!(answer.reply, Reply::Acquired(Acquired::Busy(_)))
-        && let Err(cause) = check_grant(connection, &after, answer.server_time)
+        && let Err(cause) = check_grant(connection, &after, answer.stamp)
     {
         step.requests.undo();
         return Err(StepError::possible(cause));
@@ -105,6 +107,12 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
     run(connection, &call, connection.server.now(), &parse).await
 }
 
+/// How long after a release at `server_time` an earlier request may still run, which is until its use-by time.
+pub(super) fn open_for(step: &Release, server_time: u64) -> Option<Duration> {
+    let use_by = step.unanswered.as_ref()?.open_until();
+    use_by.checked_sub(server_time.max(1)).map(Duration::from_micros)
+}
+
 pub(super) async fn force_release(connection: &Connection, target: &Target) -> Result<Answer, StepError> {
     let call = calls_of(target.spec).force_release(target)?;
     let parse = |reply: &ScriptReply<'_>| Some(Reply::ForceReleased(reply.status == Status::Done));
@@ -116,7 +124,7 @@ pub(super) async fn operate(connection: &Connection, step: &Operation, until: In
     let window = Window::of(connection, sent, until);
     let calls = calls_of(step.target.spec);
     let call = calls.operate(step, window)?;
-    let request = step.requests.sending(sent, window.use_by);
+    let request = step.requests.sending_until(sent, window.use_by);
     let parse = |reply: &ScriptReply<'_>| {
         let outcome = calls.outcome(step.action, reply.rest)?;
         (reply.status == Status::Done).then_some(Reply::Operated(outcome))
@@ -154,10 +162,6 @@ pub(super) async fn run_with(
     let server_time = reply.server_time;
     connection.offset.learn(server_time, sent, connection.server.now());
     reply.check()?;
-    let answer = Answer {
-        reply: parse(&reply).ok_or_else(not_understood)?,
-        sent,
-        server_time,
-    };
+    let answer = Answer::new(parse(&reply).ok_or_else(not_understood)?, sent, server_time);
     Ok((answer, after))
 }

@@ -22,7 +22,7 @@ use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
-use crate::engine::{Acquire, Acquired, Busy, Message, Released, RemovalNotice, Renewed, StepError};
+use crate::engine::{Acquire, Acquired, Busy, Released, RemovalNotice, Renewed, StepError};
 use crate::error::Effect;
 
 /// How long a repeated acquire gets the last result, without a request. This covers the retry after a signal.
@@ -275,8 +275,9 @@ impl Contender {
     }
 
     fn wake_waiter(&self) {
-        let channel = self.step.target.waiter_channel(self.step.owner.as_str());
-        self.engine.waiter_signals.publish(&channel, &Message::Number(0));
+        if let Some(waiter) = self.engine.waiter_signals.get(self.step.owner.as_str()) {
+            waiter.signal();
+        }
     }
 
     async fn renew(&mut self, lease: Duration, must_read: bool) -> Result<Renewed, StepError> {

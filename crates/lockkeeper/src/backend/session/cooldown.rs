@@ -11,6 +11,7 @@ use super::contender::{Contender, Standing};
 use super::snapshot::Role;
 use super::store::SessionFuture;
 use super::{SessionEngine, reply_of};
+use crate::base::lease::whole_milliseconds;
 use crate::base::task;
 use crate::engine::{Release, Released, StepError};
 
@@ -40,12 +41,17 @@ impl Contender {
 impl SessionEngine {
     /// Releases a job lock. Its period stays if the step has a cooldown that has not ended.
     pub(super) fn release_job(&self, step: Release) -> SessionFuture<'static, Released> {
-        let (engine, now_ms) = (self.shared(), self.time() / 1_000);
+        let engine = self.shared();
         let left_ms = step.cooldown.map_or(0, |cooldown| {
-            cooldown.until.saturating_sub(now_ms).min(cooldown.longest)
+            whole_milliseconds(
+                cooldown
+                    .arrived
+                    .plus(Duration::from_millis(cooldown.period))
+                    .since(self.now()),
+            )
         });
         let released = self.release(step.clone());
-        if step.cooldown.is_some_and(|cooldown| cooldown.longest == 0) {
+        if step.cooldown.is_some_and(|cooldown| cooldown.period == 0) {
             return released;
         }
         reply_of(task::run_on(&self.runtime, async move {

@@ -47,7 +47,7 @@ impl SessionEngine {
     }
 
     /// Ends the session, and makes every later step fail. Without a reply, the session expires after its timeout.
-    pub(super) async fn close(&self) {
+    pub(super) async fn end_session(&self) {
         let closed = (Err(StepError::not_sent("the keeper is closed")), Moment::MAX);
         let mut last_opening = self.last_opening.lock().await;
         let _ = self.closed.set(());

@@ -36,7 +36,6 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::runtime::Handle;
 use tokio::sync::{SetOnce, mpsc, oneshot, watch};
-use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
 use self::config::ConsensusConfig;
@@ -47,18 +46,16 @@ use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
+use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
 use crate::base::task;
 use crate::engine::diagnosis::Diagnosis;
 use crate::engine::{
-    Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, ObjectSpec, ProcessFuture,
-    ProcessList, ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalChange, SignalTable, Step, StepError,
-    StepFuture, Subscription, Target, Topic,
+    Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, ProcessFuture, ProcessList,
+    ProcessRequest, Release, Released, Renew, Renewed, Reply, ServerQueue, SignalTable, Step, StepError, StepFuture,
+    Subscription, Support, Target, Topic,
 };
 use crate::error::Error;
-
-/// The use-by time of every request. An answered release is always final here, so this is before any answer's time.
-const USE_BY: u64 = 1;
 
 type Contenders = HashMap<(Name, Owner), mpsc::UnboundedSender<ContenderStep>>;
 
@@ -82,7 +79,7 @@ pub(crate) struct SessionEngine {
     has_stored: AtomicBool,
     contenders: Mutex<Contenders>,
     record_writers: Mutex<RecordWriters>,
-    /// One channel for each waiter, which its contender signals.
+    /// The waiters by owner id. A contender wakes its waiter, whose next request gets the grant at once.
     waiter_signals: Arc<SignalTable>,
     /// One channel for each name that is observed, with a task that watches the name.
     name_signals: Arc<SignalTable>,
@@ -98,6 +95,10 @@ impl SessionEngine {
     ) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             this: Weak::clone(this),
+            name_signals: SignalTable::with_tasks(&runtime, {
+                let this = Weak::clone(this);
+                move |channel| Self::watch_name(this.upgrade(), channel).boxed()
+            }),
             ensemble,
             clock,
             runtime,
@@ -110,7 +111,6 @@ impl SessionEngine {
             contenders: Mutex::default(),
             record_writers: Mutex::default(),
             waiter_signals: Arc::new(SignalTable::new(|_| {})),
-            name_signals: Arc::new(name_signals(Weak::clone(this))),
         })
     }
 
@@ -120,11 +120,6 @@ impl SessionEngine {
 
     fn now(&self) -> Moment {
         Moment::of(&*self.clock)
-    }
-
-    /// The time of an answer in microseconds. The servers report none, so it is local and must never be stored.
-    fn time(&self) -> u64 {
-        self.now().as_nanos() / 1_000 + USE_BY + 1
     }
 
     fn contenders(&self) -> MutexGuard<'_, Contenders> {
@@ -160,7 +155,7 @@ impl SessionEngine {
     }
 
     async fn acquire(&self, step: Acquire) -> Result<Acquired, StepError> {
-        let request = step.requests.sending(self.now(), USE_BY);
+        let request = step.requests.sending(self.now());
         let (sender, reply) = oneshot::channel();
         let start = || {
             let (sender, steps) = mpsc::unbounded_channel();
@@ -232,11 +227,13 @@ impl SessionEngine {
     }
 
     /// Signals each change of the channel's name, until the task is aborted.
-    async fn watch_name(self: Arc<Self>, channel: Arc<Channel>) {
-        let Ok(name) = Name::new(channel.name()) else { return };
+    async fn watch_name(this: Option<Arc<Self>>, channel: Arc<Channel>) {
+        let (Some(this), Ok(name)) = (this, Name::new(channel.name())) else {
+            return;
+        };
         loop {
             let changed = async {
-                let session = self.start(async |engine| engine.session().await).await?;
+                let session = this.start(async |engine| engine.session().await).await?;
                 let seen = session.read(&name).await?;
                 // Subscribers read after this signal, and the watch covers every later change.
                 channel.set_live(true);
@@ -249,24 +246,6 @@ impl SessionEngine {
             }
         }
     }
-}
-
-/// A table that watches each name for as long as it has subscribers.
-fn name_signals(engine: Weak<SessionEngine>) -> SignalTable {
-    let tasks = Mutex::<HashMap<Arc<str>, AbortHandle>>::default();
-    SignalTable::new(move |change| {
-        let mut tasks = tasks.lock().unwrap_or_else(PoisonError::into_inner);
-        match (change, engine.upgrade()) {
-            (SignalChange::First(channel), Some(engine)) => {
-                let task = engine
-                    .runtime
-                    .spawn(engine.shared().watch_name(Arc::clone(&channel)).boxed());
-                tasks.insert(Arc::clone(channel.name()), task.abort_handle());
-            }
-            (SignalChange::First(_), None) => {}
-            (SignalChange::Last(channel), _) => tasks.remove(channel.name()).iter().for_each(AbortHandle::abort),
-        }
-    })
 }
 
 fn reply_of<T: Send + 'static>(reply: oneshot::Receiver<Result<T, StepError>>) -> SessionFuture<'static, T> {
@@ -298,24 +277,25 @@ impl Engine for SessionEngine {
 
     fn perform(&self, lane: Lane, step: Step, limit: Duration) -> StepFuture<'_> {
         let sent = self.now();
-        let answer = move |reply| Answer {
-            reply,
-            sent,
-            server_time: self.time(),
-        };
+        // Each contender finishes its requests before it releases, so an answered release is always final.
+        let answer = move |reply| Answer::new(reply, sent, 0);
         self.reply(lane, step, limit).map_ok(answer).boxed()
     }
 
-    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a> {
         let prefix = pattern
+            .as_str()
             .split(['*', '?', '[', '\\'])
             .next()
             .unwrap_or_default()
             .to_owned();
-        self.within(
-            limit,
-            self.start(async move |engine| engine.access().await?.list(&prefix, cursor).await),
-        )
+        let page = self.start(async move |engine| {
+            let (mut names, next) = engine.access().await?.list(&prefix, cursor).await?;
+            // These are the records of processes.
+            names.retain(|name| !(name.starts_with("lockkeeper_") && name.contains(':')));
+            Ok((names, next))
+        });
+        self.within(limit, page)
     }
 
     fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
@@ -329,36 +309,48 @@ impl Engine for SessionEngine {
     }
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
-        let name = match topic {
-            Topic::Change { member, waiter: None } => target.name_of(*member),
-            _ => {
-                let subscription = self.waiter_signals.subscribe(&target.channel_of(topic));
+        match topic {
+            Topic::Change {
+                waiter: Some(owner), ..
+            } => {
+                let subscription = self.waiter_signals.subscribe(owner.as_str());
                 subscription.channel().set_live(true);
-                return subscription;
+                subscription
             }
+            Topic::Change { member, .. } => self.name_signals.subscribe(target.name_of(*member).as_str()),
+            Topic::Handoff { process } => self.waiter_signals.subscribe(process),
+        }
+    }
+
+    fn support(&self, target: &Target) -> Support {
+        let spec = target.spec;
+        let refusal = match spec.kind {
+            _ if spec.layout == Layout::Plain => Some("the plain layout is a format of Redis; leave the layout unset"),
+            ObjectKind::FencedMutex => {
+                Some("it shares tokens with Redisson; use an ordinary mutex, which has tokens too")
+            }
+            ObjectKind::CountingSemaphore => {
+                Some("its permits belong to no session; use a semaphore with leased permits")
+            }
+            _ => None,
         };
-        self.name_signals.subscribe(&name.as_str().into())
-    }
-
-    fn supports(&self, spec: &ObjectSpec) -> Result<(), &'static str> {
-        Err(match spec.kind {
-            _ if spec.layout == Layout::Plain => "the plain layout is a format of Redis; leave the layout unset",
-            ObjectKind::FencedMutex => "it shares tokens with Redisson; use an ordinary mutex, which has tokens too",
-            ObjectKind::CountingSemaphore => "its permits belong to no session; use a semaphore with leased permits",
-            _ => return Ok(()),
-        })
-    }
-
-    fn has_sessions(&self) -> bool {
-        true
+        Support {
+            refusal,
+            // A grant has only one token.
+            hands_off_locally: false,
+            server_queue: ServerQueue::Session,
+            hands_off_remotely: false,
+            renewal_group: 0,
+        }
     }
 
     fn diagnose(&self) -> SessionFuture<'_, Vec<Diagnosis>> {
         task::request_on(&self.runtime, self.shared().diagnose_members())
     }
 
-    fn close_session(&self) -> BoxFuture<'_, ()> {
-        self.close().boxed()
+    fn close(&self) -> Option<BoxFuture<'static, ()>> {
+        let engine = self.shared();
+        Some(Box::pin(async move { engine.end_session().await }))
     }
 
     fn failovers(&self) -> Option<watch::Receiver<u64>> {

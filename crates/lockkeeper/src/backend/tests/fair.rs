@@ -14,7 +14,7 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Engine, FAIR_MUTEX, ForceRelease, HandoffMessage, Inspect, Inspection, Lane, Release, Released,
+    Acquire, Acquired, Engine, FAIR_MUTEX, ForceRelease, Inspect, Inspection, Lane, Notice, Release, Released,
     Subscription, Target, Topic, TypedStep, Waiting,
 };
 
@@ -251,8 +251,8 @@ async fn a_release_hands_off_to_the_head_alone(engine: Arc<dyn Engine>) {
     let queue = FairQueueStage::on(engine);
     let waiters = queue.held_with([100, 200, 300]).await;
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 0 });
-    let arrived = async || waiters[0].channel().next_handoff().ok_or("no message");
-    let HandoffMessage::Granted(to, grant) = wait_until("a hand-off", Duration::from_secs(10), arrived).await else {
+    let arrived = async || waiters[0].channel().next_notice().ok_or("no message");
+    let Notice::Granted(to, grant) = wait_until("a hand-off", Duration::from_secs(10), arrived).await else {
         panic!("not a grant");
     };
     assert_eq!((to, whole_milliseconds(grant.life)), (owner(100), HANDOFF_TTL));

@@ -14,7 +14,7 @@ use super::state::{DispatcherPause, DispatcherStep, QueueState};
 use super::waiter::LocalWaiter;
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
-use crate::engine::{HandoffMessage, Lane, MAX_YIELD_US, Seen, Subscription, Topic};
+use crate::engine::{Lane, MAX_YIELD_US, Notice, Seen, Subscription, Topic};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant, Request};
 use crate::service::hold::Hold;
 use crate::service::lock;
@@ -225,23 +225,23 @@ impl Dispatcher {
         };
         // Read the count first, so that a later message ends the next pause.
         self.handoffs_seen = channel.count();
-        let apply = |message: HandoffMessage| self.queue.update(|state| state.handoff_message(message, now));
-        std::iter::from_fn(|| channel.next_handoff()).find_map(apply)
+        let apply = |message: Notice| self.queue.update(|state| state.apply_notice(message, now));
+        std::iter::from_fn(|| channel.next_notice()).find_map(apply)
     }
 
     /// Subscribes, and waits briefly for the confirmation.
     async fn subscribe(&mut self, topic: Topic) {
         let (core, target) = (&self.queue.core, &self.queue.target);
-        if target.hands_off_remotely() && core.engine.hands_off() && self.handoff_subscription.is_none() {
+        if target.hands_off_remotely() && self.handoff_subscription.is_none() {
             let process = core.owners.process();
             let subscription = core.engine.subscribe(target, &Topic::Handoff { process });
             // Earlier messages were for waiters that have left.
-            while subscription.channel().next_handoff().is_some() {}
+            while subscription.channel().next_notice().is_some() {}
             self.handoff_subscription = Some(subscription);
         }
-        if target.wakes_each_waiter() && !target.in_session {
+        if target.queues_each_caller() {
             let enqueued = lock(&self.queue.state).entry_confirmed_at();
-            self.position = enqueued.map(|server_time| PollPosition::new(&self.queue, server_time));
+            self.position = enqueued.map(|stamp| PollPosition::new(&self.queue, stamp));
         }
         let subscription = core.engine.subscribe(target, &topic);
         tokio::select! {

@@ -117,13 +117,13 @@ impl WaitQueue {
         let waits = request.budget != Budget::Try;
         let mut attempt = Attempt::new(core, &self.target, request, 1);
         // For a mutex, the dispatcher requests the queue entry later, once it has subscribed.
-        if waits && !self.target.hands_off_locally() {
+        if waits && (self.target.keeps_entries() || !self.target.hands_off_locally()) {
             attempt.request_entry(settings, started);
         }
         if waits
-            && self.target.wakes_each_waiter()
+            && self.target.queues_each_caller()
             && request.polling.is_none()
-            && core.engine.hands_off()
+            && self.target.support.hands_off_remotely
             && self.shared().poll_order.allows_handoff()
         {
             attempt.accept_fair_handoff(settings);

@@ -21,7 +21,7 @@ const CALLERS_PER_FREE_LOCK: u32 = 32;
 /// The subscribed waiters of one process for one fair mutex.
 #[derive(Debug, Default)]
 pub(super) struct PollOrder {
-    /// Their private queues, by the server time of their enqueuing and their serial number.
+    /// Their private queues, by the stamp of their enqueuing and their serial number.
     waiters: Mutex<BTreeMap<(u64, Option<u64>), Arc<WaitQueue>>>,
     callers: AtomicU32,
 }
@@ -42,10 +42,10 @@ pub(super) struct PollPosition {
 }
 
 impl PollPosition {
-    /// Adds the waiter of a private queue, which the server enqueued at `server_time`.
-    pub(super) fn new(queue: &Arc<WaitQueue>, server_time: u64) -> Self {
+    /// Adds the waiter of a private queue, whose entry has this stamp.
+    pub(super) fn new(queue: &Arc<WaitQueue>, stamp: u64) -> Self {
         let shared = queue.shared();
-        let (key, next_poll) = ((server_time, queue.key.caller), FIRST_POLL_DELAY);
+        let (key, next_poll) = ((stamp, queue.key.caller), FIRST_POLL_DELAY);
         lock(&shared.poll_order.waiters).insert(key, Arc::clone(queue));
         Self { shared, key, next_poll }
     }

@@ -91,11 +91,6 @@ impl Core {
             self.adapted(Target::of_members(key.spec, key.name.clone(), names))
         })
     }
-
-    fn adapted(&self, mut target: Target) -> Arc<Target> {
-        target.in_session = self.engine.has_sessions();
-        Arc::new(target)
-    }
 }
 
 impl WaitQueue {

@@ -37,7 +37,7 @@ impl WaitQueue {
         let released = match answer {
             Ok(answer) => {
                 self.released(Some(answer.reply));
-                if hold.grant.attempt.step.requests.open_after(&answer).is_some() {
+                if answer.open_for.is_some() {
                     self.revoke_hold(hold);
                 }
                 answer.reply
@@ -183,15 +183,18 @@ impl Revocation {
     /// Sends the release once. Returns when to repeat it, or `None` if the result is final.
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
         let (core, limit) = (&self.queue.core, self.queue.core.settings.response_limit);
+        self.release.unanswered = self.requests.if_open();
         let pause = match send_release(core, Lane::Background, self.release.clone(), limit).await {
             Ok(answer) => {
                 self.report(Some(match answer.reply {
                     Released::NotThere if self.may_have_released => Released::Unclear,
                     released => released,
                 }));
-                let until_final = self.requests.open_after(&answer)?;
-                // A late request usually arrives soon. So repeat early and often, and once more after its use-by time.
-                (until_final + Duration::from_millis(1)).min(backoff.next())
+                // A late request usually arrives soon. So repeat early and often, and once more when none can run.
+                answer
+                    .open_for?
+                    .saturating_add(Duration::from_millis(1))
+                    .min(backoff.next())
             }
             Err(error) => {
                 self.may_have_released |= error.effect == Effect::Possible;

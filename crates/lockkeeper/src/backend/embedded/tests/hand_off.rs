@@ -7,8 +7,7 @@ use super::steps::Stage;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::{
-    Acquire, Acquired, Busy, FAIR_MUTEX, HandoffMessage, MUTEX, PLAIN_MUTEX, Release, Released, Subscription, Target,
-    Waiting,
+    Acquire, Acquired, Busy, FAIR_MUTEX, MUTEX, Notice, PLAIN_MUTEX, Release, Released, Subscription, Target, Waiting,
 };
 
 const LEASE: u64 = 30_000;
@@ -29,19 +28,19 @@ struct WaitingProcess {
     ears: Vec<Subscription>,
 }
 
-fn retry_after(milliseconds: u64) -> HandoffMessage {
-    HandoffMessage::RetryAfter(Duration::from_millis(milliseconds))
+fn retry_after(milliseconds: u64) -> Notice {
+    Notice::RetryAfter(Duration::from_millis(milliseconds))
 }
 
 impl WaitingProcess {
     /// The messages on its process channel, oldest first.
-    fn messages(&self) -> Vec<HandoffMessage> {
+    fn messages(&self) -> Vec<Notice> {
         let channel = self.ears[0].channel();
-        std::iter::from_fn(|| channel.next_handoff()).collect()
+        std::iter::from_fn(|| channel.next_notice()).collect()
     }
 
     fn has_the_lock(&self) -> bool {
-        matches!(self.messages().last(), Some(HandoffMessage::Granted(..)))
+        matches!(self.messages().last(), Some(Notice::Granted(..)))
     }
 }
 
@@ -56,7 +55,7 @@ impl Scene {
     fn process(&self) -> WaitingProcess {
         let owner = OwnerSource::new().next();
         let target = &self.target;
-        let channels = [target.process_channel(owner.process()), Arc::clone(&target.channel)];
+        let channels = [target.process_channel(owner.process()), target.channel().to_owned()];
         WaitingProcess {
             owner,
             ears: channels.map(|channel| self.stage.engine.listen(&channel)).into(),
@@ -129,7 +128,7 @@ fn a_release_hands_off_to_the_head_and_schedules_the_next_waiter() {
     assert_eq!(scene.release(&holder, false), Released::Freed { receivers: 0 });
 
     let messages = first.messages();
-    let [HandoffMessage::Granted(owner, reported)] = &*messages else {
+    let [Notice::Granted(owner, reported)] = &*messages else {
         panic!("{messages:?}")
     };
     assert_eq!(owner, &first.owner);
@@ -211,7 +210,7 @@ fn turns_of_others(scene: &Scene, turns: usize) -> Vec<usize> {
 #[test]
 fn outside_subscribers_get_a_turn_however_long_the_holds_are() {
     let scene = Scene::new();
-    let java = scene.stage.engine.listen(&scene.target.channel);
+    let java = scene.stage.engine.listen(scene.target.channel());
     let free = turns_of_others(&scene, 12);
     assert!(
         free.len() >= 4 && free.len() <= 6,
@@ -317,7 +316,7 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
         assert_eq!(hold_and_return(41), Acquired::Busy(Busy::until(Some(10))));
         assert!(matches!(hold_and_return(10), Acquired::Granted { .. }));
         assert!(matches!(hold_and_return(210), Acquired::Granted { .. }));
-        assert_eq!(scene.stage.engine.text(&scene.target.yield_key), None);
+        assert_eq!(scene.stage.engine.text(scene.target.yield_key()), None);
     }
 }
 
@@ -330,13 +329,13 @@ fn a_clock_that_steps_back_starves_nobody() {
     let now = scene.stage.engine.server_time(scene.stage.engine.settle());
     let ahead = now + 3_600_000_000;
     let record = super::Foreign::Text(format!("{ahead} {ahead}"));
-    scene.stage.engine.put_foreign(&scene.target.yield_key, record, None);
+    scene.stage.engine.put_foreign(scene.target.yield_key(), record, None);
     scene.enqueue(&first);
     scene.release(&holder, false);
     assert!(first.has_the_lock(), "the record of the future does not count");
     scene.stage.pass(LONG_TURN);
     scene.enqueue(&second);
-    let java = scene.stage.engine.listen(&scene.target.channel);
+    let java = scene.stage.engine.listen(scene.target.channel());
     scene.release(&first, false);
     assert_eq!(java.channel().messages(), 1);
 }

@@ -83,7 +83,7 @@ fn a_refused_caller_releases_its_members_and_wakes_their_waiters() {
     stage.release(&one("b"), &owner).unwrap();
     let other = stage.owner();
     stage.acquire(&one("b"), &other, 1000, 1).unwrap();
-    let heard = stage.engine.listen(&one("a").channel);
+    let heard = stage.engine.listen(one("a").channel());
     let before = heard.channel().count();
     assert!(matches!(
         stage.acquire(&both, &owner, 1000, 1),
@@ -136,7 +136,7 @@ fn another_kind_or_a_used_up_token_changes_nothing() {
     stage.release(&one("a"), &other).unwrap();
 
     let end = ((1_u64 << 53) - 1).to_string();
-    let floor = one("c").peer_token_key.clone();
+    let floor = one("c").peer_token_key().to_owned();
     stage.engine.put_foreign(&floor, Foreign::Text(end), None);
     let refused = stage.acquire(&all, &owner, 1000, 1).unwrap_err();
     assert!(matches!(refused.cause, Cause::Refused(Refusal::TokenExhausted, _)));
@@ -176,7 +176,7 @@ fn a_release_frees_the_remaining_members_and_reports_the_loss() {
     stage.release(&one("a"), &owner).unwrap();
     let other = stage.owner();
     stage.acquire(&one("a"), &other, 1000, 1).unwrap();
-    let heard = ["b", "c"].map(|name| stage.engine.listen(&one(name).channel));
+    let heard = ["b", "c"].map(|name| stage.engine.listen(one(name).channel()));
     let before = heard.each_ref().map(|one| one.channel().count());
     assert_eq!(stage.release(&all, &owner), Ok(Released::NotThere));
     assert_eq!(

@@ -257,7 +257,7 @@ fn the_intent_of_a_dead_writer_expires() {
 fn a_writer_that_gives_up_withdraws_its_intent_and_wakes_readers() {
     let stage = Stage::new();
     let (read, write) = sides("a");
-    let heard = stage.engine.listen(&read.channel);
+    let heard = stage.engine.listen(read.channel());
     let count = || heard.channel().count();
     let (reader, one, two) = (stage.owner(), stage.writer(), stage.writer());
     stage.ask(asking(&read, &reader, 60_000, None));
@@ -347,7 +347,7 @@ fn a_reader_with_priority_ignores_intents_once_the_lock_is_free() {
 fn a_writer_becomes_a_reader_in_one_step() {
     let stage = Stage::new();
     let (read, write) = sides("a");
-    let heard = stage.engine.listen(&read.channel);
+    let heard = stage.engine.listen(read.channel());
     let writer = stage.writer();
     stage.ask(asking(&write, &writer, 30_000, None));
     stage.pass(1_000);
@@ -406,7 +406,7 @@ fn the_only_live_reader_becomes_the_writer_in_one_step() {
 fn each_side_is_freed_by_force_alone() {
     let stage = Stage::new();
     let (read, write) = sides("a");
-    let heard = stage.engine.listen(&read.channel);
+    let heard = stage.engine.listen(read.channel());
     assert_eq!(stage.force_release(&read), Ok(false));
     stage.ask(asking(&read, &stage.owner(), 1_000, None));
     assert_eq!(stage.force_release(&write), Ok(false));

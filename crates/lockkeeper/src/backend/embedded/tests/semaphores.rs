@@ -44,7 +44,7 @@ impl Stage {
     /// The server's time, in microseconds.
     fn now(&self) -> u64 {
         let step = Inspect(self.target.name.clone());
-        self.engine.perform_now(step).unwrap().server_time
+        self.engine.perform_now(step).unwrap().stamp
     }
 
     fn reply<S: TypedStep>(&self, step: S) -> Result<S::Reply, StepError> {
@@ -133,7 +133,7 @@ fn add(permits: i64) -> Action {
 #[test]
 fn leased_permits_go_as_redissons_do() {
     let stage = Stage::new(&SEMAPHORE);
-    let channel = stage.engine.listen(&stage.target.channel);
+    let channel = stage.engine.listen(stage.target.channel());
     let said = || channel.channel().last_message();
     assert_eq!(stage.operate(set(3)), 1);
     assert_eq!(said(), Some(3));
@@ -341,7 +341,7 @@ fn a_waiter_learns_how_a_latch_ended_since_its_last_poll() {
 #[test]
 fn a_latch_publishes_zero_only_when_it_opens() {
     let stage = Stage::new(&LATCH);
-    let channel = stage.engine.listen(&stage.target.channel);
+    let channel = stage.engine.listen(stage.target.channel());
     let heard = || (channel.channel().messages(), channel.channel().last_message());
     stage.operate(Action::CountDown);
     stage.operate(Action::RemoveLatch);

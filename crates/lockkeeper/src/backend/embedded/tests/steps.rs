@@ -222,7 +222,7 @@ fn the_record_outlives_the_lease_by_ten_minutes() {
     let stage = Stage::new();
     let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
     stage.granted(&target, &owner, 5000, 1);
-    let life = |stage: &Stage| stage.engine.ttls()[&target.token_key];
+    let life = |stage: &Stage| stage.engine.ttls()[target.token_key()];
     assert_eq!(life(&stage), Some(605_000));
     stage.pass(1000);
     let quiet = renewal(&target, &owner, 5000, 5000);
@@ -242,7 +242,7 @@ fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
     let stage = Stage::new();
     let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
     let (first, _) = stage.granted(&target, &owner, 5000, 1);
-    stage.engine.remove_key(&target.token_key);
+    stage.engine.remove_key(target.token_key());
     stage.pass(1);
     let (again, _) = stage.granted(&target, &owner, 5000, 1);
     assert_eq!(again, first + 1000);
@@ -254,17 +254,17 @@ fn redissons_token_is_a_floor_raised_where_it_exists_and_never_made() {
     let stage = Stage::new();
     let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
     stage.granted(&target, &owner, 1000, 1);
-    assert_eq!(stage.engine.text(&target.peer_token_key), None);
+    assert_eq!(stage.engine.text(target.peer_token_key()), None);
     stage.release(&target, &owner).unwrap();
 
     let ahead = EPOCH + 1_000_000_000;
     stage
         .engine
-        .put_foreign(&target.peer_token_key, Foreign::Text(ahead.to_string()), None);
+        .put_foreign(target.peer_token_key(), Foreign::Text(ahead.to_string()), None);
     assert_eq!(stage.granted(&target, &owner, 1000, 10), (ahead + 1, 10));
     let raised = (ahead + 10).to_string();
-    assert_eq!(stage.engine.text(&target.peer_token_key), Some(raised));
-    assert_eq!(stage.engine.ttls()[&target.peer_token_key], None);
+    assert_eq!(stage.engine.text(target.peer_token_key()), Some(raised));
+    assert_eq!(stage.engine.ttls()[target.peer_token_key()], None);
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn tokens_end_below_two_to_the_53rd_with_nothing_changed() {
     let put = |text: String| {
         stage
             .engine
-            .put_foreign(&target.peer_token_key, Foreign::Text(text), None);
+            .put_foreign(target.peer_token_key(), Foreign::Text(text), None);
     };
     put((last - 5).to_string());
     assert!(is_exhausted(&stage.acquire(&target, &owner, 1000, 6).unwrap_err()));
@@ -292,7 +292,7 @@ fn tokens_end_below_two_to_the_53rd_with_nothing_changed() {
         "18446744073709551616",
         "",
     ] {
-        stage.engine.remove_key(&target.token_key);
+        stage.engine.remove_key(target.token_key());
         put(no_token.to_owned());
         assert!(
             is_exhausted(&stage.acquire(&target, &owner, 1000, 1).unwrap_err()),
@@ -394,8 +394,8 @@ fn a_release_takes_nothing_from_a_second_owner() {
 fn a_release_signals_only_its_subscribers() {
     let stage = Stage::new();
     let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
-    let subscriptions = [0, 1].map(|_| stage.engine.listen(&target.channel));
-    let other = stage.engine.listen(&self::target(Layout::Plain, "a").channel);
+    let subscriptions = [0, 1].map(|_| stage.engine.listen(target.channel()));
+    let other = stage.engine.listen(self::target(Layout::Plain, "a").channel());
     let count = || subscriptions[0].channel().count();
     assert!(subscriptions[0].channel().is_live());
     let before = (count(), other.channel().count());
@@ -482,7 +482,7 @@ fn inspection_reports_the_higher_of_both_tokens() {
     let put = |text: &str| {
         stage
             .engine
-            .put_foreign(&target.peer_token_key, Foreign::Text(text.to_owned()), None);
+            .put_foreign(target.peer_token_key(), Foreign::Text(text.to_owned()), None);
     };
     put("7");
     assert_eq!(stage.inspect(&target).token.map(Token::get), Some(7));
@@ -503,7 +503,7 @@ fn an_answer_carries_its_times_and_settles_its_request() {
         ..Acquire::new(&target(Layout::Redisson, "a"), &stage.owner(), 1000)
     });
     let answer = answer.unwrap();
-    assert_eq!(answer.server_time, EPOCH + 250_000);
+    assert_eq!(answer.stamp, EPOCH + 250_000);
     assert_eq!(requests.first_sent(), Some(answer.sent));
     assert_eq!(requests.open_until(), 0);
     assert_eq!(stage.engine.round_trips(), 1);

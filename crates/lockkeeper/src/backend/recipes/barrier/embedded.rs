@@ -87,7 +87,7 @@ impl BarrierContext<'_, '_> {
         self.extend_lease(lease);
         if self.time_left() < before {
             // This lease expires first, so the other participants must poll sooner than they planned.
-            self.store.publish(&self.target.channel, 0);
+            self.store.publish(self.target.channel(), 0);
         }
         if !is_last {
             return self.waiting_state(seat);
@@ -212,7 +212,7 @@ impl BarrierContext<'_, '_> {
         barrier.broken = broken;
         barrier.acting = None;
         self.store.remove(&self.leases_key);
-        self.store.publish(&self.target.channel, 0);
+        self.store.publish(self.target.channel(), 0);
     }
 
     /// The number of participants in the current round.

@@ -55,7 +55,7 @@ impl Calls for BarrierSteps {
         };
         let (target, id) = (&*step.target, &step.idempotency_key);
         let (participants, seat) = (target.barrier_parties_key(), target.result_key(id));
-        let keys = &[target.key(), &participants, &target.channel, &seat];
+        let keys = &[target.key(), &participants, target.channel(), &seat];
         Ok(match action {
             BarrierAction::Arrive { parties, lease, acts } => {
                 ARRIVE.call(keys, &[id, &lease, &window, &parties, &acts])

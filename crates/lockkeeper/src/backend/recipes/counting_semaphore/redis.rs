@@ -25,7 +25,7 @@ impl Calls for CountingSemaphoreSteps {
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
-        let keys = [&*step.target.channel, &step.target.result_key(&step.owner)];
+        let keys = [step.target.channel(), &step.target.result_key(&step.owner)];
         Ok(counter_call(&RELEASE, &step.target, &keys, &[]))
     }
 

@@ -24,7 +24,7 @@ impl Steps for ElectionSteps {
                 (owner, candidate),
             ];
             store.update(target.key(), Value::hash(&fields));
-            store.publish(&target.channel, TERM_STARTED);
+            store.publish(target.channel(), TERM_STARTED);
         }
         store.extend(target.key(), step.lease);
         Ok(granted)
@@ -51,5 +51,5 @@ impl Steps for ElectionSteps {
 /// Ends the term, and returns the number of subscribers that were notified.
 fn end_term(store: &mut Store<'_>, target: &Target) -> u64 {
     store.remove(target.key());
-    store.publish(&target.channel, TERM_ENDED)
+    store.publish(target.channel(), TERM_ENDED)
 }

@@ -20,14 +20,14 @@ impl Calls for ElectionSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let candidate = step.candidate.as_deref().unwrap_or_default();
-        Ok(grant_call(&ACQUIRE, step, window, &[&step.target.channel], &candidate))
+        Ok(grant_call(&ACQUIRE, step, window, &[step.target.channel()], &candidate))
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
-        Ok(RELEASE.call(&[step.target.key(), &step.target.channel], &[&step.owner]))
+        Ok(RELEASE.call(&[step.target.key(), step.target.channel()], &[&step.owner]))
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
-        Ok(FORCE_RELEASE.call(&[target.key(), &target.channel], &[]))
+        Ok(FORCE_RELEASE.call(&[target.key(), target.channel()], &[]))
     }
 }

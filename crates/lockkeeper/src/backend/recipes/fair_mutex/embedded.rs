@@ -2,11 +2,12 @@
 
 use super::FairMutexSteps;
 use super::queue::{FAIR_POLL_INTERVAL, FairQueue, WOKEN_TTL, handoff_ttl, process_of};
+use crate::backend::recipes::message::Message;
 use crate::backend::recipes::mutex::{self, HeldBy, MutexSteps};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, token};
 use crate::base::owner::Owner;
-use crate::engine::{Acquire, Acquired, Busy, Message, Release, Released, Renew, Renewed, StepError, Target};
+use crate::engine::{Acquire, Acquired, Busy, Release, Released, Renew, Renewed, StepError, Target};
 
 impl Steps for FairMutexSteps {
     /// Grants the mutex to the head of the queue, or enqueues the caller. A caller that does not wait neither enqueues
@@ -89,13 +90,13 @@ fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
     // Waiters of other mutexes need a free lock. The lock still exists only if another client added a field.
     let obstacles = [
         target.key(),
-        &target.peer_token_key,
-        &target.queue_key,
-        &target.yield_key,
+        target.peer_token_key(),
+        target.queue_key(),
+        target.yield_key(),
         &woken,
     ];
     if obstacles.iter().any(|key| store.get(key).is_some())
-        || store.subscribers(&target.channel) > 0
+        || store.subscribers(target.channel()) > 0
         || store.subscribers(&channel) == 0
     {
         return None;

@@ -72,7 +72,7 @@ pub(super) fn handoff_ttl(waiter: &str) -> Option<u64> {
 pub(super) struct FairQueue<'a, 'b> {
     pub(super) store: &'a mut Store<'b>,
     pub(super) target: &'a Target,
-    waiters: String,
+    waiters: &'a str,
     timeouts: String,
     now: i64,
     /// Whether this step has removed a head.
@@ -92,12 +92,12 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     }
 
     pub(super) fn check_kinds(&mut self) -> Result<(), StepError> {
-        self.store.check_kind(&self.waiters, "list")?;
+        self.store.check_kind(self.waiters, "list")?;
         self.store.check_kind(&self.timeouts, "zset").map(drop)
     }
 
     pub(super) fn at(&mut self, position: usize) -> Option<String> {
-        self.store.list(&self.waiters)?.get(position).cloned()
+        self.store.list(self.waiters)?.get(position).cloned()
     }
 
     pub(super) fn timeout(&mut self, waiter: &str) -> Option<i64> {
@@ -120,21 +120,21 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     }
 
     pub(super) fn len(&mut self) -> usize {
-        self.store.list(&self.waiters).map_or(0, |waiters| waiters.len())
+        self.store.list(self.waiters).map_or(0, |waiters| waiters.len())
     }
 
     /// The last waiter, its timeout, and whether it is one of ours.
     fn tail(&mut self) -> Option<(String, i64, bool)> {
-        let tail = self.store.list(&self.waiters)?.back()?.clone();
+        let tail = self.store.list(self.waiters)?.back()?.clone();
         Some((tail.clone(), self.timeout(&tail)?, process_of(&tail).is_some()))
     }
 
     /// Appends a waiter. As in Redisson, its timeout is no earlier than its predecessor's, and the keys have no expiry.
     fn append(&mut self, owner: &str, grace: i64, lock_left: i64) {
         let (_, inherited, is_ours) = self.tail().unwrap_or_default();
-        match self.store.list(&self.waiters) {
+        match self.store.list(self.waiters) {
             Some(waiters) => waiters.push_back(owner.into()),
-            None => self.store.update(&self.waiters, Value::List([owner.into()].into())),
+            None => self.store.update(self.waiters, Value::List([owner.into()].into())),
         }
         let earliest = inherited - self.now + if is_ours { 0 } else { grace };
         self.extend(owner, earliest.max(lock_left + grace));
@@ -144,7 +144,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     pub(super) fn enqueue(&mut self, owner: &str, grace: i64, lock_left: i64) {
         let has_timeout = self.timeout(owner).is_some();
         let timeouts = self.store.scores(&self.timeouts).map_or(0, |scores| scores.len());
-        let is_queued = match self.store.list(&self.waiters) {
+        let is_queued = match self.store.list(self.waiters) {
             Some(waiters) if waiters.len() == timeouts => has_timeout,
             // The two keys differ only if one was evicted or deleted.
             waiters => waiters.is_some_and(|all| all.iter().take(MAX_QUEUE_LEN).any(|waiter| waiter == owner)),
@@ -162,14 +162,14 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     /// Removes a waiter if it has a timeout or is the head.
     pub(super) fn remove(&mut self, owner: &str) {
         let had_timeout = self.store.remove_score(&self.timeouts, owner).is_some();
-        if let Some(waiters) = self.store.list(&self.waiters)
+        if let Some(waiters) = self.store.list(self.waiters)
             && let Some(position) = waiters.iter().position(|waiter| waiter == owner)
             && (had_timeout || position == 0)
         {
             waiters.remove(position);
             self.has_new_head |= position == 0;
             if waiters.is_empty() {
-                self.store.remove(&self.waiters);
+                self.store.remove(self.waiters);
             }
         }
     }
@@ -226,7 +226,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
 
     /// The wake-up record of a waiter's process: a deadline in server time, or empty after a hand-off.
     pub(super) fn woken_key(&self, waiter: &str) -> Option<String> {
-        Some(format!("{}:woken:{}", self.target.queue_key, process_of(waiter)?))
+        Some(format!("{}:woken:{}", self.target.queue_key(), process_of(waiter)?))
     }
 
     /// Requires a request from a waiter's process within `grace`. An earlier deadline is kept.

@@ -20,7 +20,7 @@ impl Calls for FairMutexSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
         let (queue, timeouts) = (target.fair_queue_key(), target.timeout_key());
-        let keys = [&*queue, &timeouts, &target.channel, &target.queue_key];
+        let keys = [queue, &timeouts, target.channel(), target.queue_key()];
         let grace = step.waiting.map_or(0, |waiting| waiting.grace.max(1));
         Ok(grant_call(&ACQUIRE, step, window, &keys, &grace))
     }
@@ -28,13 +28,13 @@ impl Calls for FairMutexSteps {
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
         let (queue, timeouts) = (target.fair_queue_key(), target.timeout_key());
-        let common = [target.key(), &target.token_key, &target.peer_token_key];
+        let common = [target.key(), target.token_key(), target.peer_token_key()];
         let keys = [
-            &*queue,
+            queue,
             &timeouts,
-            &target.channel,
-            &target.queue_key,
-            &target.yield_key,
+            target.channel(),
+            target.queue_key(),
+            target.yield_key(),
         ];
         Ok(RELEASE.call_joined(&common, &keys, &[&step.owner]))
     }

@@ -18,7 +18,7 @@ impl Steps for FencedMutexSteps {
                 return Ok(Acquired::granted(token, 1));
             }
             let token = token::next_block(store, &step.target, 1)?.first;
-            store.put(&step.target.peer_token_key, Value::Text(token.to_string()), None);
+            store.put(step.target.peer_token_key(), Value::Text(token.to_string()), None);
             Ok(Acquired::granted(token, 1))
         })
     }

@@ -17,7 +17,7 @@ impl Calls for FencedMutexSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
-        let keys = [target.key(), &target.token_key, &target.peer_token_key];
+        let keys = [target.key(), target.token_key(), target.peer_token_key()];
         Ok(ACQUIRE.call(&keys, &[&step.owner, &step.lease, &window]))
     }
 

@@ -17,7 +17,7 @@ impl Steps for LatchSteps {
             Action::SetCount(wanted) if count == 0 && wanted > 0 => {
                 store.put(key, Value::Text(signed(wanted).to_string()), None);
                 record_kind(store, target);
-                store.publish(&target.channel, CLOSED_MESSAGE);
+                store.publish(target.channel(), CLOSED_MESSAGE);
                 1
             }
             Action::CountDown if count > 1 => {
@@ -70,5 +70,5 @@ fn end_latch(store: &mut Store<'_>, target: &Target, how: &str, message: i64) {
     store.remove(&target.kind_record_key());
     let record = format!("{how} {}", store.now.server_time);
     store.put_text(&target.latch_record_key(), &record, LATCH_END_TTL);
-    store.publish(&target.channel, message);
+    store.publish(target.channel(), message);
 }

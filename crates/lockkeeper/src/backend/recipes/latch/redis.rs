@@ -22,7 +22,7 @@ impl Calls for LatchSteps {
     }
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
-        let (target, channel) = (&*step.target, &step.target.channel);
+        let (target, channel) = (&*step.target, step.target.channel());
         let (result, end) = (&target.result_key(&step.idempotency_key), &target.latch_record_key());
         Ok(match step.action {
             Action::SetCount(count) => counter_call(&SET_COUNT, target, &[channel, result], &[&window, &count]),

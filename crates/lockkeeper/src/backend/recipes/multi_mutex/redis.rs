@@ -19,21 +19,19 @@ impl Calls for MultiMutexSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let members = &step.target.members;
-        let fair_queues: Vec<_> = members.iter().map(Target::fair_queue_key).collect();
         let mut keys: Vec<_> = members.iter().map(Target::key).collect();
-        keys.extend(members.iter().map(|member| &*member.token_key));
-        keys.extend(members.iter().map(|member| &*member.peer_token_key));
-        keys.extend(members.iter().map(|member| &*member.channel));
-        keys.extend(fair_queues.iter().map(String::as_str));
+        keys.extend(members.iter().map(Target::token_key));
+        keys.extend(members.iter().map(Target::peer_token_key));
+        keys.extend(members.iter().map(Target::channel));
+        keys.extend(members.iter().map(Target::fair_queue_key));
         Ok(ACQUIRE.call(&keys, &[&step.owner, &step.lease, &record_ttl(step.lease), &window]))
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let members = &step.target.members;
-        let fair_queues: Vec<_> = members.iter().map(Target::fair_queue_key).collect();
         let mut keys: Vec<_> = members.iter().map(Target::key).collect();
-        keys.extend(members.iter().map(|member| &*member.channel));
-        keys.extend(fair_queues.iter().map(String::as_str));
+        keys.extend(members.iter().map(Target::channel));
+        keys.extend(members.iter().map(Target::fair_queue_key));
         Ok(RELEASE.call(&keys, &[&step.owner]))
     }
 }

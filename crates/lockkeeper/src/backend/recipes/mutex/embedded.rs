@@ -2,11 +2,11 @@
 
 use super::key::{HeldBy, busy, end_hold, held_by, release_without_handoff, signal, start_cooldown, write_hold};
 use super::{MutexSteps, hand_off, yielding};
+use crate::backend::recipes::message::Message;
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, signed, token};
 use crate::engine::{
-    Acquire, Acquired, Action, Busy, Layout, Message, Operation, Outcome, Release, Released, Renew, Renewed, StepError,
-    Target,
+    Acquire, Acquired, Action, Busy, Layout, Operation, Outcome, Release, Released, Renew, Renewed, StepError, Target,
 };
 
 impl Steps for MutexSteps {
@@ -32,7 +32,7 @@ impl Steps for MutexSteps {
             return Ok(released);
         }
         if let Some(entry) = step.queue_entry {
-            store.remove_score(&target.queue_key, &entry.entry(owner));
+            store.remove_score(target.queue_key(), &entry.entry(owner));
         }
         if !end_hold(store, target, owner)? {
             if step.queue_entry.is_some() {
@@ -94,7 +94,7 @@ pub(crate) fn acquire(
     let granted = grant(store, step, holder == HeldBy::Caller)?;
     write_hold(store, target, &step.owner, step.ttl());
     if let Some(entry) = entry.filter(|_| holder == HeldBy::Nobody) {
-        store.remove_score(&target.queue_key, &entry);
+        store.remove_score(target.queue_key(), &entry);
     }
     Ok(granted)
 }

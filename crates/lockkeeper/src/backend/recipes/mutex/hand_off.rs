@@ -9,11 +9,11 @@ use std::time::Duration;
 use super::key::write_hold;
 use super::yielding::{self, QUEUE_TTL};
 use crate::backend::recipes::library::{LuaLibrary, library};
+use crate::backend::recipes::message::{Message, OUTSIDE_TURN, remote_grant};
 use crate::backend::recipes::store::token::{self, RECORD_EXTRA_TTL, TokenBlock};
 use crate::backend::recipes::store::{Store, signed};
 use crate::base::owner::Owner;
-use crate::engine::signal::OUTSIDE_TURN;
-use crate::engine::{HandoffMessage, Holder, Message, QUEUE_POLL_INTERVAL, QueueEntry, RemoteGrant, Target};
+use crate::engine::{Holder, Notice, QUEUE_POLL_INTERVAL, QueueEntry, Target};
 
 /// How many entries one release examines.
 const MAX_ENTRIES_PER_RELEASE: usize = 16;
@@ -28,15 +28,15 @@ pub(super) const HANDOFF_LUA: LuaLibrary = library!(
 
 /// Adds an entry to the queue. An existing entry keeps its time, unless the server's clock stepped back before it.
 pub(super) fn enqueue(store: &mut Store<'_>, target: &Target, entry: String) {
-    if store.check_kind(&target.queue_key, "zset").is_ok() {
-        store.add_score(&target.queue_key, entry, signed(store.now.server_time), i64::min);
-        store.extend(&target.queue_key, QUEUE_TTL);
+    if store.check_kind(target.queue_key(), "zset").is_ok() {
+        store.add_score(target.queue_key(), entry, signed(store.now.server_time), i64::min);
+        store.extend(target.queue_key(), QUEUE_TTL);
     }
 }
 
 /// The queued processes, head first. Disconnected ones are left out, although their entries may still exist.
 pub(crate) fn queued(store: &mut Store<'_>, target: &Target) -> Vec<Holder> {
-    let entries = store.sorted(&target.queue_key).into_iter();
+    let entries = store.sorted(target.queue_key()).into_iter();
     let mut entries: Vec<_> = entries.filter_map(|(_, entry)| QueueEntry::read(entry)).collect();
     entries.retain(|(owner, _)| is_reachable(store, target, owner));
     entries.iter().map(|(owner, _)| Holder::queued(owner)).collect()
@@ -59,7 +59,7 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
         };
         let reachable = QueueEntry::read(&stored).filter(|(owner, _)| is_reachable(store, target, owner));
         let Some((owner, entry)) = reachable else {
-            store.remove_score(&target.queue_key, &stored);
+            store.remove_score(target.queue_key(), &stored);
             continue;
         };
         if let Some(length) = yielding::start(store, target, Some(since)) {
@@ -69,7 +69,7 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
         let Ok(block) = token::next_block(store, target, entry.block) else {
             return Some(Message::Number(0));
         };
-        store.remove_score(&target.queue_key, &stored);
+        store.remove_score(target.queue_key(), &stored);
         let message = grant_remotely(store, target, &owner, entry.life, block);
         notify(store, target, &owner, message);
         // The new holder may never react, so the next waiter retries at the expiry. Its regular poll covers a long TTL.
@@ -89,16 +89,12 @@ pub(crate) fn grant_remotely(
     owner: &Owner,
     ttl: u64,
     block: TokenBlock,
-) -> HandoffMessage {
+) -> Notice {
     token::record_block(store, target, ttl, block);
     write_hold(store, target, owner, ttl);
-    let grant = RemoteGrant {
-        first_token: block.first,
-        block: block.size,
-        ends: store.now.server_time / 1_000 + ttl,
-        life: Duration::from_millis(ttl),
-    };
-    HandoffMessage::Granted(owner.clone(), grant)
+    let ends = store.now.server_time / 1_000 + ttl;
+    let grant = remote_grant(block.first, block.size, ends, Duration::from_millis(ttl));
+    Notice::Granted(owner.clone(), grant)
 }
 
 /// Lets the queue advance if the lock is free. A waiter that left may have been the only one that was notified.
@@ -116,16 +112,16 @@ fn notify_head(store: &mut Store<'_>, target: &Target, after: u64) {
     }
 }
 
-fn retry_after(milliseconds: u64) -> HandoffMessage {
-    HandoffMessage::RetryAfter(Duration::from_millis(milliseconds))
+fn retry_after(milliseconds: u64) -> Notice {
+    Notice::RetryAfter(Duration::from_millis(milliseconds))
 }
 
-fn notify(store: &mut Store<'_>, target: &Target, owner: &Owner, message: HandoffMessage) {
+fn notify(store: &mut Store<'_>, target: &Target, owner: &Owner, message: Notice) {
     store.publish(&target.process_channel(owner.process()), Message::Handoff(message));
 }
 
 /// The arrival time and the stored entry of the head of the queue.
 fn head(store: &mut Store<'_>, target: &Target) -> Option<(u64, String)> {
-    let (since, entry) = *store.sorted(&target.queue_key).first()?;
+    let (since, entry) = *store.sorted(target.queue_key()).first()?;
     Some((u64::try_from(since).unwrap_or(0), entry.clone()))
 }

@@ -1,11 +1,12 @@
 //! Reads and writes the hold of a mutex, in both layouts.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
+use crate::backend::recipes::message::Message;
 use crate::backend::recipes::number;
 use crate::backend::recipes::store::{Store, Value, wrong_kind};
 use crate::backend::recipes::stored::{cooldown_marker, is_data, is_number};
 use crate::base::owner::Owner;
-use crate::engine::{Busy, Cooldown, Layout, Message, Release, Released, StepError, Target};
+use crate::engine::{Busy, Cooldown, Layout, Release, Released, StepError, Target};
 
 /// How many fair waiters a release tries to wake before it gives up.
 const MAX_FAIR_WAKE_UPS: usize = 64;
@@ -88,8 +89,8 @@ pub(crate) fn release_without_handoff(
 pub(super) fn start_cooldown(store: &mut Store<'_>, step: &Release, cooldown: Cooldown) -> Result<Released, StepError> {
     let (target, owner, marker) = (&*step.target, &step.owner, cooldown_marker(&step.owner));
     if held_by(store, target, owner.as_str())? == HeldBy::Caller {
-        let left = cooldown.until.saturating_sub(store.now.server_time / 1_000);
-        let left = left.min(cooldown.longest);
+        let left = cooldown.until().saturating_sub(store.now.server_time / 1_000);
+        let left = left.min(cooldown.period);
         if left == 0 {
             return release_without_handoff(store, target, owner);
         }
@@ -109,11 +110,11 @@ pub(super) fn start_cooldown(store: &mut Store<'_>, step: &Release, cooldown: Co
 
 /// Announces a free lock on its channel and to the first subscribed fair waiter. Returns the number of receivers.
 pub(crate) fn signal(store: &mut Store<'_>, target: &Target, message: Message) -> u64 {
-    let receivers = store.publish(&target.channel, message);
+    let receivers = store.publish(target.channel(), message);
     if target.spec.layout == Layout::Plain {
         return receivers;
     }
-    let waiters = store.list(&target.fair_queue_key()).into_iter().flatten();
+    let waiters = store.list(target.fair_queue_key()).into_iter().flatten();
     let channels: Vec<_> = waiters
         .take(MAX_FAIR_WAKE_UPS)
         .map(|waiter| target.waiter_channel(waiter))

@@ -25,7 +25,7 @@ impl Calls for MutexSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let (queue_key, yield_key) = (&step.target.queue_key, &step.target.yield_key);
+        let (queue_key, yield_key) = (step.target.queue_key(), step.target.yield_key());
         Ok(match step.queue_entry() {
             Some(entry) => grant_call(&WAIT, step, window, &[queue_key, yield_key], &entry.entry(&step.owner)),
             None => grant_call(&ACQUIRE, step, window, &[yield_key], &yield_terms(step)),
@@ -35,31 +35,31 @@ impl Calls for MutexSteps {
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let (target, fair_queue) = (&*step.target, step.target.fair_queue_key());
         if let Some(cooldown) = step.cooldown {
-            let keys = [target.key(), &target.channel, &fair_queue];
+            let keys = [target.key(), target.channel(), fair_queue];
             return Ok(cooldown_call(&COOLDOWN, &keys, step, cooldown));
         }
         let keys = [
             target.key(),
-            &target.channel,
-            &target.queue_key,
-            &target.token_key,
-            &target.peer_token_key,
-            &target.yield_key,
-            &fair_queue,
+            target.channel(),
+            target.queue_key(),
+            target.token_key(),
+            target.peer_token_key(),
+            target.yield_key(),
+            fair_queue,
         ];
         let entry = step.queue_entry.map(|entry| entry.entry(&step.owner));
         Ok(RELEASE.call(&keys, &[&step.owner, &entry.unwrap_or_default()]))
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
-        Ok(FORCE_RELEASE.call(&[target.key(), &target.channel, &target.fair_queue_key()], &[]))
+        Ok(FORCE_RELEASE.call(&[target.key(), target.channel(), target.fair_queue_key()], &[]))
     }
 
     fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
         let Action::RaiseToken { floor, lease } = step.action else {
             return Err(StepError::not_offered(&step.target));
         };
-        let keys = [&*step.target.token_key, &step.target.peer_token_key];
+        let keys = [step.target.token_key(), step.target.peer_token_key()];
         Ok(RAISE_TOKEN.call(&keys, &[&floor, &record_ttl(lease)]))
     }
 
@@ -72,5 +72,5 @@ impl Calls for MutexSteps {
 /// Calls the cooldown script of either layout.
 pub(crate) fn cooldown_call(script: &'static Script, keys: &[&str], step: &Release, cooldown: Cooldown) -> ScriptCall {
     let marker = cooldown_marker(&step.owner);
-    script.call(keys, &[&step.owner, &marker, &cooldown.until, &cooldown.longest])
+    script.call(keys, &[&step.owner, &marker, &cooldown.until(), &cooldown.period])
 }

@@ -48,7 +48,7 @@ pub(crate) fn yield_terms(step: &Acquire) -> (bool, u64) {
 /// Both are 0 if there is no record, or if it was written before the server's clock stepped back.
 fn read(store: &mut Store<'_>, target: &Target) -> (u64, u64) {
     let now = store.now.server_time;
-    let times = store.text(&target.yield_key).and_then(|text| text.split_once(' '));
+    let times = store.text(target.yield_key()).and_then(|text| text.split_once(' '));
     times
         .and_then(|(ends, polled)| ends.parse().ok().zip(polled.parse().ok()))
         .filter(|&(ends, polled)| ends <= now + MAX_YIELD_US && polled <= now + MAX_POLLS_FOR * 1_000)
@@ -71,8 +71,8 @@ pub(super) fn record_poll(store: &mut Store<'_>, step: &Acquire) {
     if let (_, ttl @ 1..) = yield_terms(step) {
         let (ends, polled) = read(store, &step.target);
         let polled = polled.max(store.now.server_time + ttl * 1_000);
-        store.update(&step.target.yield_key, Value::Text(format!("{ends} {polled}")));
-        store.extend(&step.target.yield_key, ttl);
+        store.update(step.target.yield_key(), Value::Text(format!("{ends} {polled}")));
+        store.extend(step.target.yield_key(), ttl);
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
     let (now, (ends, polled)) = (store.now.server_time, read(store, target));
     let ttl = head_since.map_or(polled.saturating_sub(now).div_ceil(1_000), |_| QUEUE_TTL);
     if ttl == 0 {
-        store.remove(&target.yield_key);
+        store.remove(target.yield_key());
         return None;
     }
     // The first release only starts the count.
@@ -94,6 +94,6 @@ pub(super) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
             return None;
         }
     }
-    store.put_text(&target.yield_key, &format!("{} {polled}", now + length), ttl);
+    store.put_text(target.yield_key(), &format!("{} {polled}", now + length), ttl);
     (length > 0).then(|| length.div_ceil(1_000))
 }

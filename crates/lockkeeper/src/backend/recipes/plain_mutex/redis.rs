@@ -24,7 +24,7 @@ impl Calls for PlainMutexSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let kind_record = step.target.kind_record_key();
-        let keys = [&*kind_record, &step.target.yield_key];
+        let keys = [&*kind_record, step.target.yield_key()];
         Ok(grant_call(&ACQUIRE, step, window, &keys, &yield_terms(step)))
     }
 
@@ -38,15 +38,15 @@ impl Calls for PlainMutexSteps {
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
-        let keys = [target.key(), &target.channel];
+        let keys = [target.key(), target.channel()];
         Ok(match step.cooldown {
             Some(cooldown) => cooldown_call(&COOLDOWN, &keys, step, cooldown),
-            None => RELEASE.call_joined(&keys, &[&target.yield_key], &[&step.owner]),
+            None => RELEASE.call_joined(&keys, &[target.yield_key()], &[&step.owner]),
         })
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
-        Ok(FORCE_RELEASE.call(&[target.key(), &target.channel, &target.kind_record_key()], &[]))
+        Ok(FORCE_RELEASE.call(&[target.key(), target.channel(), &target.kind_record_key()], &[]))
     }
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {

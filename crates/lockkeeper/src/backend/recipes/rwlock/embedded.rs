@@ -56,7 +56,7 @@ impl Steps for RwLockSteps {
         let held = read_lock(store, target)?.is_some_and(|lock| lock.writes == writes);
         if held {
             store.remove(target.key());
-            store.publish(&target.channel, if writes { WAKE_ALL } else { WAKE_ONE });
+            store.publish(target.channel(), if writes { WAKE_ALL } else { WAKE_ONE });
         }
         Ok(held)
     }
@@ -156,7 +156,7 @@ fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockH
         set_field(store, target, step.owner.as_str(), "1");
         store.put_text(&key, "1", lock.time_left.unwrap_or(0).max(step.lease));
         fairness::limit_priority(store, target);
-        store.publish(&target.channel, WAKE_ALL);
+        store.publish(target.channel(), WAKE_ALL);
     } else if !lock.writes && lock.holds(&step.owner) && store.ttl(&key).is_some() {
         store.extend(&key, step.lease);
     } else {
@@ -191,7 +191,7 @@ fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result
         let longest = lock.longest_read_ttl(store, target, None);
         expire_with(store, target, longest);
         if longest == Some(0) {
-            receivers = store.publish(&target.channel, WAKE_ONE);
+            receivers = store.publish(target.channel(), WAKE_ONE);
         }
     }
     Ok(Released::of(was_held.then_some(receivers)))
@@ -203,7 +203,7 @@ fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Resul
     let had_intent = store.remove_score(&target.writers_key(), owner.as_str()).is_some();
     let Some(lock) = written.as_ref().filter(|lock| lock.holds(owner)) else {
         if had_intent && written.is_none() && fairness::intent_left(store, target).is_none() {
-            store.publish(&target.channel, WAKE_ALL);
+            store.publish(target.channel(), WAKE_ALL);
         }
         return Ok(Released::NotThere);
     };
@@ -212,7 +212,7 @@ fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Resul
     expire_with(store, target, longest);
     store.remove_field(target.key(), owner.as_str());
     set_field(store, target, "mode", READER.mode());
-    let receivers = store.publish(&target.channel, WAKE_ALL);
+    let receivers = store.publish(target.channel(), WAKE_ALL);
     Ok(Released::Freed { receivers })
 }
 

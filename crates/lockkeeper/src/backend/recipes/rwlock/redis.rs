@@ -32,7 +32,7 @@ impl Calls for RwLockSteps {
                 ACQUIRE_READ.call(&keys, &[owner, &step.lease, &waited, &window])
             }
             (true, Some(from)) => {
-                let keys = [target.key(), &target.hold_key(owner), &target.channel, &priority];
+                let keys = [target.key(), &target.hold_key(owner), target.channel(), &priority];
                 DOWNGRADE.call(&keys, &[owner, &step.lease, from, &window])
             }
             (false, None) => {
@@ -63,7 +63,7 @@ impl Calls for RwLockSteps {
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let (target, owner) = (&*step.target, &step.owner);
-        let (key, prefix, channel) = (target.key(), target.hold_key_prefix(), &target.channel);
+        let (key, prefix, channel) = (target.key(), target.hold_key_prefix(), target.channel());
         Ok(if target.spec == &READER {
             RELEASE_READ.call(&[key, &target.hold_key(owner), &prefix, channel], &[owner])
         } else {
@@ -73,6 +73,6 @@ impl Calls for RwLockSteps {
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
         let message = if target.spec == &READER { WAKE_ONE } else { WAKE_ALL };
-        Ok(FORCE_RELEASE.call(&[target.key(), &target.channel], &[&target.spec.mode(), &message]))
+        Ok(FORCE_RELEASE.call(&[target.key(), target.channel()], &[&target.spec.mode(), &message]))
     }
 }

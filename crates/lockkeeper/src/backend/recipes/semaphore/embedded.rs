@@ -38,7 +38,7 @@ impl Steps for SemaphoreSteps {
         }
         // Only after a grant: refused waiters that declare different totals would wake each other forever.
         if is_raised && available > missing {
-            store.publish(&target.channel, available - missing);
+            store.publish(target.channel(), available - missing);
         }
         Ok(Acquired::WITHOUT_TOKEN)
     }

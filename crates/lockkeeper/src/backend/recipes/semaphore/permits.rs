@@ -30,7 +30,7 @@ pub(crate) fn add(store: &mut Store<'_>, target: &Target, permits: i64) -> u64 {
     let sum = store.text(target.key()).and_then(|text| text.parse().ok()).unwrap_or(0) + permits;
     store.update(target.key(), Value::Text(sum.to_string()));
     if permits > 0 && sum > 0 {
-        store.publish(&target.channel, sum)
+        store.publish(target.channel(), sum)
     } else {
         0
     }

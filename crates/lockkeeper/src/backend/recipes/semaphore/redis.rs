@@ -36,7 +36,12 @@ impl Calls for SemaphoreSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let total = step.total_permits.map_or(-1, i64::from);
         let arguments: &[&dyn ScriptArg] = &[&step.owner, &step.lease, &window, &total];
-        Ok(counter_call(&ACQUIRE, &step.target, &[&step.target.channel], arguments))
+        Ok(counter_call(
+            &ACQUIRE,
+            &step.target,
+            &[step.target.channel()],
+            arguments,
+        ))
     }
 
     fn renewal(&self, _: &ObjectSpec) -> &'static Script {
@@ -51,13 +56,13 @@ impl Calls for SemaphoreSteps {
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
-        Ok(counter_call(&RELEASE, target, &[&target.channel], &[&step.owner]))
+        Ok(counter_call(&RELEASE, target, &[target.channel()], &[&step.owner]))
     }
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
         let (target, kind) = (&*step.target, step.target.spec.kind.name());
         let change = |script, arguments: &dyn ScriptArg| {
-            let keys = [&*target.channel, &target.result_key(&step.idempotency_key)];
+            let keys = [target.channel(), &target.result_key(&step.idempotency_key)];
             counter_call(script, target, &keys, &[&window, &kind, arguments])
         };
         Ok(match step.action {

@@ -4,12 +4,12 @@ pub(crate) mod keyspace;
 pub(crate) mod token;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 use self::keyspace::{KeyEntry, Keyspace};
 pub(crate) use self::keyspace::{Now, Value};
 use super::stored::kind_of_found;
-use crate::engine::{Cause, Message, SignalTable, StepError};
+use crate::backend::recipes::message::Message;
+use crate::engine::{Cause, SignalTable, StepError};
 
 /// The context of one step: the keys at one moment, and the messages to publish. All TTLs are milliseconds.
 pub(crate) struct Store<'a> {
@@ -17,7 +17,7 @@ pub(crate) struct Store<'a> {
     pub(crate) now: Now,
     signals: &'a SignalTable,
     /// Published after the keyspace is unlocked, because a subscriber may perform a step at once.
-    pub(crate) outbox: Vec<(Arc<str>, Message)>,
+    pub(crate) outbox: Vec<(String, Message)>,
     /// Whether a free lock may be reserved for some milliseconds, as the turn of readers or outside waiters.
     pub(crate) has_timed_turns: bool,
 }
@@ -165,8 +165,8 @@ impl<'a> Store<'a> {
     }
 
     /// Publishes a message after the step, and returns the number of its subscribers, as `PUBLISH` does.
-    pub(crate) fn publish(&mut self, channel: &Arc<str>, message: impl Into<Message>) -> u64 {
-        self.outbox.push((Arc::clone(channel), message.into()));
+    pub(crate) fn publish(&mut self, channel: &str, message: impl Into<Message>) -> u64 {
+        self.outbox.push((channel.to_owned(), message.into()));
         self.subscribers(channel)
     }
 

@@ -43,8 +43,8 @@ impl TokenRecord {
             TokenBlock { first, size: 1 } if first == self.last => first.to_string(),
             TokenBlock { first, size } => format!("{} {first} {size}", self.last),
         };
-        store.put(&target.token_key, Value::Text(text), Some(ttl));
-        if let Some(token) = store.text(&target.peer_token_key) {
+        store.put(target.token_key(), Value::Text(text), Some(ttl));
+        if let Some(token) = store.text(target.peer_token_key()) {
             *token = self.last.max(token.parse().unwrap_or(0)).to_string();
         }
     }
@@ -92,7 +92,7 @@ pub(crate) fn known_block(store: &mut Store<'_>, target: &Target) -> Result<Opti
 
 /// Extends the record, if there is one, for a lease that starts now.
 pub(crate) fn refresh(store: &mut Store<'_>, target: &Target, lease: u64) {
-    store.extend(&target.token_key, record_ttl(lease));
+    store.extend(target.token_key(), record_ttl(lease));
 }
 
 /// Raises the last recorded token to `floor`, and returns it. The holder keeps its block.
@@ -100,7 +100,7 @@ pub(crate) fn raise(store: &mut Store<'_>, target: &Target, floor: u64, lease: u
     peer_token(store, target)?;
     let mut record = recorded(store, target)?.unwrap_or_default();
     record.last = record.last.max(floor);
-    let ttl = store.ttl(&target.token_key).unwrap_or(0).max(record_ttl(lease));
+    let ttl = store.ttl(target.token_key()).unwrap_or(0).max(record_ttl(lease));
     record.write(store, target, ttl);
     Ok(record.last)
 }
@@ -113,12 +113,12 @@ pub(crate) fn last_known(store: &mut Store<'_>, target: &Target) -> Option<u64> 
 }
 
 fn recorded(store: &mut Store<'_>, target: &Target) -> Result<Option<TokenRecord>, StepError> {
-    read(store, &target.token_key, TokenRecord::parse)
+    read(store, target.token_key(), TokenRecord::parse)
 }
 
 /// The token in Redisson's key, if that exists.
 pub(crate) fn peer_token(store: &mut Store<'_>, target: &Target) -> Result<Option<u64>, StepError> {
-    read(store, &target.peer_token_key, parse_token)
+    read(store, target.peer_token_key(), parse_token)
 }
 
 fn read<T>(store: &mut Store<'_>, key: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, StepError> {

@@ -19,15 +19,16 @@ use tokio::time::Instant;
 
 use self::shards::{MAP_TIMEOUT, Shards};
 pub(super) use self::survey::ClusterSurvey;
-use super::listing::master_replaced;
+use super::listing::{ScanPosition, master_replaced};
 use super::process::record_key;
 use super::slot::{SLOTS, slot_of, slot_of_step, slot_of_target};
 use super::{RedisConfig, connecting_error, splitting};
 use crate::base::clock::Clock;
+use crate::base::pattern::Pattern;
 use crate::base::task;
 use crate::engine::{
     Answer, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalTable, Step,
-    StepError, StepFuture, Subscription, Target, Topic,
+    StepError, StepFuture, Subscription, Support, Target, Topic,
 };
 use crate::error::{Error, Refusal};
 
@@ -133,23 +134,24 @@ impl Engine for ClusterEngine {
     }
 
     /// Scans the masters in turn.
-    fn list<'a>(&'a self, mut cursor: Cursor, pattern: &'a str, limit: Duration) -> Listing<'a> {
+    fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a> {
+        let mut at: ScanPosition = cursor.position();
         Box::pin(async move {
-            if cursor.masters.is_empty() {
+            if at.masters.is_empty() {
                 self.discover(limit).await?;
             }
             let masters = self.shards.masters();
-            if cursor.masters.is_empty() {
-                cursor.masters.clone_from(&masters);
+            if at.masters.is_empty() {
+                at.masters.clone_from(&masters);
             }
-            let engine = match cursor.masters.get(cursor.server) {
+            let engine = match at.masters.get(at.server) {
                 Some(address) if masters.contains(address) => self.shards.master_at(address.clone()),
                 Some(_) => return Err(master_replaced()),
                 None => return Err(not_ready("no master of the cluster is known".to_owned())),
             };
-            let servers = cursor.masters.len();
-            let (keys, next) = engine.list(cursor.clone(), pattern, limit).await?;
-            Ok((keys, next.or_else(|| cursor.next_server(servers))))
+            let servers = at.masters.len();
+            let (names, next) = engine.list(Cursor::at(at.clone()), pattern, limit).await?;
+            Ok((names, next.or_else(|| at.next_server(servers))))
         })
     }
 
@@ -161,14 +163,14 @@ impl Engine for ClusterEngine {
         self.signals.subscribe(&target.channel_of(topic))
     }
 
-    /// One batch per slot, since a script cannot span slots anyway. Multi-slot holds get separate batches, so that a
+    /// One batch of renewals per slot, since a script cannot span slots anyway. Multi-slot holds get separate batches, so that a
     /// single-slot hold never waits for another shard.
-    fn renewal_group(&self, target: &Target) -> u16 {
-        slot_of_target(target).unwrap_or_else(|| SLOTS + slot_of(target.name_of(0).as_str()))
-    }
-
-    fn hands_off(&self) -> bool {
-        self.shards.template.hands_off()
+    fn support(&self, target: &Target) -> Support {
+        Support {
+            hands_off_remotely: self.shards.template.hands_off(),
+            renewal_group: slot_of_target(target).unwrap_or_else(|| SLOTS + slot_of(target.name_of(0).as_str())),
+            ..Support::of(target.spec)
+        }
     }
 
     fn round_trips(&self) -> u64 {

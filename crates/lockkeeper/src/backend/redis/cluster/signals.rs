@@ -7,7 +7,6 @@ use futures_util::FutureExt;
 use tokio::time::timeout;
 
 use super::shards::Shards;
-use crate::backend::redis::relay::relayed_signals;
 use crate::backend::redis::slot::slot_of;
 use crate::engine::{Channel, SignalTable};
 
@@ -16,7 +15,7 @@ const NO_MASTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn start(shards: &Arc<Shards>) -> Arc<SignalTable> {
     let weak = Arc::downgrade(shards);
-    relayed_signals(&shards.keeper, move |channel| relay(weak.clone(), channel).boxed())
+    SignalTable::with_tasks(&shards.keeper, move |channel| relay(weak.clone(), channel).boxed())
 }
 
 /// Relays the signals of the slot's current master to `channel`.
@@ -49,8 +48,8 @@ async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
             if messages != messages_seen && last != Some(0) {
                 channel.message(last);
             }
-            while let Some(message) = source.next_handoff() {
-                channel.hand_off(message);
+            while let Some(message) = source.next_notice() {
+                channel.notify(message);
             }
             (messages_seen, zeros_seen) = (messages, zeros);
         }

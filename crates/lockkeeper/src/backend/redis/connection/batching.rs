@@ -124,7 +124,7 @@ impl<'a> BatchCandidate<'a> {
         let sent = server.now();
         let window = Window::of(self.connection, sent, until);
         let request = match step {
-            Step::Acquire(step) => Some(step.requests.sending(sent, window.use_by)),
+            Step::Acquire(step) => Some(step.requests.sending_until(sent, window.use_by)),
             _ => None,
         };
         let (result, receiver) = oneshot::channel();
@@ -270,13 +270,12 @@ async fn send(
         rest,
     } = ScriptReply::parse(&value)?;
     connection.offset.learn(server_time, sent, connection.server.now());
-    let answer = |receivers| Answer {
-        reply: match steps[0] {
+    let answer = |receivers| {
+        let reply = match steps[0] {
             Step::Acquire(_) => Reply::Acquired(Acquired::granted(server_time, 1)),
             _ => Reply::Released(Released::Freed { receivers }),
-        },
-        sent,
-        server_time,
+        };
+        Answer::new(reply, sent, server_time)
     };
     let mut answers = vec![(status == Status::Done).then(|| answer(0)); steps.len()];
     for exception in rest.chunks(2) {

@@ -55,7 +55,7 @@ async fn concurrent_steps_share_a_script() {
             last = tokens[0].0;
             for step in &steps {
                 assert!((1..=30_000).contains(&stage.ask::<i64>(&["PTTL", step.target.key()]).await));
-                assert!((600_000..=630_000).contains(&stage.ask::<i64>(&["PTTL", &step.target.token_key]).await));
+                assert!((600_000..=630_000).contains(&stage.ask::<i64>(&["PTTL", step.target.token_key()]).await));
                 let retry = Acquire {
                     block: 2,
                     ..step.clone()
@@ -110,7 +110,7 @@ async fn each_release_of_a_mixed_batch_gets_its_own_result() {
         let mut steps = acquires(layout, ["stolen", "watched", "quiet"]);
         acquire_all(&stage, &steps).await;
         steps[0].owner = owner();
-        let subscription = stage.engine.listen(&steps[1].target.channel);
+        let subscription = stage.engine.listen(steps[1].target.channel());
         tokio::time::timeout(PATIENCE, subscription.channel().becomes_live())
             .await
             .unwrap();

@@ -142,7 +142,7 @@ async fn connections_are_named_and_speak_resp3() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "a"), owner());
     stage.granted(&asking(&target, &owner)).await;
-    let subscription = stage.engine.listen(&target.channel);
+    let subscription = stage.engine.listen(target.channel());
     tokio::time::timeout(PATIENCE, subscription.channel().becomes_live())
         .await
         .unwrap();

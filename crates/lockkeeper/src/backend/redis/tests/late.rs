@@ -53,7 +53,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
             assert_eq!(told.status, status);
             assert!(told.server_time >= now);
             let exists: bool = stage.ask(&["EXISTS", target.name.as_str()]).await;
-            let record: bool = stage.ask(&["EXISTS", &target.token_key]).await;
+            let record: bool = stage.ask(&["EXISTS", target.token_key()]).await;
             assert_eq!((exists, record), (status == Status::Done, status == Status::Done));
         }
 
@@ -123,7 +123,7 @@ async fn every_answer_brings_its_times() {
         let (ours, theirs) = (SystemClock.now(), server_time(&stage).await);
         let answer = stage.perform(step).await.unwrap();
         assert!(answer.sent.as_nanos() >= u64::try_from(ours.as_nanos()).unwrap());
-        assert!((theirs..=server_time(&stage).await).contains(&answer.server_time));
+        assert!((theirs..=server_time(&stage).await).contains(&answer.stamp));
         first_sent.get_or_insert(answer.sent);
     }
     assert_eq!(acquire.requests.first_sent(), first_sent);

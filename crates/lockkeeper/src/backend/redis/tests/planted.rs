@@ -102,7 +102,7 @@ const PLANTED: [Planted; 10] = [
         what: "a long queue",
         make: "if is_smaller(300000, 'LLEN') then fill(300000, 'RPUSH', function(i) return 'waiter:' .. i end) end
             if redis.call('LINDEX', key, 0) ~= asker then redis.call('LPUSH', key, asker) end",
-        under: |target| vec![target.fair_queue_key()],
+        under: |target| vec![target.fair_queue_key().to_owned()],
     },
     Planted {
         what: "many members",
@@ -112,7 +112,7 @@ const PLANTED: [Planted; 10] = [
             redis.call('ZADD', key, '9000000000000', asker)",
         under: |target| {
             vec![
-                target.queue_key.clone(),
+                target.queue_key().to_owned(),
                 target.timeout_key(),
                 target.writers_key(),
                 target.permits_key(),
@@ -129,9 +129,9 @@ fn name(target: &Target) -> Vec<String> {
 fn texts(target: &Target) -> Vec<String> {
     vec![
         target.name.as_str().to_owned(),
-        target.token_key.clone(),
-        target.peer_token_key.clone(),
-        target.yield_key.clone(),
+        target.token_key().to_owned(),
+        target.peer_token_key().to_owned(),
+        target.yield_key().to_owned(),
         target.kind_record_key(),
         target.latch_record_key(),
         target.result_key(&samples::owner(target.spec)),
@@ -234,13 +234,13 @@ async fn a_queue_of_dead_waiters_is_dropped_in_batches() {
     let mut connection = stage.server.connection().await;
     let target = Arc::new(Target::new(&FAIR_MUTEX, Name::new("line").unwrap()));
     let dead = "fill(2500, 'RPUSH', function(i) return 'dead:' .. i end)";
-    plant(&mut connection, dead, &target.fair_queue_key(), &FAIR_MUTEX).await;
+    plant(&mut connection, dead, target.fair_queue_key(), &FAIR_MUTEX).await;
     let ends = "fill(2500, 'ZADD', function(i) return '1', 'dead:' .. i end)";
     plant(&mut connection, ends, &target.timeout_key(), &FAIR_MUTEX).await;
     for left in [1_500, 500] {
         let tried = stage.acquire(&asking(&target, &owner())).await;
         assert_eq!(tried, Ok(Acquired::Busy(Busy::until(Some(0)))));
-        assert_eq!(stage.ask::<u64>(&["LLEN", &target.fair_queue_key()]).await, left);
+        assert_eq!(stage.ask::<u64>(&["LLEN", target.fair_queue_key()]).await, left);
     }
     stage.granted(&asking(&target, &owner())).await;
 }
@@ -256,9 +256,9 @@ async fn the_queue_length_is_limited() {
     stage.granted(&first).await;
     embedded.perform_now(first).unwrap();
     let fill = "fill(10000, 'RPUSH', function(i) return 'waiter:' .. i end)";
-    plant(&mut connection, fill, &target.fair_queue_key(), &FAIR_MUTEX).await;
+    plant(&mut connection, fill, target.fair_queue_key(), &FAIR_MUTEX).await;
     let waiters = (1..=10_000).map(|number| format!("waiter:{number}")).collect();
-    embedded.put_foreign(&target.fair_queue_key(), Foreign::Queue(waiters), None);
+    embedded.put_foreign(target.fair_queue_key(), Foreign::Queue(waiters), None);
     let late = Acquire {
         waiting: Some(Waiting {
             waited: 0,
@@ -274,5 +274,5 @@ async fn the_queue_length_is_limited() {
         };
         assert_eq!(busy.retry_after, Some(1_000));
     }
-    assert_eq!(stage.ask::<u64>(&["LLEN", &target.fair_queue_key()]).await, 10_000);
+    assert_eq!(stage.ask::<u64>(&["LLEN", target.fair_queue_key()]).await, 10_000);
 }

@@ -458,5 +458,5 @@ async fn names_with_tags_keep_their_keys_together() {
         "{keys:?}"
     );
     assert!(keys.contains("lockkeeper_number:{slots}:7"), "{keys:?}");
-    assert_eq!(&*target.channel, "redisson_sc:{slots}:7");
+    assert_eq!(target.channel(), "redisson_sc:{slots}:7");
 }

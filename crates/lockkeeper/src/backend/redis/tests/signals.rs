@@ -14,7 +14,7 @@ async fn live(channel: &Channel) {
 }
 
 async fn subscribed(stage: &Stage, name: &str) -> Subscription {
-    let subscription = stage.engine.listen(&name.into());
+    let subscription = stage.engine.listen(name);
     live(subscription.channel()).await;
     subscription
 }
@@ -45,7 +45,7 @@ async fn channels_become(stage: &Stage, wanted: &[&str]) {
 async fn messages_reach_their_channel_and_nothing_stays_subscribed() {
     let stage = Stage::new().await;
     let (a, b) = (subscribed(&stage, "a").await, subscribed(&stage, "b").await);
-    let again = stage.engine.listen(&"a".into());
+    let again = stage.engine.listen("a");
     assert!(again.channel().is_live());
     channels_become(&stage, &["a", "b"]).await;
     let quiet = b.channel().count();
@@ -66,7 +66,7 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
     for layout in BOTH {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
         stage.granted(&asking(&target, &owner)).await;
-        let subscription = subscribed(&stage, &target.channel).await;
+        let subscription = subscribed(&stage, target.channel()).await;
         let seen = subscription.channel().count();
         assert_eq!(
             stage.release(&target, &owner).await,
@@ -125,7 +125,7 @@ async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
     let stage = Stage::through(server, &proxy.url(), |config| config).await;
     let mut subscriptions = Vec::new();
     for number in 0..300 {
-        subscriptions.push(stage.engine.listen(&format!("channel{number}").into()));
+        subscriptions.push(stage.engine.listen(&format!("channel{number}")));
     }
     for subscription in &subscriptions {
         live(subscription.channel()).await;
@@ -155,7 +155,7 @@ async fn a_server_that_was_away_is_listened_to_again() {
     changed(subscription.channel(), seen).await;
     assert!(!subscription.channel().is_live());
     // Subscribe while the server is down.
-    let later = stage.engine.listen(&"b".into());
+    let later = stage.engine.listen("b");
     stage.server.restart_empty();
     for subscription in [&subscription, &later] {
         live(subscription.channel()).await;
@@ -171,7 +171,7 @@ async fn a_refused_subscription_does_not_spoil_the_next() {
         .start();
     let url = format!("redis://bob:hunter2@{}", server.address());
     let stage = Stage::through(server, &url, |config| config).await;
-    let refused = stage.engine.listen(&"forbidden".into());
+    let refused = stage.engine.listen("forbidden");
     let allowed = subscribed(&stage, "allowed").await;
     is_delivered(&stage, allowed.channel()).await;
     let next = subscribed(&stage, "allowed2").await;
@@ -189,7 +189,7 @@ async fn channels_that_come_and_go_quickly_end_as_wanted() {
     let stage = Stage::new().await;
     let other = subscribed(&stage, "other").await;
     for round in 0..200 {
-        let subscription = stage.engine.listen(&"a".into());
+        let subscription = stage.engine.listen("a");
         if round % 3 == 0 {
             live(subscription.channel()).await;
             is_delivered(&stage, subscription.channel()).await;

@@ -36,7 +36,7 @@ async fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_ttl() {
         assert!(stage.busy(&target).await.unwrap() > 25_000);
         assert_eq!(stage.granted(&ask(60_000, 1)).await, first);
         assert!(stage.busy(&target).await.unwrap() > 55_000);
-        assert!(ttl(&stage, &target.token_key).await > 655_000);
+        assert!(ttl(&stage, target.token_key()).await > 655_000);
         assert_eq!(stage.inspect(&target).await.holders[0].holds, 1);
     }
 }
@@ -81,13 +81,13 @@ async fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
     for layout in BOTH {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
         let (first, _) = stage.granted(&asking(&target, &owner)).await;
-        stage.ask::<u64>(&["DEL", &target.token_key]).await;
+        stage.ask::<u64>(&["DEL", target.token_key()]).await;
         let (again, _) = stage.granted(&asking(&target, &owner)).await;
         assert!(again > first);
         assert_eq!(stage.granted(&asking(&target, &owner)).await.0, again);
         // A late write-back of a former hold creates the record anew. Its token is only a lower bound.
         let ahead = again + 50_000_000;
-        stage.ask::<u64>(&["DEL", &target.token_key]).await;
+        stage.ask::<u64>(&["DEL", target.token_key()]).await;
         let raise = Action::RaiseToken { floor: ahead, lease: 1 };
         stage
             .perform(Operation::new(&target, raise, &super::owner()))
@@ -148,16 +148,16 @@ async fn the_record_outlives_the_lease_by_ten_minutes() {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
         stage.granted(&asking(&target, &owner)).await;
         let outlives = |ttl: i64| (628_000..=630_000).contains(&ttl);
-        assert!(outlives(ttl(&stage, &target.token_key).await));
-        stage.ask::<u64>(&["PEXPIRE", &target.token_key, "1000"]).await;
+        assert!(outlives(ttl(&stage, target.token_key()).await));
+        stage.ask::<u64>(&["PEXPIRE", target.token_key(), "1000"]).await;
         stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
-        assert!(ttl(&stage, &target.token_key).await <= 1000);
+        assert!(ttl(&stage, target.token_key()).await <= 1000);
         let refreshing = Renew {
             refresh_token: true,
             ..renewing(&target, &owner)
         };
         stage.renew(vec![renewing(&target, &owner), refreshing]).await.unwrap();
-        assert!(outlives(ttl(&stage, &target.token_key).await));
+        assert!(outlives(ttl(&stage, target.token_key()).await));
     }
 }
 
@@ -171,7 +171,7 @@ async fn tokens_end_below_two_to_the_53rd_with_nothing_changed() {
             block,
             ..asking(&target, &owner)
         };
-        let peer = &*target.peer_token_key;
+        let peer = target.peer_token_key();
         stage.ask::<()>(&["SET", peer, &(END - 6).to_string()]).await;
         assert!(is_exhausted(&stage.acquire(&ask(6)).await));
         assert_eq!(stage.server.keys().await, [peer]);
@@ -190,7 +190,7 @@ async fn a_tokens_key_that_holds_no_token_is_reported_and_left_alone() {
     let stage = Stage::new().await;
     for layout in BOTH {
         let (target, owner) = (target(layout, "a"), owner());
-        let (peer, record) = (&*target.peer_token_key, &*target.token_key);
+        let (peer, record) = (target.peer_token_key(), target.token_key());
         for words in [
             ["SET", peer, "twelve"],
             ["SET", peer, "-1"],

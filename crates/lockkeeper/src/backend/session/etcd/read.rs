@@ -100,7 +100,7 @@ impl EtcdClient {
     pub(super) async fn list_names(&self, start: &str, cursor: Cursor) -> Result<Page, StepError> {
         let all = RangeRequest::prefix(&self.root.prefix_of_names(start));
         // The server rejects an empty key.
-        let key = all.key.max(cursor.next_key).max(vec![0]);
+        let key = all.key.max(cursor.position()).max(vec![0]);
         let page = self
             .read(RangeRequest {
                 key,
@@ -115,13 +115,12 @@ impl EtcdClient {
             .filter_map(|stored| self.root.name_of(&stored.key))
             .collect();
         names.dedup();
-        let next = page.kvs.last().filter(|_| page.more).map(|last| Cursor {
+        let next = page.kvs.last().filter(|_| page.more).map(|last| {
             // This skips the rest of a long queue, or of another application's tree.
-            next_key: match self.root.split(&last.key) {
+            Cursor::at::<Vec<u8>>(match self.root.split(&last.key) {
                 Some((prefix, _)) => end_of(prefix),
                 None => [&last.key[..], &[0]].concat(),
-            },
-            ..Cursor::default()
+            })
         });
         Ok((names, next))
     }

@@ -347,7 +347,7 @@ const PLANTED: &[(&str, Alteration)] = &[
             ..
         }) = step
         {
-            cooldown.longest /= 2;
+            cooldown.period /= 2;
         }
     }),
     ("a cooldown that releases", |step| {

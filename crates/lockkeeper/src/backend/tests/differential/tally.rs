@@ -5,8 +5,8 @@ use std::fmt;
 
 use super::moves::fair_waiters;
 use crate::engine::{
-    Acquired, Cause, HandoffMessage, Outcome, ParticipantState, READER, Release, Released, Renewed, Reply, Step,
-    StepError, WRITER,
+    Acquired, Cause, Notice, Outcome, ParticipantState, READER, Release, Released, Renewed, Reply, Step, StepError,
+    WRITER,
 };
 
 /// Most times agree within this many milliseconds: one engine rounds down, the other up.
@@ -45,11 +45,11 @@ impl Tally {
     }
 
     /// Counts a hand-off message by its type.
-    pub(super) fn count_handoff(&mut self, message: &HandoffMessage) {
+    pub(super) fn count_handoff(&mut self, message: &Notice) {
         let what = match message {
-            HandoffMessage::Granted(owner, _) if fair_waiters().contains(owner) => "handed off fairly",
-            HandoffMessage::Granted(..) => "handed off",
-            HandoffMessage::RetryAfter(_) => "asked to retry",
+            Notice::Granted(owner, _) if fair_waiters().contains(owner) => "handed off fairly",
+            Notice::Granted(..) => "handed off",
+            Notice::RetryAfter(_) => "asked to retry",
         };
         *self.replies.entry(what).or_default() += 1;
     }

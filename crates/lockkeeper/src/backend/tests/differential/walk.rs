@@ -13,8 +13,8 @@ use super::sides::Sides;
 use super::tally::Tally;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::{
-    Acquired, Cause, Engine, HandoffMessage, Inspect, Lane, Outcome, ParticipantState, Released, Reply, Step,
-    StepError, Subscription, Target,
+    Acquired, Cause, Engine, Inspect, Lane, Notice, Outcome, ParticipantState, Released, Reply, Step, StepError,
+    Subscription, Target,
 };
 
 /// Times may differ by this plus the delay of the call. Redis counts an expiry from its command, which may run later
@@ -57,7 +57,7 @@ pub(super) struct Walk {
     heard: Vec<[Subscription; 2]>,
     counts: Vec<[u64; 2]>,
     /// The hand-off messages of the embedded engine on each channel.
-    handoffs: Vec<Vec<HandoffMessage>>,
+    handoffs: Vec<Vec<Notice>>,
 }
 
 impl Walk {
@@ -67,7 +67,7 @@ impl Walk {
         // Some channels have a listener and some have none.
         let (fair, targets) = targets.split_last().expect("the last target is for fair waiters");
         let waiters = fair_waiters().map(|waiter| fair.waiter_channel(waiter.as_str()));
-        let channels: BTreeSet<_> = targets.iter().map(|target| Arc::clone(&target.channel)).collect();
+        let channels: BTreeSet<_> = targets.iter().map(|target| target.channel().to_owned()).collect();
         let queued = || targets.iter().filter(|target| target.hands_off_remotely());
         let ears: BTreeSet<_> = queued().map(|target| target.process_channel(PROCESS)).collect();
         for channel in &channels
@@ -160,7 +160,7 @@ impl Walk {
         let (began, requests) = (Instant::now(), self.sides.redis.round_trips());
         let reported = self.sides.redis.perform(Lane::Foreground, step.clone(), PATIENCE).await;
         if let Ok(answer) = &reported {
-            self.sides.set_time(answer.server_time);
+            self.sides.set_time(answer.stamp);
         }
         let held_up = began.elapsed();
         // If the request was hedged, the first one may have run at an unknown time.
@@ -173,7 +173,7 @@ impl Walk {
         (self.altered)(&mut expected_step);
         let expected = self.sides.embedded.perform_now(expected_step);
         for (pair, handoffs) in self.heard.iter().zip(&mut self.handoffs) {
-            while let Some(message) = pair[1].channel().next_handoff() {
+            while let Some(message) = pair[1].channel().next_notice() {
                 self.tally.count_handoff(&message);
                 handoffs.push(message);
             }
@@ -222,7 +222,7 @@ impl Walk {
             let name = target.name.clone();
             let began = Instant::now();
             self.step(&Step::Inspect(Inspect(name)), moves).await?;
-            for key in [&target.token_key, &target.peer_token_key, &target.yield_key] {
+            for key in [target.token_key(), target.peer_token_key(), target.yield_key()] {
                 let reported = self.sides.text_on_redis(key).await;
                 let expected = self.sides.embedded.text(key);
                 if reported != expected && !self.sides.embedded.is_near_an_expiry(UNSURE * 4 + began.elapsed()) {
@@ -251,7 +251,7 @@ impl Walk {
                 return Err(self.disagree(format!("redis sent {} instead of {what}", since(0))));
             }
             // Only the last ones are kept.
-            let reported: Vec<_> = std::iter::from_fn(|| pair[0].channel().next_handoff()).collect();
+            let reported: Vec<_> = std::iter::from_fn(|| pair[0].channel().next_notice()).collect();
             if !handoffs.ends_with(&reported) || reported.is_empty() != handoffs.is_empty() {
                 return Err(self.disagree(format!("redis    {reported:?}\nembedded {handoffs:?}")));
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::QueueState;
 use super::next::{DispatcherPause, LastRefusal};
 use crate::base::clock::Moment;
-use crate::engine::{Busy, Cause, HandoffMessage, Seen, StepError};
+use crate::engine::{Busy, Cause, Notice, Seen, StepError};
 use crate::error::Error;
 use crate::service::Settings;
 use crate::service::attempt::{Attempt, Budget, Grant, Request};
@@ -160,7 +160,7 @@ impl QueueState {
         keep
     }
 
-    /// The server time of the last reply to the attempt that has the entry. `None` if no reply has confirmed it.
+    /// The stamp of the last reply to the attempt that has the entry. `None` if no reply has confirmed it.
     pub(crate) fn entry_confirmed_at(&self) -> Option<u64> {
         self.dispatcher.entry.as_ref()?.replied_at()
     }
@@ -191,10 +191,10 @@ impl QueueState {
     }
 
     /// Applies a message from the process channel, and returns its grant if this process can use it.
-    pub(crate) fn handoff_message(&mut self, message: HandoffMessage, now: Moment) -> Option<Grant> {
+    pub(crate) fn apply_notice(&mut self, message: Notice, now: Moment) -> Option<Grant> {
         let dispatcher = &mut self.dispatcher;
         match message {
-            HandoffMessage::Granted(owner, grant) => {
+            Notice::Granted(owner, grant) => {
                 // Any other owner id is being revoked, which hands the lock off again.
                 let entry = dispatcher.entry.as_ref().filter(|entry| entry.step.owner == owner)?;
                 let grant = entry.handed_off(grant, now);
@@ -205,7 +205,7 @@ impl QueueState {
                 }
                 grant
             }
-            HandoffMessage::RetryAfter(after) => {
+            Notice::RetryAfter(after) => {
                 let pause = dispatcher.pause.as_mut()?;
                 // Zero means that the lock is free. Any other time is a TTL, whose last millisecond must pass.
                 let delay = Duration::from_millis(u64::from(!after.is_zero()));

@@ -86,7 +86,7 @@ struct Model {
 
 impl Model {
     fn new(spec: &'static ObjectSpec) -> Self {
-        let subscription = Arc::new(SignalTable::new(|_| {})).subscribe(&"releases".into());
+        let subscription = Arc::new(SignalTable::new(|_| {})).subscribe("releases");
         subscription.channel().set_live(true);
         let mut bench = Bench::new(spec);
         bench.settings.handoff.count = 2;

@@ -97,7 +97,7 @@ impl Bench {
 
     fn grant_tokens(&mut self, request: &Request, first_token: u64, block: u32) -> Arc<Hold> {
         let attempt = Arc::new(Attempt::new(&CORE, &self.target, request, block));
-        let grant = attempt.grant(self.now(), first_token, first_token, block);
+        let grant = attempt.grant(self.now(), first_token, block);
         let hold = Arc::new(Hold::new(grant, Arc::clone(&CORE.meters)));
         assert!(self.state.install(&hold, self.now()).is_none());
         hold

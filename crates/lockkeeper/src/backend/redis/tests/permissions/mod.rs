@@ -164,7 +164,7 @@ async fn each_base_permission_is_needed() {
             let target = trial.target(&MUTEX, "base");
             let step = asking(&target, &owner());
             drop(engine.perform(Lane::Foreground, step.into(), LIMIT).await);
-            let subscription = engine.listen(&target.channel);
+            let subscription = engine.listen(target.channel());
             if !["subscribe", "evalsha", "script|load"].contains(command) {
                 tokio::time::timeout(PATIENCE, subscription.channel().becomes_live())
                     .await

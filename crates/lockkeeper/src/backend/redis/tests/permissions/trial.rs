@@ -11,6 +11,7 @@ use super::patterns::{channels, keys, specs};
 use crate::backend::recipes::samples;
 use crate::backend::redis::permissions::{BASE, LISTING, ObjectCommands};
 use crate::base::owner::OwnerSource;
+use crate::base::pattern::Pattern;
 use crate::engine::{
     Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cooldown, Cursor, FAIR_MUTEX, ForceRelease, Inspect,
     JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX, ObjectSpec, Operation, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, Release,
@@ -96,7 +97,8 @@ impl Trial {
         }
         if specs(&self.needs.object).is_empty() {
             if self.needs.object == LISTING {
-                let listing = self.stage.engine.list(Cursor::default(), "*", LIMIT);
+                let everything = Pattern::new("*").unwrap();
+                let listing = self.stage.engine.list(Cursor::default(), &everything, LIMIT);
                 drop(listing.await);
             }
             self.checks().await;
@@ -173,7 +175,7 @@ impl Trial {
     async fn held(&self, kind: &'static ObjectSpec, name: &str) {
         let target = self.target(kind, name);
         let (first, second, third) = (owner(), owner(), owner());
-        self.admin(&["SET", &target.peer_token_key, "7"]).await;
+        self.admin(&["SET", target.peer_token_key(), "7"]).await;
         self.acquire(&target, &first, 5_000, Some(0)).await;
         self.acquire(&target, &first, 60_000, Some(0)).await;
         for waited in [Some(0), Some(5_000), None] {
@@ -190,7 +192,7 @@ impl Trial {
         // A fenced mutex hands off to waiters of an ordinary mutex.
         let next = owner();
         let queue_entry = format!("1000 1 {}", next.as_str());
-        self.admin(&["ZADD", &target.queue_key, "1", &queue_entry]).await;
+        self.admin(&["ZADD", target.queue_key(), "1", &queue_entry]).await;
         let listener = self.listener(&target.process_channel(next.process())).await;
         self.release(&target, &first).await;
         drop(listener);
@@ -242,7 +244,7 @@ impl Trial {
             spec if [&JOB_LOCK, &PLAIN_JOB_LOCK].contains(&spec) => {
                 for until in [u64::MAX >> 12, 1] {
                     self.acquire(&target, &first, 5_000, None).await;
-                    let cooldown = Cooldown { until, longest: 60_000 };
+                    let cooldown = Cooldown::ending_at(until, 60_000);
                     for _ in 0..2 {
                         self.step(Step::Release(Release {
                             cooldown: Some(cooldown),
@@ -257,12 +259,12 @@ impl Trial {
                 // A waiter that accepts a hand-off, and whose timeout was evicted.
                 let waiter = OwnerSource::new().next().accepting_handoff(1_000);
                 self.acquire(&target, &second, 60_000, None).await;
-                self.admin(&["RPUSH", &target.fair_queue_key(), waiter.as_str()]).await;
+                self.admin(&["RPUSH", target.fair_queue_key(), waiter.as_str()]).await;
                 self.acquire(&target, &waiter, 5_000, Some(0)).await;
                 self.release(&target, &second).await;
                 self.release(&target, &waiter).await;
                 // A dead waiter ahead, and one that is not the head while the lock is free.
-                self.admin(&["RPUSH", &target.fair_queue_key(), "dead:1", "alive:2"])
+                self.admin(&["RPUSH", target.fair_queue_key(), "dead:1", "alive:2"])
                     .await;
                 self.admin(&["ZADD", &target.timeout_key(), "1", "dead:1"]).await;
                 self.admin(&["ZADD", &target.timeout_key(), "9000000000000", "alive:2"])
@@ -414,11 +416,11 @@ impl Trial {
             self.admin(&["DEL", name.as_str()]).await;
             self.admin(&command).await;
             self.admin(&["ZADD", &target.permits_key(), "1", "id"]).await;
-            self.admin(&["ZADD", &target.queue_key, "1", "1000 1 u:3"]).await;
+            self.admin(&["ZADD", target.queue_key(), "1", "1000 1 u:3"]).await;
             self.step(Step::Inspect(Inspect(name.clone()))).await;
-            self.admin(&["RPUSH", &target.fair_queue_key(), "u:2"]).await;
+            self.admin(&["RPUSH", target.fair_queue_key(), "u:2"]).await;
             self.step(Step::Inspect(Inspect(name.clone()))).await;
-            self.admin(&["DEL", &target.fair_queue_key()]).await;
+            self.admin(&["DEL", target.fair_queue_key()]).await;
         }
     }
 }

@@ -187,18 +187,18 @@ impl Moves {
             975..980 => {
                 let target = self.target().1;
                 Move::Remove(match self.random.u32(0..4) {
-                    0 => target.fair_queue_key(),
+                    0 => target.fair_queue_key().to_owned(),
                     1 => target.timeout_key(),
-                    2 => target.queue_key.clone(),
-                    _ => target.yield_key.clone(),
+                    2 => target.queue_key().to_owned(),
+                    _ => target.yield_key().to_owned(),
                 })
             }
             980..995 => {
                 let target = self.target().1;
                 Move::Remove(if self.random.bool() {
-                    target.token_key.clone()
+                    target.token_key().to_owned()
                 } else {
-                    target.peer_token_key.clone()
+                    target.peer_token_key().to_owned()
                 })
             }
             995..1000 => Move::CompareAll,

@@ -84,7 +84,7 @@ impl Moves {
         let ends = now + [-5_000_000, -100_000, 90_000, 3_600_000_000][self.random.usize(0..4)];
         let polled = [0, now + 30_000_000][self.random.usize(0..2)];
         Move::Write {
-            key: self.queue_target().yield_key.clone(),
+            key: self.queue_target().yield_key().to_owned(),
             value: Foreign::Text(format!("{ends} {polled}")),
             life: None,
         }
@@ -110,8 +110,8 @@ impl Moves {
             ),
         };
         let key = match (&value, self.random.bool()) {
-            (Foreign::Queue(_), _) | (Foreign::Text(_), true) => target.fair_queue_key(),
-            (Foreign::Text(_), false) => [&target.queue_key, &target.yield_key][self.random.usize(0..2)].clone(),
+            (Foreign::Queue(_), _) | (Foreign::Text(_), true) => target.fair_queue_key().to_owned(),
+            (Foreign::Text(_), false) => [target.queue_key(), target.yield_key()][self.random.usize(0..2)].to_owned(),
             _ => target.timeout_key(),
         };
         Move::Write { key, value, life: None }
@@ -166,7 +166,7 @@ impl Moves {
                 Foreign::Text(texts[self.random.usize(0..texts.len())].to_owned())
             };
             return Move::Write {
-                key: target.token_key.clone(),
+                key: target.token_key().to_owned(),
                 value,
                 life: Some(self.lease()),
             };
@@ -185,7 +185,7 @@ impl Moves {
             _ => Foreign::List,
         };
         Move::Write {
-            key: target.peer_token_key.clone(),
+            key: target.peer_token_key().to_owned(),
             value,
             life: self.life(),
         }

@@ -157,10 +157,7 @@ impl Moves {
             // Far ahead of every server's time, so that a seed replays whatever the time is.
             _ => u64::from(u32::MAX) * 1_000_000,
         };
-        let cooldown = Cooldown {
-            until,
-            longest: self.random.u64(0..=LONGEST_LEASE),
-        };
+        let cooldown = Cooldown::ending_at(until, self.random.u64(0..=LONGEST_LEASE));
         Step::Release(Release {
             cooldown: Some(cooldown),
             ..Release::new(&target, &owner)
