@@ -8,13 +8,12 @@ mod failure;
 mod inspection;
 mod listing;
 mod locking;
+mod object;
 mod operation;
 mod process;
 mod proof;
 mod requests;
 mod signal;
-mod spec;
-mod target;
 pub(crate) mod trial_log;
 
 use std::fmt;
@@ -36,6 +35,12 @@ pub(crate) use locking::{
     Acquire, Acquired, Busy, Cooldown, ForceRelease, MAX_YIELD_US, QUEUE_POLL_INTERVAL, QueueEntry, Release, Released,
     Renew, Renewed, Waiting,
 };
+pub use object::Layout;
+pub(crate) use object::{
+    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX, ObjectSpec,
+    OwnerIds, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, SEMAPHORE, ServerQueue, Support, Target, WRITER, all_specs,
+    job_lock_in, mutex_in,
+};
 pub(crate) use operation::BarrierState;
 pub(crate) use operation::{
     Action, BarrierAction, BarrierSeat, IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome,
@@ -45,12 +50,6 @@ pub(crate) use process::{ProcessFuture, ProcessList, ProcessRecord, ProcessReque
 pub(crate) use proof::{RemovalNotice, SessionProof};
 pub(crate) use requests::{InFlightRequests, RenewalRecord};
 pub(crate) use signal::{Channel, Notice, RemoteGrant, Seen, SignalChange, SignalTable, Subscription, Topic};
-pub use spec::Layout;
-pub(crate) use spec::{
-    BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX, ObjectSpec,
-    OwnerIds, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, SEMAPHORE, ServerQueue, WRITER, all_specs, job_lock_in, mutex_in,
-};
-pub(crate) use target::{Support, Target};
 
 /// A boxed future of an engine call.
 pub(crate) type StepFuture<'a> = BoxFuture<'a, Result<Answer, StepError>>;

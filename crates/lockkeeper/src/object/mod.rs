@@ -10,7 +10,6 @@ mod job_lock;
 mod latch;
 mod multi;
 mod mutex;
-mod queue_ref;
 mod rwlock;
 mod scope;
 mod semaphore;

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex as StdMutex, PoisonError, Weak};
 
 use super::mutex::{Mutex, MutexGuard};
 use super::options::Options;
-use super::queue_ref::QueueRef;
 use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::error::Error;
+use crate::object::options::QueueRef;
 use crate::service::attempt::Request;
 use crate::service::hold::HoldState;
 use crate::service::wait_queue::GuardInner;

@@ -12,7 +12,7 @@ use super::hold::AtomicMoment;
 use super::{Core, OnDrop, lock};
 use crate::base::clock::Moment;
 use crate::base::name::Name;
-use crate::engine::{NO_REPLY_AFTER, Target};
+use crate::engine::{Answer, Lane, NO_REPLY_AFTER, Release, Released, StepError, Target};
 
 /// With this many releases pending, a direct attempt waits for one of them to end.
 ///
@@ -218,5 +218,19 @@ impl TaskCount {
             }
             idle.await;
         }
+    }
+}
+
+impl Core {
+    /// Sends a release, and notes that the server has replied.
+    pub(super) async fn send_release(
+        &self,
+        lane: Lane,
+        step: Release,
+        limit: Duration,
+    ) -> Result<Answer<Released>, StepError> {
+        let answer = self.engine.ask(lane, step, limit).await?;
+        self.releases.silent_since.set(self.clock_now());
+        Ok(answer)
     }
 }

@@ -2,8 +2,8 @@
 
 use redis::{Cmd, Value};
 
+use crate::backend::recipes::keys::record_ttl;
 use crate::backend::recipes::script::{Script, ScriptArg, ScriptCall};
-use crate::backend::recipes::store::token::record_ttl;
 use crate::engine::{Acquire, Action, ObjectSpec, Operation, Outcome, Release, Renew, StepError, Target};
 
 /// Renews locks that are a hash with the owner id as a field.

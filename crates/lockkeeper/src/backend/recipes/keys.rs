@@ -15,6 +15,14 @@ const HELPER_PREFIXES: [&str; 3] = [
     "redisson_unlock_latch:",
 ];
 
+/// How long a token record outlives the lease, in milliseconds. This covers a server clock that steps back.
+pub(crate) const RECORD_EXTRA_TTL: u64 = 10 * 60 * 1000;
+
+/// The TTL of the token record for a lease, in milliseconds.
+pub(crate) fn record_ttl(lease: u64) -> u64 {
+    lease.saturating_add(RECORD_EXTRA_TTL)
+}
+
 /// The keys that each step of a mutex needs. They are formatted once for each target.
 struct ObjectKeys {
     channel: String,

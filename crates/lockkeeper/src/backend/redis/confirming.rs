@@ -6,16 +6,12 @@
 
 use std::sync::Arc;
 
-use redis::{Cmd, Value};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
 
-use super::config::RedisConfig;
 use super::connection::Connection;
 use super::pool::Pool;
-use super::refusal::server_refused;
-use super::reply::number;
 use super::server::Server;
 use crate::engine::{Cause, Step, StepError};
 
@@ -99,32 +95,4 @@ impl PoolCheckout<'_> {
     pub(super) fn check_in(self) {
         self.pool.put_back(self.connection);
     }
-}
-
-/// The `WAIT` that follows a grant or renewal, if confirmation is configured.
-///
-/// It times out after half of the response limit, and before `until`.
-pub(super) fn wait_command(config: &RedisConfig, until: Instant) -> Option<Cmd> {
-    (config.replicas > 0).then(|| {
-        let left = until.saturating_duration_since(Instant::now());
-        let limit = (config.options.response_limit / 2).min(left - left / 8);
-        // A timeout of 0 would wait forever.
-        let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1);
-        let mut command = redis::cmd("WAIT");
-        command.arg(config.replicas).arg(limit_ms);
-        command
-    })
-}
-
-/// Checks that enough replicas confirmed. `reply` is the reply to [`wait_command`], if there was one.
-pub(super) fn check_confirmed(config: &RedisConfig, reply: Option<&Value>) -> Result<(), Cause> {
-    if let Some(Value::ServerError(error)) = reply {
-        return Err(server_refused(config, error).cause);
-    }
-    let count = reply.and_then(number).unwrap_or(0);
-    let (confirmed, wanted) = (u32::try_from(count).unwrap_or(0), config.replicas);
-    if confirmed < wanted {
-        return Err(Cause::Unconfirmed { confirmed, wanted });
-    }
-    Ok(())
 }

@@ -3,11 +3,10 @@
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::confirming::{check_confirmed, wait_command};
 use super::connection::Connection;
 use super::connection::sharding::Sharding;
 use super::reply::{ScriptReply, Status, place};
-use super::steps::run_with;
+use super::steps::{check_confirmed, run_with, wait_command};
 use crate::backend::recipes::calls::{RenewalPart, Window};
 use crate::backend::recipes::calls_of;
 use crate::engine::{Answer, Cause, Renew, Renewed, Reply, StepError};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use redis::{Arg, Cmd};
 
-use crate::backend::recipes::batch::BatchKind;
 use crate::backend::recipes::script::Script;
 use crate::backend::recipes::{calls_of, samples};
+use crate::backend::redis::connection::batching::BatchKind;
 use crate::backend::redis::connection::quarantine::quarantine_call;
 use crate::backend::redis::connection::sharding::{PROBE, Sharding, probe_call};
 use crate::backend::redis::inspect::{INSPECT, inspect_call};

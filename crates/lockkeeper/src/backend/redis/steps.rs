@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use redis::Value;
+use redis::{Cmd, Value};
 use tokio::time::Instant;
 
-use super::confirming::{check_confirmed, wait_command};
+use super::config::RedisConfig;
 use super::connection::quarantine::Quarantine;
+use super::connection::sharding::cross_slot;
 use super::connection::{Connection, FollowUps};
+use super::refusal::server_refused;
 use super::reply::{ScriptReply, Status, not_understood, number, place, time_left};
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
@@ -31,7 +33,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     if step.requests.is_retired() {
         return Err(StepError::none(Cause::Revoked));
     }
-    connection.check_one_server(&step.target).await?;
+    check_one_server(connection, &step.target).await?;
     let sent = connection.server.now();
     let quarantine = connection.quarantine.as_ref();
     if let Some(quarantine) = quarantine {
@@ -63,6 +65,20 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     Ok(answer)
 }
 
+/// Refuses a target whose names may be on different servers, as a server that checks slots would.
+async fn check_one_server(connection: &Connection, target: &Target) -> Result<(), StepError> {
+    if let [first, others @ ..] = &*target.members
+        && !others.is_empty()
+    {
+        let sharding = connection.sharding().await;
+        let group = sharding.group_of(first);
+        if others.iter().any(|other| sharding.group_of(other) != group) {
+            return Err(cross_slot());
+        }
+    }
+    Ok(())
+}
+
 fn parse_acquired(target: &Target, reply: &ScriptReply<'_>) -> Option<Acquired> {
     Some(match (reply.status, reply.rest) {
         (Status::Done, tokens) if target.spec.member.is_some() => {
@@ -89,8 +105,36 @@ fn check_grant(connection: &Connection, after: &[Value], server_time: u64) -> Re
     check_confirmed(&connection.server.config, after.next())
 }
 
+/// The `WAIT` that follows a grant or renewal, if confirmation is configured.
+///
+/// It times out after half of the response limit, and before `until`.
+pub(super) fn wait_command(config: &RedisConfig, until: Instant) -> Option<Cmd> {
+    (config.replicas > 0).then(|| {
+        let left = until.saturating_duration_since(Instant::now());
+        let limit = (config.options.response_limit / 2).min(left - left / 8);
+        // A timeout of 0 would wait forever.
+        let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1);
+        let mut command = redis::cmd("WAIT");
+        command.arg(config.replicas).arg(limit_ms);
+        command
+    })
+}
+
+/// Checks that enough replicas confirmed. `reply` is the reply to [`wait_command`], if there was one.
+pub(super) fn check_confirmed(config: &RedisConfig, reply: Option<&Value>) -> Result<(), Cause> {
+    if let Some(Value::ServerError(error)) = reply {
+        return Err(server_refused(config, error).cause);
+    }
+    let count = reply.and_then(number).unwrap_or(0);
+    let (confirmed, wanted) = (u32::try_from(count).unwrap_or(0), config.replicas);
+    if confirmed < wanted {
+        return Err(Cause::Unconfirmed { confirmed, wanted });
+    }
+    Ok(())
+}
+
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
-    connection.check_one_server(&step.target).await?;
+    check_one_server(connection, &step.target).await?;
     let call = calls_of(step.target.spec).release(step)?;
     let parse = |reply: &ScriptReply<'_>| {
         Some(Reply::Released(match (reply.status, reply.rest) {

@@ -8,11 +8,11 @@ use futures_util::future::BoxFuture;
 
 use super::mutex::MutexGuard;
 use super::options::{Options, hold_options};
-use super::queue_ref::QueueRef;
 use crate::base::process::Process;
 use crate::engine::ELECTION;
 use crate::error::Error;
 use crate::keeper::Keeper;
+use crate::object::options::QueueRef;
 use crate::service::attempt::Request;
 
 /// The maximum length of a candidate string.

@@ -11,7 +11,7 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::token::Token;
 use crate::engine::{Busy, Inspect, Lane};
 use crate::error::Error;
-use crate::object::queue_ref::QueueRef;
+use crate::object::options::QueueRef;
 use crate::service::retry::ask_until;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::watch::Watch;

@@ -8,10 +8,10 @@ pub use guard::MultiMutexGuard;
 
 use super::hold_handle::HoldHandle;
 use super::options::{Options, hold_options};
-use super::queue_ref::QueueRef;
 use crate::base::name::Name;
 use crate::error::Error;
 use crate::keeper::Keeper;
+use crate::object::options::QueueRef;
 
 /// The maximum number of names. It keeps one script from blocking the server for long.
 const MAX_NAMES: usize = 100;

@@ -8,7 +8,7 @@ use crate::base::token::Token;
 use crate::engine::{READER, WRITER};
 use crate::error::Error;
 use crate::object::guard::hold_methods;
-use crate::object::queue_ref::sibling;
+use crate::object::options::sibling;
 use crate::service::hold::Unlocked;
 use crate::service::wait_queue::GuardInner;
 

@@ -5,10 +5,10 @@ mod guard;
 pub use guard::{RwLockReadGuard, RwLockWriteGuard};
 
 use super::options::{Options, hold_options};
-use super::queue_ref::QueueRef;
 use crate::engine::{READER, WRITER};
 use crate::error::Error;
 use crate::keeper::Keeper;
+use crate::object::options::QueueRef;
 
 /// A distributed lock for any number of readers or one writer.
 ///

@@ -7,8 +7,7 @@ use crate::base::lease::Lease;
 use crate::engine::{Action, COUNTING_SEMAPHORE, IDEMPOTENCY_TTL};
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::object::options::Options;
-use crate::object::queue_ref::QueueRef;
+use crate::object::options::{Options, QueueRef};
 use crate::service::attempt::Request;
 use crate::service::waiting::Polling;
 

@@ -10,10 +10,10 @@ pub use counting::CountingSemaphore;
 pub use permit::SemaphorePermit;
 
 use super::options::{Options, hold_options};
-use super::queue_ref::QueueRef;
 use crate::engine::{Action, SEMAPHORE};
 use crate::error::Error;
 use crate::keeper::Keeper;
+use crate::object::options::QueueRef;
 use crate::service::attempt::Request;
 
 /// The maximum number of permits in one hold. Each has its own id, and one script acquires or renews them all.

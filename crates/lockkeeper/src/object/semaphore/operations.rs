@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 
 use crate::engine::{Action, Outcome};
 use crate::error::Error;
-use crate::object::queue_ref::QueueRef;
+use crate::object::options::QueueRef;
 use crate::service::operation::operate;
 
 /// The maximum number of permits. Redisson counts them in a signed 32-bit integer.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::WaitQueue;
 use super::poll_order::PollPosition;
-use super::release::Revocation;
+use super::revocation::Revocation;
 use super::state::{DispatcherPause, DispatcherStep, QueueState};
 use super::waiter::LocalWaiter;
 use crate::base::clock::Moment;

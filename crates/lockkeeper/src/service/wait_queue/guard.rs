@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::WaitQueue;
 use crate::base::clock::Moment;
 use crate::base::token::Token;
+use crate::engine::{Lane, Released};
 use crate::error::{Error, LossReason};
-use crate::service::Core;
 use crate::service::hold::{Hold, HoldState, Unlocked};
 use crate::service::meters::Counted;
+use crate::service::{Core, OnDrop};
 
 /// One caller's use of a hold. Re-entrant guards share it.
 ///
@@ -95,6 +96,47 @@ impl Drop for GuardInner {
     fn drop(&mut self) {
         if self.unlock_locally() == Ok(None) {
             self.queue.release_in_background(&self.hold);
+        }
+    }
+}
+
+impl WaitQueue {
+    /// Releases a hold that has ended locally, and waits for the reply.
+    ///
+    /// If the request fails or the future is dropped, a revocation takes over.
+    async fn release(self: &Arc<Self>, hold: &Hold) -> Result<Unlocked, Error> {
+        let core = &self.core;
+        let in_flight = core.releases.begin(&self.target, core.clock_now());
+        let cancelled = OnDrop::new(|| self.release_in_background(hold));
+        // The caller does not wait past the deadline, when the lease expires anyway.
+        let deadline = hold.deadline();
+        let limit = deadline.since(core.clock_now()).min(core.settings.response_limit);
+        let answer = core.send_release(Lane::Foreground, hold.release_step(), limit).await;
+        cancelled.disarm();
+        let released = match answer {
+            Ok(answer) => {
+                self.released(Some(answer.reply));
+                if answer.open_for.is_some() {
+                    self.revoke_hold(hold);
+                }
+                answer.reply
+            }
+            Err(error) => {
+                let first_reply = self.release_again(hold, &error);
+                // The revocation has registered its own release.
+                drop(in_flight);
+                let Some(Ok(Some(released))) = core.timeout_at(deadline, first_reply).await else {
+                    let detail = error.into_error("releasing", &self.target).to_string();
+                    return Err(Error::OutcomeUnknown { detail });
+                };
+                released
+            }
+        };
+        match released {
+            Released::Freed { .. } => Ok(Unlocked::Freed),
+            Released::Cooldown { .. } => Ok(Unlocked::Cooldown),
+            Released::Unclear => Ok(Unlocked::Ended),
+            Released::NotThere => Err(Error::GONE),
         }
     }
 }

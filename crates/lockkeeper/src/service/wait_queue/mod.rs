@@ -15,7 +15,7 @@ mod dispatcher;
 mod guard;
 mod poll_order;
 mod registry;
-mod release;
+mod revocation;
 mod state;
 #[cfg(test)]
 mod tests;

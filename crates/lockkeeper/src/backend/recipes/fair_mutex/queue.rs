@@ -12,8 +12,8 @@
 //! no further hand-off. If it misses the deadline in that record, its waiters are removed as they reach the head. A
 //! dead process thus costs one grace, however many waiters it had. All times are milliseconds.
 
+use crate::backend::recipes::keys::RECORD_EXTRA_TTL;
 use crate::backend::recipes::library::{LuaLibrary, library};
-use crate::backend::recipes::store::token::RECORD_EXTRA_TTL;
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::backend::recipes::stored::is_digits;
 use crate::engine::{Holder, StepError, Target};

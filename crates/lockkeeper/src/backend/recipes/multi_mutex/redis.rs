@@ -2,9 +2,9 @@
 
 use super::MultiMutexSteps;
 use crate::backend::recipes::calls::{Calls, RENEW, Window};
+use crate::backend::recipes::keys::record_ttl;
 use crate::backend::recipes::mutex::MUTEX_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
-use crate::backend::recipes::store::token::record_ttl;
 use crate::engine::{Acquire, Release, StepError, Target};
 
 scripts! { "multi_mutex" with [MUTEX_LUA];

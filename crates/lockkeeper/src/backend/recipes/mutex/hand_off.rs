@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use super::key::write_hold;
 use super::yielding::{self, QUEUE_TTL};
+use crate::backend::recipes::keys::RECORD_EXTRA_TTL;
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::message::{Message, OUTSIDE_TURN, remote_grant};
-use crate::backend::recipes::store::token::{self, RECORD_EXTRA_TTL, TokenBlock};
+use crate::backend::recipes::store::token::{self, TokenBlock};
 use crate::backend::recipes::store::{Store, signed};
 use crate::base::owner::Owner;
 use crate::engine::{Holder, Notice, QUEUE_POLL_INTERVAL, QueueEntry, Target};

@@ -3,8 +3,8 @@
 use super::hand_off::HANDOFF_LUA;
 use super::{MUTEX_LUA, MutexSteps, YIELD_LUA, yield_terms};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
+use crate::backend::recipes::keys::record_ttl;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
-use crate::backend::recipes::store::token::record_ttl;
 use crate::backend::recipes::stored::cooldown_marker;
 use crate::engine::{Acquire, Action, Cooldown, Operation, Release, StepError, Target};
 

@@ -1,12 +1,10 @@
 //! Fencing tokens. They rise from grant to grant, follow the server time, and come in blocks for local hand-offs.
 
 use super::{Store, Value};
+use crate::backend::recipes::keys::record_ttl;
 use crate::backend::recipes::stored::{NUMBER_LIMIT, TOKENS_EXHAUSTED, is_digits};
 use crate::engine::{Acquire, Acquired, Cause, StepError, Target};
 use crate::error::Refusal;
-
-/// How long a token record outlives the lease, in milliseconds. This covers a server clock that steps back.
-pub(crate) const RECORD_EXTRA_TTL: u64 = 10 * 60 * 1000;
 
 /// The consecutive tokens reserved for one hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,11 +46,6 @@ impl TokenRecord {
             *token = self.last.max(token.parse().unwrap_or(0)).to_string();
         }
     }
-}
-
-/// The TTL of the token record for a lease, in milliseconds.
-pub(crate) fn record_ttl(lease: u64) -> u64 {
-    lease.saturating_add(RECORD_EXTRA_TTL)
 }
 
 /// Grants a block of tokens. The current holder gets its block again, unless the record was lost.

@@ -18,10 +18,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Connection;
 use super::sharding::{Sharding, cross_slot};
-use crate::backend::recipes::batch::BatchKind;
+use crate::backend::recipes::batch::batch_call;
 use crate::backend::recipes::calls::Window;
+use crate::backend::recipes::script::ScriptCall;
 use crate::backend::redis::reply::{ScriptReply, Status, not_understood, number, place};
-use crate::engine::{Acquired, Answer, Cause, Released, Reply, Step, StepError};
+use crate::engine::{Acquired, Answer, Cause, Layout, MUTEX, PLAIN_MUTEX, Released, Reply, Step, StepError};
 use crate::error::{Effect, Refusal};
 
 /// Longer batches save little more, and make client and server take turns instead of working at the same time.
@@ -35,6 +36,33 @@ const PAUSE_AFTER_REFUSAL: usize = 10_000;
 
 /// The result of a step in a batch; `None` if it was skipped.
 type BatchedResult = Result<Option<Answer>, StepError>;
+
+/// What the steps of a batch have in common.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct BatchKind {
+    layout: Layout,
+    /// The lease of acquires in milliseconds; `None` for releases.
+    lease: Option<u64>,
+}
+
+impl BatchKind {
+    /// The kind of batch that suits a step. There is none if the client already knows of contention.
+    pub(crate) fn of(step: &Step) -> Option<Self> {
+        let (spec, lease) = match step {
+            Step::Acquire(step) if step.block <= 1 && step.waiting.is_none() && step.polls_for == 0 => {
+                (step.target.spec, Some(step.lease))
+            }
+            Step::Release(step) if step.is_uncontended() => (step.target.spec, None),
+            _ => return None,
+        };
+        let layout = spec.layout;
+        (spec == &MUTEX || spec == &PLAIN_MUTEX).then_some(Self { layout, lease })
+    }
+
+    pub(crate) fn call(self, steps: &[&Step], window: Window) -> ScriptCall {
+        batch_call(self.layout, self.lease, steps, window)
+    }
+}
 
 /// The batching state of one connection.
 pub(super) struct Batcher {

@@ -7,12 +7,13 @@ use redis::{PushInfo, PushKind, Value};
 use tokio::time::{Instant, timeout};
 
 use super::sharding::ShardingProof;
-use super::{Batcher, Connection, MASTER_CHANGED, Quarantine, ReplyFuture, Server, ServerOffset};
+use super::{Batcher, Connection, MASTER_CHANGED, Quarantine, ReplyFuture, Server};
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::endpoint::{Endpoint, PushHandler, connect};
 use crate::backend::redis::naming::connection_name;
 use crate::backend::redis::refusal::{not_connected, plain_text_port, server_refused};
 use crate::backend::redis::reply::{is_master, text, time_reply};
+use crate::backend::redis::server::ServerOffset;
 use crate::engine::{Cause, StepError, no_reply};
 use crate::error::Refusal;
 

@@ -1,12 +1,11 @@
 //! One open connection: sends commands and runs scripts.
 //!
-//! [`handshake`] opens it, [`offset`] estimates the server's clock, [`sharding`] finds out which names may share a
+//! [`handshake`] opens it, [`sharding`] finds out which names may share a
 //! script, and [`quarantine`] detects data loss. A script call is the hot path. The other futures are boxed, so that
 //! they are compiled once and do not enlarge their callers.
 
 pub(super) mod batching;
 mod handshake;
-mod offset;
 pub(super) mod quarantine;
 pub(super) mod sharding;
 
@@ -19,14 +18,13 @@ use redis::{Cmd, Pipeline, RedisResult, Value};
 use tokio::time::{Instant, timeout_at};
 
 use self::batching::Batcher;
-use self::offset::ServerOffset;
 use self::quarantine::Quarantine;
 use self::sharding::{ShardingProof, is_cross_slot};
 use super::admin::note_keys;
 use super::endpoint::{DriverConnection, Endpoint};
 use super::refusal::{broken, is_replica, server_refused};
 use super::reply::not_understood;
-use super::server::Server;
+use super::server::{Server, ServerOffset};
 use crate::backend::recipes::script::Script;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;

@@ -147,24 +147,10 @@ impl Connection {
             Sharding::Unknown
         })
     }
-
-    /// Refuses a target whose names may be on different servers, as a server that checks slots would.
-    pub(in crate::backend::redis) async fn check_one_server(&self, target: &Target) -> Result<(), StepError> {
-        if let [first, others @ ..] = &*target.members
-            && !others.is_empty()
-        {
-            let sharding = self.sharding().await;
-            let group = sharding.group_of(first);
-            if others.iter().any(|other| sharding.group_of(other) != group) {
-                return Err(cross_slot());
-            }
-        }
-        Ok(())
-    }
 }
 
 /// The client's own refusal of names that cannot share a script.
-pub(super) fn cross_slot() -> StepError {
+pub(in crate::backend::redis) fn cross_slot() -> StepError {
     let detail = format!("{CROSS_SLOT} the names may be on different servers");
     StepError::none(Cause::Refused(Refusal::CrossSlot, detail))
 }

@@ -1,4 +1,4 @@
-//! Releases holds and revokes owner ids on the server.
+//! Revokes owner ids on the server, in the background.
 //!
 //! A request that was sent cannot be recalled, so an unanswered acquire may run after the release that should undo it.
 //! A *revocation* therefore repeats the release until the reply is final, which means that no earlier request can still
@@ -14,59 +14,29 @@ use tokio::sync::oneshot;
 use super::WaitQueue;
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
-use crate::engine::{Answer, Cause, InFlightRequests, Lane, Release, Released, StepError};
-use crate::error::{Effect, Error, Refusal};
+use crate::engine::{Cause, InFlightRequests, Lane, Release, Released, StepError};
+use crate::error::{Effect, Refusal};
 use crate::service::attempt::Attempt;
-use crate::service::hold::{Hold, Unlocked};
+use crate::service::hold::Hold;
 use crate::service::meters::Counted;
-use crate::service::{Core, OnDrop};
 
 impl WaitQueue {
-    /// Releases a hold that has ended locally, and waits for the reply.
-    ///
-    /// If the request fails or the future is dropped, a revocation takes over.
-    pub(super) async fn release(self: &Arc<Self>, hold: &Hold) -> Result<Unlocked, Error> {
-        let core = &self.core;
-        let in_flight = core.releases.begin(&self.target, core.clock_now());
-        let cancelled = OnDrop::new(|| self.release_in_background(hold));
-        // The caller does not wait past the deadline, when the lease expires anyway.
-        let deadline = hold.deadline();
-        let limit = deadline.since(core.clock_now()).min(core.settings.response_limit);
-        let answer = send_release(core, Lane::Foreground, hold.release_step(), limit).await;
-        cancelled.disarm();
-        let released = match answer {
-            Ok(answer) => {
-                self.released(Some(answer.reply));
-                if answer.open_for.is_some() {
-                    self.revoke_hold(hold);
-                }
-                answer.reply
-            }
-            Err(error) => {
-                let (caller, first_reply) = oneshot::channel();
-                let mut revocation = Revocation::of_hold(self, hold).in_order();
-                revocation.may_have_released = error.effect == Effect::Possible;
-                revocation.caller = Some(caller);
-                core.meters.count(Counted::Revocation);
-                revocation.start();
-                // The revocation has registered its own release.
-                drop(in_flight);
-                let Some(Ok(Some(released))) = core.timeout_at(deadline, first_reply).await else {
-                    let detail = error.into_error("releasing", &self.target).to_string();
-                    return Err(Error::OutcomeUnknown { detail });
-                };
-                released
-            }
-        };
-        match released {
-            Released::Freed { .. } => Ok(Unlocked::Freed),
-            Released::Cooldown { .. } => Ok(Unlocked::Cooldown),
-            Released::Unclear => Ok(Unlocked::Ended),
-            Released::NotThere => Err(Error::GONE),
-        }
+    /// Repeats a release that has failed. Returns the receiver of the first reply.
+    pub(super) fn release_again(
+        self: &Arc<Self>,
+        hold: &Hold,
+        error: &StepError,
+    ) -> oneshot::Receiver<Option<Released>> {
+        let (caller, first_reply) = oneshot::channel();
+        let mut revocation = Revocation::of_hold(self, hold).in_order();
+        revocation.may_have_released = error.effect == Effect::Possible;
+        revocation.caller = Some(caller);
+        self.core.meters.count(Counted::Revocation);
+        revocation.start();
+        first_reply
     }
 
-    /// Like [`release`](Self::release), without waiting for the reply.
+    /// Releases a hold that has ended locally, without waiting for the reply.
     pub(super) fn release_in_background(self: &Arc<Self>, hold: &Hold) {
         Revocation::of_hold(self, hold).in_order().start();
     }
@@ -86,13 +56,6 @@ impl WaitQueue {
         self.begin_release();
         Revocation::of_attempt(self, attempt).in_order().start();
     }
-}
-
-/// Sends a release, and notes that the server has replied.
-async fn send_release(core: &Core, lane: Lane, step: Release, limit: Duration) -> Result<Answer<Released>, StepError> {
-    let answer = core.engine.ask(lane, step, limit).await?;
-    core.releases.silent_since.set(core.clock_now());
-    Ok(answer)
 }
 
 /// The background task that removes everything an owner id has, or may still get, on the server.
@@ -184,7 +147,7 @@ impl Revocation {
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
         let (core, limit) = (&self.queue.core, self.queue.core.settings.response_limit);
         self.release.unanswered = self.requests.if_open();
-        let pause = match send_release(core, Lane::Background, self.release.clone(), limit).await {
+        let pause = match core.send_release(Lane::Background, self.release.clone(), limit).await {
             Ok(answer) => {
                 self.report(Some(match answer.reply {
                     Released::NotThere if self.may_have_released => Released::Unclear,
