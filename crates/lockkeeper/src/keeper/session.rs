@@ -38,7 +38,7 @@ impl KeeperBuilder {
             config.session_timeout = TRIAL_SESSION_TIMEOUT;
         }
         let (executor, clock) = self.start()?;
-        let ensemble = Box::new(new_ensemble(&config, Arc::clone(&clock))?);
+        let ensemble = Arc::new(new_ensemble(&config, Arc::clone(&clock))?);
         let recorded_process = self.settings.records_process.then_some(self.process);
         let engine = SessionEngine::new(ensemble, &config, recorded_process, clock, executor.handle().clone());
         Ok(self.assemble(engine, executor, config.options.response_limit))

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::draft::{DraftOutcome, LocalSeat, RecordDraft};
-use super::record::{RecordFields, malformed};
-use super::snapshot::{Entry, Role, Snapshot};
+use super::record::RecordFields;
+use super::snapshot::{Entry, Role, Snapshot, malformed};
 use super::store::MAX_ENTRIES_PER_COMMIT;
 use crate::backend::recipes::barrier::BARRIER_IDLE_TTL;
 use crate::backend::recipes::barrier::record::{BarrierRecord, parse};
@@ -17,8 +17,7 @@ use crate::backend::recipes::store::signed;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Action, BarrierAction, BarrierSeat, BarrierState, Holder, Inspection, Operation, Outcome, ParticipantState,
-    StepError,
+    Action, BarrierAction, BarrierSeat, BarrierState, Inspection, Operation, Outcome, ParticipantState, StepError,
 };
 
 /// The TTL of an intact barrier without participants. It is short because ZooKeeper limits the nodes of a session.
@@ -223,12 +222,8 @@ fn participants(snapshot: &Snapshot, round: u64) -> impl Iterator<Item = &Entry>
 pub(super) fn inspect(record: &RecordFields, snapshot: &Snapshot, found: &mut Inspection) -> Result<(), StepError> {
     let round = CurrentRound::of(record, snapshot)?;
     let state = round.state();
-    let waiter = |entry: &Entry| Holder {
-        time_left: entry.time_left,
-        ..Holder::queued(&entry.owner)
-    };
     let waiting = participants(snapshot, round.barrier.round).take(state.waiting as usize);
-    found.waiting = waiting.map(waiter).collect();
+    found.waiting = waiting.map(Entry::to_holder).collect();
     found.counts.extend([
         ("parties", signed(round.barrier.parties)),
         ("waiting", state.waiting.into()),

@@ -6,6 +6,7 @@
 
 use std::future::pending;
 use std::mem::take;
+use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,8 +22,9 @@ use super::store::{Committed, NameChange, Session, SessionFuture, WatchEvent};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
+use crate::base::lock;
 use crate::base::owner::Owner;
-use crate::engine::{Acquire, Acquired, Busy, Released, RemovalNotice, Renewed, StepError};
+use crate::engine::{Acquire, Acquired, Busy, Lane, Released, RemovalNotice, Renewed, StepError};
 use crate::error::Effect;
 
 /// How long a repeated acquire gets the last result, without a request. This covers the retry after a signal.
@@ -40,12 +42,8 @@ pub(super) type ReplySender<T> = oneshot::Sender<Result<T, StepError>>;
 #[derive(Debug)]
 pub(super) enum ContenderStep {
     Acquire(ReplySender<Acquired>),
-    /// Extends the lease. Unless it `must_read`, the step relies on the watch of the entries.
-    Renew {
-        lease: Duration,
-        must_read: bool,
-        reply: ReplySender<Renewed>,
-    },
+    /// Extends the lease. In the background lane it reads nothing, and relies on the watch of the entries.
+    Renew(Duration, Lane, ReplySender<Renewed>),
     Release(ReplySender<Released>),
 }
 
@@ -86,13 +84,13 @@ pub(super) async fn run(engine: Arc<SessionEngine>, step: Acquire, mut steps: mp
             Ok(session) => Contender::new(&engine, &step, session).serve(&mut steps).await,
             Err(error) => match steps.try_recv() {
                 Ok(ContenderStep::Acquire(reply)) => drop(reply.send(Err(error))),
-                Ok(ContenderStep::Renew { reply, .. }) => drop(reply.send(Ok(Renewed::Gone))),
+                Ok(ContenderStep::Renew(.., reply)) => drop(reply.send(Ok(Renewed::Gone))),
                 Ok(ContenderStep::Release(reply)) => drop(reply.send(Ok(Released::NotThere))),
                 Err(_) => {}
             },
         }
         // Steps are sent under this lock, so none is lost.
-        let mut contenders = engine.contenders();
+        let mut contenders = lock(&engine.contenders);
         if steps.is_empty() {
             contenders.remove(&(step.target.name.clone(), step.owner));
             return;
@@ -163,12 +161,8 @@ impl Contender {
         match step {
             ContenderStep::Acquire(reply) if reply.is_closed() => {}
             ContenderStep::Acquire(reply) => drop(reply.send(self.acquire().await)),
-            ContenderStep::Renew { reply, .. } if reply.is_closed() => {}
-            ContenderStep::Renew {
-                lease,
-                must_read,
-                reply,
-            } => drop(reply.send(self.renew(lease, must_read).await)),
+            ContenderStep::Renew(.., reply) if reply.is_closed() => {}
+            ContenderStep::Renew(lease, lane, reply) => drop(reply.send(self.renew(lease, lane).await)),
             ContenderStep::Release(reply) => drop(reply.send(self.release().await)),
         }
     }
@@ -252,18 +246,15 @@ impl Contender {
         self.watch = None;
         let Standing::Waiting { is_next, .. } = self.standing else {
             match event {
-                Ok(WatchEvent::FirstRemoved { .. } | WatchEvent::AllAheadRemoved { .. }) => {
-                    self.set_standing(Standing::Idle);
-                }
+                Ok(WatchEvent::FirstRemoved { .. }) => self.set_standing(Standing::Idle),
                 Ok(WatchEvent::Changed) => self.next_check = self.engine.now(),
                 Err(_) => self.next_check = self.engine.now().plus(WATCH_DELAY),
             }
             return;
         };
         let has_one_name = self.step.target.members.is_empty();
-        let is_granted = is_next || (has_one_name && matches!(event, Ok(WatchEvent::AllAheadRemoved { .. })));
         match event {
-            Ok(WatchEvent::FirstRemoved { revision } | WatchEvent::AllAheadRemoved { revision }) if is_granted => {
+            Ok(WatchEvent::FirstRemoved { revision, none_ahead }) if is_next || (has_one_name && none_ahead) => {
                 let tokens = self.entries.iter().map(|entry| entry.token.unwrap_or(revision));
                 self.set_standing(Standing::Holding(tokens.collect()));
             }
@@ -280,8 +271,8 @@ impl Contender {
         }
     }
 
-    async fn renew(&mut self, lease: Duration, must_read: bool) -> Result<Renewed, StepError> {
-        let is_watched = self.watch.is_some() && !must_read;
+    async fn renew(&mut self, lease: Duration, lane: Lane) -> Result<Renewed, StepError> {
+        let is_watched = self.watch.is_some() && lane == Lane::Background;
         if !matches!(self.standing, Standing::Holding(_)) || !(is_watched || self.check_entries().await?) {
             return Ok(Renewed::Gone);
         }
@@ -293,9 +284,9 @@ impl Contender {
     async fn check_entries(&mut self) -> Result<bool, StepError> {
         let (mut watches, mut found) = (Vec::new(), 0);
         for snapshot in self.read_all().await? {
-            let own = self.own_entries(&snapshot);
+            let own = self.own_entries(from_ref(&snapshot));
             found += own.len();
-            watches.push(Arc::clone(&self.session).watch(snapshot, own));
+            watches.push(Arc::clone(&self.session).watch(&snapshot, own));
         }
         self.watch = Some(select_all(watches).map(|(event, ..)| event).boxed());
         if found < self.entries.len() {
@@ -317,10 +308,7 @@ impl Contender {
         if self.is_unresolved {
             self.session.settle().await?;
             let snapshots = self.read_all().await?;
-            self.entries = snapshots
-                .iter()
-                .flat_map(|snapshot| self.own_entries(snapshot))
-                .collect();
+            self.entries = self.own_entries(&snapshots);
             self.is_unresolved = false;
         }
         self.remove(self.entries.clone()).await
@@ -334,8 +322,8 @@ impl Contender {
         let removed = self.session.remove(&entries).await;
         // A late removal could end a hold, so these entries must never become one.
         let removed = removed.inspect_err(|_| self.set_standing(Standing::Idle))?;
-        self.entries
-            .retain(|own| entries.iter().all(|gone| gone.key != own.key));
+        let is_removed = |own: &Entry| entries.iter().any(|gone| gone.key == own.key);
+        self.entries.retain(|own| !is_removed(own));
         Ok(removed == entries.len())
     }
 
@@ -347,31 +335,22 @@ impl Contender {
                 self.set_standing(Standing::Idle);
             }
         })?;
-        let found = committed
-            .snapshots
-            .iter()
-            .flat_map(|snapshot| self.own_entries(snapshot));
-        // A known entry is kept, because a later read may lack its token.
-        let known = |entry: Entry| {
-            self.entries
-                .iter()
-                .find(|own| own.key == entry.key)
-                .cloned()
-                .unwrap_or(entry)
-        };
-        self.entries = found.map(known).collect();
+        let mut found = self.own_entries(&committed.snapshots);
+        for entry in &mut found {
+            // A known entry is kept, because a later read may lack its token.
+            if let Some(known) = self.entries.iter().find(|own| own.key == entry.key) {
+                entry.clone_from(known);
+            }
+        }
+        self.entries = found;
         Ok(committed)
     }
 
     async fn read_all(&mut self) -> Result<Vec<Snapshot>, StepError> {
-        let names: Vec<_> = self
-            .step
-            .target
-            .parts()
-            .iter()
-            .map(|part| NameChange::for_owner(&part.name, &self.step.owner))
-            .collect();
-        Ok(self.commit_in_session(&names).await?.snapshots)
+        let Acquire { target, owner, .. } = &self.step;
+        let names = target.parts().iter().map(|part| &part.name);
+        let reads: Vec<_> = names.map(|name| NameChange::for_owner(name, owner)).collect();
+        Ok(self.commit_in_session(&reads).await?.snapshots)
     }
 
     /// Commits changes, and disowns the entries that the owner id still has in a lost session.
@@ -379,11 +358,8 @@ impl Contender {
     /// Those end with that session, whatever the proof of this one says. So they count as another caller's.
     async fn commit_in_session(&mut self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let mut committed = self.session.commit(changes).await?;
-        for entry in committed
-            .snapshots
-            .iter_mut()
-            .flat_map(|snapshot| &mut snapshot.entries)
-        {
+        let snapshots = committed.snapshots.iter_mut();
+        for entry in snapshots.flat_map(|snapshot| &mut snapshot.entries) {
             if entry.belongs_to(&self.step.owner) && !self.session.has_added(entry) {
                 entry.owner = Owner::from_text(&entry.key);
             }
@@ -391,12 +367,9 @@ impl Contender {
         Ok(committed)
     }
 
-    fn own_entries(&self, snapshot: &Snapshot) -> Vec<Entry> {
-        snapshot
-            .entries
-            .iter()
-            .filter(|entry| entry.belongs_to(&self.step.owner))
-            .cloned()
-            .collect()
+    fn own_entries(&self, snapshots: &[Snapshot]) -> Vec<Entry> {
+        let is_own = |entry: &&Entry| entry.belongs_to(&self.step.owner);
+        let all = snapshots.iter().flat_map(|snapshot| &snapshot.entries);
+        all.filter(is_own).cloned().collect()
     }
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::SessionEngine;
 use super::contender::{Contender, Standing};
 use super::snapshot::Role;
 use super::store::SessionFuture;
-use super::{SessionEngine, reply_of};
 use crate::base::lease::whole_milliseconds;
 use crate::base::task;
 use crate::engine::{Release, Released, StepError};
@@ -21,11 +21,8 @@ impl Contender {
         let ([entry], 1..) = (&self.entries[..], self.step.period) else {
             return Ok(());
         };
-        match self
-            .session
-            .add_cooldown(entry, Duration::from_millis(self.step.period))
-            .await
-        {
+        let period = Duration::from_millis(self.step.period);
+        match self.session.add_cooldown(entry, period).await {
             Ok(true) => {}
             Ok(false) => self.set_standing(Standing::Idle),
             Err(error) => {
@@ -41,26 +38,20 @@ impl Contender {
 impl SessionEngine {
     /// Releases a job lock. Its period stays if the step has a cooldown that has not ended.
     pub(super) fn release_job(&self, step: Release) -> SessionFuture<'static, Released> {
-        let engine = self.shared();
         let left_ms = step.cooldown.map_or(0, |cooldown| {
-            whole_milliseconds(
-                cooldown
-                    .arrived
-                    .plus(Duration::from_millis(cooldown.period))
-                    .since(self.now()),
-            )
+            let end = cooldown.arrived.plus(Duration::from_millis(cooldown.period));
+            whole_milliseconds(end.since(self.now()))
         });
         let released = self.release(step.clone());
         if step.cooldown.is_some_and(|cooldown| cooldown.period == 0) {
             return released;
         }
-        reply_of(task::run_on(&self.runtime, async move {
+        self.start(async move |engine| {
             let released = released.await?;
             if left_ms == 0 {
                 let removed = engine.remove_period(&step).await;
-                return removed
-                    .map(|()| released)
-                    .map_err(|error| StepError::possible(error.cause));
+                removed.map_err(|error| StepError::possible(error.cause))?;
+                return Ok(released);
             }
             // The cooldown would also end without this process, but less exactly.
             task::spawn(&engine.runtime.clone(), async move {
@@ -73,7 +64,7 @@ impl SessionEngine {
                 },
                 other => other,
             })
-        }))
+        })
     }
 
     /// Removes the cooldown of an owner id for good, whichever session has stored it.

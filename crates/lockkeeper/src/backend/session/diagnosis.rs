@@ -14,18 +14,15 @@ use crate::engine::diagnosis::{Diagnosis, Findings, Guarantee, counted};
 impl SessionEngine {
     /// Returns the diagnosis of the whole deployment, followed by one for each member in the URL.
     pub(super) async fn diagnose_members(self: Arc<Self>) -> Result<Vec<Diagnosis>, StepError> {
-        let (addresses, limit) = (
-            self.config.addresses(),
-            self.config.options.connect_limit + self.config.options.response_limit,
-        );
+        let (addresses, options) = (self.config.addresses(), &self.config.options);
+        let limit = options.connect_limit + options.response_limit;
         let surveys = (0..addresses.len()).map(|member| self.within(limit, self.ensemble.survey(member)));
         let (members, session) = join(join_all(surveys), self.session()).await;
         let has_leader = |facts: &&MemberFacts| facts.role != Some(MemberRole::Leaderless);
         let serving: Vec<_> = members.iter().flatten().filter(has_leader).collect();
         let voters = serving.iter().filter_map(|facts| facts.voters).max();
-        let mut summary = voters.map_or("unknown size".to_owned(), |count| {
-            counted(count as u64, "voting member")
-        });
+        let size = voters.map(|count| counted(count as u64, "voting member"));
+        let mut summary = size.unwrap_or_else(|| "unknown size".to_owned());
 
         let mut out = Findings::default();
         match session {
@@ -53,31 +50,24 @@ impl SessionEngine {
             findings: out.0,
             trials: Vec::new(),
         };
-        Ok([whole]
-            .into_iter()
-            .chain(addresses.into_iter().zip(members).map(of_member))
-            .collect())
+        let members = addresses.into_iter().zip(members).map(of_member);
+        Ok([whole].into_iter().chain(members).collect())
     }
 
     /// Checks the session's timeout and its process record.
     async fn check_session(&self, session: &Arc<dyn Session>, out: &mut Findings) {
         let (wanted, granted) = (self.config.session_timeout, session.proof().timeout);
         if granted != wanted {
-            out.add(
-                Note,
-                "session-timeout",
-                &format!("the session timeout is {granted:?} instead of {wanted:?}"),
-            )
-            .why("A crashed holder blocks others for that long, and a longer outage ends every hold.")
-            .remedy("If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits.");
+            let found = format!("the session timeout is {granted:?} instead of {wanted:?}");
+            out.add(Note, "session-timeout", &found)
+                .why("A crashed holder blocks others for that long, and a longer outage ends every hold.")
+                .remedy(
+                    "If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits.",
+                );
         }
         let Some(id) = self.recorded_process else { return };
-        if inspect::read_process(&**session, id)
-            .await
-            .unwrap_or_default()
-            .records
-            .is_empty()
-        {
+        let stored = inspect::read_process(&**session, id).await.unwrap_or_default();
+        if stored.records.is_empty() {
             out.add(Note, "no-process-record", "the record of this process was not stored")
                 .why("Locks work, but their holders are shown without program, host and pid.")
                 .remedy("Let this user read and write the names that start with lockkeeper_.");
@@ -94,22 +84,16 @@ fn check_size(voters: usize, listed: usize, serving: usize, out: &mut Findings) 
             .why("It survives no failure: while one member is down, no lock can be acquired or renewed.")
             .remedy("Run three or five members, on separate machines.");
     } else if voters <= majority + failed {
-        out.add(
-            Warning,
-            "no-member-to-spare",
-            &format!("{size}, with {failed} unavailable"),
-        )
-        .why("If one more member fails, no lock can be acquired or renewed.")
-        .remedy("See the findings for each member below.");
+        let found = format!("{size}, with {failed} unavailable");
+        out.add(Warning, "no-member-to-spare", &found)
+            .why("If one more member fails, no lock can be acquired or renewed.")
+            .remedy("See the findings for each member below.");
     }
     if listed < voters {
-        out.add(
-            Note,
-            "members-not-listed",
-            &format!("{size}, but the URL names {listed}"),
-        )
-        .why("The others were not checked, and the client can move only to addresses that the URL leads to.")
-        .remedy("Name every member in the URL, unless its host is a load balancer or resolves to all of them.");
+        let found = format!("{size}, but the URL names {listed}");
+        out.add(Note, "members-not-listed", &found)
+            .why("The others were not checked, and the client can move only to addresses that the URL leads to.")
+            .remedy("Name every member in the URL, unless its host is a load balancer or resolves to all of them.");
     }
 }
 
@@ -121,13 +105,10 @@ fn check_unity(serving: &[&MemberFacts], out: &mut Findings) {
         None => leaders.count() > 1,
     };
     if is_split {
-        out.add(
-            Serious,
-            "separate-ensembles",
-            "the members in the URL follow different leaders",
-        )
-        .why("Clients that connect to different members do not exclude each other.")
-        .remedy("Name only the members of one ensemble, and each of them once.");
+        let found = "the members in the URL follow different leaders";
+        out.add(Serious, "separate-ensembles", found)
+            .why("Clients that connect to different members do not exclude each other.")
+            .remedy("Name only the members of one ensemble, and each of them once.");
     }
 }
 
@@ -165,11 +146,8 @@ fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagn
     let mut facts = match facts {
         Ok(facts) => facts,
         Err(error) => {
-            return Diagnosis::failed(
-                server,
-                &error.into_nameless_error("connecting").to_string(),
-                report_unavailable,
-            );
+            let error = error.into_nameless_error("connecting");
+            return Diagnosis::failed(server, &error.to_string(), report_unavailable);
         }
     };
     let role = match facts.role {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::time::{sleep, timeout};
 
+use super::SessionEngine;
 use super::store::{NameAccess, Session};
-use super::{SessionEngine, inspect};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::task;
@@ -25,12 +25,14 @@ impl SessionEngine {
             _ => {}
         }
         // Whatever became of the session, the step that needs it was not sent.
-        let opened = self.ensemble.open().await.map_err(|error| StepError::none(error.cause));
+        let opened = Arc::clone(&self.ensemble).open().await;
+        let opened = opened.map_err(|error| StepError::none(error.cause));
         if let Ok(session) = &opened {
-            task::spawn(&self.runtime, Arc::clone(self).keep_alive(Arc::clone(session)));
-            task::spawn(&self.runtime, Arc::clone(self).undo_restores(Arc::downgrade(session)));
-            task::spawn(&self.runtime, Arc::clone(self).keep_sweeping(Arc::downgrade(session)));
-            inspect::record_process(self, &**session).await;
+            let (weak, timeout) = (Arc::downgrade(session), session.proof().timeout);
+            task::spawn(&self.runtime, self.shared().keep_alive(Arc::clone(session)));
+            task::spawn(&self.runtime, self.shared().undo_restores(weak.clone(), timeout));
+            task::spawn(&self.runtime, self.shared().keep_sweeping(weak, timeout));
+            self.record_process(&**session).await;
         }
         *last_opening = Some((opened.clone(), self.now()));
         opened

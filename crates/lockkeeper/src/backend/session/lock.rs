@@ -31,12 +31,7 @@ impl Contender {
             (queued_at, members) = (None, all.clone());
         }
         for _ in 0..MAX_ROUNDS {
-            if self
-                .reservation
-                .until
-                .take_if(|until| *until <= self.engine.now())
-                .is_some()
-            {
+            if self.reservation.expire(self.engine.now()) {
                 self.leave().await?;
             }
             let is_reserving = self.reservation.until.is_some();
@@ -93,7 +88,7 @@ impl Contender {
             }
             if let Some(own) = own {
                 let watched = vec![last.clone(), own.clone()];
-                let watch = Arc::clone(&self.session).watch(snapshot.clone(), watched);
+                let watch = Arc::clone(&self.session).watch(snapshot, watched);
                 self.watch = Some(self.reservation.limit(watch, self.engine.now()));
                 // A blocker with another role may be replaced, as in a downgrade or a cooldown.
                 let is_next =
@@ -161,12 +156,11 @@ impl Contender {
 
     fn check_kind(&self, member: usize, snapshot: &Snapshot) -> Result<(), StepError> {
         let spec = self.step.target.spec;
-        snapshot
-            .check_kind(Role::of(spec).kind())
-            .map_err(|error| match error.cause {
-                Cause::WrongKind(found) if spec.member.is_some() => StepError::none(Cause::WrongMember(member, found)),
-                _ => error,
-            })
+        let name_member = |error: StepError| match error.cause {
+            Cause::WrongKind(found) if spec.member.is_some() => StepError::none(Cause::WrongMember(member, found)),
+            _ => error,
+        };
+        snapshot.check_kind(Role::of(spec).kind()).map_err(name_member)
     }
 
     /// The grant that `snapshots` confirm. There is one entry for each of them.

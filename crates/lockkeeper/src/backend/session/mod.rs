@@ -29,7 +29,7 @@ pub(crate) mod zookeeper;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -44,6 +44,7 @@ use self::operation::RecordWriters;
 use self::store::{Ensemble, Session, SessionFuture};
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
+use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::base::pattern::Pattern;
@@ -65,7 +66,7 @@ type SessionOpening = (Result<Arc<dyn Session>, StepError>, Moment);
 #[derive(Debug)]
 pub(crate) struct SessionEngine {
     this: Weak<Self>,
-    ensemble: Box<dyn Ensemble>,
+    ensemble: Arc<dyn Ensemble>,
     clock: Arc<dyn Clock>,
     /// The keeper's thread, on which all requests run.
     runtime: Handle,
@@ -87,7 +88,7 @@ pub(crate) struct SessionEngine {
 
 impl SessionEngine {
     pub(crate) fn new(
-        ensemble: Box<dyn Ensemble>,
+        ensemble: Arc<dyn Ensemble>,
         config: &ConsensusConfig,
         recorded_process: Option<ProcessId>,
         clock: Arc<dyn Clock>,
@@ -122,16 +123,12 @@ impl SessionEngine {
         Moment::of(&*self.clock)
     }
 
-    fn contenders(&self) -> MutexGuard<'_, Contenders> {
-        self.contenders.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts work on the keeper's thread. Dropping the future does not cancel it.
     fn start<T: Send + 'static, F: Future<Output = Result<T, StepError>> + Send + 'static>(
         &self,
         work: impl FnOnce(Arc<Self>) -> F,
     ) -> SessionFuture<'static, T> {
-        reply_of(task::run_on(&self.runtime, work(self.shared())))
+        task::request_on(&self.runtime, work(self.shared()))
     }
 
     /// Waits for a reply, at most for `limit`. The caller needs no runtime.
@@ -150,7 +147,7 @@ impl SessionEngine {
     ) -> Option<SessionFuture<'static, T>> {
         let (sender, reply) = oneshot::channel();
         let key = (target.name.clone(), owner.clone());
-        self.contenders().get(&key)?.send(step(sender)).ok()?;
+        lock(&self.contenders).get(&key)?.send(step(sender)).ok()?;
         Some(reply_of(reply))
     }
 
@@ -162,12 +159,9 @@ impl SessionEngine {
             task::spawn(&self.runtime, contender::run(self.shared(), step.clone(), steps));
             sender
         };
-        drop(
-            self.contenders()
-                .entry((step.target.name.clone(), step.owner.clone()))
-                .or_insert_with(start)
-                .send(ContenderStep::Acquire(sender)),
-        );
+        let key = (step.target.name.clone(), step.owner.clone());
+        let acquire = ContenderStep::Acquire(sender);
+        drop(lock(&self.contenders).entry(key).or_insert_with(start).send(acquire));
         let result = reply_of(reply).await;
         if matches!(result, Ok(Acquired::InSession { .. })) {
             self.has_stored.store(true, Ordering::Relaxed);
@@ -181,12 +175,9 @@ impl SessionEngine {
     }
 
     async fn renew(&self, step: Renew, lane: Lane, limit: Duration) -> Result<Renewed, StepError> {
-        let (lease, must_read) = (Duration::from_millis(step.lease), lane == Lane::Foreground);
-        match self.send(&step.target, &step.owner, |reply| ContenderStep::Renew {
-            lease,
-            must_read,
-            reply,
-        }) {
+        let lease = Duration::from_millis(step.lease);
+        let renew = |reply| ContenderStep::Renew(lease, lane, reply);
+        match self.send(&step.target, &step.owner, renew) {
             Some(reply) => self.within(limit, reply).await,
             None => Ok(Renewed::Gone),
         }
@@ -198,7 +189,7 @@ impl SessionEngine {
         }
         // The owner id may be that of another process.
         self.start(async move |engine| {
-            let was_held = inspect::force_release(&*engine.access().await?, &step.target, Some(&step.owner)).await?;
+            let was_held = engine.force_release(&step.target, Some(&step.owner)).await?;
             Ok(Released::of(was_held.then_some(0)))
         })
     }
@@ -214,13 +205,12 @@ impl SessionEngine {
                 self.release_job(step).map_ok(Reply::Released).boxed()
             }
             Step::Release(step) => self.release(step).map_ok(Reply::Released).boxed(),
-            Step::ForceRelease(step) => self.start(async move |engine| {
-                inspect::force_release(&*engine.access().await?, &step.0, None)
-                    .await
-                    .map(Reply::ForceReleased)
-            }),
-            Step::Inspect(step) => self
-                .start(async move |engine| Ok(Reply::Inspected(Box::new(inspect::inspect(&engine, &step.0).await?)))),
+            Step::ForceRelease(step) => {
+                self.start(async move |engine| engine.force_release(&step.0, None).await.map(Reply::ForceReleased))
+            }
+            Step::Inspect(step) => {
+                self.start(async move |engine| Ok(Reply::Inspected(engine.inspect(&step.0).await?.into())))
+            }
             Step::Operate(step) => self.operate(step).map_ok(Reply::Operated).boxed(),
         };
         self.within(limit, reply).await
@@ -238,7 +228,7 @@ impl SessionEngine {
                 // Subscribers read after this signal, and the watch covers every later change.
                 channel.set_live(true);
                 channel.signal();
-                session.watch(seen, Vec::new()).await
+                session.watch(&seen, Vec::new()).await
             };
             if changed.await.is_err() {
                 channel.set_live(false);
@@ -249,12 +239,7 @@ impl SessionEngine {
 }
 
 fn reply_of<T: Send + 'static>(reply: oneshot::Receiver<Result<T, StepError>>) -> SessionFuture<'static, T> {
-    let ended = |_| {
-        Err(StepError::possible(Cause::Unreachable(
-            "the keeper's thread has ended".to_owned(),
-        )))
-    };
-    reply.unwrap_or_else(ended).boxed()
+    reply.unwrap_or_else(|_| Err(task::keeper_ended())).boxed()
 }
 
 impl Engine for SessionEngine {
@@ -283,12 +268,8 @@ impl Engine for SessionEngine {
     }
 
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, limit: Duration) -> Listing<'a> {
-        let prefix = pattern
-            .as_str()
-            .split(['*', '?', '[', '\\'])
-            .next()
-            .unwrap_or_default()
-            .to_owned();
+        let literal_start = pattern.as_str().split(['*', '?', '[', '\\']).next();
+        let prefix = literal_start.unwrap_or_default().to_owned();
         let page = self.start(async move |engine| {
             let (mut names, next) = engine.access().await?.list(&prefix, cursor).await?;
             // These are the records of processes.
@@ -302,10 +283,8 @@ impl Engine for SessionEngine {
         let ProcessRequest::Read(id) = request else {
             return Box::pin(async { Ok(ProcessList::default()) });
         };
-        self.within(
-            limit,
-            self.start(async move |engine| inspect::read_process(&*engine.access().await?, id).await),
-        )
+        let list = self.start(async move |engine| inspect::read_process(&*engine.access().await?, id).await);
+        self.within(limit, list)
     }
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
@@ -345,7 +324,7 @@ impl Engine for SessionEngine {
     }
 
     fn diagnose(&self) -> SessionFuture<'_, Vec<Diagnosis>> {
-        task::request_on(&self.runtime, self.shared().diagnose_members())
+        self.start(Self::diagnose_members)
     }
 
     fn close(&self) -> Option<BoxFuture<'static, ()>> {

@@ -10,7 +10,7 @@ use std::collections::{HashMap, HashSet};
 use std::iter::{from_fn, repeat};
 use std::mem::take;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
@@ -24,6 +24,7 @@ use super::{SessionEngine, barrier, latch, record, reply_of, semaphore};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
+use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::base::task;
@@ -69,7 +70,7 @@ struct UnansweredWrite {
 impl SessionEngine {
     pub(super) fn operate(&self, operation: Operation) -> SessionFuture<'static, Outcome> {
         let (name, kind) = (operation.target.name.clone(), operation.target.spec.kind);
-        let mut writers = self.record_writers();
+        let mut writers = lock(&self.record_writers);
         let writer = writers.entry((name.clone(), kind)).or_insert_with(|| {
             let (sender, operations) = mpsc::unbounded_channel();
             let writer = RecordWriter::new(self.shared(), name, kind);
@@ -79,10 +80,6 @@ impl SessionEngine {
         let (sender, reply) = oneshot::channel();
         drop(writer.send((operation, sender)));
         reply_of(reply)
-    }
-
-    pub(super) fn record_writers(&self) -> MutexGuard<'_, RecordWriters> {
-        self.record_writers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Removes a receipt in the background, retrying for as long as its session lasts.
@@ -133,7 +130,7 @@ impl RecordWriter {
                 }
             } else if self.results.is_empty() && self.waiters.seats.is_empty() && !self.waiters.is_watched {
                 // Operations are sent under this lock, so none is lost.
-                let mut writers = self.engine.record_writers();
+                let mut writers = lock(&self.engine.record_writers);
                 if self.next_check < Moment::MAX {
                     pause = self.next_check.since(self.engine.now());
                 } else if operations.is_empty() {
@@ -250,11 +247,8 @@ impl RecordWriter {
             self.has_written = true;
             self.entries.extend(draft.joining);
             let receipt = operations.first().map(new_receipt);
-            let add_receipt = receipt.as_ref().map(|receipt| NameChange {
-                add: vec![NewEntry::new(receipt, Role::Process)],
-                ..NameChange::of(&receipt_name(receipt))
-            });
-            let changes: Vec<_> = [change].into_iter().chain(add_receipt).collect();
+            let add = |receipt| NameChange::adding(&receipt_name(receipt), NewEntry::new(receipt, Role::Process));
+            let changes: Vec<_> = [change].into_iter().chain(receipt.as_ref().map(add)).collect();
             let mut committed = match session.commit(&changes).await {
                 Ok(committed) if committed.is_applied => committed,
                 Ok(_) => return Ok(None),

@@ -8,10 +8,10 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::snapshot::{Role, Snapshot};
+use super::snapshot::{Role, Snapshot, malformed};
 use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, Session};
 use crate::base::kind::ObjectKind;
-use crate::engine::{Cause, StepError};
+use crate::engine::StepError;
 
 const KINDS: [ObjectKind; 3] = [ObjectKind::Semaphore, ObjectKind::Latch, ObjectKind::Barrier];
 
@@ -89,11 +89,6 @@ impl fmt::Display for RecordFields {
     }
 }
 
-/// The error for a record that Lockkeeper did not write.
-pub(super) fn malformed() -> StepError {
-    StepError::none(Cause::WrongKind(ObjectKind::Other("string")))
-}
-
 /// The time by this client's wall clock.
 pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
@@ -117,7 +112,7 @@ pub(super) async fn purge(session: &dyn Session, mut snapshot: Snapshot) -> Resu
         let permits = snapshot.with_role(Role::Permit).take(MAX_ENTRIES_PER_COMMIT);
         change.remove = permits.cloned().collect();
         change.record = change.remove.is_empty().then_some(None);
-        snapshot = session.commit(&[change]).await?.snapshots.remove(0);
+        snapshot = session.commit_one(change).await?;
     }
     Ok(snapshot)
 }

@@ -37,6 +37,11 @@ impl Reservation {
         self.until.is_some()
     }
 
+    /// Ends the reservation if its time has passed. Returns whether it did.
+    pub(super) fn expire(&mut self, now: Moment) -> bool {
+        self.until.take_if(|until| *until <= now).is_some()
+    }
+
     /// Makes a watch end with the reservation at the latest.
     pub(super) fn limit(
         &self,

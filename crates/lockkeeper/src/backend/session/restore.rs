@@ -6,12 +6,14 @@
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use tokio::time::sleep;
 
 use super::SessionEngine;
 use super::snapshot::{Entry, Role};
 use super::store::Session;
+use crate::base::lock;
 use crate::base::name::Name;
 use crate::engine::StepError;
 
@@ -19,12 +21,9 @@ const CHECKS_PER_TIMEOUT: u32 = 3;
 
 impl SessionEngine {
     /// Runs until the session has ended.
-    pub(super) async fn undo_restores(self: Arc<Self>, session: Weak<dyn Session>) {
-        let Some(timeout) = session.upgrade().map(|session| session.proof().timeout) else {
-            return;
-        };
+    pub(super) async fn undo_restores(self: Arc<Self>, session: Weak<dyn Session>, session_timeout: Duration) {
         loop {
-            sleep(timeout / CHECKS_PER_TIMEOUT).await;
+            sleep(session_timeout / CHECKS_PER_TIMEOUT).await;
             let Some(session) = session.upgrade().filter(|session| self.is_in_use(&**session)) else {
                 return;
             };
@@ -47,10 +46,13 @@ impl SessionEngine {
 
     /// Keeps the entries that need a task to remove them, and have none.
     fn without_task(&self, mut entries: Vec<(Name, Entry)>) -> Vec<Entry> {
-        let owners: Vec<_> = self.contenders().keys().map(|(_, owner)| owner.clone()).collect();
+        let owners: Vec<_> = lock(&self.contenders).keys().map(|(_, owner)| owner.clone()).collect();
         let ids = owners.iter().flat_map(|owner| owner.permits().chain([owner.as_str()]));
         let ids: HashSet<_> = ids.collect();
-        let written: HashSet<_> = self.record_writers().keys().map(|(name, _)| name.clone()).collect();
+        let written: HashSet<_> = lock(&self.record_writers)
+            .keys()
+            .map(|(name, _)| name.clone())
+            .collect();
         entries.retain(|(name, entry)| match entry.role {
             Role::Cooldown | Role::Process => false,
             Role::Participant => !written.contains(name),

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::contender::{Contender, Standing};
 use super::draft::{DraftOutcome, RecordDraft};
-use super::record::{self, RecordFields, malformed};
-use super::snapshot::{Entry, Role, Snapshot};
+use super::record::{self, RecordFields};
+use super::snapshot::{Entry, Role, Snapshot, malformed};
 use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, NewEntry};
 use crate::backend::recipes::semaphore::permits::OUT_OF_RANGE;
 use crate::backend::recipes::store::signed;
@@ -89,7 +89,7 @@ impl Contender {
                 let blocker = ahead.iter().rfind(|(_, wanted)| *wanted <= signed(missing));
                 let blocker = blocker.filter(|_| wanted_ahead >= total);
                 let watched = blocker.map_or_else(Vec::new, |(entry, _)| vec![(*entry).clone(), applicant]);
-                self.watch = Some(Arc::clone(&self.session).watch(snapshot, watched));
+                self.watch = Some(Arc::clone(&self.session).watch(&snapshot, watched));
                 let busy = Busy::until(None);
                 return Ok(Standing::Waiting { busy, is_next: false });
             } else {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::{Cause, ObjectSpec, READER, StepError, all_specs};
+use crate::engine::{Cause, Holder, ObjectSpec, READER, StepError, all_specs};
 
 /// A name with more entries is not read again and again. A keeper lists it once, and then follows its changes.
 pub(crate) const SHORT_QUEUE: usize = 16;
@@ -76,7 +76,29 @@ pub(crate) enum Role {
     Process,
 }
 
+/// The word for each role in a key or a path. An applicant is stored with its number of permits instead.
+pub(crate) const ROLE_WORDS: [(&str, Role); 9] = [
+    ("mutex", Role::Mutex),
+    ("job", Role::Job),
+    ("cooldown", Role::Cooldown),
+    ("candidate", Role::Candidate),
+    ("reader", Role::Reader),
+    ("writer", Role::Writer),
+    ("permit", Role::Permit),
+    ("participant", Role::Participant),
+    ("process", Role::Process),
+];
+
 impl Role {
+    pub(crate) fn from_word(word: &str) -> Option<Self> {
+        ROLE_WORDS.iter().find(|row| row.0 == word).map(|row| row.1)
+    }
+
+    /// The role's word in [`ROLE_WORDS`]. It is empty for an applicant.
+    pub(crate) fn word(self) -> &'static str {
+        ROLE_WORDS.iter().find(|row| row.1 == self).map_or("", |row| row.0)
+    }
+
     /// The role of a caller that acquires this object.
     pub(super) fn of(spec: &ObjectSpec) -> Self {
         match spec.kind {
@@ -113,6 +135,14 @@ impl Entry {
         }
     }
 
+    /// What an inspection reports about every holder and waiter.
+    pub(super) fn to_holder(&self) -> Holder {
+        Holder {
+            time_left: self.time_left,
+            ..Holder::queued(&self.owner)
+        }
+    }
+
     /// Whether this is a cooldown that has ended. The next caller removes it.
     pub(super) fn has_expired(&self) -> bool {
         self.role == Role::Cooldown && self.time_left == Some(Duration::ZERO)
@@ -121,9 +151,8 @@ impl Entry {
 
 impl Snapshot {
     pub(super) fn entry_of(&self, owner: &Owner) -> Option<&Entry> {
-        self.entries
-            .iter()
-            .find(|entry| entry.owner == *owner && entry.role != Role::Cooldown)
+        let is_own = |entry: &&Entry| entry.owner == *owner && entry.role != Role::Cooldown;
+        self.entries.iter().find(is_own)
     }
 
     pub(super) fn with_role(&self, role: Role) -> impl Iterator<Item = &Entry> {
@@ -133,11 +162,9 @@ impl Snapshot {
     /// The entries that `own` waits for, or that a new entry would wait for.
     pub(super) fn blockers<'a>(&'a self, own: Option<&'a Entry>) -> impl Iterator<Item = &'a Entry> {
         let is_reader = own.is_some_and(|own| own.role == Role::Reader);
-        let ahead = self
-            .entries
-            .iter()
-            .take_while(move |other| own.is_none_or(|own| other.position < own.position));
-        ahead.filter(move |other| !(is_reader && other.role == Role::Reader))
+        let is_ahead = move |other: &&Entry| own.is_none_or(|own| other.position < own.position);
+        let is_in_the_way = move |other: &&Entry| !(is_reader && other.role == Role::Reader);
+        self.entries.iter().take_while(is_ahead).filter(is_in_the_way)
     }
 
     pub(super) fn is_holder(&self, entry: &Entry) -> bool {
@@ -162,14 +189,16 @@ impl Snapshot {
             _ => wanted.name(),
         };
         if found == wanted.name() {
-            Ok(())
-        } else {
-            let known = all_specs().map(|spec| spec.kind).find(|kind| kind.name() == found);
-            Err(StepError::none(Cause::WrongKind(
-                known.unwrap_or(ObjectKind::Other("string")),
-            )))
+            return Ok(());
         }
+        let known = all_specs().map(|spec| spec.kind).find(|kind| kind.name() == found);
+        Err(known.map_or_else(malformed, |kind| StepError::none(Cause::WrongKind(kind))))
     }
+}
+
+/// The error for a record that Lockkeeper did not write.
+pub(super) fn malformed() -> StepError {
+    StepError::none(Cause::WrongKind(ObjectKind::Other("string")))
 }
 
 /// The entries of a queue that decide whether `owner` holds the lock, and which entry it waits for.
@@ -181,25 +210,14 @@ pub(crate) fn excerpt<'a>(entries: &(impl Iterator<Item = &'a Entry> + Clone), o
     let own: Vec<_> = entries.clone().filter(is_needed).collect();
     let (mut kept, position) = (own.clone(), |entry: &&Entry| entry.position);
     for is_reader in [false, true] {
-        let alike = || {
-            (entries.clone())
-                .filter(move |entry| entry.role != Role::Cooldown && (entry.role == Role::Reader) == is_reader)
-        };
-        let Some(first) = alike().min_by_key(position) else {
-            continue;
-        };
-        kept.push(first);
-        kept.extend(
-            alike()
-                .filter(|entry| !std::ptr::eq(*entry, first))
-                .min_by_key(position),
-        );
+        let is_alike = move |entry: &&Entry| entry.role != Role::Cooldown && (entry.role == Role::Reader) == is_reader;
+        let alike = || entries.clone().filter(is_alike);
+        let first = alike().min_by_key(position);
+        let others = alike().filter(|entry| first.is_none_or(|first| !std::ptr::eq(*entry, first)));
+        kept.extend(first.into_iter().chain(others.min_by_key(position)));
         for own in &own {
-            kept.extend(
-                alike()
-                    .filter(|entry| entry.position < own.position)
-                    .max_by_key(position),
-            );
+            let ahead = alike().filter(|entry| entry.position < own.position);
+            kept.extend(ahead.max_by_key(position));
         }
     }
     kept.sort_by_key(|entry| &entry.key);

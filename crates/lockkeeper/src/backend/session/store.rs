@@ -24,7 +24,7 @@ pub(crate) type SessionFuture<'a, T> = BoxFuture<'a, Result<T, StepError>>;
 /// The members of one etcd cluster or ZooKeeper ensemble.
 pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     /// Connects to a member and opens a new session.
-    fn open(&self) -> SessionFuture<'_, Arc<dyn Session>>;
+    fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>>;
 
     /// Connects to a member without a session. Returns `None` if every connection to the store has one.
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
@@ -115,6 +115,11 @@ pub(crate) trait Session: NameAccess {
     /// The snapshots include every write that was answered before the call, to any client.
     fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed>;
 
+    /// Commits one change, and returns the state of its name whether or not the change was applied.
+    fn commit_one(&self, change: NameChange) -> SessionFuture<'_, Snapshot> {
+        Box::pin(async move { Ok(self.commit(&[change]).await?.snapshots.remove(0)) })
+    }
+
     /// Makes sure that no failed or dropped [`commit`](Self::commit) of this session can take effect any more.
     fn settle(&self) -> SessionFuture<'_, ()>;
 
@@ -134,7 +139,7 @@ pub(crate) trait Session: NameAccess {
     /// Waits for a change after `seen`: of the given entries, or of anything under the name if none are given.
     ///
     /// It may also end without a change. It fails when the connection breaks or stops responding.
-    fn watch(self: Arc<Self>, seen: Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent>;
+    fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent>;
 
     /// Ends the session on the servers.
     fn close(&self) -> SessionFuture<'_, ()>;
@@ -182,6 +187,14 @@ impl NameChange {
     pub(super) fn for_owner(name: &Name, owner: &Owner) -> Self {
         Self {
             excerpt_for: Some(owner.clone()),
+            ..Self::of(name)
+        }
+    }
+
+    /// A change that adds one entry.
+    pub(super) fn adding(name: &Name, entry: NewEntry) -> Self {
+        Self {
+            add: vec![entry],
             ..Self::of(name)
         }
     }
@@ -240,10 +253,11 @@ pub(crate) struct Committed {
 pub(crate) enum WatchEvent {
     /// The first watched entry was removed, and the others still existed then. The revision is that of the removal. It
     /// may be 0 if the other entries have tokens of their own.
-    FirstRemoved { revision: u64 },
-    /// Like `FirstRemoved`, and no entry is left ahead of the last watched one.
-    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "ZooKeeper watches single nodes"))]
-    AllAheadRemoved { revision: u64 },
+    FirstRemoved {
+        revision: u64,
+        /// Whether the store knows that no entry is left ahead of the last watched one.
+        none_ahead: bool,
+    },
     /// Anything else, so the name must be read again.
     Changed,
 }

@@ -26,10 +26,7 @@ const PAUSE_PER_NAME: Duration = Duration::from_millis(10);
 
 impl SessionEngine {
     /// Runs until the session has ended.
-    pub(super) async fn keep_sweeping(self: Arc<Self>, session: Weak<dyn Session>) {
-        let Some(session_timeout) = session.upgrade().map(|session| session.proof().timeout) else {
-            return;
-        };
+    pub(super) async fn keep_sweeping(self: Arc<Self>, session: Weak<dyn Session>, session_timeout: Duration) {
         let (mut pause, mut cursor) = (session_timeout, Cursor::default());
         while timeout(pause, self.closed.wait()).await.is_err() {
             let Some(session) = session.upgrade().filter(|session| self.is_in_use(&**session)) else {
@@ -80,11 +77,11 @@ async fn remove_ended(session: &dyn Session, name: &Name) -> Result<bool, StepEr
         return Ok(false);
     }
     // An old state is harmless: no key is used twice, and a record is deleted only in the version that was read.
-    let read = [NameChange {
+    let read = NameChange {
         may_lag: true,
         ..NameChange::of(name)
-    }];
-    let snapshot = session.commit(&read).await?.snapshots.remove(0);
+    };
+    let snapshot = session.commit_one(read).await?;
     if !snapshot.entries.iter().all(Entry::has_expired) {
         return Ok(false);
     }

@@ -4,6 +4,8 @@ use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 
 use super::client::EtcdClient;
+use super::keys::lease_of;
+use super::lease::revoke;
 use super::messages::{Compare, DeleteRequest, RequestOp, TxnRequest};
 use super::txn::MAX_OPERATIONS;
 use crate::backend::session::snapshot::{Entry, Role, Snapshot};
@@ -47,18 +49,16 @@ impl EtcdClient {
         if let [entry] = entries
             && entry.role == Role::Cooldown
         {
-            return self.remove_cooldown(entry).await.map(i64::from);
+            // Deleting only the key would leave its lease behind.
+            let lease = lease_of(&entry.key).unwrap_or_default();
+            return revoke(self, lease).await.map(i64::from);
         }
         if entries.len() > 1 || entries.iter().any(|entry| entry.is_foreign) {
             let removal = |entry| RequestOp::nested(vec![still_exists(entry)], vec![RequestOp::delete(&entry.key)]);
-            let request = TxnRequest::new(Vec::new(), entries.iter().map(removal).collect(), Vec::new());
-            match self.write(request).await {
+            match self.write(TxnRequest::of(entries.iter().map(removal).collect())).await {
                 Ok(response) => {
-                    return Ok(response
-                        .flatten()
-                        .into_iter()
-                        .filter_map(|one| Some(one.delete?.deleted))
-                        .sum());
+                    let deletions = response.flatten().into_iter().filter_map(|one| one.delete);
+                    return Ok(deletions.map(|deletion| deletion.deleted).sum());
                 }
                 // Older servers refuse all transactions when they are full, but no plain deletion. No client can
                 // create a key again then.

@@ -4,7 +4,7 @@
 //! member, and then tries new connections too. It moves only if one of those responds first.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -17,6 +17,7 @@ use super::messages::Rpc;
 use super::status::is_member_fault;
 use crate::backend::session::config::ConsensusConfig;
 use crate::backend::session::store::SessionFuture;
+use crate::base::lock;
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
 use crate::error::Effect;
@@ -117,15 +118,11 @@ impl EtcdClient {
 
     /// Returns the current connection, or opens one.
     pub(super) async fn connection(&self) -> MemberSearch {
-        let current = self.current().clone();
+        let current = lock(&self.current).clone();
         match current {
             Some(connection) if !connection.is_retired() => Ok(connection),
             _ => self.search().await,
         }
-    }
-
-    fn current(&self) -> MutexGuard<'_, Option<Arc<MemberConnection>>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Finds a member that works, preferably the current one. Concurrent callers share one search.
@@ -138,18 +135,16 @@ impl EtcdClient {
             {
                 return result.clone();
             }
-            let current = self.current().clone();
+            let current = lock(&self.current).clone();
             // A rebuilt cluster may never respond to an old token, so a failed search discards it.
-            let token = last_search
-                .as_ref()
-                .and_then(|(result, _)| result.as_ref().ok()?.token());
+            let token = last_search.as_ref().and_then(|(last, _)| last.as_ref().ok()?.token());
             let result = match current {
                 Some(old) if old.is_retired() => self.connect(Some(&old.address), token).await,
                 Some(old) => self.keep_or_replace(old, token).await,
                 None => self.connect(None, token).await,
             };
             if let Ok(connection) = &result {
-                *self.current() = Some(Arc::clone(connection));
+                *lock(&self.current) = Some(Arc::clone(connection));
             }
             *last_search = Some((result.clone(), Instant::now()));
             result

@@ -4,9 +4,8 @@ use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::Stream;
 use futures_util::stream::poll_fn;
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{Mutex, SetOnce, mpsc};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::AsciiMetadataValue;
@@ -42,7 +41,7 @@ pub(super) struct MemberConnection {
     /// The Raft term of the latest probe; 0 before the first.
     term: AtomicU64,
     /// Why the connection is no longer used.
-    retirement: watch::Sender<Option<Cause>>,
+    retirement: SetOnce<Cause>,
 }
 
 impl MemberConnection {
@@ -60,7 +59,7 @@ impl MemberConnection {
             grpc: Grpc::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES),
             token: Mutex::new(token),
             term: AtomicU64::new(0),
-            retirement: watch::Sender::new(None),
+            retirement: SetOnce::new(),
         };
         let checked = async {
             if needs_login {
@@ -100,14 +99,11 @@ impl MemberConnection {
             ..WatchCreateRequest::default()
         });
         // The proxy stops at the end of the requests, so that comes only when this function returns.
-        let (sender, mut requests) = mpsc::unbounded_channel();
+        let (sender, requests) = mpsc::unbounded_channel();
         drop(sender.send(WatchRequest { create, cancel: None }));
-        let requests = poll_fn(move |context| requests.poll_recv(context));
         let first = async { self.watch(requests).await?.message().await };
-        match first
-            .await
-            .map_err(|status| StepError::none(self.error(&status).cause))?
-        {
+        let failed = |status| StepError::none(self.error(&status).cause);
+        match first.await.map_err(failed)? {
             Some(response) if response.watch_id == 0 && !response.canceled => {
                 let why = "this is etcd's gRPC proxy, which merges keep-alives, so its replies cannot prove that a \
                            lock is still held; name the members in the URL, or use a TCP proxy such as etcd gateway";
@@ -141,8 +137,9 @@ impl MemberConnection {
     /// Opens a watch stream. The server responds only after the first request.
     pub(super) async fn watch(
         &self,
-        requests: impl Stream<Item = WatchRequest> + Send + 'static,
+        mut requests: mpsc::UnboundedReceiver<WatchRequest>,
     ) -> Result<Streaming<WatchResponse>, Status> {
+        let requests = poll_fn(move |context| requests.poll_recv(context));
         let request = with_metadata(requests, self.token.lock().await.clone());
         let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
         let mut grpc = self.ready().await?;
@@ -201,21 +198,17 @@ impl MemberConnection {
     pub(super) fn retire(&self, cause: Cause) {
         if !self.is_retired() {
             tracing::debug!(member = %self.address, ?cause, "leaving a member");
-            self.retirement.send_replace(Some(cause));
+            drop(self.retirement.set(cause));
         }
     }
 
     pub(super) fn is_retired(&self) -> bool {
-        self.retirement.borrow().is_some()
+        self.retirement.initialized()
     }
 
     /// Waits until the connection is retired, and returns why.
     pub(super) async fn retired(&self) -> Cause {
-        let mut retirement = self.retirement.subscribe();
-        let cause = retirement.wait_for(Option::is_some).await.ok();
-        cause
-            .and_then(|cause| cause.clone())
-            .expect("the connection owns the sender")
+        self.retirement.wait().await.clone()
     }
 }
 

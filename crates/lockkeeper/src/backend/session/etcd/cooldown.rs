@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use super::client::EtcdClient;
 use super::keys::{self, StoredCooldown};
-use super::lease::grant;
-use super::messages::{Compare, RequestOp, RevokeRequest, TxnRequest};
-use super::status;
+use super::lease::{grant, revoke};
+use super::messages::{Compare, RequestOp, TxnRequest};
 use crate::backend::session::record::unix_time;
 use crate::backend::session::snapshot::Entry;
 use crate::backend::session::store::NewEntry;
@@ -38,17 +37,8 @@ impl EtcdClient {
         let is_added = self.write(request).await.map(|response| response.succeeded);
         if is_added != Ok(true) {
             // Without a key, no client would find this lease again.
-            drop(self.write(RevokeRequest { id: lease.id }).await);
+            drop(revoke(self, lease.id).await);
         }
         is_added
-    }
-
-    /// Removes a cooldown by revoking its lease, which would otherwise stay behind. Returns whether it existed.
-    pub(super) async fn remove_cooldown(&self, cooldown: &Entry) -> Result<bool, StepError> {
-        let id = keys::lease_of(&cooldown.key).unwrap_or_default();
-        match self.write(RevokeRequest { id }).await {
-            Err(error) if status::is_lease_gone(&error) => Ok(false),
-            revoked => revoked.map(|()| true),
-        }
     }
 }

@@ -6,10 +6,9 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::stream::poll_fn;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -20,6 +19,7 @@ use super::connection::MemberConnection;
 use super::messages::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::mirror::KeyMirror;
 use super::txn::end_of;
+use crate::base::lock;
 use crate::base::task;
 use crate::engine::StepError;
 
@@ -56,7 +56,7 @@ pub(super) struct Feeds(Mutex<FeedTable>);
 impl Feeds {
     /// Returns the mirror of a name's prefix. It ends if the stream breaks, or if the server cancels a watch.
     pub(super) fn subscribe(self: &Arc<Self>, client: &Arc<EtcdClient>, prefix: &str) -> Arc<KeyMirror> {
-        let table = &mut *self.table();
+        let table = &mut *lock(&self.0);
         if let Some(feed) = table.feed_of(prefix) {
             feed.is_recent = true;
             return Arc::clone(&feed.mirror);
@@ -85,11 +85,7 @@ impl Feeds {
 
     /// Returns the mirror of a prefix if there is one already.
     pub(super) fn existing(&self, prefix: &str) -> Option<Arc<KeyMirror>> {
-        self.table().feed_of(prefix).map(|feed| Arc::clone(&feed.mirror))
-    }
-
-    fn table(&self) -> MutexGuard<'_, FeedTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).feed_of(prefix).map(|feed| Arc::clone(&feed.mirror))
     }
 
     /// Runs one stream until it fails or has no watches left.
@@ -101,20 +97,18 @@ impl Feeds {
                 () = self.keep_up(&client) => {}
             }
         }
-        *self.table() = FeedTable::default();
+        *lock(&self.0) = FeedTable::default();
     }
 
     async fn receive(
         &self,
         client: &Arc<EtcdClient>,
         connection: &MemberConnection,
-        mut requests: mpsc::UnboundedReceiver<WatchRequest>,
+        requests: mpsc::UnboundedReceiver<WatchRequest>,
     ) -> Result<Infallible, Status> {
-        let mut responses = connection
-            .watch(poll_fn(move |context| requests.poll_recv(context)))
-            .await?;
+        let mut responses = connection.watch(requests).await?;
         while let Some(response) = responses.message().await? {
-            self.table().deliver(client, response)?;
+            lock(&self.0).deliver(client, response)?;
         }
         Err(Status::unavailable("closed by the server"))
     }
@@ -123,11 +117,11 @@ impl Feeds {
     async fn keep_up(&self, client: &EtcdClient) {
         loop {
             sleep(UPKEEP_INTERVAL).await;
-            let has_stalled = self.table().feeds.values().any(|feed| feed.mirror.has_ended());
-            if !self.table().cancel_unused() {
+            let has_stalled = lock(&self.0).feeds.values().any(|feed| feed.mirror.has_ended());
+            if !lock(&self.0).cancel_unused() {
                 return;
             }
-            let is_silent = !mem::take(&mut self.table().has_responded);
+            let is_silent = !mem::take(&mut lock(&self.0).has_responded);
             if is_silent && (has_stalled || client.search().await.is_err()) {
                 return;
             }

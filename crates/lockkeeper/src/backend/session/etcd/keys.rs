@@ -29,18 +29,6 @@ const WRITERS: &str = "write/";
 /// The role of a semaphore's waiter, which the number of permits follows.
 const APPLICANT: &str = "applicant";
 
-const ROLES: [(Role, &str); 9] = [
-    (Role::Mutex, "mutex"),
-    (Role::Job, "job"),
-    (Role::Cooldown, "cooldown"),
-    (Role::Candidate, "candidate"),
-    (Role::Reader, "reader"),
-    (Role::Writer, "writer"),
-    (Role::Permit, "permit"),
-    (Role::Participant, "participant"),
-    (Role::Process, "process"),
-];
-
 /// The start of all keys.
 #[derive(Debug)]
 pub(super) struct KeyRoot(String);
@@ -92,9 +80,7 @@ impl KeyRoot {
             lease,
             ..KeyValue::default()
         };
-        let ParsedKey::Entry(entry) = parse(prefix, stored) else {
-            return None;
-        };
+        let entry = parse(prefix, stored).into_entry()?;
         Some((Name::new(&self.name_of(key.as_bytes())?).ok()?, entry))
     }
 }
@@ -105,11 +91,10 @@ pub(super) fn record_key(prefix: &str) -> String {
 
 /// The key of a new entry. `number` must be unique in the session.
 pub(super) fn entry_key(prefix: &str, lease: i64, number: u64, entry: &NewEntry) -> String {
-    let known = ROLES.iter().find(|(role, _)| *role == entry.role);
-    let mut role = known.map_or(APPLICANT, |(_, word)| word).to_owned();
-    if let Role::Applicant(permits) = entry.role {
-        role = format!("{role}{permits}");
-    }
+    let mut role = match entry.role {
+        Role::Applicant(permits) => format!("{APPLICANT}{permits}"),
+        role => role.word().to_owned(),
+    };
     if let Some(position) = entry.position {
         role = format!("{role}@{position}");
     }
@@ -154,6 +139,15 @@ pub(super) enum ParsedKey {
     Record(ObjectRecord),
     /// Data of another application, or locks with a longer path. It must be neither waited for nor removed.
     Unrelated,
+}
+
+impl ParsedKey {
+    pub(super) fn into_entry(self) -> Option<Entry> {
+        match self {
+            Self::Entry(entry) => Some(entry),
+            _ => None,
+        }
+    }
 }
 
 pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
@@ -208,7 +202,7 @@ fn parse_own(last: &str) -> Option<(Role, Option<i64>, &str)> {
     };
     let role = match role.strip_prefix(APPLICANT) {
         Some(permits) => Role::Applicant(permits.parse().ok()?),
-        None => ROLES.iter().find(|(_, word)| *word == role)?.0,
+        None => Role::from_word(role)?,
     };
     Some((role, position, owner))
 }

@@ -115,12 +115,11 @@ impl SessionLease {
                 RequestOp::nested(vec![Compare::has_lease(key, old)], vec![put])
             };
             let moves = keys.iter().map(move_key).collect();
-            client.write(TxnRequest::new(Vec::new(), moves, Vec::new())).await?;
+            client.write(TxnRequest::of(moves)).await?;
         }
         // This fails if the lease has ended, and taken some of its keys along. Unlike a revocation, it can be repeated.
         let check = RequestOp::put(client.root.fence(self.fence.lease()), "", old);
-        let checked = client.write(TxnRequest::new(Vec::new(), vec![check], Vec::new()));
-        checked.await.map(drop)
+        client.write(TxnRequest::of(vec![check])).await.map(drop)
     }
 
     fn require_alive(&self, is_alive: bool) -> Result<(), StepError> {
@@ -132,10 +131,11 @@ impl SessionLease {
     }
 }
 
-async fn revoke(client: &EtcdClient, lease: i64) -> Result<(), StepError> {
+/// Revokes a lease. Returns whether it existed.
+pub(super) async fn revoke(client: &EtcdClient, lease: i64) -> Result<bool, StepError> {
     match client.write(RevokeRequest { id: lease }).await {
-        Err(error) if is_lease_gone(&error) => Ok(()),
-        result => result,
+        Err(error) if is_lease_gone(&error) => Ok(false),
+        revoked => revoked.map(|()| true),
     }
 }
 

@@ -264,8 +264,6 @@ pub(super) struct WatchCancelRequest {
 
 #[derive(Clone, Message)]
 pub(super) struct WatchResponse {
-    #[prost(message, required, tag = "1")]
-    pub(super) header: ResponseHeader,
     #[prost(int64, tag = "2")]
     pub(super) watch_id: i64,
     #[prost(bool, tag = "3")]

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::mem::take;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -13,10 +13,11 @@ use futures_util::future::select_all;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use super::keys::{self, ParsedKey};
+use super::keys;
 use super::messages::{KeyEvent, KeyValue};
 use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, excerpt};
 use crate::backend::session::store::WatchEvent;
+use crate::base::lock;
 use crate::base::owner::Owner;
 use crate::engine::{Cause, StepError};
 
@@ -66,12 +67,8 @@ impl KeyMirror {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, MirroredKeys> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn begin_loading(&self) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if matches!(state.phase, MirrorPhase::Requested) {
             state.phase = MirrorPhase::Loading(Vec::new());
         }
@@ -80,7 +77,7 @@ impl KeyMirror {
     /// Takes all keys at a revision after the start of the watch.
     pub(super) fn load(&self, revision: i64, keys: Vec<KeyValue>) {
         let early = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             let MirrorPhase::Loading(early) = &mut state.phase else {
                 return;
             };
@@ -95,7 +92,7 @@ impl KeyMirror {
 
     /// Applies the events of whole revisions.
     pub(super) fn apply(&self, events: Vec<KeyEvent>) {
-        let state = &mut *self.state();
+        let state = &mut *lock(&self.state);
         if let MirrorPhase::Loading(early) = &mut state.phase {
             return early.extend(events);
         }
@@ -114,22 +111,22 @@ impl KeyMirror {
 
     /// Fails all current and later waits.
     pub(super) fn end(&self, error: StepError) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.phase = MirrorPhase::Ended(error);
         state.wakers.clear();
         self.progress.notify_waiters();
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        self.state().check().is_err()
+        lock(&self.state).check().is_err()
     }
 
     pub(super) fn is_long(&self) -> bool {
-        self.state().keys.len() > SHORT_QUEUE
+        lock(&self.state).keys.len() > SHORT_QUEUE
     }
 
     pub(super) fn note_write(&self, revision: i64) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.written = state.written.max(revision);
     }
 
@@ -145,7 +142,7 @@ impl KeyMirror {
         excerpt_for: Option<&Owner>,
         limit: Duration,
     ) -> Result<(i64, Vec<KeyValue>), StepError> {
-        let changed = census.changed.max(self.state().written);
+        let changed = census.changed.max(lock(&self.state).written);
         let read = |state: &MirroredKeys| {
             let agrees = state.revision >= census.revision || usize::try_from(census.keys) == Ok(state.keys.len());
             (state.revision >= changed && agrees).then(|| (state.revision, state.copy(excerpt_for)))
@@ -158,14 +155,14 @@ impl KeyMirror {
         loop {
             let progress = self.progress.notified();
             {
-                let state = self.state();
+                let state = lock(&self.state);
                 state.check()?;
                 if let Some(found) = (state.revision > 0).then(|| read(&state)).flatten() {
                     return Ok(found);
                 }
             }
             // The requests that load the keys have limits of their own.
-            if timeout(limit, progress).await.is_err() && !matches!(self.state().phase, MirrorPhase::Loading(_)) {
+            if timeout(limit, progress).await.is_err() && !matches!(lock(&self.state).phase, MirrorPhase::Loading(_)) {
                 self.end(StepError::none(Cause::NoReply("watch event", limit)));
             }
         }
@@ -177,7 +174,7 @@ impl KeyMirror {
             let progress = self.progress.notified();
             let mut wakers = Vec::new();
             {
-                let mut state = self.state();
+                let mut state = lock(&self.state);
                 state.check()?;
                 if let Some(event) = state.event_after(seen, watched) {
                     return Ok(event);
@@ -204,10 +201,7 @@ impl MirroredKeys {
     }
 
     fn insert(&mut self, prefix: &str, stored: KeyValue) {
-        let entry = match keys::parse(prefix, stored.clone()) {
-            ParsedKey::Entry(entry) => Some(entry),
-            _ => None,
-        };
+        let entry = keys::parse(prefix, stored.clone()).into_entry();
         self.keys.insert(stored.key.clone(), (stored, entry));
     }
 
@@ -237,15 +231,13 @@ impl MirroredKeys {
             let now = self.keys.get(entry.key.as_bytes()).and_then(|(_, now)| now.as_ref());
             now.is_none_or(|now| now.position != entry.position)
         };
-        let is_first = || {
-            let is_exclusive = watched.len() == 2 && matches!(own.role, Role::Mutex | Role::Candidate);
-            is_exclusive && self.entries().all(|other| other.position >= own.position)
-        };
-        let revision = self.revision.cast_unsigned();
-        Some(match watched.iter().rposition(is_gone)? {
-            0 if is_first() => WatchEvent::AllAheadRemoved { revision },
-            0 => WatchEvent::FirstRemoved { revision },
-            _ => WatchEvent::Changed,
+        if watched.iter().rposition(is_gone)? > 0 {
+            return Some(WatchEvent::Changed);
+        }
+        let is_exclusive = watched.len() == 2 && matches!(own.role, Role::Mutex | Role::Candidate);
+        Some(WatchEvent::FirstRemoved {
+            revision: self.revision.cast_unsigned(),
+            none_ahead: is_exclusive && self.entries().all(|other| other.position >= own.position),
         })
     }
 }
@@ -269,7 +261,7 @@ mod tests {
         let mirror = KeyMirror::new("");
         mirror.begin_loading();
         mirror.load(4, vec![stored("a", 2), stored("b", 3), stored("own", 4)]);
-        let watched = ["b", "own"].map(|key| mirror.state().keys[key.as_bytes()].1.clone().unwrap());
+        let watched = ["b", "own"].map(|key| lock(&mirror.state).keys[key.as_bytes()].1.clone().unwrap());
         let event = |&(key, revision): &(&str, i64)| KeyEvent {
             is_deletion: revision < 0,
             kv: stored(key, revision.abs()),
@@ -280,16 +272,28 @@ mod tests {
 
     fn event_after(events: &[(&str, i64)]) -> Option<WatchEvent> {
         let (mirror, watched) = mirror_after(events);
-        mirror.state().event_after(4, &watched)
+        lock(&mirror.state).event_after(4, &watched)
     }
 
     #[test]
     fn only_later_deletions_of_all_entries_ahead_grant() {
         assert!(event_after(&[("b", -1), ("a", -5)]).is_none());
         let event = event_after(&[("a", -1), ("b", -5)]);
-        assert!(matches!(event, Some(WatchEvent::FirstRemoved { revision: 5 })));
+        assert!(matches!(
+            event,
+            Some(WatchEvent::FirstRemoved {
+                revision: 5,
+                none_ahead: false
+            })
+        ));
         let event = event_after(&[("a", -5), ("b", -6)]);
-        assert!(matches!(event, Some(WatchEvent::AllAheadRemoved { revision: 6 })));
+        assert!(matches!(
+            event,
+            Some(WatchEvent::FirstRemoved {
+                revision: 6,
+                none_ahead: true
+            })
+        ));
         let event = event_after(&[("a", -5), ("b", -6), ("own", -6)]);
         assert!(matches!(event, Some(WatchEvent::Changed)));
     }
@@ -297,7 +301,13 @@ mod tests {
     #[test]
     fn a_reused_key_is_another_entry() {
         let event = event_after(&[("a", -5), ("b", -6), ("b", 8)]);
-        assert!(matches!(event, Some(WatchEvent::AllAheadRemoved { revision: 8 })));
+        assert!(matches!(
+            event,
+            Some(WatchEvent::FirstRemoved {
+                revision: 8,
+                none_ahead: true
+            })
+        ));
     }
 
     #[tokio::test]

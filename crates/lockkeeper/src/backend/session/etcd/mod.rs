@@ -1,4 +1,4 @@
-//! Sessions, entries and watches on etcd 3.4 and later, for the [consensus engine](crate::backend::session).
+//! Sessions, entries and watches on etcd 3.4 and later, for the [session engine](crate::backend::session).
 
 mod access;
 mod client;
@@ -51,10 +51,8 @@ impl EtcdCluster {
 }
 
 impl Ensemble for EtcdCluster {
-    fn open(&self) -> SessionFuture<'_, Arc<dyn Session>> {
-        let (client, heartbeat_client) = (Arc::clone(&self.client), Arc::clone(&self.heartbeat_client));
-        let opening = EtcdSession::open(client, heartbeat_client, Arc::clone(&self.clock));
-        Box::pin(async move { Ok(Arc::new(opening.await?) as _) })
+    fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>> {
+        Box::pin(async move { Ok(Arc::new(EtcdSession::open(&self).await?) as _) })
     }
 
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {

@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 
-use super::client::EtcdClient;
-use super::feed::Feeds;
 use super::messages::{KeyValue, RangeRequest, RangeResponse};
 use super::mirror::{KeyCensus, KeyMirror};
+use super::session::EtcdSession;
 use crate::backend::recipes::store::signed;
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
 use crate::backend::session::store::{Committed, NameChange};
@@ -18,20 +17,7 @@ use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::engine::{Cause, StepError};
 
-#[derive(Debug)]
-pub(super) struct QueueReader {
-    client: Arc<EtcdClient>,
-    feeds: Arc<Feeds>,
-}
-
-impl QueueReader {
-    pub(super) fn new(client: &Arc<EtcdClient>) -> Self {
-        Self {
-            client: Arc::clone(client),
-            feeds: Arc::default(),
-        }
-    }
-
+impl EtcdSession {
     pub(super) fn mirror(&self, name: &Name) -> Arc<KeyMirror> {
         self.feeds.subscribe(&self.client, &self.client.root.prefix(name))
     }
@@ -58,8 +44,8 @@ impl QueueReader {
             return Err(StepError::possible(cause));
         }
         let has_changed = |change: &NameChange| {
-            is_applied
-                && !(change.add.is_empty() && change.remove.is_empty() && !matches!(change.record, Some(Some(_))))
+            let writes_record = matches!(change.record, Some(Some(_)));
+            is_applied && (writes_record || !change.add.is_empty() || !change.remove.is_empty())
         };
         for change in changes.iter().filter(|change| has_changed(change)) {
             let mirror = self.feeds.existing(&self.client.root.prefix(&change.name));
@@ -80,13 +66,10 @@ impl QueueReader {
                     read = self.read_mirror(change, census).boxed().await;
                 }
                 let writes = |change: &NameChange| has_changed(change) || change.record.is_some();
-                let (revision, keys) = read.map_err(|error| {
-                    if changes.iter().any(writes) {
-                        StepError::possible(error.cause)
-                    } else {
-                        error
-                    }
-                })?;
+                let (revision, keys) = match read {
+                    Err(error) if changes.iter().any(writes) => return Err(StepError::possible(error.cause)),
+                    read => read?,
+                };
                 snapshot = self.client.snapshot(&change.name, revision, keys, false).await;
             }
             snapshots.push(snapshot);
@@ -99,10 +82,8 @@ impl QueueReader {
         let mirrored = mirror.revision(limit).await?;
         // The number of keys alone would miss that one was added and another removed.
         if !change.may_lag && census.changed == 0 && mirrored < census.revision {
-            let found = self
-                .client
-                .read(RangeRequest::newest_after(&mirror.prefix, mirrored))
-                .await?;
+            let newest = RangeRequest::newest_after(&mirror.prefix, mirrored);
+            let found = self.client.read(newest).await?;
             census = KeyCensus {
                 revision: found.header.revision,
                 keys: found.count,

@@ -68,13 +68,9 @@ impl EtcdClient {
             }
         }
         entries.sort_by_key(|(entry, _)| entry.position);
-        let timed = entries
-            .iter_mut()
-            .filter(|(entry, _)| is_inspection || entry.role == Role::Cooldown);
-        let lookups: Vec<_> = timed
-            .take(MAX_TIMED_ENTRIES)
-            .map(|(entry, lease)| self.set_time_left(entry, *lease))
-            .collect();
+        let is_timed = |(entry, _): &&mut (Entry, i64)| is_inspection || entry.role == Role::Cooldown;
+        let timed = entries.iter_mut().filter(is_timed).take(MAX_TIMED_ENTRIES);
+        let lookups: Vec<_> = timed.map(|(entry, lease)| self.set_time_left(entry, *lease)).collect();
         // After a failure, a cooldown keeps its whole length as an upper limit.
         drop(try_join_all(lookups).await);
         Snapshot {
@@ -87,33 +83,21 @@ impl EtcdClient {
 
     async fn set_time_left(&self, entry: &mut Entry, lease: i64) -> Result<(), StepError> {
         let lease = self.read(TimeToLiveRequest { id: lease, keys: false }).await?;
-        let stored = entry
-            .text
-            .as_deref()
-            .filter(|_| entry.role == Role::Cooldown)
-            .and_then(StoredCooldown::parse);
+        let cooldown = entry.text.as_deref().filter(|_| entry.role == Role::Cooldown);
+        let stored = cooldown.and_then(StoredCooldown::parse);
         let by_clock = stored.and_then(|stored| stored.left_after_election(lease.header.raft_term));
         entry.time_left = Some(time_left(&lease, entry.time_left).min(by_clock.unwrap_or(Duration::MAX)));
         Ok(())
     }
 
     pub(super) async fn list_names(&self, start: &str, cursor: Cursor) -> Result<Page, StepError> {
-        let all = RangeRequest::prefix(&self.root.prefix_of_names(start));
+        let mut request = RangeRequest::prefix(&self.root.prefix_of_names(start));
         // The server rejects an empty key.
-        let key = all.key.max(cursor.position()).max(vec![0]);
-        let page = self
-            .read(RangeRequest {
-                key,
-                limit: KEYS_PER_PAGE,
-                keys_only: true,
-                ..all
-            })
-            .await?;
-        let mut names: Vec<_> = page
-            .kvs
-            .iter()
-            .filter_map(|stored| self.root.name_of(&stored.key))
-            .collect();
+        request.key = request.key.max(cursor.position()).max(vec![0]);
+        (request.limit, request.keys_only) = (KEYS_PER_PAGE, true);
+        let page = self.read(request).await?;
+        let names = page.kvs.iter().filter_map(|stored| self.root.name_of(&stored.key));
+        let mut names: Vec<_> = names.collect();
         names.dedup();
         let next = page.kvs.last().filter(|_| page.more).map(|last| {
             // This skips the rest of a long queue, or of another application's tree.

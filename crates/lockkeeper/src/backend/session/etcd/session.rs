@@ -9,52 +9,50 @@ use tokio::runtime::Handle;
 
 use super::access::still_exists;
 use super::client::EtcdClient;
+use super::feed::Feeds;
 use super::lease::SessionLease;
 use super::messages::{Compare, RangeRequest, RequestOp, TimeToLiveRequest, TxnRequest};
-use super::queue::QueueReader;
-use super::{keys, status};
+use super::{EtcdCluster, keys, status};
 use crate::backend::recipes::store::signed;
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
 use crate::backend::session::store::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
-use crate::base::clock::Clock;
 use crate::base::name::Name;
 use crate::base::task;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 
 #[derive(Debug)]
 pub(super) struct EtcdSession {
-    client: Arc<EtcdClient>,
+    pub(super) client: Arc<EtcdClient>,
     /// Has its own connection, so that no other request can delay a heartbeat or make it fail.
     heartbeat_client: Arc<EtcdClient>,
     /// The first lease, which is part of each key.
     id: i64,
     lease: SessionLease,
-    queues: QueueReader,
+    pub(super) feeds: Arc<Feeds>,
     /// The number in the key of the next entry.
     next_number: AtomicU64,
 }
 
 impl EtcdSession {
-    pub(super) async fn open(
-        client: Arc<EtcdClient>,
-        heartbeat_client: Arc<EtcdClient>,
-        clock: Arc<dyn Clock>,
-    ) -> Result<Self, StepError> {
-        let lease = SessionLease::open(&client, clock).await?;
+    pub(super) async fn open(cluster: &EtcdCluster) -> Result<Self, StepError> {
+        let lease = SessionLease::open(&cluster.client, Arc::clone(&cluster.clock)).await?;
         Ok(Self {
             id: lease.fence.lease(),
             lease,
-            queues: QueueReader::new(&client),
+            feeds: Arc::default(),
             next_number: AtomicU64::new(1),
-            client,
-            heartbeat_client,
+            client: Arc::clone(&cluster.client),
+            heartbeat_client: Arc::clone(&cluster.heartbeat_client),
         })
     }
 
-    fn note_failure(&self, error: &StepError) {
-        if status::is_lease_gone(error) {
+    /// Makes requests, and marks the session as gone if they find that its lease is.
+    async fn with_lease<T>(&self, requests: impl Future<Output = Result<T, StepError>>) -> Result<T, StepError> {
+        let result = requests.await;
+        if result.as_ref().is_err_and(status::is_lease_gone) {
             self.lease.proof.mark_gone();
         }
+        result
     }
 
     async fn transact(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
@@ -63,34 +61,20 @@ impl EtcdSession {
             let prefix = self.client.root.prefix(&change.name);
             add_conditions(&mut conditions, &prefix, change);
             self.add_writes(&mut writes, &prefix, change);
-            reads.push(RequestOp::read(self.queues.first_keys(&prefix)));
+            reads.push(RequestOp::read(self.first_keys(&prefix)));
         }
+        let (client, fence) = (&self.client, &self.lease.fence);
         let response = match changes {
-            _ if !writes.is_empty() => {
-                self.lease
-                    .fence
-                    .transact(&self.client, &conditions, &writes, &reads)
-                    .await?
-            }
+            _ if !writes.is_empty() => fence.transact(client, &conditions, &writes, &reads).await?,
             [change] if conditions.is_empty() => {
-                let first_keys = self.queues.first_keys(&self.client.root.prefix(&change.name));
-                let found = self.client.read(first_keys).await?;
-                return self
-                    .queues
-                    .committed(changes, true, found.header.revision, vec![found])
-                    .await;
+                let found = client.read(self.first_keys(&client.root.prefix(&change.name))).await?;
+                return self.committed(changes, true, found.header.revision, vec![found]).await;
             }
-            _ => {
-                self.client
-                    .read(TxnRequest::new(conditions, reads.clone(), reads))
-                    .await?
-            }
+            _ => client.read(TxnRequest::new(conditions, reads.clone(), reads)).await?,
         };
         let (is_applied, revision) = (response.succeeded, response.header.revision);
         let found = response.flatten().into_iter().filter_map(|response| response.range);
-        self.queues
-            .committed(changes, is_applied, revision, found.collect())
-            .await
+        self.committed(changes, is_applied, revision, found.collect()).await
     }
 
     fn add_writes(&self, writes: &mut Vec<RequestOp>, prefix: &str, change: &NameChange) {
@@ -113,17 +97,15 @@ fn add_conditions(conditions: &mut Vec<Compare>, prefix: &str, change: &NameChan
         conditions.push(Compare::nothing_under(prefix));
     }
     if let Some(version) = change.if_record {
-        conditions.push(Compare::written_at(
-            &keys::record_key(prefix),
-            version.unwrap_or(0).cast_signed(),
-        ));
+        let revision = version.unwrap_or(0).cast_signed();
+        conditions.push(Compare::written_at(&keys::record_key(prefix), revision));
     }
     conditions.extend(change.remove.iter().map(still_exists));
 }
 
 impl NameAccess for EtcdSession {
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        Box::pin(async move { Ok(self.commit(&[NameChange::of(name)]).await?.snapshots.remove(0)) })
+        self.commit_one(NameChange::of(name))
     }
 
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
@@ -162,24 +144,15 @@ impl Session for EtcdSession {
         // The other connection must not go stale while the keeper is idle.
         let client = Arc::clone(&self.client);
         task::spawn(&Handle::current(), async move { drop(client.search().await) });
-        self.lease
-            .renew(&self.heartbeat_client)
-            .inspect_err(|error| self.note_failure(error))
-            .boxed()
+        self.with_lease(self.lease.renew(&self.heartbeat_client)).boxed()
     }
 
     fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed> {
-        self.transact(changes)
-            .inspect_err(|error| self.note_failure(error))
-            .boxed()
+        self.with_lease(self.transact(changes)).boxed()
     }
 
     fn settle(&self) -> SessionFuture<'_, ()> {
-        self.lease
-            .fence
-            .settle(&self.client)
-            .inspect_err(|error| self.note_failure(error))
-            .boxed()
+        self.with_lease(self.lease.fence.settle(&self.client)).boxed()
     }
 
     fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool> {
@@ -195,9 +168,9 @@ impl Session for EtcdSession {
         self.client.read(request).map_ok(|page| page.more).boxed()
     }
 
-    fn watch(self: Arc<Self>, seen: Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
-        let Snapshot { name, revision, .. } = seen;
-        Box::pin(async move { self.queues.mirror(&name).watch(revision.cast_signed(), &entries).await })
+    fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
+        let (name, revision) = (seen.name.clone(), seen.revision.cast_signed());
+        Box::pin(async move { self.mirror(&name).watch(revision, &entries).await })
     }
 
     fn close(&self) -> SessionFuture<'_, ()> {

@@ -30,8 +30,7 @@ pub(super) async fn survey(config: Arc<ConsensusConfig>, member: usize) -> Resul
     let out = &mut facts.findings;
     match connection.call(&StatusRequest {}).await {
         Ok(status) => {
-            let leads = status.leader == status.header.member_id;
-            facts.role = Some(if leads {
+            facts.role = Some(if status.leader == status.header.member_id {
                 MemberRole::Leader
             } else {
                 MemberRole::Follower
@@ -59,22 +58,16 @@ pub(super) async fn survey(config: Arc<ConsensusConfig>, member: usize) -> Resul
 fn check_version(version: &str, out: &mut Findings) {
     let Some(numbers) = parse_version(version) else { return };
     if matches!(numbers, (3, ..4, _) | (3, 4, ..38) | (3, 5, ..23) | (3, 6, ..5)) {
-        out.add(
-            Warning,
-            "known-faults",
-            &format!("etcd {version} has known faults in its leases"),
-        )
-        .why("It can confirm the renewal of a lease that it has just revoked, which allows two holders.")
-        .remedy(UPDATE);
+        let found = format!("etcd {version} has known faults in its leases");
+        out.add(Warning, "known-faults", &found)
+            .why("It can confirm the renewal of a lease that it has just revoked, which allows two holders.")
+            .remedy(UPDATE);
     }
     if numbers < (3, 5, 0) {
-        out.add(
-            Warning,
-            "end-of-life",
-            &format!("the series of etcd {version} has ended"),
-        )
-        .why("Its faults and vulnerabilities are no longer fixed.")
-        .remedy(UPDATE);
+        let found = format!("the series of etcd {version} has ended");
+        out.add(Warning, "end-of-life", &found)
+            .why("Its faults and vulnerabilities are no longer fixed.")
+            .remedy(UPDATE);
     }
 }
 

@@ -161,14 +161,17 @@ impl RequestOp {
 }
 
 impl TxnRequest {
+    /// A transaction without conditions.
+    pub(super) fn of(operations: Vec<RequestOp>) -> Self {
+        Self::new(Vec::new(), operations, Vec::new())
+    }
+
     /// Builds a transaction. Too many operations for one list are nested, which makes room for about 4,000.
     pub(super) fn new(compare: Vec<Compare>, mut success: Vec<RequestOp>, failure: Vec<RequestOp>) -> Self {
         let longest = compare.len().max(failure.len()).max(MAX_OPERATIONS / 2);
         if success.len() > MAX_OPERATIONS && longest < MAX_OPERATIONS {
-            let groups = success.chunks(MAX_OPERATIONS - longest);
-            success = groups
-                .map(|group| RequestOp::nested(Vec::new(), group.to_vec()))
-                .collect();
+            let nest = |group: &[RequestOp]| RequestOp::nested(Vec::new(), group.to_vec());
+            success = success.chunks(MAX_OPERATIONS - longest).map(nest).collect();
         }
         Self {
             compare,

@@ -9,13 +9,13 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, SetOnce};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber;
@@ -25,7 +25,9 @@ use zookeeper_client::{Client, Connector, Error as DriverError, MultiWriteError,
 use super::error::{DriverResult, step_error};
 use super::liveness::SignOfLife;
 use super::tunnel::Tunnel;
+use super::watch::WatchedNodes;
 use crate::base::clock::{Clock, Moment};
+use crate::base::lock;
 use crate::base::task;
 use crate::connect::ServerStream;
 use crate::engine::{Cause, SessionProof, StepError};
@@ -38,6 +40,9 @@ const MAX_IN_FLIGHT: usize = 64;
 
 /// The driver's task, which owns the socket.
 type DriverTask = BoxFuture<'static, ()>;
+
+/// Is set when a connection closes. A wait for it is then ready even if its task has used up its scheduling budget.
+pub(super) type ClosedFlag = Arc<SetOnce<()>>;
 
 /// Receives the task that the driver spawns.
 struct TaskCatcher(Cell<Option<DriverTask>>);
@@ -124,7 +129,8 @@ pub(super) struct MemberTerms {
 #[derive(Debug)]
 pub(super) struct ZooKeeperConnection {
     terms: MemberTerms,
-    is_closed: watch::Sender<bool>,
+    pub(super) closed: ClosedFlag,
+    pub(super) watched: WatchedNodes,
     traffic: Mutex<MemberTraffic>,
     in_flight: Semaphore,
 }
@@ -146,8 +152,8 @@ impl ZooKeeperConnection {
         terms: MemberTerms,
         sent: Moment,
     ) -> Result<Self, StepError> {
-        let (is_closed, mut state) = (watch::Sender::new(false), client.state_watcher());
-        let closing = is_closed.clone();
+        let (closed, mut state) = (ClosedFlag::default(), client.state_watcher());
+        let closing = Arc::clone(&closed);
         task::spawn(&Handle::current(), async move {
             // The driver logs every path, and paths contain owner ids. Without a subscriber this must be left alone,
             // because setting any makes `tracing` stop forwarding to `log` in the whole process.
@@ -156,11 +162,11 @@ impl ZooKeeperConnection {
             }
             tokio::select! {
                 biased;
-                () = closed(&closing) => {}
+                () = closing.wait() => {}
                 _ = state.changed() => {}
                 () = &mut driver => {}
             }
-            closing.send_replace(true);
+            let _ = closing.set(());
         });
         let traffic = Mutex::new(MemberTraffic {
             client: Some(Arc::new(client)),
@@ -170,18 +176,15 @@ impl ZooKeeperConnection {
         });
         let connection = Self {
             terms,
-            is_closed,
+            closed,
+            watched: WatchedNodes::default(),
             traffic,
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
         };
         let write = connection.write_nothing().await?;
-        connection.traffic().unproven = write;
+        lock(&connection.traffic).unproven = write;
         connection.terms.proof.confirm(sent);
         Ok(connection)
-    }
-
-    fn traffic(&self) -> MutexGuard<'_, MemberTraffic> {
-        self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn now(&self) -> Moment {
@@ -189,17 +192,12 @@ impl ZooKeeperConnection {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        *self.is_closed.borrow()
-    }
-
-    /// Says from now on whether the connection is closed.
-    pub(super) fn closing(&self) -> watch::Receiver<bool> {
-        self.is_closed.subscribe()
+        self.closed.initialized()
     }
 
     /// Closes the socket. The session lives on.
     pub(super) fn close(&self) {
-        self.is_closed.send_replace(true);
+        let _ = self.closed.set(());
     }
 
     /// The error for a request that was not sent, or for a watch.
@@ -221,7 +219,7 @@ impl ZooKeeperConnection {
         &self,
         requests: impl FnOnce(Arc<Client>) -> F,
     ) -> Result<T, StepError> {
-        let client = self.traffic().client.clone().filter(|_| !self.is_closed());
+        let client = lock(&self.traffic).client.clone().filter(|_| !self.is_closed());
         let mut requests = pin!(requests(client.ok_or_else(|| self.lost())?));
         let (limit, mut since) = (self.terms.silence_limit, Instant::now());
         let result = loop {
@@ -233,12 +231,12 @@ impl ZooKeeperConnection {
                     break result.map_err(|error| step_error(&error, &self.terms.address));
                 }
                 // Replies arrive in order, so the member is still working on earlier requests.
-                Err(_) if self.traffic().last_reply > since => since = self.traffic().last_reply,
+                Err(_) if lock(&self.traffic).last_reply > since => since = lock(&self.traffic).last_reply,
                 Err(_) => break Err(StepError::possible(Cause::NoReply("answer", limit))),
             }
         };
         match &result {
-            Ok(_) => self.traffic().last_reply = Instant::now(),
+            Ok(_) => lock(&self.traffic).last_reply = Instant::now(),
             Err(error) if error.is_unanswered() => self.close(),
             Err(_) => {}
         }
@@ -249,7 +247,7 @@ impl ZooKeeperConnection {
     pub(super) async fn event<T>(&self, event: impl Future<Output = T>) -> Result<T, StepError> {
         tokio::select! {
             biased;
-            () = closed(&self.is_closed) => Err(self.lost()),
+            () = self.closed.wait() => Err(self.lost()),
             event = event => Ok(event),
             never = self.probe_while_silent() => match never {},
         }
@@ -260,7 +258,7 @@ impl ZooKeeperConnection {
         loop {
             sleep(PROBE_INTERVAL / 2).await;
             let is_due = {
-                let mut traffic = self.traffic();
+                let mut traffic = lock(&self.traffic);
                 let is_due = traffic.last_reply.max(traffic.last_probe).elapsed() >= PROBE_INTERVAL;
                 if is_due {
                     traffic.last_probe = Instant::now();
@@ -285,18 +283,19 @@ impl ZooKeeperConnection {
 
     /// Proves the previous heartbeat, as soon as that is possible.
     pub(super) async fn heartbeat(&self) -> Result<(), StepError> {
-        let due = self.traffic().unproven.provable_from(self.terms.tick);
+        let due = lock(&self.traffic).unproven.provable_from(self.terms.tick);
         self.event(sleep(due.since(self.now()))).await?;
         let write = self.write_nothing().await?;
-        if let Some(proven) = self.traffic().unproven.follow_with(write, self.terms.tick) {
+        if let Some(proven) = lock(&self.traffic).unproven.follow_with(write, self.terms.tick) {
             self.terms.proof.confirm(proven);
         }
         Ok(())
     }
 
     pub(super) async fn end_session(&self) -> Result<(), StepError> {
-        let state = self.traffic().client.take().ok_or_else(|| self.lost())?.state_watcher();
-        drop(timeout(self.terms.silence_limit, closed(&self.is_closed)).await);
+        let client = lock(&self.traffic).client.take();
+        let state = client.ok_or_else(|| self.lost())?.state_watcher();
+        let _ = timeout(self.terms.silence_limit, self.closed.wait()).await;
         self.close();
         if !matches!(state.peek_state(), SessionState::Closed | SessionState::Expired) {
             return Err(StepError::possible(self.lost().cause));
@@ -310,9 +309,4 @@ impl Drop for ZooKeeperConnection {
     fn drop(&mut self) {
         self.close();
     }
-}
-
-/// Is ready whenever the flag is set, even if the task has used up its budget with the scheduler.
-async fn closed(is_closed: &watch::Sender<bool>) {
-    drop(tokio::task::unconstrained(is_closed.subscribe().wait_for(|is_closed| *is_closed)).await);
 }

@@ -12,6 +12,7 @@ use zookeeper_client::{Client, MultiReadResult, MultiWriteError};
 use super::error::DriverResult;
 use super::node::parent_of;
 use super::tree::NodeTree;
+use crate::base::lock;
 
 /// The data of each container that Lockkeeper creates.
 pub(super) const CONTAINER_MARK: &str = "lockkeeper";
@@ -25,7 +26,7 @@ pub(super) const CONTAINERS_PER_REQUEST: usize = 200;
 impl NodeTree {
     /// Forgets the emptied parents that have been unused for `idle`, and returns them.
     pub(super) fn take_emptied(&self, idle: Duration) -> Vec<String> {
-        let mut parents = self.emptied();
+        let mut parents = lock(&self.emptied);
         let unused = parents.extract_if(|_, used| used.elapsed() >= idle);
         unused.map(|(path, _)| path).collect()
     }
@@ -33,7 +34,7 @@ impl NodeTree {
     /// Takes note that the node at `path` is about to be deleted.
     pub(super) fn note_deletion(&self, path: &str) {
         if parent_of(path) != self.root {
-            self.emptied().insert(parent_of(path).to_owned(), Instant::now());
+            lock(&self.emptied).insert(parent_of(path).to_owned(), Instant::now());
         }
     }
 

@@ -1,7 +1,8 @@
 //! Finds a member that works, and opens or resumes a session there.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -14,6 +15,7 @@ use super::liveness::{REQUIRED_TICKS, WANTED_TICKS};
 use super::probe;
 use crate::backend::session::config::ConsensusConfig;
 use crate::base::clock::{Clock, Moment};
+use crate::base::lock;
 use crate::connect::url::{Login, invalid};
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, NO_REPLY_AFTER, SessionProof, StepError, no_reply};
@@ -25,9 +27,10 @@ const MAX_TICK: Duration = Duration::from_secs(60 * 60);
 const SILENCES_PER_TIMEOUT: u32 = 4;
 
 #[derive(Debug)]
-pub(super) struct ZooKeeperMembers {
+pub(crate) struct ZooKeeperEnsemble {
     pub(super) config: ConsensusConfig,
     pub(super) clock: Arc<dyn Clock>,
+    pub(super) round_trips: Arc<AtomicU64>,
     /// The address of the last connection, which is tried last.
     previous: Mutex<Option<HostAddress>>,
 }
@@ -39,24 +42,18 @@ pub(super) struct SessionIdentity {
     pub(super) proof: Arc<SessionProof>,
 }
 
-impl ZooKeeperMembers {
-    pub(super) fn new(config: &ConsensusConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
+impl ZooKeeperEnsemble {
+    /// Checks the settings, without connecting.
+    pub(crate) fn new(config: &ConsensusConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
         if config.tick.is_some_and(|tick| tick > MAX_TICK) {
             return Err(invalid("tick must be the servers' tickTime, such as 2s"));
         }
         Ok(Self {
             config: config.clone(),
             clock,
+            round_trips: Arc::default(),
             previous: Mutex::default(),
         })
-    }
-
-    fn previous(&self) -> MutexGuard<'_, Option<HostAddress>> {
-        self.previous.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn now(&self) -> Moment {
-        Moment::of(&*self.clock)
     }
 
     /// Resumes a session, or opens one. After that, the member has applied every earlier write of the session.
@@ -64,15 +61,12 @@ impl ZooKeeperMembers {
         &self,
         resumed: Option<&SessionIdentity>,
     ) -> Result<(ZooKeeperConnection, SessionIdentity), StepError> {
-        let old_timeout = resumed.map(|session| session.proof.timeout);
-        let limit = self
-            .config
-            .options
-            .connect_limit
-            .min(old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT);
+        let (options, old_timeout) = (&self.config.options, resumed.map(|session| session.proof.timeout));
+        let longest_silence = old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT;
+        let limit = options.connect_limit.min(longest_silence);
         let digest = self.digest().await?;
         let (member, tick) = self.find_member(limit).await?;
-        *self.previous() = Some(member.clone());
+        *lock(&self.previous) = Some(member.clone());
 
         let wanted = old_timeout.unwrap_or(self.config.session_timeout.max(tick * WANTED_TICKS));
         let mut connector = Client::connector();
@@ -82,9 +76,9 @@ impl ZooKeeperMembers {
         if let Some(session) = resumed {
             connector = connector.with_session(session.info.clone());
         }
-        let (address, sent) = (&member.to_string(), self.now());
+        let (address, sent) = (&member.to_string(), Moment::of(&*self.clock));
         let starting = async {
-            match &self.config.options.tls {
+            match &options.tls {
                 Some(tls) => connection::start_encrypted(connector, wanted, member.open(Some(tls)).await?).await,
                 None => Ok(connection::start(connector, wanted, member.socket).await),
             }
@@ -117,7 +111,7 @@ impl ZooKeeperMembers {
         let settings = connection::MemberTerms {
             address: address.clone(),
             tick,
-            silence_limit: self.config.options.response_limit.min(granted / SILENCES_PER_TIMEOUT),
+            silence_limit: options.response_limit.min(granted / SILENCES_PER_TIMEOUT),
             proof: Arc::clone(&proof),
             clock: Arc::clone(&self.clock),
         };
@@ -139,7 +133,7 @@ impl ZooKeeperMembers {
 
     /// Probes all addresses of all members, and returns the first that answers, with its tick.
     async fn find_member(&self, limit: Duration) -> Result<(HostAddress, Duration), StepError> {
-        let previous = self.previous().clone();
+        let previous = lock(&self.previous).clone();
         let search = HostSearch {
             previous: previous.as_ref(),
             stagger: NO_REPLY_AFTER.min(limit / 4),
@@ -160,12 +154,8 @@ impl ZooKeeperMembers {
     }
 
     fn stream_error(&self, address: &str, error: &io::Error) -> StepError {
-        let cause = self
-            .config
-            .options
-            .tls
-            .as_ref()
-            .and_then(|tls| tls.cause(address, error));
+        let tls = self.config.options.tls.as_ref();
+        let cause = tls.and_then(|tls| tls.cause(address, error));
         StepError::none(cause.unwrap_or_else(|| Cause::Unreachable(format!("{address}: {}", probe::describe(error)))))
     }
 }

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 use tokio::time::sleep;
 use zookeeper_client::{AddWatchMode, Client, EventType, PersistentWatcher, Stat};
 
+use super::connection::ClosedFlag;
 use super::error::{DriverResult, if_present};
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE};
 use crate::base::lock;
@@ -33,7 +33,7 @@ pub(super) struct ChildMirror {
     pub(super) stat: Stat,
     watcher: PersistentWatcher,
     /// Polling the watcher after the end of its connection would panic.
-    is_closed: watch::Receiver<bool>,
+    closed: ClosedFlag,
 }
 
 /// A parent that had many children. Its mirror is made at the next read, so a lone waiter needs none.
@@ -46,21 +46,21 @@ type LongLists = Mutex<HashMap<String, LongList>>;
 
 pub(super) struct ChildMirrors {
     lists: Arc<LongLists>,
-    /// Whether the session's latest connection is closed.
-    is_closed: Mutex<watch::Receiver<bool>>,
+    /// The flag of the session's latest connection.
+    closed: Mutex<ClosedFlag>,
 }
 
 impl ChildMirrors {
-    pub(super) fn new(is_closed: watch::Receiver<bool>) -> Self {
+    pub(super) fn new(closed: ClosedFlag) -> Self {
         Self {
             lists: Arc::default(),
-            is_closed: Mutex::new(is_closed),
+            closed: Mutex::new(closed),
         }
     }
 
     /// Makes new mirrors on another connection.
-    pub(super) fn move_to(&self, is_closed: watch::Receiver<bool>) {
-        *lock(&self.is_closed) = is_closed;
+    pub(super) fn move_to(&self, closed: ClosedFlag) {
+        *lock(&self.closed) = closed;
     }
 
     pub(super) fn is_long(&self, path: &str) -> bool {
@@ -92,8 +92,8 @@ impl ChildMirrors {
         let mut mirror = mirror.lock().await;
         *mirror = mirror.take().and_then(|old| old.advance(path, stat, parse));
         if mirror.is_none() {
-            let is_closed = lock(&self.is_closed).clone();
-            *mirror = ChildMirror::load(client, path, is_closed, parse).boxed().await?;
+            let closed = lock(&self.closed).clone();
+            *mirror = ChildMirror::load(client, path, closed, parse).boxed().await?;
         }
         Ok(mirror.as_ref().and_then(read))
     }
@@ -115,7 +115,7 @@ impl ChildMirror {
     async fn load(
         client: &Client,
         path: &str,
-        is_closed: watch::Receiver<bool>,
+        closed: ClosedFlag,
         parse: ChildParser<'_>,
     ) -> DriverResult<Option<Self>> {
         // The events can be counted only if no child changed while the watch began.
@@ -134,7 +134,7 @@ impl ChildMirror {
             children: children.map(|(entry, child)| (child, entry)).collect(),
             stat,
             watcher,
-            is_closed,
+            closed,
         };
         // The listing already has these changes, so they only use up their events.
         Ok(mirror.advance(path, &listed, parse))
@@ -142,7 +142,7 @@ impl ChildMirror {
 
     /// Applies the events up to `stat`. Returns `None` if one is missing.
     fn advance(mut self, path: &str, stat: &Stat, parse: ChildParser<'_>) -> Option<Self> {
-        if *self.is_closed.borrow() || stat.czxid != self.stat.czxid {
+        if self.closed.initialized() || stat.czxid != self.stat.czxid {
             return None;
         } else if stat.pzxid < self.stat.pzxid {
             return Some(self);

@@ -37,19 +37,6 @@ const FOREIGN_MARKERS: [(&str, Role); 7] = [
     ("__rlock__", Role::Reader),
 ];
 
-/// The word for each role. An applicant has its number of permits instead.
-const ROLE_WORDS: [(&str, Role); 9] = [
-    ("mutex", Role::Mutex),
-    ("job", Role::Job),
-    ("cooldown", Role::Cooldown),
-    ("candidate", Role::Candidate),
-    ("reader", Role::Reader),
-    ("writer", Role::Writer),
-    ("permit", Role::Permit),
-    ("participant", Role::Participant),
-    ("process", Role::Process),
-];
-
 /// The child of the name's node that has the entries of this role, if they are not its own children.
 pub(super) const fn folder_of(role: Role) -> Option<&'static str> {
     match role {
@@ -61,29 +48,24 @@ pub(super) const fn folder_of(role: Role) -> Option<&'static str> {
 
 /// The name of a new node. The server appends the number, unless the entry has a position.
 pub(super) fn name_of(entry: &NewEntry, serial: &str, uses_selector: bool) -> String {
-    let find = |table: &[(&'static str, Role)]| table.iter().find(|row| row.1 == entry.role).map(|row| row.0);
     let word = match entry.role {
         Role::Applicant(permits) => permits.to_string(),
-        _ => find(&ROLE_WORDS).unwrap_or_default().to_owned(),
+        role => role.word().to_owned(),
     };
-    let marker = match entry.role {
-        Role::Candidate if uses_selector => LOCK_MARKER,
-        _ => find(&FOREIGN_MARKERS).unwrap_or(LOCK_MARKER),
+    let marker = match FOREIGN_MARKERS.iter().find(|(_, role)| *role == entry.role) {
+        Some((_, Role::Candidate)) if uses_selector => LOCK_MARKER,
+        known => known.map_or(LOCK_MARKER, |(marker, _)| marker),
     };
-    let number = entry
-        .position
-        .map(|position| format!("{position:010}"))
-        .unwrap_or_default();
+    let number = entry.position.map(|position| format!("{position:010}"));
+    let number = number.unwrap_or_default();
     format!("_c_{}~{serial}~{word}-{marker}{number}", escape(entry.owner.as_str()))
 }
 
 /// Parses a child of `parent`, which is a name's node or one of its folders. Returns `None` if it is no entry.
 pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_selector: bool) -> Option<Entry> {
     let stem = child.trim_end_matches(|character: char| character.is_ascii_digit());
-    let number: i64 = child[stem.len()..]
-        .parse()
-        .ok()
-        .filter(|_| child.len() - stem.len() >= 9)?;
+    let digits = &child[stem.len()..];
+    let number: i64 = digits.parse().ok().filter(|_| digits.len() >= 9)?;
     let ((head, marked), position) = match strip_marker(stem) {
         Some(found) => (found, number),
         None => (strip_marker(stem.strip_suffix('-')?)?, LAST_NUMBER),
@@ -128,10 +110,7 @@ fn strip_marker(stem: &str) -> Option<(&str, Role)> {
 fn parse_own(head: &str) -> Option<(Owner, Role)> {
     let mut parts = head.strip_prefix("_c_")?.strip_suffix('-')?.rsplitn(3, '~');
     let (word, owner) = (parts.next()?, parts.nth(1)?);
-    let role = match ROLE_WORDS.iter().find(|row| row.0 == word) {
-        Some(row) => row.1,
-        None => Role::Applicant(word.parse().ok()?),
-    };
+    let role = Role::from_word(word).or_else(|| word.parse().ok().map(Role::Applicant))?;
     // A long queue is parsed for each of its waiters, and generated ids need no decoding.
     let owner = if owner.contains('%') {
         Owner::from_text(&unescape(owner)?)
@@ -144,6 +123,7 @@ fn parse_own(head: &str) -> Option<(Owner, Role)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backend::session::snapshot::ROLE_WORDS;
 
     #[test]
     fn every_role_is_read_back_with_either_kind_of_election() {

@@ -1,6 +1,6 @@
 //! Reads the nodes of a name into a snapshot.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use zookeeper_client::{Client, CreateMode, Error as DriverError, MultiReadResult, MultiWriteResult, Stat};
@@ -8,9 +8,10 @@ use zookeeper_client::{Client, CreateMode, Error as DriverError, MultiReadResult
 use super::connection::empty_write;
 use super::error::{DriverResult, if_present};
 use super::mirror::ChildMirror;
-use super::node::{self, APPLICANTS, LAST_NUMBER, PERMITS, RECORD};
+use super::node::{APPLICANTS, LAST_NUMBER, PERMITS, RECORD};
 use super::tree::{NodeTree, or_slash};
 use crate::backend::session::path::unescape;
+use crate::backend::session::record::unix_time;
 use crate::backend::session::snapshot::{Entry, ObjectRecord, Role, Snapshot, excerpt};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -96,7 +97,7 @@ impl NodeTree {
         if self.mirrors.is_long(&path)
             && !self.has_folders(&path)
             && let Some(stat) = client.check_stat(&path).await?
-            && let Some((entries, now)) = self.mirrored(client, (&path, &stat), None, excerpt_for).await?
+            && let Some((entries, now)) = self.mirrored(client, (&path, &stat), excerpt_for).await?
         {
             self.set_known(&path, true);
             (snapshot.entries, snapshot.revision) = (entries, now.pzxid.cast_unsigned());
@@ -109,7 +110,7 @@ impl NodeTree {
                 return Ok(snapshot);
             };
             if !children.iter().any(|child| FOLDERS.contains(&child.as_str())) {
-                self.add_children(&mut snapshot, &path, None, &children, &stat);
+                self.add_children(&mut snapshot, &path, &children, &stat);
                 return Ok(snapshot);
             }
             self.count_round_trip();
@@ -117,15 +118,12 @@ impl NodeTree {
         let paths = with_folders(path);
         let long = Vec::from_iter(paths[..2].iter().filter(|folder| self.mirrors.is_long(folder)));
         let mut nodes = read_nodes(client, &paths, |path| !long.contains(&path)).await?;
-        for index in (0..2).filter(|index| long.contains(&&paths[*index])) {
-            let Some(NodeContents { stat, .. }) = nodes[index] else {
+        for (folder, found) in paths.iter().zip(&nodes) {
+            let Some(found) = found.as_ref().filter(|_| long.contains(&folder)) else {
                 continue;
             };
-            match self
-                .mirrored(client, (&paths[index], &stat), Some(FOLDERS[index]), None)
-                .await?
-            {
-                Some((entries, now)) if now.pzxid == stat.pzxid => snapshot.entries.extend(entries),
+            match self.mirrored(client, (folder, &found.stat), None).await? {
+                Some((entries, now)) if now.pzxid == found.stat.pzxid => snapshot.entries.extend(entries),
                 // The permits must be those of the same instant as the record.
                 _ => {
                     snapshot.entries.clear();
@@ -134,18 +132,17 @@ impl NodeTree {
                 }
             }
         }
-        for (index, found) in nodes.into_iter().enumerate() {
-            self.set_known(&paths[index], found.is_some());
+        for (path, found) in paths.iter().zip(nodes) {
+            self.set_known(path, found.is_some());
             let Some(NodeContents { data, stat, children }) = found else {
                 continue;
             };
-            match FOLDERS.get(index).copied() {
-                Some(RECORD) => {
-                    let (text, version) = (String::from_utf8_lossy(&data).into_owned(), stat.mzxid.cast_unsigned());
-                    snapshot.revision = snapshot.revision.max(version);
-                    snapshot.record = Some(ObjectRecord { text, version });
-                }
-                folder => self.add_children(&mut snapshot, &paths[index], folder, &children, &stat),
+            if self.folder_in(path) == Some(RECORD) {
+                let (text, version) = (String::from_utf8_lossy(&data).into_owned(), stat.mzxid.cast_unsigned());
+                snapshot.revision = snapshot.revision.max(version);
+                snapshot.record = Some(ObjectRecord { text, version });
+            } else {
+                self.add_children(&mut snapshot, path, &children, &stat);
             }
         }
         Ok(snapshot)
@@ -156,10 +153,9 @@ impl NodeTree {
         &self,
         client: &Client,
         (parent, stat): (&str, &Stat),
-        folder: Option<&str>,
         excerpt_for: Option<&Owner>,
     ) -> DriverResult<Option<(Vec<Entry>, Stat)>> {
-        let parse = |child: &str| node::parse(parent, folder, child, self.uses_selector);
+        let parse = |child: &str| self.entry(parent, child);
         let read = |mirror: &ChildMirror| {
             if FOLDERS.iter().any(|folder| mirror.children.contains_key(*folder)) {
                 return None;
@@ -175,18 +171,11 @@ impl NodeTree {
         self.mirrors.read(client, (parent, stat), &parse, read).await
     }
 
-    fn add_children(
-        &self,
-        snapshot: &mut Snapshot,
-        parent: &str,
-        folder: Option<&str>,
-        children: &[String],
-        stat: &Stat,
-    ) {
+    fn add_children(&self, snapshot: &mut Snapshot, parent: &str, children: &[String], stat: &Stat) {
         snapshot.revision = snapshot.revision.max(stat.pzxid.cast_unsigned());
         self.mirrors.note_listing(parent, children.len());
-        let parse = |child: &String| node::parse(parent, folder, child, self.uses_selector);
-        snapshot.entries.extend(children.iter().filter_map(parse));
+        let entries = children.iter().filter_map(|child| self.entry(parent, child));
+        snapshot.entries.extend(entries);
     }
 
     /// Orders the entries. It first reads the nodes whose names do not say enough, and those that are `wanted`.
@@ -242,8 +231,7 @@ impl NodeTree {
             Ok(_) => Err(DriverError::MarshallingError),
             // A client that may not create nodes gets an estimate, which never ends the cooldown.
             Err(DriverError::NoAuth | DriverError::QuotaExceeded) => {
-                let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-                Ok(end.saturating_sub(now).max(Duration::from_secs(1)))
+                Ok(end.saturating_sub(unix_time()).max(Duration::from_secs(1)))
             }
             Err(error) => Err(error.clone()),
         }
@@ -263,9 +251,8 @@ impl NodeTree {
     pub(super) async fn own_entries(&self, client: &Client) -> DriverResult<Vec<(Name, Entry)>> {
         let parse = |path: &String| {
             let (parent, child) = path.rsplit_once('/')?;
-            let mut parts = parent.strip_prefix(&self.root)?.split('/').skip(1);
-            let name = Name::new(&unescape(parts.next()?)?).ok()?;
-            Some((name, node::parse(parent, parts.next(), child, self.uses_selector)?))
+            let name = unescape(parent.strip_prefix(&self.root)?.split('/').nth(1)?)?;
+            Some((Name::new(&name).ok()?, self.entry(parent, child)?))
         };
         Ok(self.size.list(client).await?.iter().filter_map(parse).collect())
     }

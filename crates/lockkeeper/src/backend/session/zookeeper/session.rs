@@ -1,8 +1,7 @@
 //! A session, which moves to another member when its connection fails.
 
 use std::fmt;
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
@@ -10,26 +9,25 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 use zookeeper_client::Client;
 
-use super::connection::empty_write;
+use super::connection::{ZooKeeperConnection, empty_write};
 use super::containers::{CONTAINER_IDLE_TIME, CONTAINERS_PER_REQUEST};
 use super::error::DriverResult;
-use super::members::{SessionIdentity, ZooKeeperMembers};
-use super::mirror::ChildMirrors;
+use super::members::{SessionIdentity, ZooKeeperEnsemble};
 use super::read::folders_of;
 use super::tree::NodeTree;
-use super::watch::WatchingConnection;
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
 use crate::backend::session::store::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
+use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::task;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 use crate::error::Effect;
 
 pub(super) struct ZooKeeperSession {
-    members: Arc<ZooKeeperMembers>,
+    ensemble: Arc<ZooKeeperEnsemble>,
     identity: SessionIdentity,
     tree: NodeTree,
-    latest: Mutex<Arc<WatchingConnection>>,
+    latest: Mutex<Arc<ZooKeeperConnection>>,
     /// Why and when reconnecting last failed. It is locked during an attempt.
     last_failure: tokio::sync::Mutex<Option<(StepError, Instant)>>,
     /// Keeps the session from closing in the middle of that work.
@@ -37,20 +35,17 @@ pub(super) struct ZooKeeperSession {
 }
 
 impl ZooKeeperSession {
-    pub(super) async fn open(
-        members: Arc<ZooKeeperMembers>,
-        round_trips: Arc<AtomicU64>,
-    ) -> Result<Arc<Self>, StepError> {
-        let (connection, identity) = members.connect(None).await?;
-        let (config, mirrors) = (&members.config, ChildMirrors::new(connection.closing()));
+    pub(super) async fn open(ensemble: Arc<ZooKeeperEnsemble>) -> Result<Arc<Self>, StepError> {
+        let (connection, identity) = ensemble.connect(None).await?;
+        let closed = Arc::clone(&connection.closed);
         let tree = connection
-            .run(async |client| NodeTree::open(&client, config, mirrors, round_trips).await)
+            .run(async |client| NodeTree::open(&client, &ensemble, closed).await)
             .await?;
         let session = Arc::new(Self {
-            members,
+            ensemble,
             identity,
             tree,
-            latest: Mutex::new(WatchingConnection::new(connection)),
+            latest: Mutex::new(Arc::new(connection)),
             last_failure: tokio::sync::Mutex::default(),
             deleting_containers: tokio::sync::Mutex::default(),
         });
@@ -69,51 +64,47 @@ impl ZooKeeperSession {
     async fn delete_containers(&self, idle: Duration) {
         let _deleting = self.deleting_containers.lock().await;
         // Reconnecting would keep an abandoned session alive.
-        let latest = Arc::clone(&self.latest());
+        let latest = Arc::clone(&lock(&self.latest));
         // The folders of a semaphore go first, and then its own node.
         for _ in 0..2 {
             for paths in self.tree.take_emptied(idle).chunks(CONTAINERS_PER_REQUEST) {
                 // Behind the callers, this could not keep up with them.
                 let delete = async |client: Arc<Client>| self.tree.delete_containers(&client, paths).await;
-                drop(latest.connection.run_at_once(delete).await);
+                drop(latest.run_at_once(delete).await);
             }
         }
     }
 
-    fn latest(&self) -> MutexGuard<'_, Arc<WatchingConnection>> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns an open connection. Callers that wait for the same attempt to reconnect share its result.
-    async fn connected(&self) -> Result<Arc<WatchingConnection>, StepError> {
+    async fn connected(&self) -> Result<Arc<ZooKeeperConnection>, StepError> {
         let asked = Instant::now();
         let mut last_failure = self.last_failure.lock().await;
-        if self.latest().connection.is_closed() {
+        if lock(&self.latest).is_closed() {
             match &*last_failure {
                 Some((error, ended)) if *ended > asked => return Err(error.clone()),
                 _ if self.proof().is_gone() => return Err(StepError::not_sent("the session has expired")),
                 _ => {}
             }
-            let (connection, _) = (self.members.connect(Some(&self.identity)).boxed().await)
+            let (connection, _) = (self.ensemble.connect(Some(&self.identity)).boxed().await)
                 .map_err(|error| StepError::none(error.cause))
                 .inspect_err(|error| *last_failure = Some((error.clone(), Instant::now())))?;
-            self.tree.mirrors.move_to(connection.closing());
-            *self.latest() = WatchingConnection::new(connection);
+            self.tree.mirrors.move_to(Arc::clone(&connection.closed));
+            *lock(&self.latest) = Arc::new(connection);
         }
-        Ok(Arc::clone(&self.latest()))
+        Ok(Arc::clone(&lock(&self.latest)))
     }
 
     async fn run<T, F: Future<Output = DriverResult<T>>>(
         &self,
         requests: impl FnOnce(Arc<Client>) -> F,
     ) -> Result<T, StepError> {
-        self.connected().await?.connection.run(requests).await
+        self.connected().await?.run(requests).await
     }
 }
 
 impl NameAccess for ZooKeeperSession {
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        Box::pin(async move { Ok(self.commit(&[NameChange::of(name)]).await?.snapshots.remove(0)) })
+        self.commit_one(NameChange::of(name))
     }
 
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
@@ -148,7 +139,7 @@ impl Session for ZooKeeperSession {
     }
 
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
-        Box::pin(async { self.connected().await?.connection.heartbeat().await })
+        Box::pin(async { self.connected().await?.heartbeat().await })
     }
 
     fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed> {
@@ -192,11 +183,10 @@ impl Session for ZooKeeperSession {
         .boxed()
     }
 
-    fn watch(self: Arc<Self>, seen: Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
+    fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
         // A watch never reconnects. Its owner may stop polling it, and all other calls would wait for that attempt.
-        let latest = Arc::clone(&self.latest());
-        // Each waiter of a long queue would otherwise keep a copy of it.
-        let Snapshot { name, revision, .. } = seen;
+        let latest = Arc::clone(&lock(&self.latest));
+        let (name, revision) = (seen.name.clone(), seen.revision);
         Box::pin(async move {
             if entries.is_empty() {
                 latest.watch_name(&self.tree, &name, revision).boxed().await
@@ -212,7 +202,7 @@ impl Session for ZooKeeperSession {
                 return Ok(());
             }
             self.delete_containers(Duration::ZERO).await;
-            self.connected().await?.connection.end_session().await
+            self.connected().await?.end_session().await
         })
     }
 }
@@ -220,7 +210,7 @@ impl Session for ZooKeeperSession {
 impl Drop for ZooKeeperSession {
     /// Watches refer to the connection too, and its pings would keep the session alive.
     fn drop(&mut self) {
-        self.latest().connection.close();
+        lock(&self.latest).close();
     }
 }
 

@@ -4,13 +4,14 @@
 //! more than 2 MiB of it back, and then stop for good (ZOOKEEPER-4306). So a node counts from before its request is
 //! sent, until a reply proves that it is gone. The count may thus be too high, and the server's own list corrects it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
 use zookeeper_client::{Client, Error as DriverError};
 
 use super::error::{DriverResult, SESSION_FULL};
+use crate::base::lock;
 
 /// The limit of all paths of a session. It is below the default of `jute.maxbuffer`, without the servers' allowance.
 const MAX_SESSION_BYTES: usize = 1_000_000;
@@ -50,7 +51,7 @@ impl SessionSize {
             return Ok(epoch);
         }
         let mut last_recount = self.last_recount.lock().await;
-        if last_recount.is_none_or(|at| at.elapsed() >= RECOUNT_AFTER.0) || self.count().added >= RECOUNT_AFTER.1 {
+        if last_recount.is_none_or(|at| at.elapsed() >= RECOUNT_AFTER.0) || lock(&self.count).added >= RECOUNT_AFTER.1 {
             self.recount(client).await?;
             *last_recount = Some(Instant::now());
         }
@@ -65,19 +66,19 @@ impl SessionSize {
 
     /// The epoch of a request that is sent now.
     pub(super) fn epoch(&self) -> SizeEpoch {
-        SizeEpoch(self.count().recounts)
+        SizeEpoch(lock(&self.count).recounts)
     }
 
     /// Takes note of nodes that a request has deleted, or has surely not created.
     pub(super) fn subtract(&self, sent: SizeEpoch, bytes: usize) {
-        let mut count = self.count();
+        let mut count = lock(&self.count);
         if sent.0 == count.recounts {
             count.bytes = count.bytes.saturating_sub(bytes);
         }
     }
 
     fn try_add(&self, bytes: usize) -> Option<SizeEpoch> {
-        let mut count = self.count();
+        let mut count = lock(&self.count);
         if bytes > 0 && count.bytes + bytes > MAX_SESSION_BYTES {
             return None;
         }
@@ -89,16 +90,12 @@ impl SessionSize {
     /// The reply includes all earlier requests, because a connection is used only once those of older ones are settled.
     async fn recount(&self, client: &Client) -> DriverResult<Vec<String>> {
         {
-            let mut count = self.count();
+            let mut count = lock(&self.count);
             (count.recounts, count.added) = (count.recounts + 1, 0);
         }
         let paths = client.list_ephemerals("/").await?;
-        let mut count = self.count();
+        let mut count = lock(&self.count);
         count.bytes = count.added + paths.iter().map(|path| path_bytes(path, false)).sum::<usize>();
         Ok(paths)
-    }
-
-    fn count(&self) -> MutexGuard<'_, ByteCount> {
-        self.count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

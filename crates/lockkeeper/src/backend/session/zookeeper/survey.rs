@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use futures_util::future::join;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::members::ZooKeeperMembers;
+use super::members::ZooKeeperEnsemble;
 use crate::backend::session::store::{MemberFacts, MemberRole};
 use crate::connect::{HostAddress, HostSearch, TlsSettings};
 use crate::engine::StepError;
@@ -15,10 +15,10 @@ use crate::engine::diagnosis::parse_version;
 
 const MAX_STATUS_BYTES: u64 = 4_096;
 
-pub(super) async fn survey(all: &ZooKeeperMembers, member: usize) -> Result<MemberFacts, StepError> {
+pub(super) async fn survey(all: &ZooKeeperEnsemble, member: usize) -> Result<MemberFacts, StepError> {
     let mut config = all.config.clone();
     config.members = vec![config.members.swap_remove(member)];
-    let alone = ZooKeeperMembers::new(&config, Arc::clone(&all.clock));
+    let alone = ZooKeeperEnsemble::new(&config, Arc::clone(&all.clock));
     let alone = alone.map_err(|error| StepError::not_sent(error.to_string()))?;
     let read = |address| read_status(address, config.options.tls.as_ref()).boxed();
     let reading = HostSearch {
@@ -31,15 +31,13 @@ pub(super) async fn survey(all: &ZooKeeperMembers, member: usize) -> Result<Memb
         Err(_) if status.contains("not currently serving requests") => return Ok(facts.without_leader()),
         connected => connected?.0,
     };
-    let servers = connection
-        .run(async |client| client.get_data("/zookeeper/config").await)
-        .await;
+    let listing = connection.run(async |client| client.get_data("/zookeeper/config").await);
+    let servers = listing.await;
     drop(connection.end_session().await);
 
     // The node is empty on a standalone server.
-    facts.voters = servers
-        .ok()
-        .map(|(data, _)| String::from_utf8_lossy(&data).matches(":participant").count().max(1));
+    let count = |data: &[u8]| String::from_utf8_lossy(data).matches(":participant").count().max(1);
+    facts.voters = servers.ok().map(|(data, _)| count(&data));
     add_status(&status, &mut facts);
     Ok(facts)
 }
@@ -69,12 +67,9 @@ fn add_status(status: &str, facts: &mut MemberFacts) {
     });
     let out = &mut facts.findings;
     let Some(version) = field("Zookeeper version: ").and_then(|text| text.split(['-', ',']).next()) else {
+        let found = "the command srvr returned no version of ZooKeeper";
         return out
-            .add(
-                Note,
-                "status-hidden",
-                "the command srvr returned no version of ZooKeeper",
-            )
+            .add(Note, "status-hidden", found)
             .why("The member's version was not checked.")
             .remedy("Make sure that the server is ZooKeeper 3.6 or later.");
     };

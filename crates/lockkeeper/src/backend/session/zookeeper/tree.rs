@@ -2,18 +2,20 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, CreateOptions, Permission};
 
+use super::connection::ClosedFlag;
 use super::error::{DriverResult, if_present};
+use super::members::ZooKeeperEnsemble;
 use super::mirror::ChildMirrors;
-use super::node::serial_of;
+use super::node::{self, serial_of};
 use super::size::SessionSize;
-use crate::backend::session::config::ConsensusConfig;
 use crate::backend::session::path::escape;
 use crate::backend::session::snapshot::Entry;
+use crate::base::lock;
 use crate::base::name::Name;
 
 const MAX_KNOWN_PATHS: usize = 16_384;
@@ -25,7 +27,7 @@ pub(super) struct NodeTree {
     pub(super) size: SessionSize,
     pub(super) mirrors: ChildMirrors,
     /// The parents that may be empty, and when the session last deleted a child of each.
-    emptied: Mutex<HashMap<String, Instant>>,
+    pub(super) emptied: Mutex<HashMap<String, Instant>>,
     /// The ACL of every new node.
     acl: Vec<Acl>,
     /// The parents that existed when they were last read. A wrong guess costs one round trip.
@@ -40,35 +42,28 @@ impl NodeTree {
     /// Takes the ACL for new nodes from the root, because ZooKeeper does not pass it down.
     ///
     /// A root that does not exist yet will belong to the user of the password, or else be open to all.
-    pub(super) async fn open(
-        client: &Client,
-        config: &ConsensusConfig,
-        mirrors: ChildMirrors,
-        round_trips: Arc<AtomicU64>,
-    ) -> DriverResult<Self> {
+    pub(super) async fn open(client: &Client, ensemble: &ZooKeeperEnsemble, closed: ClosedFlag) -> DriverResult<Self> {
+        let config = &ensemble.config;
         let found = if_present(client.get_acl(or_slash(&config.root)).await)?;
         let has_login = config.options.login.user.is_some() || config.options.credentials.is_some();
-        let own = Acl::new(
-            Permission::ALL,
-            if has_login { AuthId::authed() } else { AuthId::anyone() },
-        );
+        let own = if has_login { AuthId::authed() } else { AuthId::anyone() };
         let mut acl = found.map(|(acl, _)| acl).unwrap_or_default();
         // The server hides password hashes from a user without the ADMIN permission.
         let is_hidden = |entry: &Acl| entry.scheme() == "digest" && entry.id().ends_with(":x");
         if acl.is_empty() || (has_login && acl.iter().any(is_hidden)) {
-            acl.push(own);
+            acl.push(Acl::new(Permission::ALL, own));
         }
         Ok(Self {
             root: config.root.clone(),
             uses_selector: config.uses_selector,
             size: SessionSize::default(),
-            mirrors,
+            mirrors: ChildMirrors::new(closed),
             emptied: Mutex::default(),
             acl,
             known_paths: Mutex::default(),
             serial_prefix: format!("{:x}.", client.session_id().0),
             next_serial: AtomicU64::new(0),
-            round_trips,
+            round_trips: Arc::clone(&ensemble.round_trips),
         })
     }
 
@@ -76,16 +71,23 @@ impl NodeTree {
         format!("{}/{}", self.root, escape(name.as_str()))
     }
 
+    /// The last part of a path, if that lies below the node of a name.
+    pub(super) fn folder_in<'a>(&self, path: &'a str) -> Option<&'a str> {
+        path.strip_prefix(&self.root)?.split('/').nth(2)
+    }
+
+    /// Parses a child of a name's node, or of one of its folders. Returns `None` if it is no entry.
+    pub(super) fn entry(&self, parent: &str, child: &str) -> Option<Entry> {
+        node::parse(parent, self.folder_in(parent), child, self.uses_selector)
+    }
+
     pub(super) fn options(&self, mode: CreateMode) -> CreateOptions<'_> {
         mode.with_acls(Acls::new(&self.acl))
     }
 
     pub(super) fn next_serial(&self) -> String {
-        format!(
-            "{}{}",
-            self.serial_prefix,
-            self.next_serial.fetch_add(1, Ordering::Relaxed)
-        )
+        let number = self.next_serial.fetch_add(1, Ordering::Relaxed);
+        format!("{}{number}", self.serial_prefix)
     }
 
     pub(super) fn has_added(&self, entry: &Entry) -> bool {
@@ -98,11 +100,11 @@ impl NodeTree {
     }
 
     pub(super) fn is_known(&self, path: &str) -> bool {
-        self.known_paths().contains(path)
+        lock(&self.known_paths).contains(path)
     }
 
     pub(super) fn set_known(&self, path: &str, exists: bool) {
-        let mut known = self.known_paths();
+        let mut known = lock(&self.known_paths);
         if !exists {
             known.remove(path);
         } else if !known.contains(path) {
@@ -111,14 +113,6 @@ impl NodeTree {
             }
             known.insert(path.to_owned());
         }
-    }
-
-    pub(super) fn emptied(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
-        self.emptied.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn known_paths(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.known_paths.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

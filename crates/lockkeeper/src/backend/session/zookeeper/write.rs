@@ -108,22 +108,16 @@ impl NodeTree {
     /// Reads the names without changing them.
     async fn read(&self, client: &Client, changes: &[NameChange]) -> DriverResult<Committed> {
         self.count_round_trip();
-        let caught_up = changes
-            .iter()
-            .any(|change| !change.may_lag)
-            .then(|| empty_write(client));
+        let may_lag = changes.iter().all(|change| change.may_lag);
+        let caught_up = (!may_lag).then(|| empty_write(client));
         let snapshots = self.list_all(client, changes).await?;
         OptionFuture::from(caught_up).await.transpose()?;
         self.committed(client, snapshots, &[]).await
     }
 
-    async fn list_all(&self, client: &Client, changes: &[NameChange]) -> DriverResult<Vec<Snapshot>> {
-        try_join_all(
-            changes
-                .iter()
-                .map(|change| self.list(client, &change.name, change.excerpt_for.as_ref())),
-        )
-        .await
+    async fn list_all<'a>(&self, client: &Client, changes: &'a [NameChange]) -> DriverResult<Vec<Snapshot>> {
+        let list = |change: &'a NameChange| self.list(client, &change.name, change.excerpt_for.as_ref());
+        try_join_all(changes.iter().map(list)).await
     }
 
     /// Completes the snapshots with the tokens of the new entries. A refused transaction has no `results`.
@@ -236,11 +230,11 @@ impl NodeTree {
         let (mut writer, mut bytes) = (client.new_multi_writer(), 0);
         for (path, write) in writes {
             bytes += OPERATION_BYTES + path.len();
-            if let NodeWrite::Create(_, text) = write {
-                bytes += text.len();
-            }
             match *write {
-                NodeWrite::Create(mode, text) => writer.add_create(path, text.as_bytes(), &self.options(mode)),
+                NodeWrite::Create(mode, text) => {
+                    bytes += text.len();
+                    writer.add_create(path, text.as_bytes(), &self.options(mode))
+                }
                 NodeWrite::Check => writer.add_check_version(path, ANY_VERSION),
                 NodeWrite::Delete => {
                     self.note_deletion(path);
@@ -278,10 +272,8 @@ impl NodeTree {
         // A repeated call uses the same path, and so finds the result of one whose reply was lost.
         let serial = node::serial_of(&entry.key).unwrap_or_default();
         let child = node::name_of(&NewEntry::cooldown_of(entry), serial, self.uses_selector);
-        let (path, length_ms) = (
-            format!("{}/{child}", parent_of(&entry.key)),
-            whole_milliseconds(length).to_string(),
-        );
+        let path = format!("{}/{child}", parent_of(&entry.key));
+        let length_ms = whole_milliseconds(length).to_string();
         let writes = [
             (entry.key.clone(), NodeWrite::Check),
             (path, NodeWrite::Create(CreateMode::Persistent, &length_ms)),
