@@ -14,3 +14,22 @@ pub(crate) mod session;
 
 #[cfg(test)]
 mod tests;
+
+use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
+
+use crate::base::task::run_on;
+use crate::engine::{Cause, StepError};
+
+/// Like [`run_on`], for a request on the keeper's runtime. If that shuts down first, the request may have run.
+fn request_on<T: Send + 'static>(
+    keeper: &Handle,
+    work: impl Future<Output = Result<T, StepError>> + Send + 'static,
+) -> BoxFuture<'static, Result<T, StepError>> {
+    let task = run_on(keeper, work);
+    Box::pin(async move { task.await.map_err(|_| keeper_ended())? })
+}
+
+fn keeper_ended() -> StepError {
+    StepError::possible(Cause::Unreachable("the keeper's runtime has shut down".to_owned()))
+}

@@ -30,10 +30,10 @@ use self::node::QuorumNode;
 use self::owner_state::OwnerStates;
 use crate::backend::redis::QuorumConfig;
 use crate::backend::redis::listing::ScanPosition;
+use crate::backend::request_on;
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
 use crate::base::pattern::Pattern;
-use crate::base::task;
 use crate::connect::url::invalid;
 use crate::engine::{
     Answer, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessRequest, Reply, SignalTable, Step, StepError,
@@ -228,7 +228,7 @@ impl Engine for QuorumEngine {
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let quorum = &self.quorum;
-            let connected = task::request_on(&quorum.keeper, Arc::clone(quorum).connect()).await;
+            let connected = request_on(&quorum.keeper, Arc::clone(quorum).connect()).await;
             connected.map_err(|error| error.into_nameless_error("connecting"))?;
             if (0..quorum.nodes.len()).any(|node| quorum.is_duplicate(node)) {
                 return Err(invalid(DUPLICATE_NODE));
@@ -244,7 +244,7 @@ impl Engine for QuorumEngine {
                 return work.await;
             }
             // The caller is outside any tokio runtime, so the keeper's runtime does the work.
-            task::request_on(&self.quorum.keeper, work).await
+            request_on(&self.quorum.keeper, work).await
         })
     }
 
@@ -270,7 +270,7 @@ impl Engine for QuorumEngine {
 
     fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
         let work = inspect::processes(Arc::clone(&self.quorum), request, limit);
-        task::request_on(&self.quorum.keeper, work)
+        request_on(&self.quorum.keeper, work)
     }
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {

@@ -9,13 +9,13 @@ use tokio::time::Instant;
 
 use super::cluster::ClusterSurvey;
 use super::config::Deployment;
-use super::connection::Connection;
+use super::connecting_error;
 use super::connection::quarantine::QUARANTINE_SCRIPT;
 use super::connection::sharding::PROBE;
+use super::connection::{Connection, admin};
 use super::inspect::INSPECT;
 use super::replicas::replicas;
 use super::reply::text;
-use super::{admin, connecting_error};
 use crate::backend::recipes::calls::RENEW;
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::Script;

@@ -11,7 +11,6 @@
 //! [`splitting`] takes over if the names of a step cannot share a script.
 //! [`confirming`] has the connections that wait for replicas, and [`signals`] has the pub/sub connection.
 
-mod admin;
 pub(crate) mod cluster;
 mod config;
 mod confirming;
@@ -65,9 +64,10 @@ pub use self::loading::{LuaScript, scripts};
 use self::reconnecting::ReconnectingConnection;
 use self::server::Server;
 use self::uptime::ServerRun;
+use crate::backend::request_on;
 use crate::base::clock::Clock;
 use crate::base::pattern::Pattern;
-use crate::base::task::{request_on, spawn};
+use crate::base::task::spawn;
 use crate::engine::{
     Acquire, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessRequest, Release, SignalTable, Step,
     StepError, StepFuture, Subscription, Support, Target, Topic,

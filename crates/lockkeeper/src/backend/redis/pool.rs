@@ -7,7 +7,8 @@ use tokio::runtime::Handle;
 
 use super::connection::Connection;
 use super::server::Server;
-use crate::base::task::{keeper_ended, run_on};
+use crate::backend::keeper_ended;
+use crate::base::task::run_on;
 use crate::engine::StepError;
 
 /// Connections that are used by one caller at a time.

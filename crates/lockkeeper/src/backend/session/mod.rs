@@ -42,6 +42,7 @@ use self::config::ConsensusConfig;
 use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
 use self::operation::RecordWriters;
 use self::store::{Ensemble, Session, SessionFuture};
+use crate::backend::{keeper_ended, request_on};
 use crate::base::clock::{Clock, Moment};
 use crate::base::kind::ObjectKind;
 use crate::base::lock;
@@ -128,7 +129,7 @@ impl SessionEngine {
         &self,
         work: impl FnOnce(Arc<Self>) -> F,
     ) -> SessionFuture<'static, T> {
-        task::request_on(&self.runtime, work(self.shared()))
+        request_on(&self.runtime, work(self.shared()))
     }
 
     /// Waits for a reply, at most for `limit`. The caller needs no runtime.
@@ -239,7 +240,7 @@ impl SessionEngine {
 }
 
 fn reply_of<T: Send + 'static>(reply: oneshot::Receiver<Result<T, StepError>>) -> SessionFuture<'static, T> {
-    reply.unwrap_or_else(|_| Err(task::keeper_ended())).boxed()
+    reply.unwrap_or_else(|_| Err(keeper_ended())).boxed()
 }
 
 impl Engine for SessionEngine {

@@ -23,9 +23,9 @@ use super::listing::{ScanPosition, master_replaced};
 use super::process::record_key;
 use super::slot::{SLOTS, slot_of, slot_of_step, slot_of_target};
 use super::{RedisConfig, connecting_error, splitting};
+use crate::backend::request_on;
 use crate::base::clock::Clock;
 use crate::base::pattern::Pattern;
-use crate::base::task;
 use crate::engine::{
     Answer, Cause, Cursor, Engine, Lane, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalTable, Step,
     StepError, StepFuture, Subscription, Support, Target, Topic,
@@ -53,7 +53,7 @@ impl ClusterEngine {
     async fn discover(&self, limit: Duration) -> Result<(), StepError> {
         let shards = Arc::clone(&self.shards);
         let work = async move { shards.discover(Instant::now() + limit).await };
-        task::request_on(&self.shards.keeper, work).await
+        request_on(&self.shards.keeper, work).await
     }
 }
 
@@ -129,7 +129,7 @@ impl Engine for ClusterEngine {
                 return work.await;
             }
             // The caller is outside any tokio runtime, so the keeper's runtime does the work.
-            task::request_on(&self.shards.keeper, work).await
+            request_on(&self.shards.keeper, work).await
         })
     }
 
@@ -156,7 +156,7 @@ impl Engine for ClusterEngine {
     }
 
     fn processes(&self, request: ProcessRequest, limit: Duration) -> ProcessFuture<'_> {
-        task::request_on(&self.shards.keeper, processes(Arc::clone(&self.shards), request, limit))
+        request_on(&self.shards.keeper, processes(Arc::clone(&self.shards), request, limit))
     }
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {

@@ -4,7 +4,8 @@ use futures_util::future::join_all;
 use redis::cmd;
 
 use super::map::SlotMap;
-use crate::backend::redis::{RedisConfig, admin, connecting_error};
+use crate::backend::redis::connection::admin;
+use crate::backend::redis::{RedisConfig, connecting_error};
 use crate::connect::url::invalid;
 use crate::error::Error;
 

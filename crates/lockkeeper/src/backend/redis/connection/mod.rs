@@ -4,6 +4,7 @@
 //! script, and [`quarantine`] detects data loss. A script call is the hot path. The other futures are boxed, so that
 //! they are compiled once and do not enlarge their callers.
 
+pub(super) mod admin;
 pub(super) mod batching;
 mod handshake;
 pub(super) mod quarantine;
@@ -17,10 +18,10 @@ use futures_util::future::BoxFuture;
 use redis::{Cmd, Pipeline, RedisResult, Value};
 use tokio::time::{Instant, timeout_at};
 
+use self::admin::note_keys;
 use self::batching::Batcher;
 use self::quarantine::Quarantine;
 use self::sharding::{ShardingProof, is_cross_slot};
-use super::admin::note_keys;
 use super::endpoint::{DriverConnection, Endpoint};
 use super::refusal::{broken, is_replica, server_refused};
 use super::reply::not_understood;

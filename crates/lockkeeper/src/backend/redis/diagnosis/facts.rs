@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use redis::{Cmd, cmd};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::backend::redis::admin;
 use crate::backend::redis::config::RedisConfig;
 use crate::backend::redis::connection::Connection;
+use crate::backend::redis::connection::admin;
 use crate::backend::redis::connection::quarantine::Quarantine;
 use crate::backend::redis::connection::sharding::Sharding;
 use crate::backend::redis::replicas::replicas;

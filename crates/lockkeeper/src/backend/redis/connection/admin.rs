@@ -8,16 +8,16 @@ use futures_util::future::join_all;
 use redis::{Arg, Cmd, Value, cmd};
 use tokio::time::Instant;
 
-use super::config::RedisConfig;
-use super::connecting_error;
-use super::connection::Connection;
-use super::server::Server;
+use super::Connection;
+use crate::backend::redis::config::RedisConfig;
+use crate::backend::redis::connecting_error;
+use crate::backend::redis::server::Server;
 use crate::base::clock::SystemClock;
 use crate::engine::trial_log::{DeleteKeys, TrialLog};
 use crate::error::{Error, Refusal};
 
 /// Opens a connection that writes nothing by itself.
-pub(super) async fn connect(mut config: RedisConfig) -> Result<Connection, Error> {
+pub(in crate::backend::redis) async fn connect(mut config: RedisConfig) -> Result<Connection, Error> {
     // With a quarantine configured, connecting could start one on the server.
     config.quarantine = None;
     let server = Arc::new(Server::new(config, Arc::new(SystemClock)));
@@ -25,7 +25,11 @@ pub(super) async fn connect(mut config: RedisConfig) -> Result<Connection, Error
 }
 
 /// Sends one command, and waits at most `limit` for the reply.
-pub(super) async fn request(connection: &Connection, command: &Cmd, limit: Duration) -> Result<Value, Error> {
+pub(in crate::backend::redis) async fn request(
+    connection: &Connection,
+    command: &Cmd,
+    limit: Duration,
+) -> Result<Value, Error> {
     let reply = connection.request(command, Instant::now() + limit).await;
     reply.map_err(connecting_error)
 }
