@@ -1,0 +1,165 @@
+//! What a caller acquires, and for how long.
+
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use lockkeeper::{Error, HoldHandle, Keeper, Layout, Lease, Mutex, Polling};
+use lockkeeper_testkit::history::Sharing;
+
+use crate::fixture::ms;
+
+/// The name whose holders also write to the registers.
+pub(super) const HOT: &str = "hot";
+
+/// The name of the semaphore, and its number of permits.
+pub(super) const SEMAPHORE: &str = "permits";
+pub(super) const PERMITS: u32 = 2;
+
+const COOLDOWN: Duration = ms(200);
+
+/// A way to acquire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Work {
+    Mutex,
+    Fair,
+    Fenced,
+    Spin,
+    Polling,
+    /// Two names at once.
+    Multi,
+    Read,
+    Write,
+    Upgrade,
+    Permit,
+    DeclaredPermit,
+    Election,
+    Run,
+}
+
+impl Work {
+    pub(super) fn sharing(self) -> Sharing {
+        match self {
+            Self::Read | Self::Permit | Self::DeclaredPermit => Sharing::Shared,
+            _ => Sharing::Exclusive,
+        }
+    }
+}
+
+/// What one caller repeats. Each turn picks at random from the lists, and a duration is an upper bound.
+#[derive(Clone, Debug)]
+pub(super) struct Job {
+    pub(super) works: Vec<Work>,
+    pub(super) names: Vec<String>,
+    pub(super) layout: Layout,
+    pub(super) leases: Vec<Lease>,
+    /// Without a time limit, a missed wake-up fails the run.
+    pub(super) wait: Option<Duration>,
+    pub(super) hold: Duration,
+    /// One hold in so many lasts this long instead.
+    pub(super) long_hold: Option<(u32, Duration)>,
+    pub(super) pause: Duration,
+    /// Whether one call in four is cancelled, often while its request is on the way.
+    pub(super) cancels: bool,
+    /// Whether servers may forget a hold before its deadline.
+    pub(super) may_vanish: bool,
+}
+
+/// A guard of any object.
+pub(super) struct Held {
+    pub(super) handle: HoldHandle,
+    /// Owns the guard, which is dropped with it unless it is awaited.
+    pub(super) unlock: BoxFuture<'static, ()>,
+}
+
+impl Job {
+    /// Short holds of the mutex [`HOT`].
+    pub(super) fn new(lease: Duration, wait: Option<Duration>) -> Self {
+        Self {
+            works: vec![Work::Mutex],
+            names: vec![HOT.to_owned()],
+            layout: Layout::Redisson,
+            leases: vec![Lease::renewed(lease)],
+            wait,
+            hold: ms(20),
+            long_hold: None,
+            pause: Duration::ZERO,
+            cancels: false,
+            may_vanish: false,
+        }
+    }
+
+    /// The same job with other works and names.
+    pub(super) fn doing(&self, works: &[Work], names: &[impl ToString]) -> Self {
+        Self {
+            works: works.to_vec(),
+            names: names.iter().map(ToString::to_string).collect(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns `None` if a job lock may not start.
+    pub(super) async fn acquire(
+        &self,
+        keeper: &Keeper,
+        work: Work,
+        names: &[&str],
+        lease: Lease,
+    ) -> Result<Option<Held>, Error> {
+        macro_rules! set_up {
+            ($handle:expr) => {{
+                let handle = $handle.lease(lease);
+                if let Some(wait) = self.wait {
+                    handle.wait(wait)
+                } else {
+                    handle
+                }
+            }};
+        }
+        macro_rules! held {
+            ($guard:expr) => {{
+                let guard = $guard;
+                Held {
+                    handle: guard.handle(),
+                    // A lost hold or an unreachable server is expected here, and shows in the history.
+                    unlock: async move { drop(guard.unlock().await) }.boxed(),
+                }
+            }};
+        }
+        let name = names[0];
+        let lock = async |mutex: Mutex| Ok::<_, Error>(held!(set_up!(mutex).lock().await?));
+        Ok(Some(match work {
+            Work::Mutex => lock(keeper.mutex(name).layout(self.layout)).await?,
+            Work::Fair => lock(keeper.fair_mutex(name)).await?,
+            Work::Fenced => lock(keeper.fenced_mutex(name)).await?,
+            Work::Spin => lock(keeper.spin_mutex(name)).await?,
+            Work::Polling => lock(keeper.mutex(name).polling(Polling::every(ms(15)))).await?,
+            Work::Multi => held!(set_up!(keeper.multi_mutex(names)).lock().await?),
+            Work::Read => held!(set_up!(keeper.rwlock(name)).read().await?),
+            Work::Write => held!(set_up!(keeper.rwlock(name)).write().await?),
+            Work::Upgrade => {
+                let began = Instant::now();
+                let reader = set_up!(keeper.rwlock(name)).read().await?;
+                let upgraded = reader.try_upgrade().await.map_err(|(_, error)| error);
+                if upgraded.is_err() {
+                    // Only a sole reader can upgrade. Without a pause in proportion, slow readers would always overlap.
+                    tokio::time::sleep((began.elapsed() * 20).min(ms(1_000)).mul_f64(fastrand::f64())).await;
+                }
+                held!(upgraded?)
+            }
+            Work::Permit => held!(set_up!(keeper.semaphore(name)).acquire().await?),
+            Work::DeclaredPermit => held!(set_up!(keeper.semaphore(name).permits(PERMITS)).acquire().await?),
+            Work::Election => {
+                let leader = set_up!(keeper.election(name)).campaign().await?;
+                Held {
+                    handle: leader.handle(),
+                    unlock: async move { drop(leader) }.boxed(),
+                }
+            }
+            Work::Run => match keeper.job_lock(name).at_least(COOLDOWN).try_start().await? {
+                Some(run) => held!(run),
+                None => return Ok(None),
+            },
+        }))
+    }
+}
