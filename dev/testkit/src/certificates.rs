@@ -24,6 +24,12 @@ pub struct Identity {
 }
 
 impl Authority {
+    /// The URL parameter that trusts this authority.
+    #[must_use]
+    pub fn parameter(&self) -> String {
+        format!("tls-ca={}", self.file().display())
+    }
+
     /// Creates a certificate authority.
     ///
     /// # Panics
@@ -83,6 +89,16 @@ impl Default for Authority {
 }
 
 impl Identity {
+    /// The URL parameters that present this certificate.
+    #[must_use]
+    pub fn parameters(&self) -> String {
+        format!(
+            "tls-cert={}&tls-key={}",
+            self.certificate().display(),
+            self.key().display()
+        )
+    }
+
     /// Creates a self-signed certificate.
     #[must_use]
     pub fn self_signed(names: &[&str]) -> Self {
@@ -136,4 +152,34 @@ fn folder() -> TempDir {
         .prefix("lockkeeper-certificates-")
         .tempdir()
         .expect("a folder")
+}
+
+/// An authority with a certificate for servers and one for their clients.
+#[derive(Debug)]
+pub struct Certificates {
+    /// The issuer of both.
+    pub authority: Authority,
+    /// What the servers present.
+    pub server: Identity,
+    /// What their clients present.
+    pub client: Identity,
+}
+
+impl Certificates {
+    /// The servers' certificate is valid for these host names and addresses.
+    #[must_use]
+    pub fn new(names: &[&str]) -> Self {
+        let authority = Authority::new();
+        Self {
+            server: authority.issue(names),
+            client: authority.issue(&["a client"]),
+            authority,
+        }
+    }
+
+    /// The URL parameters that trust the authority and present the client's certificate.
+    #[must_use]
+    pub fn parameters(&self) -> String {
+        format!("{}&{}", self.authority.parameter(), self.client.parameters())
+    }
 }

@@ -54,7 +54,7 @@ mod signal;
 mod url;
 mod watchdog;
 
-pub use certificates::{Authority, Identity};
+pub use certificates::{Authority, Certificates, Identity};
 pub use clock::boot_time_ns;
 pub use cluster::RedisCluster;
 pub use ensemble::{Ensemble, EnsembleBuilder, LossyRelay, Store};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, Cmd, FromRedisValue, cmd};
+use redis::{AsyncConnectionConfig, Client, Cmd, FromRedisValue, IntoConnectionInfo, cmd};
 
 use super::RedisServer;
 use crate::real_time;
@@ -82,7 +82,13 @@ impl RedisServer {
     ///
     /// If there is no connection after ten seconds of real time.
     pub async fn connection_for_db(&self, database: u32) -> MultiplexedConnection {
-        let client = Client::open(self.url_for_db(database)).expect("the server's address is valid");
+        let target = self
+            .url_for_db(database)
+            .into_connection_info()
+            .expect("the server's address is valid");
+        // This saves a round trip for each query.
+        let settings = target.redis_settings().clone().set_skip_set_lib_name();
+        let client = Client::open(target.set_redis_settings(settings)).expect("the server's address is valid");
         let config = AsyncConnectionConfig::new()
             .set_response_timeout(None)
             .set_connection_timeout(None);

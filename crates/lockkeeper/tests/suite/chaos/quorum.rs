@@ -40,14 +40,14 @@ async fn run(bed: Bed) {
         layout: bed.layout,
         leases: vec![Lease::renewed(LEASE), Lease::fixed(LEASE)],
         // A renewed hold survives that, and a fixed one is lost.
-        long_hold: Some((16, LEASE + LEASE / 4)),
+        long_hold: Some((24, LEASE + LEASE / 4)),
         may_vanish: true,
         ..Job::new(LEASE, Some(ms(1_500)))
     };
     let mut run = Run::new(NAMES.map(|name| job.doing(&[Work::Mutex], &[name])).into(), PATIENCE);
     let url = bed.forgetful_url() + "&response-limit=300ms";
     let mut keepers = Vec::new();
-    for index in 0..4 {
+    for index in 0..3 {
         keepers.push(Keeper::connect(&url).await.unwrap());
         run.add(&keepers[index], 2);
     }

@@ -112,7 +112,8 @@ async fn writers_do_not_keep_a_reader_out(stage: Stage) {
     let (over, writes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
     let writing = writers(&locks, &over, &writes);
     let keeper = stage.keeper().await;
-    notices(&keeper, "stream", 3).await;
+    let waiting = async || keeper.inspect("stream").await.unwrap().waiting.len();
+    until("three writers that wait", async || waiting().await >= 3).await;
     let lock = keeper.rwlock("stream");
     for _ in 0..3 {
         let reading = tokio::spawn({

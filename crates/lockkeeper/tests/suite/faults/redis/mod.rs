@@ -9,6 +9,6 @@ mod managed;
 mod objects;
 mod processes;
 mod quorum;
-pub(crate) mod security;
+mod security;
 mod sentinel;
 mod server;

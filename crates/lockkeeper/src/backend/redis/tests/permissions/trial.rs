@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use redis::Value;
+use redis::aio::MultiplexedConnection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -28,6 +29,8 @@ pub(super) type Refused = BTreeSet<(String, String)>;
 pub(super) struct Trial {
     pub(super) stage: Stage,
     needs: &'static ObjectCommands,
+    /// Kept open, because a trial sends thousands of commands.
+    admin: MultiplexedConnection,
 }
 
 impl Trial {
@@ -36,13 +39,19 @@ impl Trial {
         let server = RedisServer::builder().user("u", &rules(needs)).start();
         let url = format!("redis://u:hunter2@{}", server.address());
         Self {
+            admin: server.connection().await,
             stage: Stage::through(server, &url, |config| config).await,
             needs,
         }
     }
 
     pub(super) async fn admin(&self, words: &[&str]) -> Value {
-        self.stage.ask(words).await
+        let mut command = redis::cmd(words[0]);
+        command
+            .arg(&words[1..])
+            .query_async(&mut self.admin.clone())
+            .await
+            .unwrap()
     }
 
     /// Changes the user's ACL rules.
@@ -72,7 +81,7 @@ impl Trial {
 
     /// Runs the object's steps through every branch that uses another command. Returns the denials.
     pub(super) async fn everything(&self) -> Refused {
-        self.admin(&["FLUSHALL"]).await;
+        self.admin(&["FLUSHDB"]).await;
         self.admin(&["ACL", "LOG", "RESET"]).await;
         for kind in specs(&self.needs.object) {
             match kind {

@@ -11,17 +11,7 @@ mod tls_cluster;
 mod tls_quorum;
 mod tls_sentinel;
 
-use lockkeeper_testkit::{Authority, Identity, RedisServer};
-
-/// URL parameters that trust `authority` and present the certificate `client`.
-pub(crate) fn tls_parameters(authority: &Authority, client: &Identity) -> String {
-    format!(
-        "tls-ca={}&tls-cert={}&tls-key={}",
-        authority.file().display(),
-        client.certificate().display(),
-        client.key().display()
-    )
-}
+use lockkeeper_testkit::RedisServer;
 
 /// Asserts that the keeper is connected to each node, and only over TLS.
 async fn are_encrypted(nodes: impl Iterator<Item = &RedisServer>) {

@@ -1,78 +1,56 @@
 //! TLS on a real cluster. Every node is reached only over TLS, under the name that it announces.
 
+use lockkeeper_testkit::{Certificates, Need, RedisCluster, ServerBuilder, needs, wait_until};
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, Unlocked};
-use lockkeeper_testkit::{Authority, Identity, RedisCluster, RedisServer, ServerBuilder, wait_until};
 use redis::cmd;
 
-use super::{are_encrypted, tls_parameters};
+use super::are_encrypted;
+use crate::faults::redis::cluster::{exists, name_on};
 
 /// The time limit for a hung test. It allows for a failover of several seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A TLS cluster of three masters that requires client certificates.
-struct Bed {
-    authority: Authority,
-    client: Identity,
-    cluster: RedisCluster,
+/// Three masters that require client certificates, and whose own certificate is for `name`.
+async fn start(
+    name: &str,
+    with_replicas: bool,
+    options: fn(ServerBuilder) -> ServerBuilder,
+) -> (RedisCluster, Certificates) {
+    let tls = Certificates::new(&[name]);
+    let options = |node: ServerBuilder| options(node.tls_cluster(&tls.server, &tls.authority));
+    (RedisCluster::start_with(3, with_replicas, options).await, tls)
 }
 
-impl Bed {
-    /// Starts nodes with a certificate for `name`. Returns `None` without TLS support.
-    async fn new(name: &str, with_replicas: bool, options: impl Fn(ServerBuilder) -> ServerBuilder) -> Option<Self> {
-        RedisServer::builder().can_speak_tls().then_some(())?;
-        let authority = Authority::new();
-        let identity = authority.issue(&[name]);
-        let options = |node: ServerBuilder| options(node.tls_cluster(&identity, &authority));
-        Some(Self {
-            cluster: RedisCluster::start_with(3, with_replicas, options).await,
-            client: authority.issue(&["a client"]),
-            authority,
-        })
-    }
+fn url_of(cluster: &RedisCluster, tls: &Certificates, host: &str) -> String {
+    format!("{}?{}", cluster.tls_url(host), tls.parameters())
+}
 
-    fn parameters(&self) -> String {
-        tls_parameters(&self.authority, &self.client)
-    }
-
-    async fn keeper(&self, host: &str, more: &str) -> Keeper {
-        let url = format!("{}?{}{more}", self.cluster.tls_url(host), self.parameters());
-        Keeper::connect(&url).await.expect("a running cluster")
-    }
-
-    /// A name on the shard of the master with this index.
-    async fn name_on(&self, index: usize) -> String {
-        for number in 0..1_000 {
-            let name = format!("name-{number}");
-            if self.cluster.first_master_of(self.cluster.slot(&name).await) == index {
-                return name;
-            }
-        }
-        panic!("a thousand names, and none on master {index}");
-    }
-
-    /// Takes and frees a lock on every shard.
-    async fn use_every_shard(&self, keeper: &Keeper) {
-        for index in 0..3 {
-            let name = self.name_on(index).await;
-            let guard = keeper.mutex(&name).wait(PATIENCE).lock().await.unwrap();
-            let found: i64 = self.cluster.master(index).query(cmd("EXISTS").arg(&name)).await;
-            assert_eq!(found, 1, "{name} is on master {index}");
-            assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-        }
+/// Takes and frees a lock on every shard.
+async fn use_every_shard(cluster: &RedisCluster, keeper: &Keeper) {
+    for index in 0..3 {
+        let name = name_on(cluster, index).await;
+        let guard = keeper.mutex(&name).wait(PATIENCE).lock().await.unwrap();
+        assert!(
+            exists(cluster.master(index), &name).await,
+            "{name} is on master {index}"
+        );
+        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
-    let Some(bed) = Bed::new("127.0.0.1", false, |node| node).await else {
-        return;
-    };
-    let (first, second) = (bed.keeper("127.0.0.1", "").await, bed.keeper("127.0.0.1", "").await);
+    needs!(Need::Tls);
+    let (cluster, tls) = start("127.0.0.1", false, |node| node).await;
+    let (first, second) = (
+        Keeper::connect(&url_of(&cluster, &tls, "127.0.0.1")).await.unwrap(),
+        Keeper::connect(&url_of(&cluster, &tls, "127.0.0.1")).await.unwrap(),
+    );
     let mut held = Vec::new();
     for index in 0..3 {
-        let name = bed.name_on(index).await;
+        let name = name_on(&cluster, index).await;
         let lease = Lease::renewed(Duration::from_secs(2));
         let guard = first.mutex(&name).lease(lease).lock().await.unwrap();
         let waiting = tokio::spawn({
@@ -81,11 +59,7 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
         });
         let channel = format!("redisson_lock__channel:{{{name}}}");
         wait_until("a subscription in the shard", PATIENCE, async || {
-            let reported: Vec<String> = bed
-                .cluster
-                .master(index)
-                .query(cmd("PUBSUB").arg("SHARDCHANNELS"))
-                .await;
+            let reported: Vec<String> = cluster.master(index).query(cmd("PUBSUB").arg("SHARDCHANNELS")).await;
             if reported.contains(&channel) {
                 Ok(())
             } else {
@@ -103,7 +77,7 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
         })
         .await;
     }
-    are_encrypted(bed.cluster.nodes()).await;
+    are_encrypted(cluster.nodes()).await;
     for (guard, waiting) in held {
         guard.unlock().await.unwrap();
         waiting.await.unwrap().unwrap().unlock().await.unwrap();
@@ -112,12 +86,10 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
-    let Some(bed) = Bed::new("127.0.0.1", true, |node| node).await else {
-        return;
-    };
-    let keeper = bed.keeper("127.0.0.1", "").await;
-    let cluster = &bed.cluster;
-    let name = bed.name_on(0).await;
+    needs!(Need::Tls);
+    let (cluster, tls) = start("127.0.0.1", true, |node| node).await;
+    let keeper = Keeper::connect(&url_of(&cluster, &tls, "127.0.0.1")).await.unwrap();
+    let name = name_on(&cluster, 0).await;
     let (slot, from, to) = (cluster.slot(&name).await, cluster.master(0), cluster.master(1));
     let guard = keeper.mutex(&name).lock().await.unwrap();
     cluster.begin_move(slot, from, to).await;
@@ -125,7 +97,7 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
     guard.extend(PATIENCE).await.unwrap();
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 
-    let name = bed.name_on(2).await;
+    let name = name_on(&cluster, 2).await;
     let lease = Lease::renewed(Duration::from_secs(4));
     let guard = keeper.mutex(&name).lease(lease).lock().await.unwrap();
     cluster.fail_over(2).await;
@@ -138,22 +110,25 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_are_verified_by_announced_or_configured_names() {
+    needs!(Need::Tls);
     let announced = |node: ServerBuilder| {
         node.config("cluster-announce-hostname", "localhost")
             .config("cluster-preferred-endpoint-type", "hostname")
     };
     // The certificate is not valid for 127.0.0.1, so the client must use the names from the slot map.
-    let Some(bed) = Bed::new("localhost", false, announced).await else {
-        return;
-    };
-    bed.use_every_shard(&bed.keeper("localhost", "").await).await;
-    let Some(bed) = Bed::new("redis.internal", false, |node| node).await else {
-        return;
-    };
-    let keeper = bed.keeper("127.0.0.1", "&tls-server-name=redis.internal").await;
-    bed.use_every_shard(&keeper).await;
+    let (cluster, tls) = start("localhost", false, announced).await;
+    use_every_shard(
+        &cluster,
+        &Keeper::connect(&url_of(&cluster, &tls, "localhost")).await.unwrap(),
+    )
+    .await;
+    let (cluster, tls) = start("redis.internal", false, |node| node).await;
+    let keeper = Keeper::connect(&(url_of(&cluster, &tls, "127.0.0.1") + "&tls-server-name=redis.internal"))
+        .await
+        .unwrap();
+    use_every_shard(&cluster, &keeper).await;
 
-    let url = format!("{}?{}", bed.cluster.tls_url("127.0.0.1"), bed.parameters());
+    let url = url_of(&cluster, &tls, "127.0.0.1");
     let error = Keeper::connect(&url).await.unwrap_err();
     let fault = "wrong name";
     assert!(
@@ -164,20 +139,15 @@ async fn nodes_are_verified_by_announced_or_configured_names() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
-    let Some(bed) = Bed::new("127.0.0.1", false, |node| node).await else {
-        return;
-    };
-    let url = bed.cluster.tls_url("127.0.0.1");
-    let ca = bed.authority.file().display();
+    needs!(Need::Tls);
+    let (cluster, tls) = start("127.0.0.1", false, |node| node).await;
+    let url = cluster.tls_url("127.0.0.1");
+    let ca = tls.authority.file().display();
     for (url, fault) in [
         (url.clone(), "unknown issuer"),
         (format!("{url}?tls-ca={ca}"), "client certificate"),
         (
-            format!(
-                "{}?{}",
-                bed.cluster.url().replacen("redis", "rediss", 1),
-                bed.parameters()
-            ),
+            format!("{}?{}", cluster.url().replacen("redis", "rediss", 1), tls.parameters()),
             "not TLS",
         ),
     ] {
@@ -196,10 +166,10 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
     // The same with one seed node.
     let url = format!(
         "rediss+cluster://{}?{}",
-        bed.cluster.master(1).tls_address(),
-        bed.parameters()
+        cluster.master(1).tls_address(),
+        tls.parameters()
     );
     let keeper = Keeper::connect(&url).await.unwrap();
-    bed.use_every_shard(&keeper).await;
-    are_encrypted(bed.cluster.nodes()).await;
+    use_every_shard(&cluster, &keeper).await;
+    are_encrypted(cluster.nodes()).await;
 }

@@ -1,12 +1,12 @@
 //! TLS to several independent masters.
 
+use lockkeeper_testkit::{Authority, Certificates, Need, RedisServer, needs, wait_until};
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, NodeOutcome, Unlocked};
-use lockkeeper_testkit::{Authority, Identity, RedisServer, wait_until};
 use redis::cmd;
 
-use super::{are_encrypted, tls_parameters};
+use super::are_encrypted;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -15,19 +15,20 @@ fn url(masters: &[RedisServer], parameters: &str) -> String {
     format!("rediss+quorum://{}?durable=true&{parameters}", hosts.join(","))
 }
 
-/// Three TLS masters that require client certificates. Returns `None` without TLS support.
-fn masters(authority: &Authority) -> Option<Vec<RedisServer>> {
-    RedisServer::builder().can_speak_tls().then_some(())?;
-    let identity: Identity = authority.issue(&["127.0.0.1"]);
-    let start = |_| RedisServer::builder().tls(&identity, authority).start();
-    Some((0..3).map(start).collect())
+/// Three TLS masters that require client certificates.
+fn masters() -> ([RedisServer; 3], Certificates) {
+    let tls = Certificates::new(&["127.0.0.1"]);
+    (
+        [(); 3].map(|()| RedisServer::builder().tls(&tls.server, &tls.authority).start()),
+        tls,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
-    let authority = Authority::new();
-    let Some(masters) = masters(&authority) else { return };
-    let url = url(&masters, &tls_parameters(&authority, &authority.issue(&["a client"])));
+    needs!(Need::Tls);
+    let (masters, tls) = masters();
+    let url = url(&masters, &tls.parameters());
     let (first, second) = (
         Keeper::connect(&url).await.unwrap(),
         Keeper::connect(&url).await.unwrap(),
@@ -60,10 +61,10 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn untrusted_masters_are_reported_one_by_one() {
-    let authority = Authority::new();
-    let Some(masters) = masters(&authority) else { return };
+    needs!(Need::Tls);
+    let (masters, tls) = masters();
     let stranger = Authority::new();
-    let parameters = tls_parameters(&stranger, &authority.issue(&["a client"]));
+    let parameters = format!("{}&{}", stranger.parameter(), tls.client.parameters());
     let error = Keeper::connect(&url(&masters, &parameters)).await.unwrap_err();
     let Error::NoQuorum { nodes, .. } = &error else {
         panic!("{error:?}")

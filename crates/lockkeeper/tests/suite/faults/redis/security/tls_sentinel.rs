@@ -1,24 +1,22 @@
 //! TLS to sentinels, and to the master that they name.
 
+use lockkeeper_testkit::{Certificates, Need, ReplicatedGroup, needs, wait_until};
 use std::time::Duration;
 
 use lockkeeper::{HoldState, Keeper, Lease, Unlocked};
-use lockkeeper_testkit::{Authority, RedisServer, ReplicatedGroup, wait_until};
 
-use super::{are_encrypted, tls_parameters};
-
-/// The time limit for a hung test. It allows for a failover of several seconds.
-const PATIENCE: Duration = Duration::from_secs(60);
+use super::are_encrypted;
+use crate::fixture::PATIENCE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_master_is_found_and_followed_over_tls() {
-    if !RedisServer::builder().can_speak_tls() {
-        return;
-    }
-    let authority = Authority::new();
-    let node = authority.issue(&["127.0.0.1"]);
-    let group = ReplicatedGroup::builder().tls(&node, &authority).start().await;
-    let parameters = tls_parameters(&authority, &authority.issue(&["a client"]));
+    needs!(Need::Tls);
+    let tls = Certificates::new(&["127.0.0.1"]);
+    let group = ReplicatedGroup::builder()
+        .tls(&tls.server, &tls.authority)
+        .start()
+        .await;
+    let parameters = tls.parameters();
     let keeper = Keeper::connect(&format!("{}?{parameters}", group.tls_url()))
         .await
         .unwrap();

@@ -93,9 +93,10 @@ async fn corrupt_data_is_reported_and_blocks_no_caller() {
                     "{:?}",
                     String::from_utf8_lossy(&shape.get_packed_command()).replace("\r\n", " ")
                 );
+                let mut prepare = redis::pipe();
+                prepare.cmd("FLUSHDB").add_command(shape);
                 for (object, call) in calls() {
-                    let () = cmd("FLUSHALL").query_async(&mut connection).await.unwrap();
-                    let _: redis::Value = shape.query_async(&mut connection).await.unwrap();
+                    prepare.exec_async(&mut connection).await.unwrap();
                     match soon(&format!("{object} at {what}"), call(keeper.clone())).await {
                         Ok(())
                         | Err(
