@@ -107,13 +107,18 @@ impl Run {
         .await;
     }
 
+    /// How many writes the register with fencing has accepted.
+    pub(super) fn fenced_writes(&self) -> u64 {
+        self.registers[0].register().tally().writes
+    }
+
     /// Sleeps for a random part of `longest`.
     pub(super) async fn sleep_up_to(&mut self, longest: Duration) {
         tokio::time::sleep(longest.mul_f64(self.random.f64())).await;
     }
 
-    /// Stops the callers, checks `promise`, and returns the history with the number of fenced writes.
-    pub(super) async fn check(mut self, promise: Promise) -> (History, u64) {
+    /// Stops the callers, checks `promise`, and returns the history.
+    pub(super) async fn check(mut self, promise: Promise) -> History {
         self.callers.stop().await;
         let files = self
             .folder
@@ -131,6 +136,6 @@ impl Run {
         println!("{} attempts, {grants} grants, {fenced:?}", history.entries().len());
         assert!(grants > FEW_GRANTS, "{grants} grants prove little");
         checker::check(&promise, &history, self.folder.path(), blind);
-        (history, fenced.writes)
+        history
     }
 }

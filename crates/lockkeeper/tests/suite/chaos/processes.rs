@@ -150,15 +150,18 @@ async fn run(mix: &str) {
     .await;
     // The recovery from the last fault must be visible.
     sleep(LEASE * 2 + ms(500)).await;
+    wait_until("enough writes to prove something", SOON, async || {
+        run.fenced_writes() > 100
+    })
+    .await;
     workers.iter_mut().for_each(|(_, process)| process.close_input());
     for (name, process) in &mut workers {
         let status = process.wait(WAIT + SOON).await;
         assert!(status.as_ref().is_ok_and(ExitStatus::success), "{name}: {status:?}");
     }
 
-    let (history, fenced_writes) = run.check(Promise::Exclusion).await;
+    let history = run.check(Promise::Exclusion).await;
     assert!(history.grants() > 500, "{} grants prove little", history.grants());
-    assert!(fenced_writes > 100, "{fenced_writes} writes prove little");
     for at in healed {
         let hot = history.entries().iter().filter(|entry| entry.object == HOT);
         let waited = hot.filter_map(|entry| entry.grant()?.returned.checked_sub(at)).min();
