@@ -149,13 +149,7 @@ impl Job {
             }
             Work::Permit => held!(set_up!(keeper.semaphore(name)).acquire().await?),
             Work::DeclaredPermit => held!(set_up!(keeper.semaphore(name).permits(PERMITS)).acquire().await?),
-            Work::Election => {
-                let leader = set_up!(keeper.election(name)).campaign().await?;
-                Held {
-                    handle: leader.handle(),
-                    unlock: async move { drop(leader) }.boxed(),
-                }
-            }
+            Work::Election => held!(set_up!(keeper.election(name)).campaign().await?),
             Work::Run => match keeper.job_lock(name).at_least(COOLDOWN).try_start().await? {
                 Some(run) => held!(run),
                 None => return Ok(None),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, Polling};
+use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::RedisServer;
 
 use crate::fixture::soon;
@@ -50,24 +50,6 @@ async fn waits(holder: &Keeper, waiter: &Keeper) {
     permit.unlock().await.unwrap();
     let all = soon("all that wait", waiting).await.unwrap();
     assert_eq!(all, (Ok(()), Ok(()), Ok(()), Ok(())));
-}
-
-/// An infinite polling pause blocks no other caller, and its own caller still times out.
-#[tokio::test]
-async fn a_polling_pause_without_end_is_one() {
-    let holder = Keeper::embedded();
-    let waiter = holder.embedded_peer().unwrap();
-    let _seat = holder.mutex("seat").lock().await.unwrap();
-    let _fair = holder.fair_mutex("fair").lock().await.unwrap();
-    let never = Polling::every(Duration::MAX);
-    let growing = Polling::every(Duration::from_secs(1)).growing(f64::INFINITY, Duration::MAX);
-    for polling in [never, growing] {
-        for mutex in [waiter.mutex("seat"), waiter.fair_mutex("fair")] {
-            let mutex = mutex.polling(polling).wait(Duration::from_millis(50));
-            let reported = soon("the end of the wait", mutex.lock()).await;
-            assert!(reported.is_err_and(|error| error.is_contention()));
-        }
-    }
 }
 
 /// Every engine treats infinite limits as very long ones.

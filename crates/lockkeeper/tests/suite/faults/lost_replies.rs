@@ -1,7 +1,7 @@
 //! Runs each procedure once to count its replies, and then once more for each of them, which is lost.
 //!
 //! Leases and sessions outlast the test, so no expiry hides what a procedure leaves behind. etcd's move to a new lease
-//! needs an election, and is in `consensus/etcd/members.rs`.
+//! needs an election, and is in `session/etcd/members.rs`.
 
 use std::time::Duration;
 
@@ -12,8 +12,7 @@ use lockkeeper_testkit::{
 };
 use redis::cmd;
 
-/// A generous time limit whose only purpose is to fail a hung test.
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::fixture::PATIENCE;
 
 /// How many runs are under way at once. Most of a run is the pause before a retry.
 const ROUTES: usize = 12;

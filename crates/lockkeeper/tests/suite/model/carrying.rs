@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lockkeeper::{Error, HoldHandle, HoldState, Keeper, Lease, LossReason};
-use lockkeeper_testkit::{RedisServer, wait_until};
 use tokio::time::{sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -127,18 +126,4 @@ fn work_stays_off_the_thread_that_renews() {
         Ok::<_, Error>(std::thread::current())
     }));
     assert_ne!(thread.unwrap().name(), Some("lockkeeper"));
-}
-
-#[tokio::test]
-async fn a_frozen_server_does_not_withhold_the_result() {
-    let server = RedisServer::start();
-    let keeper = Keeper::connect(&server.url()).await.unwrap();
-    let mutex = keeper.mutex("a").lease(Lease::renewed(10 * MINUTE));
-    let carried = mutex.carry(|_| {
-        server.freeze();
-        async { Ok::<_, Error>(7) }
-    });
-    assert_eq!(timeout(MINUTE, carried).await, Ok(Ok(7)));
-    server.thaw();
-    wait_until("the lock is released", MINUTE, async || !is_held(&keeper, "a").await).await;
 }

@@ -1,7 +1,11 @@
 //! The embedded engine in virtual time.
 
 mod carrying;
+mod fair;
+mod handles;
+mod leases;
 mod manual_clock;
 mod observing;
+mod polling;
 mod virtual_time;
 mod wakers;

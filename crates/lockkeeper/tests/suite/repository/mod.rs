@@ -2,3 +2,4 @@
 
 mod package;
 mod structure;
+mod wall_clock;

@@ -1,6 +1,5 @@
 //! Only the holder's boot clock and the server's clock matter. The client's wall clock never does.
 
-use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Unlocked};
@@ -160,57 +159,4 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     let next = soon("the waiter", waiting).await.unwrap().unwrap();
     assert_eq!(next.state(), HoldState::Held);
-}
-
-/// No lock decision reads a wall clock. The embedded engine acts as the server and reads it once, so that tokens rise
-/// across restarts. From lukas-krecan/ShedLock#231.
-#[test]
-fn the_library_reads_no_wall_clock() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut files = 0;
-    let mut checks = Vec::new();
-    let mut folders = vec![folder];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                // Unit tests are exempt.
-                if !path.ends_with("tests") {
-                    folders.push(path);
-                }
-                continue;
-            }
-            if path.extension().is_none_or(|ending| ending != "rs") {
-                continue;
-            }
-            files += 1;
-            let text = std::fs::read_to_string(&path).unwrap();
-            for forbidden in [
-                "SystemTime::now",
-                "UNIX_EPOCH.elapsed",
-                "ClockId::Realtime",
-                "OffsetDateTime",
-                "Utc::now",
-            ] {
-                checks.extend(text.matches(forbidden).map(|_| (path.clone(), forbidden)));
-            }
-        }
-    }
-    assert!(files > 30, "the sources were looked through: {files}");
-    checks.sort();
-    // No deadline depends on any of these.
-    let allowed = [
-        // etcd reports no time, so the clients expire records, and a cooldown after an election.
-        "engine/consensus/record.rs",
-        // The embedded engine seeds its server time.
-        "engine/embedded/mod.rs",
-        // The doctor only reports the offset from the server's clock.
-        "backend/redis/diagnosis/facts.rs",
-        // A user who may only read is shown an estimate of a cooldown.
-        "engine/zookeeper/read.rs",
-    ];
-    assert_eq!(checks.len(), allowed.len(), "{checks:?}");
-    for (look, allowed) in checks.iter().zip(allowed) {
-        assert!(look.0.ends_with(allowed), "{checks:?}");
-    }
 }

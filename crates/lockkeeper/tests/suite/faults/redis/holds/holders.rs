@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
-use lockkeeper::{Error, Holder, Keeper, Layout, Lease};
+use lockkeeper::{Holder, Keeper, Layout, Lease};
 use lockkeeper_testkit::{RedisCluster, RedisServer, wait_until};
 use redis::cmd;
 
@@ -164,31 +163,4 @@ async fn holders_are_named_on_every_shard_of_a_cluster() {
         .await;
         is_described(&cluster.url(), name, ", connected").await;
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_timeout_names_the_holder_on_time_and_at_a_limited_rate() {
-    let keeper = Keeper::embedded();
-    let peer = keeper.embedded_peer().unwrap();
-    let names: Vec<_> = (0..30).map(|number| format!("order:{number}")).collect();
-    let _guard = peer.multi_mutex(&names).lock().await.unwrap();
-    tokio::time::sleep(Duration::from_secs(30)).await;
-    let limit = Duration::from_secs(2);
-    let wait = async |name: &str| keeper.mutex(name).wait(limit).lock().await.unwrap_err();
-    for error in join_all((0..30).map(|_| wait("order:1"))).await {
-        let text = error.to_string();
-        assert!(
-            text.starts_with("timed out after 2s waiting for \"order:1\": held by "),
-            "{text}"
-        );
-        assert!(
-            text.contains(&format!("(pid {}) for 31s", std::process::id())),
-            "{text}"
-        );
-    }
-    let is_named = |error: &Error| matches!(error, Error::TimedOut { held_by: Some(_), .. });
-    let errors = join_all(names.iter().map(|name| wait(name))).await;
-    assert_eq!(errors.into_iter().filter(is_named).count(), 10);
-    let several = keeper.multi_mutex(["free", "order:2"]).wait(limit);
-    assert!(is_named(&several.lock().await.unwrap_err()));
 }

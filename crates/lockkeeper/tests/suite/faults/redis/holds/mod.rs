@@ -9,4 +9,5 @@ mod local_handoff;
 mod ownership;
 mod remote_handoff;
 mod renewal;
+mod stalled;
 mod wake_ups;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, Keeper, Layout, Lease, Unlocked};
+use lockkeeper::{Error, Layout, Lease, Unlocked};
 use tokio::sync::oneshot;
 
 use crate::fixture::{Bed, in_both_layouts, ms, soon};
@@ -96,23 +96,4 @@ async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
     assert!(started.elapsed() >= lease * 3);
     assert!(remaining > lease / 2, "the lease begins with the grant: {remaining:?}");
     drop(next);
-}
-
-/// After waiting for 20 s, the waiter still gets its full lease of 12 s. From bsm/redislock#74.
-#[tokio::test(start_paused = true)]
-async fn a_patient_waiter_gets_its_whole_lease() {
-    let keeper = Keeper::embedded();
-    let other = keeper.embedded_peer().unwrap();
-    let second = Duration::from_secs(1);
-    let guard = keeper.mutex("l").lock().await.unwrap();
-    let started = tokio::time::Instant::now();
-    let waiting = tokio::spawn(async move {
-        let guard = other.mutex("l").lease(Lease::fixed(12 * second)).lock().await.unwrap();
-        (started.elapsed(), guard.remaining())
-    });
-    tokio::time::sleep(20 * second).await;
-    guard.unlock().await.unwrap();
-    let (waited, remaining) = waiting.await.unwrap();
-    assert!(waited >= 20 * second && waited < 21 * second, "{waited:?}");
-    assert!(remaining > 10 * second && remaining < 12 * second, "{remaining:?}");
 }

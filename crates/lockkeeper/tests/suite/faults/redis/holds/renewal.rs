@@ -407,23 +407,6 @@ async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
-/// Two extensions let nine seconds of work finish under a five-second lease. From mike-marcacci/node-redlock#103.
-#[tokio::test(start_paused = true)]
-async fn work_and_extend_in_turn_outlast_the_lease() {
-    let keeper = Keeper::embedded();
-    let other = keeper.embedded_peer().unwrap();
-    let second = Duration::from_secs(1);
-    let lease = Lease::fixed(5 * second);
-    let guard = keeper.mutex("steps").lease(lease).lock().await.unwrap();
-    for _ in 0..20 {
-        tokio::time::advance(3 * second).await;
-        assert!(matches!(other.mutex("steps").try_lock().await, Err(Error::Busy { .. })));
-        guard.extend(5 * second).await.unwrap();
-    }
-    tokio::time::advance(3 * second).await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-}
-
 /// Code that blocks the only thread of a runtime does not stop renewal, which has a thread of its own.
 #[tokio::test(flavor = "current_thread")]
 async fn blocking_code_does_not_starve_renewal() {

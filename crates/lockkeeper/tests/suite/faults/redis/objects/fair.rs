@@ -326,31 +326,6 @@ async fn every_waiter_reports_an_error_that_the_polling_one_gets() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn idle_waiters_share_one_poll_and_keep_their_order() {
-    let keeper = Keeper::embedded();
-    let guard = keeper.fair_mutex("f").lock().await.unwrap();
-    let mut callers = Vec::new();
-    for _ in 0..200 {
-        callers.push(locking(&keeper));
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    // The waiter that polls is cancelled, so the next one takes over.
-    callers.remove(0).abort();
-    let before = keeper.round_trips();
-    tokio::time::sleep(Duration::from_secs(100)).await;
-    let idle = keeper.round_trips();
-    assert!((90..115).contains(&(idle - before)), "{} requests", idle - before);
-    guard.unlock().await.unwrap();
-    for caller in callers {
-        let turn = tokio::time::timeout(Duration::from_millis(1), caller).await;
-        turn.unwrap().unwrap().unwrap().0.unlock().await.unwrap();
-    }
-    let requests = keeper.round_trips() - idle;
-    // After so long a sleep, each waiter confirms its hand-off.
-    assert!((390..420).contains(&requests), "{requests} requests for 200 turns");
-}
-
 /// A new Redisson waiter sleeps until the last waiter's timeout, or without a timer if that has passed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn polls_keep_the_last_timeout_in_the_future() {
@@ -382,17 +357,4 @@ async fn a_long_lease_does_not_extend_a_dead_waiter() {
     let timeout: i64 = bed.server().query(cmd("ZSCORE").arg(ENDS).arg(DEAD)).await;
     let left = timeout - now(&bed).await;
     assert!(left <= 5_000, "{left} ms");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_handoff_after_a_short_wait_needs_no_request() {
-    let keeper = Keeper::embedded();
-    let guard = keeper.fair_mutex("f").lock().await.unwrap();
-    let callers = turns(&keeper, 200);
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    let before = keeper.round_trips();
-    guard.unlock().await.unwrap();
-    all_served(callers).await;
-    let requests = keeper.round_trips() - before;
-    assert!(requests < 220, "{requests} requests for 200 turns");
 }

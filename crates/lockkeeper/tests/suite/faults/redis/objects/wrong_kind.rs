@@ -1,6 +1,6 @@
 //! One name, two kinds of object: a typed error, and nothing is changed.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockkeeper::{Error, Layout, ObjectKind, Unlocked};
 use lockkeeper_testkit::wait_until;
@@ -21,6 +21,8 @@ fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
         vec!["SADD", "K", "a"],
         vec!["ZADD", "K", "1", "a"],
         vec!["XADD", "K", "1-1", "f", "v"],
+        vec!["HSET", "K", "colour", "red"],
+        vec!["HSET", "K", "shirts", "5", "shoes", "7"],
         vec!["HSET", "K", "mode", "read", "uuid:1", "1"],
         vec!["HSET", "K", "mode", "write", "uuid:1:write", "1"],
     ];
@@ -35,11 +37,13 @@ fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
 async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.cold().await;
-    for maker in makers(layout) {
+    for (maker, expires) in makers(layout).iter().flat_map(|maker| [(maker, true), (maker, false)]) {
         let _: redis::Value = bed.ask(cmd(maker[0]).arg(&maker[1..])).await;
-        let _: () = bed.ask(cmd("PEXPIRE").arg("K").arg("60000")).await;
+        if expires {
+            let _: () = bed.ask(cmd("PEXPIRE").arg("K").arg("60000")).await;
+        }
         let before: redis::Value = bed.ask(cmd("DUMP").arg("K")).await;
-        let mutex = bed.mutex(&keeper, "K");
+        let (mutex, asked) = (bed.mutex(&keeper, "K"), Instant::now());
         for refused in [
             soon("a try", mutex.try_lock()).await.map(drop),
             soon("a lock", mutex.lock()).await.map(drop),
@@ -51,9 +55,11 @@ async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
             assert_eq!((name.as_str(), wanted), ("K", ObjectKind::Mutex));
             assert_ne!(found, ObjectKind::Mutex);
         }
+        assert!(asked.elapsed() < Duration::from_secs(2), "it was waited for");
         let after: redis::Value = bed.ask(cmd("DUMP").arg("K")).await;
         assert_eq!(before, after, "{maker:?}");
-        assert!(bed.ttl("K").await > 50_000);
+        let ttl = bed.ttl("K").await;
+        assert!(if expires { ttl > 50_000 } else { ttl == -1 }, "{maker:?}: {ttl}");
         assert_eq!(bed.server().keys().await, ["K"], "nothing beside it");
         let _: () = bed.ask(cmd("DEL").arg("K")).await;
         // The handle works again once the key is gone.

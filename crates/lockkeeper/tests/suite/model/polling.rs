@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Polling};
-use lockkeeper_testkit::{Matcher, Proxy, RedisServer};
 
 use crate::fixture::soon;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_millis(50);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_pause_of_a_cancelled_caller_is_not_inherited() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -36,7 +35,7 @@ async fn the_pause_of_a_cancelled_caller_is_not_inherited() {
     drop(soon("the one behind", behind).await.unwrap());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_pause_of_an_exhausted_caller_is_not_inherited() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
@@ -56,27 +55,20 @@ async fn the_pause_of_an_exhausted_caller_is_not_inherited() {
     drop(soon("the one behind", behind).await.unwrap().unwrap());
 }
 
-/// The same for a direct attempt, behind which other callers have queued.
-#[tokio::test]
-async fn an_exhausted_direct_attempt_wakes_the_queue() {
-    let server = RedisServer::start();
-    let proxy = Proxy::start(server.address());
-    let keeper = Keeper::connect(&proxy.url()).await.unwrap();
-    drop(keeper.mutex("warm").lock().await.unwrap());
-    let other = Keeper::connect(&server.url()).await.unwrap();
-    let held = other.mutex("seat").lock().await.unwrap();
-    let slow = proxy.on(Matcher::scripts().containing("seat")).times(1).hold_requests();
-    let polling = keeper.mutex("seat").polling(Polling::every(HOUR).attempts(1));
-    let polling = tokio::spawn(async move { polling.lock().await });
-    slow.fired().await;
-    let mutex = keeper.mutex("seat");
-    let behind = tokio::spawn(async move { mutex.lock().await });
-    tokio::time::sleep(SHORT).await;
-    slow.release();
-    let used_up = soon("the polling one", polling).await.unwrap();
-    assert!(matches!(used_up, Err(Error::AttemptsExhausted { .. })), "{used_up:?}");
-    let freed = std::time::Instant::now();
-    held.unlock().await.unwrap();
-    drop(soon("the one behind", behind).await.unwrap().unwrap());
-    assert!(freed.elapsed() < Duration::from_secs(3), "{:?}", freed.elapsed());
+/// An infinite polling pause blocks no other caller, and its own caller still times out.
+#[tokio::test(start_paused = true)]
+async fn a_polling_pause_without_end_is_one() {
+    let holder = Keeper::embedded();
+    let waiter = holder.embedded_peer().unwrap();
+    let _seat = holder.mutex("seat").lock().await.unwrap();
+    let _fair = holder.fair_mutex("fair").lock().await.unwrap();
+    let never = Polling::every(Duration::MAX);
+    let growing = Polling::every(Duration::from_secs(1)).growing(f64::INFINITY, Duration::MAX);
+    for polling in [never, growing] {
+        for mutex in [waiter.mutex("seat"), waiter.fair_mutex("fair")] {
+            let mutex = mutex.polling(polling).wait(Duration::from_millis(50));
+            let reported = soon("the end of the wait", mutex.lock()).await;
+            assert!(reported.is_err_and(|error| error.is_contention()));
+        }
+    }
 }

@@ -1,0 +1,69 @@
+//! Long waits and long work against short leases, and what a timeout says about the holder.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::{Error, Keeper, Lease, Unlocked};
+
+/// After waiting for 20 s, the waiter still gets its full lease of 12 s. From bsm/redislock#74.
+#[tokio::test(start_paused = true)]
+async fn a_patient_waiter_gets_its_whole_lease() {
+    let keeper = Keeper::embedded();
+    let other = keeper.embedded_peer().unwrap();
+    let second = Duration::from_secs(1);
+    let guard = keeper.mutex("l").lock().await.unwrap();
+    let started = tokio::time::Instant::now();
+    let waiting = tokio::spawn(async move {
+        let guard = other.mutex("l").lease(Lease::fixed(12 * second)).lock().await.unwrap();
+        (started.elapsed(), guard.remaining())
+    });
+    tokio::time::sleep(20 * second).await;
+    guard.unlock().await.unwrap();
+    let (waited, remaining) = waiting.await.unwrap();
+    assert!(waited >= 20 * second && waited < 21 * second, "{waited:?}");
+    assert!(remaining > 10 * second && remaining < 12 * second, "{remaining:?}");
+}
+
+/// Two extensions let nine seconds of work finish under a five-second lease. From mike-marcacci/node-redlock#103.
+#[tokio::test(start_paused = true)]
+async fn work_and_extend_in_turn_outlast_the_lease() {
+    let keeper = Keeper::embedded();
+    let other = keeper.embedded_peer().unwrap();
+    let second = Duration::from_secs(1);
+    let lease = Lease::fixed(5 * second);
+    let guard = keeper.mutex("steps").lease(lease).lock().await.unwrap();
+    for _ in 0..20 {
+        tokio::time::advance(3 * second).await;
+        assert!(matches!(other.mutex("steps").try_lock().await, Err(Error::Busy { .. })));
+        guard.extend(5 * second).await.unwrap();
+    }
+    tokio::time::advance(3 * second).await;
+    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_names_the_holder_on_time_and_at_a_limited_rate() {
+    let keeper = Keeper::embedded();
+    let peer = keeper.embedded_peer().unwrap();
+    let names: Vec<_> = (0..30).map(|number| format!("order:{number}")).collect();
+    let _guard = peer.multi_mutex(&names).lock().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    let limit = Duration::from_secs(2);
+    let wait = async |name: &str| keeper.mutex(name).wait(limit).lock().await.unwrap_err();
+    for error in join_all((0..30).map(|_| wait("order:1"))).await {
+        let text = error.to_string();
+        assert!(
+            text.starts_with("timed out after 2s waiting for \"order:1\": held by "),
+            "{text}"
+        );
+        assert!(
+            text.contains(&format!("(pid {}) for 31s", std::process::id())),
+            "{text}"
+        );
+    }
+    let is_named = |error: &Error| matches!(error, Error::TimedOut { held_by: Some(_), .. });
+    let errors = join_all(names.iter().map(|name| wait(name))).await;
+    assert_eq!(errors.into_iter().filter(is_named).count(), 10);
+    let several = keeper.multi_mutex(["free", "order:2"]).wait(limit);
+    assert!(is_named(&several.lock().await.unwrap_err()));
+}
