@@ -45,6 +45,15 @@ struct Piece {
     duplicate: bool,
 }
 
+impl Piece {
+    /// Sets no timer for a piece without a delay, because a timer would round up to the next millisecond.
+    async fn becomes_due(&self) {
+        if self.due > Instant::now() {
+            sleep_until(self.due).await;
+        }
+    }
+}
+
 /// How a connection ends.
 enum End {
     Closed,
@@ -192,7 +201,7 @@ impl Link {
         mut server: WriteHalf<'_>,
     ) -> Result<(), End> {
         while let Some(piece) = queue.recv().await {
-            sleep_until(piece.due).await;
+            piece.becomes_due().await;
             let request = piece.request.as_ref();
             if !self.may_pass(Way::Requests, request.map(Arc::as_ref)).await {
                 continue;
@@ -270,7 +279,7 @@ impl Link {
             if piece.duplicate {
                 continue;
             }
-            sleep_until(piece.due).await;
+            piece.becomes_due().await;
             let request = piece.request.as_deref();
             if !self.may_pass(Way::Replies, request).await {
                 continue;

@@ -10,7 +10,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{ALL_ROUNDS, soon, until};
+use crate::fixture::{ALL_ROUNDS, soon, spawn, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -46,7 +46,7 @@ type Waiting = JoinHandle<Result<BarrierRound, Error>>;
 
 fn coming(barrier: &Barrier) -> Waiting {
     let barrier = barrier.clone();
-    tokio::spawn(async move { barrier.wait().await })
+    spawn(async move { barrier.wait().await })
 }
 
 async fn becomes(barrier: &Barrier, waiting: u32) {
@@ -213,7 +213,7 @@ async fn an_action_that_panics_breaks_the_barrier(stage: Stage) {
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
     let barrier = barriers[1].clone();
-    let panicking = tokio::spawn(async move {
+    let panicking = spawn(async move {
         let action = async || -> Result<(), Error> { panic!("an action of a test") };
         barrier.wait_with(action).await
     });
@@ -227,7 +227,7 @@ async fn an_action_is_cancelled_when_its_round_is_broken(stage: Stage) {
     becomes(&barriers[0], 1).await;
     let (begun, begins) = tokio::sync::oneshot::channel();
     let barrier = barriers[1].clone();
-    let acting = tokio::spawn(async move {
+    let acting = spawn(async move {
         let action = async || -> Result<(), Error> {
             begun.send(()).unwrap();
             std::future::pending().await
@@ -247,7 +247,7 @@ async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
     let (begun, begins) = tokio::sync::oneshot::channel();
     let (end, ends) = tokio::sync::oneshot::channel::<()>();
     let barrier = barriers[1].clone();
-    let acting = tokio::spawn(async move {
+    let acting = spawn(async move {
         let action = async || {
             begun.send(()).unwrap();
             ends.await
@@ -317,7 +317,7 @@ async fn a_dropped_participant_leaves_at_once() {
 }
 
 /// Embedded only. On Redis the keeper's thread continues the heartbeat until the process dies; see
-/// `lifecycle::barrier`.
+/// `faults::redis::processes::barrier`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
     let keeper = Keeper::embedded();

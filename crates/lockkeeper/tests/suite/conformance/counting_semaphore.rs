@@ -8,7 +8,7 @@ use lockkeeper::{CountingSemaphore, Error, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{ALL_ROUNDS, SOON, soon, until};
+use crate::fixture::{ALL_ROUNDS, SOON, soon, spawn, until};
 
 on_both_engines!(
     #![needs(CountingSemaphore)]
@@ -107,7 +107,7 @@ async fn several_releases_satisfy_a_waiter_for_several_permits(stage: Stage) {
     for other in [first.counting_semaphore("many"), second.counting_semaphore("many")] {
         let here = first.counting_semaphore("many");
         here.add_permits(2).await.unwrap();
-        let waiting = tokio::spawn(async move { other.acquire(4).await });
+        let waiting = spawn(async move { other.acquire(4).await });
         tokio::task::yield_now().await;
         here.release(1).await.unwrap();
         assert!(!waiting.is_finished());
@@ -123,7 +123,7 @@ async fn adding_permits_satisfies_a_waiter_for_several(stage: Stage) {
     here.try_set_permits(2).await.unwrap();
     here.acquire(1).await.unwrap();
     here.acquire(1).await.unwrap();
-    let waiting = tokio::spawn(async move { second.counting_semaphore("addition").acquire(2).await });
+    let waiting = spawn(async move { second.counting_semaphore("addition").acquire(2).await });
     here.release(1).await.unwrap();
     assert!(!waiting.is_finished());
     here.add_permits(1).await.unwrap();
@@ -150,7 +150,7 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(stage: Stage) {
         matches!(&short, Err(Error::TimedOut { waited, .. }) if *waited >= limit),
         "{short:?}"
     );
-    let waiting = tokio::spawn(async move { second.counting_semaphore("timed").wait(SOON).acquire(4).await });
+    let waiting = spawn(async move { second.counting_semaphore("timed").wait(SOON).acquire(4).await });
     here.release(1).await.unwrap();
     here.release(1).await.unwrap();
     assert_eq!(soon("a long wait", waiting).await.unwrap(), Ok(()));
@@ -187,7 +187,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
         .map(|number| {
             let semaphore = keepers[number % 2].counting_semaphore("counter");
             let counter = Arc::clone(&counter);
-            tokio::spawn(async move {
+            spawn(async move {
                 for _ in 0..10 {
                     semaphore.acquire(1).await.unwrap();
                     let read = counter.load(Ordering::SeqCst);
@@ -219,7 +219,7 @@ async fn the_largest_numbers_do_not_overflow(stage: Stage) {
     let tasks: Vec<_> = (0..4_usize)
         .map(|number| {
             let semaphore = keepers[number % 2].counting_semaphore("large");
-            tokio::spawn(async move {
+            spawn(async move {
                 for round in 0..10 {
                     let wanted = if (number + round) % 2 == 0 { 1 } else { MOST };
                     semaphore.acquire(wanted).await.unwrap();

@@ -11,7 +11,7 @@ use lockkeeper::{CountingSemaphore, Error, Keeper, Lease};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use redis::cmd;
 
-use crate::fixture::{SOON, soon};
+use crate::fixture::{SOON, soon, spawn};
 
 const POLLS: usize = 9;
 
@@ -184,7 +184,7 @@ async fn drop_everywhere(keeper: &Keeper, other: &Keeper) {
             let ended = poll_and_drop(make(keeper), polls).await;
             give_back(&counter, what, ended).await;
             let held = take_all(other).await;
-            let call = tokio::spawn(poll_and_drop(make(keeper), polls));
+            let call = spawn(poll_and_drop(make(keeper), polls));
             tokio::time::sleep(Duration::from_micros(fastrand_micros(polls))).await;
             drop(held);
             let ended = tokio::time::timeout(SOON, call)

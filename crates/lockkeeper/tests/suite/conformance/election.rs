@@ -8,7 +8,7 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, ObjectKind, Unlocked};
 use tokio::time::Instant;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{SOON, soon};
+use crate::fixture::{SOON, soon, spawn};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -39,7 +39,7 @@ async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
         assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     }
     let next = second.election("jobs").candidate("two");
-    let campaigning = tokio::spawn(async move { next.campaign().await });
+    let campaigning = spawn(async move { next.campaign().await });
     assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));
     let next = soon("the next leader", campaigning).await.unwrap().unwrap();
     let leader = first.election("jobs").leader().await.unwrap().unwrap();
@@ -55,7 +55,7 @@ async fn candidates_take_turns_and_terms_rise(stage: Stage) {
     for keeper in [stage.keeper().await, stage.keeper().await] {
         for _ in 0..CANDIDATES / 2 {
             let (election, leading, terms) = (keeper.election("turns"), Arc::clone(&leading), Arc::clone(&terms));
-            campaigns.push(tokio::spawn(async move {
+            campaigns.push(spawn(async move {
                 for _ in 0..TERMS {
                     let leadership = election.campaign().await.unwrap();
                     assert_eq!(leading.fetch_add(1, Ordering::SeqCst), 0, "two leaders");
@@ -137,7 +137,7 @@ async fn an_observation_sees_a_leader_that_died(stage: Stage) {
     let leadership = election.campaign().await.unwrap();
     let mut observation = second.election("died").observe();
     assert!(observation.changed().await.unwrap().is_some());
-    let successor = tokio::spawn({
+    let successor = spawn({
         let election = second.election("died");
         async move { (election.campaign().await.unwrap(), Instant::now()) }
     });
@@ -162,7 +162,7 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
     let leadership = first.election("cancelled").campaign().await.unwrap();
     for keeper in [&first, &second] {
         let election = keeper.election("cancelled");
-        let campaigning = tokio::spawn(async move { election.campaign().await.map(drop) });
+        let campaigning = spawn(async move { election.campaign().await.map(drop) });
         tokio::time::sleep(Duration::from_millis(20)).await;
         campaigning.abort();
         assert!(campaigning.await.unwrap_err().is_cancelled());
@@ -255,7 +255,7 @@ async fn a_closing_keeper_ends_its_terms_and_observations(stage: Stage) {
     let leadership = first.election("closed").campaign().await.unwrap();
     let mut observation = first.election("closed").observe();
     assert!(observation.changed().await.unwrap().is_some());
-    let observing = tokio::spawn(async move {
+    let observing = spawn(async move {
         loop {
             match observation.changed().await {
                 Ok(_) => {}

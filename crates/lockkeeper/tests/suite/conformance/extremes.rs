@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::RedisServer;
 
-use crate::fixture::soon;
+use crate::fixture::{soon, spawn};
 
 /// With an infinite re-check interval, only signals wake a waiter.
 #[tokio::test]
@@ -38,7 +38,7 @@ async fn waits(holder: &Keeper, waiter: &Keeper) {
             waiter.latch("latch"),
             waiter.semaphore("slots"),
         );
-        tokio::spawn(async move {
+        spawn(async move {
             let all = tokio::join!(seat.lock(), fair.lock(), latch.wait(), slots.acquire());
             (all.0.map(drop), all.1.map(drop), all.2.map(drop), all.3.map(drop))
         })
@@ -65,7 +65,7 @@ async fn limits_without_end_are_long_ones() {
     for holder in [on_redis, endless().embedded()] {
         let fair = holder.fair_mutex("fair").max_hold(Duration::MAX);
         let held = soon("the first", fair.lock()).await.unwrap();
-        let next = tokio::spawn({
+        let next = spawn({
             let fair = fair.clone().wait(Duration::MAX);
             async move { fair.lock().await.map(drop) }
         });

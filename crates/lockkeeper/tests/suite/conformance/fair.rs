@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{ALL_ROUNDS, soon, until};
+use crate::fixture::{ALL_ROUNDS, soon, spawn, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -46,7 +46,7 @@ async fn queued(keeper: &Keeper, name: &str, count: usize) -> Inspection {
 
 fn locking(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>> {
     let mutex = keeper.fair_mutex(name);
-    tokio::spawn(async move { mutex.lock().await })
+    spawn(async move { mutex.lock().await })
 }
 
 async fn a_fair_lock_excludes_and_frees(stage: Stage) {
@@ -75,7 +75,7 @@ async fn callers_of_all_processes_are_served_in_arrival_order(stage: Stage) {
     for number in 0..12 {
         let mutex = keepers[number % 3].fair_mutex("served");
         let served = Arc::clone(&served);
-        callers.push(tokio::spawn(async move {
+        callers.push(spawn(async move {
             let guard = mutex.lock().await.unwrap();
             served.lock().unwrap().push(number);
             guard.unlock().await.unwrap();
@@ -253,7 +253,7 @@ async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
         let mutex = keepers[number % 2].fair_mutex("lapse");
         let mutex = mutex.lease(Lease::fixed(stage.ms(300)));
         let turns = Arc::clone(&served);
-        guards.push(tokio::spawn(async move {
+        guards.push(spawn(async move {
             let guard = mutex.lock().await.unwrap();
             turns.lock().unwrap().push(number);
             // Kept until it is lost.

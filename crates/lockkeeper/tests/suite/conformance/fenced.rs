@@ -2,7 +2,7 @@ use lockkeeper::{Error, Layout, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::soon;
+use crate::fixture::{soon, spawn};
 
 on_both_engines!(
     #[needs(FencedMutex)]
@@ -62,7 +62,7 @@ async fn a_spin_mutex_excludes_and_waits_by_asking(stage: Stage) {
         Err(Error::Busy { .. })
     ));
     assert!(matches!(second.mutex("spin").try_lock().await, Err(Error::Busy { .. })));
-    let waiting = tokio::spawn(async move { second.spin_mutex("spin").lock().await });
+    let waiting = spawn(async move { second.spin_mutex("spin").lock().await });
     tokio::task::yield_now().await;
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     let guard = soon("the spinning waiter", waiting).await.unwrap().unwrap();

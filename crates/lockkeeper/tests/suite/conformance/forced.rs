@@ -4,7 +4,7 @@ use lockkeeper::{Error, Lease, LossReason};
 use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_both_engines};
-use crate::fixture::{soon, until};
+use crate::fixture::{soon, spawn, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -20,7 +20,7 @@ async fn one_permit_is_released_by_its_id(stage: Stage) {
     let (stuck, kept) = (semaphore.acquire().await.unwrap(), semaphore.acquire().await.unwrap());
     let waiting = {
         let semaphore = other.semaphore("one");
-        tokio::spawn(async move { semaphore.acquire().await })
+        spawn(async move { semaphore.acquire().await })
     };
     let id = stuck.ids().next().unwrap().to_owned();
     assert_eq!(other.force_unlock_holder("one", &id).await, Ok(true));

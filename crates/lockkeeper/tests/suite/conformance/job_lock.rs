@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, JobLock, Keeper, Layout, Lease, LossReason, O
 use tokio::time::Instant;
 
 use super::{Stage, on_every_stage, on_every_topology};
-use crate::fixture::{SOON, soon, until};
+use crate::fixture::{SOON, soon, spawn, until};
 
 on_every_stage!(
     #![needs(OtherObjects)]
@@ -101,7 +101,7 @@ async fn one_of_many_begins(stage: Stage) {
         let name = format!("round {round}");
         let tries = (0..12).map(|number| {
             let job = job_lock(&stage, &keepers[number % 3], &name).at_least(SOON);
-            tokio::spawn(async move { job.run(|hold| async move { hold.token() }).await })
+            spawn(async move { job.run(|hold| async move { hold.token() }).await })
         });
         let mut began = 0;
         for outcome in futures_util::future::join_all(tries).await {
@@ -123,7 +123,7 @@ async fn a_dropped_or_cancelled_run_starts_the_cooldown(stage: Stage) {
     let before = Instant::now();
     // Let the work start, or the run would not count.
     let (begins, begun) = tokio::sync::oneshot::channel();
-    let working = tokio::spawn(async move {
+    let working = spawn(async move {
         let work = async |_| {
             begins.send(()).expect("somebody waits for it");
             std::future::pending::<()>().await;

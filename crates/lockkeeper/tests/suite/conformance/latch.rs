@@ -7,7 +7,7 @@ use lockkeeper::{CountDownLatch, Error, Keeper, LatchEnd, ObjectKind};
 use tokio::task::JoinHandle;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{SOON, soon, until};
+use crate::fixture::{SOON, soon, spawn, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -36,8 +36,8 @@ fn waiting(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
     let latch = latch.clone();
     let mut wait = Box::pin(async move { latch.wait().await });
     match (&mut wait).now_or_never() {
-        Some(end) => tokio::spawn(async { end }),
-        None => tokio::spawn(wait),
+        Some(end) => spawn(async { end }),
+        None => spawn(wait),
     }
 }
 
@@ -127,7 +127,7 @@ async fn as_many_count_downs_as_waiters_open_it_for_all(stage: Stage) {
     let downs: Vec<_> = (0..MANY)
         .map(|_| {
             let latch = second.latch("many");
-            tokio::spawn(async move { latch.count_down().await })
+            spawn(async move { latch.count_down().await })
         })
         .collect();
     let mut reported = Vec::new();
@@ -153,7 +153,7 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
         "{refused:?}"
     );
     let before = first.round_trips();
-    let long = tokio::spawn({
+    let long = spawn({
         let latch = latch.clone();
         async move { latch.limit(SOON).wait().await }
     });

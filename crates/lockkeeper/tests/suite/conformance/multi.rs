@@ -7,7 +7,7 @@ use lockkeeper_testkit::assert_invalid;
 use tokio::task::JoinSet;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{ALL_ROUNDS, soon, until};
+use crate::fixture::{ALL_ROUNDS, soon, spawn, until};
 
 on_both_engines!(
     all_names_are_locked_and_freed,
@@ -52,7 +52,7 @@ async fn waiting(
 ) -> tokio::task::JoinHandle<Result<lockkeeper::MultiMutexGuard, Error>> {
     let mutex = keeper.multi_mutex(names);
     let before = keeper.round_trips();
-    let waiting = tokio::spawn(async move { mutex.lock().await });
+    let waiting = spawn(async move { mutex.lock().await });
     until("a refusal before and one behind the subscription", async || {
         keeper.round_trips() >= before + 2
     })

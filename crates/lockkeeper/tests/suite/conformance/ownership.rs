@@ -4,7 +4,7 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, Scope, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_every_stage};
-use crate::fixture::soon;
+use crate::fixture::{soon, spawn};
 
 on_every_stage!(
     ownership_belongs_to_the_guard,
@@ -18,13 +18,13 @@ on_every_stage!(
 async fn ownership_belongs_to_the_guard(stage: Stage) {
     let (first, second) = stage.two("owned").await;
     let guard = first.lock().await.unwrap();
-    let waiting = tokio::spawn({
+    let waiting = spawn({
         let first = first.clone();
         async move { first.lock().await }
     });
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!waiting.is_finished());
-    tokio::spawn(guard.unlock()).await.unwrap().unwrap();
+    spawn(guard.unlock()).await.unwrap().unwrap();
     let guard = soon("the task that waited", waiting).await.unwrap().unwrap();
     std::thread::spawn(move || drop(guard)).join().unwrap();
     drop(soon("the lock dropped by a plain thread", second.lock()).await.unwrap());
@@ -59,9 +59,7 @@ async fn a_guard_outlives_its_scope(stage: Stage) {
     let guard = Scope::new().lock(&mutex).await.unwrap();
     assert!(matches!(Scope::new().try_lock(&mutex).await, Err(Error::Busy { .. })));
     assert_eq!(guard.state(), HoldState::Held);
-    tokio::spawn(async move { guard.unlock().await.unwrap() })
-        .await
-        .unwrap();
+    spawn(async move { guard.unlock().await.unwrap() }).await.unwrap();
     drop(soon("the lock given up elsewhere", mutex.try_lock()).await.unwrap());
 }
 

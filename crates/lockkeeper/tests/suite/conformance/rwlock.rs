@@ -4,7 +4,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, RwLock
 use tokio::time::Instant;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, until};
+use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -75,7 +75,7 @@ async fn all_waiting_readers_enter_together(stage: Stage) {
         .map(|number| {
             let lock = if number % 2 == 0 { first.clone() } else { second.clone() };
             let everybody = std::sync::Arc::clone(&everybody);
-            tokio::spawn(async move {
+            spawn(async move {
                 let guard = lock.read().await.unwrap();
                 // No reader continues until all hold the lock.
                 everybody.wait().await;
@@ -93,7 +93,7 @@ async fn all_waiting_readers_enter_together(stage: Stage) {
 async fn a_writer_waits_for_the_last_reader(stage: Stage) {
     let (first, second) = two(&stage, "last").await;
     let (one, another) = (first.read().await.unwrap(), second.read().await.unwrap());
-    let writing = tokio::spawn({
+    let writing = spawn({
         let second = second.clone();
         async move { second.write().await }
     });
@@ -137,7 +137,7 @@ async fn a_dead_writer_costs_its_lease(stage: Stage) {
     let (first, second) = two(&stage, "dead").await;
     let started = Instant::now();
     let _dead = first.clone().lease(Lease::fixed(stage.ms(500))).write().await.unwrap();
-    let readers = [tokio::spawn(read(first)), tokio::spawn(read(second))];
+    let readers = [spawn(read(first)), spawn(read(second))];
     for reader in readers {
         let reader = soon("the end of the writer's lease", reader).await.unwrap();
         assert!(started.elapsed() >= stage.ms(500));
@@ -176,7 +176,7 @@ async fn every_hold_is_renewed(stage: Stage) {
 async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
     let (first, second) = two(&stage, "down").await;
     let writer = first.write().await.unwrap();
-    let writing = tokio::spawn({
+    let writing = spawn({
         let second = second.clone();
         async move { second.write().await }
     });
@@ -189,7 +189,7 @@ async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
     let writer = soon("the writer behind", writing).await.unwrap().unwrap();
 
     // Readers who wait are woken.
-    let readers = [tokio::spawn(read(first.clone())), tokio::spawn(read(second.clone()))];
+    let readers = [spawn(read(first.clone())), spawn(read(second.clone()))];
     let reader = writer.downgrade().await.unwrap();
     for other in readers {
         soon("a reader beside it", other).await.unwrap().unlock().await.unwrap();
@@ -360,7 +360,7 @@ async fn readers_and_writers_are_freed_by_force(stage: Stage) {
     }
     for by_owner in [false, true] {
         let writer = first.write().await.unwrap();
-        let waiting = tokio::spawn(read(second.clone()));
+        let waiting = spawn(read(second.clone()));
         let freed = if by_owner {
             operator.force_unlock_holder("force", writer.owner()).await
         } else {
@@ -403,7 +403,7 @@ async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
             Duration::from_secs(seconds - 10)..=Duration::from_secs(seconds),
         );
     }
-    let writing = tokio::spawn(async move { second.write().await.unwrap() });
+    let writing = spawn(async move { second.write().await.unwrap() });
     waits(&keeper, "shown", 1).await;
     for reader in readers {
         reader.unlock().await.unwrap();
@@ -442,7 +442,7 @@ async fn many_processes_read_and_write_at_random(stage: Stage) {
     for _ in 0..16 {
         let lock = stage.keeper().await.rwlock("random");
         let written = std::sync::Arc::clone(&written);
-        tasks.push(tokio::spawn(async move {
+        tasks.push(spawn(async move {
             for _ in 0..12 {
                 if fastrand::u32(0..3) == 0 {
                     let guard = lock.write().await.unwrap();

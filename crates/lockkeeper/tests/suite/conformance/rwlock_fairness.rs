@@ -8,7 +8,7 @@ use lockkeeper::{Error, Keeper, Polling, RwLock};
 use tokio::task::JoinHandle;
 
 use super::{Stage, on_both_engines};
-use crate::fixture::{ms, soon, until};
+use crate::fixture::{ms, soon, spawn, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -44,7 +44,7 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
         .map(|number| {
             let lock = keepers[number % 2].rwlock("crowd");
             let (entered, over) = (Arc::clone(&entered), Arc::clone(&over));
-            tokio::spawn(async move {
+            spawn(async move {
                 // These readers overlap, so the lock is never free by chance.
                 while !over.load(Ordering::SeqCst) {
                     let guard = lock.read().await.unwrap();
@@ -59,7 +59,7 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
     until("the crowd", async || entered.load(Ordering::SeqCst) > READERS).await;
     let lock = stage.keeper().await.rwlock("crowd");
     for write in 0..WRITES {
-        let writing = tokio::spawn({
+        let writing = spawn({
             let (lock, entered) = (lock.clone(), Arc::clone(&entered));
             async move {
                 let guard = lock.write().await.unwrap();
@@ -89,7 +89,7 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
 fn writers(locks: &[RwLock], over: &Arc<AtomicBool>, writes: &Arc<AtomicUsize>) -> Vec<JoinHandle<()>> {
     let writer = |lock: &RwLock| {
         let (lock, over, writes) = (lock.clone(), Arc::clone(over), Arc::clone(writes));
-        tokio::spawn(async move {
+        spawn(async move {
             while !over.load(Ordering::SeqCst) {
                 let guard = lock.write().await.unwrap();
                 writes.fetch_add(1, Ordering::SeqCst);
@@ -116,7 +116,7 @@ async fn writers_do_not_keep_a_reader_out(stage: Stage) {
     until("three writers that wait", async || waiting().await >= 3).await;
     let lock = keeper.rwlock("stream");
     for _ in 0..3 {
-        let reading = tokio::spawn({
+        let reading = spawn({
             let (lock, writes) = (lock.clone(), Arc::clone(&writes));
             async move {
                 let guard = lock.read().await.unwrap();
@@ -142,7 +142,7 @@ async fn nobody_tries_past_a_writer_that_waits(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lock = first.rwlock("past");
     let reader = lock.read().await.unwrap();
-    let writing = tokio::spawn({
+    let writing = spawn({
         let lock = second.rwlock("past");
         async move { lock.write().await }
     });
@@ -161,12 +161,12 @@ async fn a_writer_that_gives_up_lets_readers_in(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lock = first.rwlock("given up");
     let _reader = lock.read().await.unwrap();
-    let writing = tokio::spawn({
+    let writing = spawn({
         let lock = second.rwlock("given up").wait(stage.ms(600));
         async move { lock.write().await }
     });
     notices(&first, "given up", 1).await;
-    let waiting = tokio::spawn(async move { lock.read().await });
+    let waiting = spawn(async move { lock.read().await });
     let refused = writing.await.unwrap();
     assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     drop(soon("the reader behind", waiting).await.unwrap().unwrap());
@@ -177,7 +177,7 @@ async fn a_dropped_wait_of_a_writer_lets_readers_in(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lock = first.rwlock("dropped");
     let _reader = lock.read().await.unwrap();
-    let writing = tokio::spawn({
+    let writing = spawn({
         let lock = second.rwlock("dropped");
         async move { lock.write().await }
     });
@@ -193,7 +193,7 @@ async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
     let (first, second, third) = (stage.keeper().await, stage.keeper().await, stage.keeper().await);
     let writer = first.rwlock("between").write().await.unwrap();
     let order = Arc::new(std::sync::Mutex::new(Vec::new()));
-    let next = tokio::spawn({
+    let next = spawn({
         let (lock, order) = (second.rwlock("between"), Arc::clone(&order));
         async move {
             let guard = lock.write().await.unwrap();
@@ -202,7 +202,7 @@ async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
         }
     });
     notices(&first, "between", 1).await;
-    let reader = tokio::spawn({
+    let reader = spawn({
         let lock = third.rwlock("between").polling(Polling::every(ms(5)));
         let order = Arc::clone(&order);
         async move {

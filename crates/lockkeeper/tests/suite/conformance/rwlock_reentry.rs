@@ -8,7 +8,7 @@ use lockkeeper_testkit::assert_invalid;
 
 use super::blocking::Pair;
 use super::{Stage, on_both_engines};
-use crate::fixture::{SOON, soon, until};
+use crate::fixture::{SOON, soon, spawn, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -67,7 +67,7 @@ async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(stage: Stage) 
     let lock = keeper.rwlock("deep");
     let scope = Scope::new();
     let outer = scope.read(&lock).await.unwrap();
-    let writing = tokio::spawn(async move { other.rwlock("deep").write().await });
+    let writing = spawn(async move { other.rwlock("deep").write().await });
     until("the writer", async || {
         !keeper.inspect("deep").await.unwrap().waiting.is_empty()
     })

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use lockkeeper::{Error, Inspection, Keeper, Layout};
 
 use super::Stage;
-use crate::fixture::{soon, until};
+use crate::fixture::{soon, spawn, until};
 
 /// Collects a whole scan by name. Fails on a duplicate.
 async fn listed(keeper: &Keeper, pattern: &str) -> BTreeMap<String, Inspection> {
@@ -41,9 +41,9 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
         .await
         .unwrap();
     let second = other.fair_mutex("all:fair");
-    let waiting = tokio::spawn(async move { second.lock().await });
+    let waiting = spawn(async move { second.lock().await });
     let barrier = other.barrier("all:barrier", 2);
-    let participant = tokio::spawn(async move { barrier.wait().await });
+    let participant = spawn(async move { barrier.wait().await });
     until("a waiter and a participant", async || {
         let fair = keeper.inspect("all:fair").await.unwrap();
         let barrier = keeper.inspect("all:barrier").await.unwrap();

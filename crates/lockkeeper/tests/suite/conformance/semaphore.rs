@@ -10,7 +10,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, Semaph
 use lockkeeper_testkit::assert_invalid;
 
 use super::{Stage, on_both_engines, on_every_topology};
-use crate::fixture::{ALL_ROUNDS, SOON, soon, until};
+use crate::fixture::{ALL_ROUNDS, SOON, soon, spawn, until};
 
 on_both_engines!(
     #![needs(OtherObjects)]
@@ -77,7 +77,7 @@ async fn without_permits_there_are_none(stage: Stage) {
     let waited = semaphore.clone().wait(Duration::from_millis(100)).acquire().await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
     // A waiter continues once permits are set.
-    let waiting = tokio::spawn({
+    let waiting = spawn({
         let semaphore = semaphore.clone();
         async move { semaphore.acquire().await }
     });
@@ -198,7 +198,7 @@ async fn a_release_wakes_a_waiter(stage: Stage) {
             other.try_acquire().await,
             Err(Error::Busy { time_left, .. }) if time_left.is_some() != stage.has_sessions()
         ));
-        let waiting = tokio::spawn(async move { other.acquire().await });
+        let waiting = spawn(async move { other.acquire().await });
         tokio::task::yield_now().await;
         assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
         soon("the released permit", waiting)
@@ -221,7 +221,7 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
         .map(|number| {
             let semaphore = if number % 2 == 0 { &first } else { &second }.semaphore("herd");
             let begun = Arc::clone(&begun);
-            tokio::spawn(async move {
+            spawn(async move {
                 begun.fetch_add(1, Ordering::SeqCst);
                 semaphore.acquire().await
             })
@@ -250,7 +250,7 @@ async fn a_waiter_for_many_permits_is_not_overtaken(stage: Stage) {
     let greedy: Vec<_> = (0..6)
         .map(|_| {
             let (semaphore, enough) = (semaphore.clone(), Arc::clone(&enough));
-            tokio::spawn(async move {
+            spawn(async move {
                 while !enough.load(Ordering::SeqCst) {
                     let permit = semaphore.acquire().await.unwrap();
                     tokio::task::yield_now().await;
@@ -277,7 +277,7 @@ async fn concurrent_requests_for_several_permits_are_all_granted(stage: Stage) {
     let tasks: Vec<_> = wants
         .map(|(keeper, permits)| {
             let semaphore = keeper.semaphore("wants").wait(SOON);
-            tokio::spawn(async move {
+            spawn(async move {
                 let permit = semaphore.acquire_many(permits).await?;
                 tokio::task::yield_now().await;
                 permit.unlock().await
@@ -382,7 +382,7 @@ async fn no_more_are_held_than_there_are(stage: Stage) {
         .map(|number| {
             let semaphore = keepers[number as usize % 2].semaphore("limit");
             let inside = Arc::clone(&inside);
-            tokio::spawn(async move {
+            spawn(async move {
                 for round in 0..10 {
                     let wanted = 1 + (number + round) % 3;
                     let permit = semaphore.acquire_many(wanted).await.unwrap();
@@ -412,7 +412,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
         .map(|number| {
             let semaphore = keepers[number % 2].semaphore("counter");
             let counter = Arc::clone(&counter);
-            tokio::spawn(async move {
+            spawn(async move {
                 for _ in 0..10 {
                     let permit = semaphore.acquire().await.unwrap();
                     // Yield between the read and the write to provoke a lost update.

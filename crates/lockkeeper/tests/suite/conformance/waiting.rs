@@ -4,7 +4,7 @@ use lockkeeper::{Error, Polling};
 use tokio::time::Instant;
 
 use super::{Stage, on_every_stage, on_every_topology};
-use crate::fixture::soon;
+use crate::fixture::{soon, spawn};
 
 on_every_stage!(
     a_waiter_is_woken_by_the_release,
@@ -28,7 +28,7 @@ async fn a_waiter_is_woken_by_the_release(stage: Stage) {
     let (first, second) = stage.two("woken").await;
     for _ in 0..5 {
         let guard = first.lock().await.unwrap();
-        let waiting = tokio::spawn({
+        let waiting = spawn({
             let second = second.clone();
             async move { second.lock().await.map(|guard| (Instant::now(), guard)) }
         });
@@ -200,7 +200,7 @@ async fn an_unpolled_grant_goes_to_the_next_waiter(stage: Stage) {
     let guard = first.lock().await.unwrap();
     let mut sleeper = Box::pin(first.lock());
     assert!(std::future::poll_fn(|cx| std::task::Poll::Ready(sleeper.as_mut().poll(cx).is_pending())).await);
-    let behind = tokio::spawn({
+    let behind = spawn({
         let first = first.clone();
         async move { first.lock().await }
     });

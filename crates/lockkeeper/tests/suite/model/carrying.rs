@@ -8,6 +8,8 @@ use futures_util::future::BoxFuture;
 use lockkeeper::{Error, HoldHandle, HoldState, Keeper, Lease, LossReason};
 use tokio::time::{sleep, timeout};
 
+use crate::fixture::spawn;
+
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -88,7 +90,7 @@ async fn a_panic_releases_the_lock_and_reaches_the_caller() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("a");
     let caller = async move { mutex.carry::<(), Error, _>(|_| async { panic!("in the work") }).await };
-    let panic = tokio::spawn(caller).await.unwrap_err().into_panic();
+    let panic = spawn(caller).await.unwrap_err().into_panic();
     assert_eq!(panic.downcast_ref(), Some(&"in the work"));
     assert!(!is_held(&keeper, "a").await);
     assert_eq!(keeper.stats().carried, 0);

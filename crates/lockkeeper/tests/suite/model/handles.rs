@@ -6,7 +6,7 @@ use futures_util::future::poll_immediate;
 use lockkeeper::{Error, HoldState, Keeper, Lease, Scope, Unlocked};
 use tokio::time::advance;
 
-use crate::fixture::soon;
+use crate::fixture::{soon, spawn};
 
 fn lock(mutex: &lockkeeper::Mutex) -> impl Future<Output = Result<lockkeeper::MutexGuard, Error>> + use<> {
     let mutex = mutex.clone();
@@ -37,7 +37,7 @@ async fn a_view_of_a_handed_off_guard_is_not_held() {
     let mutex = keeper.mutex("passed");
     let other = keeper.embedded_peer().unwrap();
     let blocker = other.mutex("passed").lock().await.unwrap();
-    let (first, second) = (tokio::spawn(lock(&mutex)), tokio::spawn(lock(&mutex)));
+    let (first, second) = (spawn(lock(&mutex)), spawn(lock(&mutex)));
     tokio::time::sleep(Duration::from_millis(1)).await;
     blocker.unlock().await.unwrap();
     let first = first.await.unwrap().unwrap();

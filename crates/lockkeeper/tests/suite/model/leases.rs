@@ -5,6 +5,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use lockkeeper::{Error, Keeper, Lease, Unlocked};
 
+use crate::fixture::spawn;
+
 /// After waiting for 20 s, the waiter still gets its full lease of 12 s. From bsm/redislock#74.
 #[tokio::test(start_paused = true)]
 async fn a_patient_waiter_gets_its_whole_lease() {
@@ -13,7 +15,7 @@ async fn a_patient_waiter_gets_its_whole_lease() {
     let second = Duration::from_secs(1);
     let guard = keeper.mutex("l").lock().await.unwrap();
     let started = tokio::time::Instant::now();
-    let waiting = tokio::spawn(async move {
+    let waiting = spawn(async move {
         let guard = other.mutex("l").lease(Lease::fixed(12 * second)).lock().await.unwrap();
         (started.elapsed(), guard.remaining())
     });

@@ -5,6 +5,8 @@ use std::time::Duration;
 use lockkeeper::{Keeper, Lease};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
+use crate::fixture::spawn;
+
 /// Produces a lock, a busy try, a timeout, a local hand-off, a loss and a cancelled call.
 async fn exercise_the_library(keeper: &Keeper, owners: &mut Vec<String>) {
     let mutex = keeper.mutex("seen\nFORGED");
@@ -104,7 +106,7 @@ fn stats_need_no_recorder() {
 
         let lock = keeper.rwlock("prices");
         let _readers = (lock.read().await.unwrap(), lock.read().await.unwrap());
-        tokio::spawn(async move { lock.write().await });
+        spawn(async move { lock.write().await });
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!((keeper.stats().held, keeper.stats().waiting), (2, 1));
         assert_eq!(keeper.embedded_peer().unwrap().stats().acquired, 0);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Polling};
 
-use crate::fixture::soon;
+use crate::fixture::{soon, spawn};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_millis(50);
@@ -41,13 +41,13 @@ async fn the_pause_of_an_exhausted_caller_is_not_inherited() {
     let other = keeper.embedded_peer().unwrap();
     let held = other.mutex("seat").lock().await.unwrap();
     let in_front = keeper.mutex("seat").wait(SHORT);
-    let in_front = tokio::spawn(async move { in_front.lock().await });
+    let in_front = spawn(async move { in_front.lock().await });
     tokio::task::yield_now().await;
     let polling = keeper.mutex("seat").polling(Polling::every(HOUR).attempts(1));
-    let polling = tokio::spawn(async move { polling.lock().await });
+    let polling = spawn(async move { polling.lock().await });
     tokio::task::yield_now().await;
     let mutex = keeper.mutex("seat");
-    let behind = tokio::spawn(async move { mutex.lock().await });
+    let behind = spawn(async move { mutex.lock().await });
     assert!(soon("the first", in_front).await.unwrap().is_err());
     let used_up = soon("the polling one", polling).await.unwrap();
     assert!(matches!(used_up, Err(Error::AttemptsExhausted { .. })), "{used_up:?}");

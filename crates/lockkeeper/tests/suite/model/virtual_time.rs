@@ -6,6 +6,8 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Keeper, LatchEnd, Lease, LossReason, Polling, Unlocked};
 use tokio::time::{Instant, advance};
 
+use crate::fixture::spawn;
+
 const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(start_paused = true)]
@@ -42,7 +44,7 @@ async fn the_holder_stops_before_the_key_expires() {
         .unwrap();
     let started = Instant::now();
     let lost = guard.lost();
-    let waiting = tokio::spawn(async move {
+    let waiting = spawn(async move {
         let _guard = other.mutex("margin").lock().await.unwrap();
         started.elapsed()
     });
@@ -149,7 +151,7 @@ async fn a_fleet_does_a_daily_job_once_a_day() {
     let machines = (0..3).map(|machine| {
         let keeper = first.embedded_peer().unwrap();
         let runs = Arc::clone(&runs);
-        tokio::spawn(async move {
+        spawn(async move {
             let job = keeper
                 .job_lock("nightly")
                 .at_least(24 * 60 * MINUTE)
@@ -250,7 +252,7 @@ async fn waiting_for_a_latch_costs_nothing_while_nothing_happens() {
     let waits: Vec<_> = (0..10)
         .map(|_| {
             let latch = keeper.latch("quiet");
-            tokio::spawn(async move { latch.wait().await })
+            spawn(async move { latch.wait().await })
         })
         .collect();
     tokio::time::sleep(SECOND).await;
@@ -300,7 +302,7 @@ async fn a_waiter_for_permits_retries_no_sooner_than_it_must() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
     keeper.counting_semaphore("plain").try_set_permits(0).await.unwrap();
-    let waiting = tokio::spawn(async move {
+    let waiting = spawn(async move {
         let got = other.counting_semaphore("plain").acquire(1).await;
         (got, other.round_trips())
     });

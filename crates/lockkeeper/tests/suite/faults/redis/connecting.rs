@@ -9,6 +9,8 @@ use lockkeeper::{Credentials, Error, Keeper, KeeperBuilder, Lease, Refusal};
 use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup, independent_masters, wait_until};
 use redis::cmd;
 
+use crate::fixture::spawn;
+
 const SOON: Duration = Duration::from_secs(30);
 
 /// Long enough to tell an outage from a slow server.
@@ -234,7 +236,7 @@ async fn a_blocked_credentials_function_stops_no_renewal() {
 
     // A waiter makes the keeper's thread open the signal connection.
     blocks.store(true, Ordering::SeqCst);
-    let _waiter = tokio::spawn(async move { keeper.mutex("{job}:busy").wait(SOON).lock().await });
+    let _waiter = spawn(async move { keeper.mutex("{job}:busy").wait(SOON).lock().await });
     wait_until("the function blocks", SOON, async || !blocks.load(Ordering::SeqCst)).await;
     let mut last = guard.remaining();
     wait_until("a renewal", SOON, async || {

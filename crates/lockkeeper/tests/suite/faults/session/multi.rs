@@ -7,6 +7,7 @@ use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::task::JoinSet;
 
 use super::PATIENCE;
+use crate::fixture::spawn;
 
 super::on_both_stores!(
     a_multi_mutex_gets_names_that_are_never_free,
@@ -48,7 +49,7 @@ async fn a_multi_mutex_in_all_queues_does_not_deadlock_with_nested_locks(store: 
     let lock = async |name| other.mutex(name).wait(PATIENCE).lock().await.unwrap();
     let mut guard = lock("a").await;
     let multi = keeper.multi_mutex(["a", "b"]).wait(PATIENCE);
-    let waiter = tokio::spawn(async move { multi.lock().await });
+    let waiter = spawn(async move { multi.lock().await });
     // Each time the multi mutex reaches the head of one queue, the other name is held.
     for (held, next) in [("a", "b"), ("b", "a"), ("a", "b")] {
         has_entries(&other, held, 2).await;

@@ -8,7 +8,7 @@ use lockkeeper::{Error, Keeper, LatchEnd};
 use lockkeeper_testkit::{Store, wait_until};
 
 use super::PATIENCE;
-use crate::fixture::Site;
+use crate::fixture::{Site, spawn};
 
 super::on_both_stores!(
     a_count_down_whose_reply_is_lost_counts_once,
@@ -215,7 +215,7 @@ async fn permits_go_to_processes_in_arrival_order(store: Store) {
     let mut waits = Vec::new();
     for (keeper, wanted) in keepers.iter().zip([3, 2, 1]) {
         let semaphore = keeper.semaphore("s");
-        waits.push(tokio::spawn(async move { semaphore.acquire_many(wanted).await }));
+        waits.push(spawn(async move { semaphore.acquire_many(wanted).await }));
         has_waiters(keeper, "s", waits.len()).await;
     }
     drop(held);

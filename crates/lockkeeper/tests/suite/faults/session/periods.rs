@@ -6,7 +6,7 @@ use lockkeeper::{JobLock, Keeper, Unlocked};
 use lockkeeper_testkit::{Relay, Store, wait_until};
 
 use super::{PATIENCE, enqueue};
-use crate::fixture::Site;
+use crate::fixture::{Site, spawn};
 
 super::on_both_stores!(
     a_run_whose_session_ends_keeps_its_period,
@@ -57,7 +57,7 @@ async fn a_grant_that_reached_no_caller_leaves_no_period(store: Store) {
             relay.hold_replies_from("cooldown");
         }
         let keeps_keeper = job.clone();
-        let call = tokio::spawn(async move { job.try_start().await });
+        let call = spawn(async move { job.try_start().await });
         wait_until("the period's request", PATIENCE, async || relay.held_bytes() > 0).await;
         call.abort();
         assert!(call.await.unwrap_err().is_cancelled());
@@ -92,7 +92,7 @@ async fn a_lost_reply_to_storing_the_period_still_starts_the_run(store: Store) {
 async fn a_waiter_that_queued_before_the_run_respects_its_period(store: Store) {
     let (observer, job, _relay) = observer_and_job(store, "5m").await;
     let (period, held) = (Duration::from_secs(2), observer.fair_mutex("a").lock().await.unwrap());
-    let run = tokio::spawn(async move { job.at_least(period).run(async |_| ()).await });
+    let run = spawn(async move { job.at_least(period).run(async |_| ()).await });
     let is_queued = async || observer.inspect("a").await.unwrap().waiting.len() == 1;
     wait_until("the job's entry", PATIENCE, is_queued).await;
     let (waiter, before) = (enqueue(&observer, "a").await, Instant::now());

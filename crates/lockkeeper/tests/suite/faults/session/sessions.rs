@@ -8,7 +8,7 @@ use lockkeeper_testkit::{Ensemble, Relay, Store, wait_until};
 use tokio::time::sleep;
 
 use super::{PATIENCE, enqueue};
-use crate::fixture::Site;
+use crate::fixture::{Site, spawn};
 
 super::on_both_stores!(
     a_waiter_does_not_rely_on_its_entry_in_a_lost_session,
@@ -89,7 +89,7 @@ async fn an_unanswered_request_does_not_shorten_a_later_grant(store: Store) {
     let held = holder.mutex("a").lock().await.unwrap();
     relay.hold_replies();
     let mutex = keeper.mutex("a").lease(Lease::fixed(2 * PATIENCE));
-    let waiter = tokio::spawn(async move { mutex.lock().await });
+    let waiter = spawn(async move { mutex.lock().await });
     sleep(Duration::from_millis(3_500)).await;
     relay.release();
     waiters(&holder, 1).await;
@@ -105,7 +105,7 @@ async fn a_silent_server_is_no_busy_lock(store: Store) {
     let (holder, keeper, relay) = direct_and_relayed(store, "5m").await;
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = keeper.mutex("a").wait(Duration::from_secs(14));
-    let waiter = tokio::spawn(async move { mutex.lock().await });
+    let waiter = spawn(async move { mutex.lock().await });
     waiters(&holder, 1).await;
     // The waiter has then set its watch, and sends no further request by itself.
     sleep(Duration::from_millis(300)).await;

@@ -8,6 +8,7 @@ use redis::cmd;
 
 use super::{SOON, exists, keeper, listened, name_on, soon};
 use crate::conformance::multi::overlap;
+use crate::fixture::spawn;
 
 /// One name on each of three shards.
 async fn names(cluster: &RedisCluster) -> [String; 3] {
@@ -103,7 +104,7 @@ async fn one_busy_name_on_any_shard_leaves_the_others_free() {
         assert_eq!(held(&cluster, &names).await, only, "given back before the answer");
 
         // A waiter holds no names, and a message from the busy name's shard wakes it.
-        let waiting = tokio::spawn({
+        let waiting = spawn({
             let all = first.multi_mutex(&names);
             async move { all.lock().await }
         });
@@ -206,7 +207,7 @@ async fn barriers_live_on_the_shards_of_their_names() {
         let plain = name_on(&cluster, index).await;
         for name in [plain.clone(), format!("{{{plain}}}:tagged")] {
             let lease = Duration::from_secs(120);
-            let waiting = tokio::spawn({
+            let waiting = spawn({
                 let barrier = first.barrier(&name, 2).lease(lease);
                 async move { barrier.wait().await }
             });
@@ -220,7 +221,7 @@ async fn barriers_live_on_the_shards_of_their_names() {
             let waited = soon("the first participant", waiting).await.unwrap().unwrap();
             assert_eq!(came.round, waited.round);
 
-            let waiting = tokio::spawn({
+            let waiting = spawn({
                 let barrier = first.barrier(&name, 2).lease(lease);
                 async move { barrier.wait().await }
             });

@@ -4,12 +4,11 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use lockkeeper::{Keeper, Layout, Mutex, MutexGuard, Unlocked};
-use lockkeeper_testkit::RedisServer;
-use lockkeeper_testkit::assert_invalid;
+use lockkeeper_testkit::{RedisServer, assert_invalid};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use crate::fixture::{Bed, in_both_layouts, soon};
+use crate::fixture::{Bed, in_both_layouts, soon, spawn};
 
 in_both_layouts!(
     a_task_that_ends_early_frees_at_once,
@@ -58,7 +57,7 @@ async fn ends_early(mutex: &Mutex, other: &Mutex) {
     is_free_soon(other, "after an early return").await;
 
     let holder = mutex.clone();
-    let panicking = tokio::spawn(async move {
+    let panicking = spawn(async move {
         let _guard = holder.lock().await.unwrap();
         panic!("on purpose: the holder of a lock panics");
     });
@@ -67,7 +66,7 @@ async fn ends_early(mutex: &Mutex, other: &Mutex) {
 
     let (holds, is_held) = oneshot::channel();
     let holder = mutex.clone();
-    let aborted = tokio::spawn(async move {
+    let aborted = spawn(async move {
         let _guard = holder.lock().await.unwrap();
         holds.send(()).unwrap();
         std::future::pending::<()>().await;
@@ -80,7 +79,7 @@ async fn ends_early(mutex: &Mutex, other: &Mutex) {
     // The same for work that runs under the lock.
     let (holds, is_held) = oneshot::channel();
     let holder = mutex.clone();
-    let aborted = tokio::spawn(async move {
+    let aborted = spawn(async move {
         let ran = holder.run(|_| async move {
             holds.send(()).unwrap();
             std::future::pending::<()>().await;
@@ -141,7 +140,7 @@ fn the_end_of_a_runtime_frees_without_panic_or_hang() {
 async fn hold_in_a_task(url: &str, layout: Layout) -> tokio::task::JoinHandle<()> {
     let mutex = Keeper::connect(url).await.unwrap().mutex("runtime").layout(layout);
     let (holds, is_held) = oneshot::channel();
-    let task = tokio::spawn(async move {
+    let task = spawn(async move {
         let _guard = mutex.lock().await.unwrap();
         holds.send(()).unwrap();
         std::future::pending::<()>().await;

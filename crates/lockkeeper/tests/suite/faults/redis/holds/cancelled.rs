@@ -9,7 +9,7 @@ use lockkeeper_testkit::proxy::Request;
 use lockkeeper_testkit::{Matcher, wait_until};
 
 use crate::fixture::scripts::{is_acquire, is_release, is_renewal};
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
+use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
 
 in_both_layouts!(
     a_call_dropped_at_any_point_leaves_nothing,
@@ -242,7 +242,7 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
         had_quickly(&mutex, &held).await;
         let guard = soon("the lock", other.lock()).await.unwrap();
         let waiter = mutex.clone();
-        let waiting = tokio::spawn(async move { waiter.lock().await });
+        let waiting = spawn(async move { waiter.lock().await });
         wait_until("a subscriber", SOON, async || {
             !bed.server().pubsub_channels().await.is_empty()
         })

@@ -7,7 +7,7 @@ use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
 use crate::fixture::clock::SteeredClock;
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
+use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
 
 in_both_layouts!(
     a_machine_that_slept_has_lost_its_holds,
@@ -34,7 +34,7 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
         .unwrap();
     let running = bed.mutex(&keeper, "running");
     let (started, is_started) = tokio::sync::oneshot::channel();
-    let work = tokio::spawn(async move {
+    let work = spawn(async move {
         let ran = running.run(|_| async move {
             started.send(()).unwrap();
             std::future::pending::<()>().await;
@@ -42,7 +42,7 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
         ran.await
     });
     soon("the work", is_started).await.unwrap();
-    let lost = [tokio::spawn(renewed.lost()), tokio::spawn(fixed.lost())];
+    let lost = [spawn(renewed.lost()), spawn(fixed.lost())];
     tokio::task::yield_now().await;
 
     // Simulate a suspend: the boot clock advances an hour, but the monotonic clock and the timers do not.
@@ -151,7 +151,7 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
         assert!(matches!(refused, Err(Error::TimedOut { .. })), "{refused:?}");
     }
     assert_eq!(guard.state(), HoldState::Held);
-    let waiting = tokio::spawn(async move { second.lock().await });
+    let waiting = spawn(async move { second.lock().await });
     wait_until("a subscriber", SOON, async || {
         !bed.server().pubsub_channels().await.is_empty()
     })

@@ -8,7 +8,7 @@ use lockkeeper::{Error, HoldState, Layout, Lease};
 use lockkeeper_testkit::{Matcher, wait_until};
 
 use crate::fixture::scripts::{is_acquire, owners_and_numbers};
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
+use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
 
 in_both_layouts!(
     a_grant_after_its_own_lease_is_not_given_out,
@@ -71,7 +71,7 @@ async fn a_late_grant_to_a_waiter_is_not_given_out(layout: Layout) {
     let keeper = bed.far_keeper(ms(2000)).await;
     let guard = holder.lock().await.unwrap();
     let waiter = bed.mutex(&keeper, "late").lease(Lease::fixed(LEASE));
-    let waiting = tokio::spawn(async move {
+    let waiting = spawn(async move {
         let guard = waiter.lock().await.unwrap();
         (guard.state(), guard.remaining(), guard)
     });

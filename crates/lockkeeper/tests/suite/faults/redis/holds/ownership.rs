@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, Layout, Lease, Unlocked};
 use tokio::sync::oneshot;
 
-use crate::fixture::{Bed, in_both_layouts, ms, soon};
+use crate::fixture::{Bed, in_both_layouts, ms, soon, spawn};
 
 in_both_layouts!(
     a_guard_is_given_up_in_another_thread,
@@ -21,7 +21,7 @@ async fn tasks_of_one_thread_exclude_each_other() {
         let (locked, first_locked) = oneshot::channel();
         let (go, go_received) = oneshot::channel();
         let first = mutex.clone();
-        let first = tokio::spawn(async move {
+        let first = spawn(async move {
             let guard = first.lock().await.unwrap();
             locked.send(guard.token()).unwrap();
             go_received.await.unwrap();
@@ -69,7 +69,7 @@ async fn a_guard_is_given_up_in_another_thread(layout: Layout) {
 
     // Acquired by one task, extended and released by another.
     let guard = soon("the lock", mutex.lock()).await.unwrap();
-    let unlocked = tokio::spawn(async move {
+    let unlocked = spawn(async move {
         guard.extend(Duration::from_secs(40)).await.unwrap();
         guard.unlock().await
     });
@@ -84,7 +84,7 @@ async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
     let lease = ms(400);
     let waiter = bed.mutex(&other, "patient").lease(Lease::fixed(lease));
     let started = Instant::now();
-    let waiting = tokio::spawn(async move {
+    let waiting = spawn(async move {
         let guard = waiter.wait(Duration::from_secs(20)).lock().await;
         guard.map(|guard| (guard.remaining(), guard))
     });

@@ -11,7 +11,7 @@ use lockkeeper_testkit::{Matcher, boot_time_ns, wait_until};
 use redis::cmd;
 
 use crate::fixture::scripts::{is_acquire, is_renewal, owners_and_numbers};
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
+use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
 
 in_both_layouts!(
     a_stalled_renewal_is_repeated_within_the_lease,
@@ -339,7 +339,7 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
             far().await;
         }
     }
-    let waiting = tokio::spawn(async move { waiter.lock().await });
+    let waiting = spawn(async move { waiter.lock().await });
     wait_until("a subscriber", SOON, async || {
         !bed.server().pubsub_channels().await.is_empty()
     })
@@ -360,7 +360,7 @@ async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: La
     let guard = mutex.lock().await.unwrap();
     let hole = bed.proxy().on(Matcher::any()).black_hole();
     let lost = guard.lost();
-    let reported = tokio::spawn(async move { (lost.await, boot_time_ns()) });
+    let reported = spawn(async move { (lost.await, boot_time_ns()) });
     let next = soon("the next holder", other.lock()).await.unwrap();
     let granted = boot_time_ns();
     assert!(matches!(guard.state(), HoldState::Lost(LossReason::RenewalFailed(_))));

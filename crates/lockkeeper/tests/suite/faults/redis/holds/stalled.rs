@@ -7,7 +7,7 @@ use lockkeeper_testkit::{Matcher, Proxy, RedisServer, wait_until};
 use tokio::time::timeout;
 
 use crate::fixture::bed::locking;
-use crate::fixture::{PATIENCE, SOON, soon};
+use crate::fixture::{PATIENCE, SOON, soon, spawn};
 
 /// `lost()` never completes for a released guard. It must not keep the keeper's connections and thread alive.
 #[tokio::test]
@@ -15,7 +15,7 @@ async fn waiting_for_a_loss_that_never_comes_keeps_no_keeper() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.unwrap();
     let guard = keeper.mutex("watched").lock().await.unwrap();
-    let watching = tokio::spawn(guard.lost());
+    let watching = spawn(guard.lost());
     guard.unlock().await.unwrap();
     drop(keeper);
     wait_until("no connection of the keeper's", SOON, async || {
@@ -91,10 +91,10 @@ async fn an_exhausted_direct_attempt_wakes_the_queue() {
     let polling = keeper
         .mutex("seat")
         .polling(Polling::every(Duration::from_secs(3600)).attempts(1));
-    let polling = tokio::spawn(async move { polling.lock().await });
+    let polling = spawn(async move { polling.lock().await });
     slow.fired().await;
     let mutex = keeper.mutex("seat");
-    let behind = tokio::spawn(async move { mutex.lock().await });
+    let behind = spawn(async move { mutex.lock().await });
     tokio::time::sleep(Duration::from_millis(50)).await;
     slow.release();
     let used_up = soon("the polling one", polling).await.unwrap();

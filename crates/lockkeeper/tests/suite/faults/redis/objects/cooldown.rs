@@ -6,7 +6,7 @@ use lockkeeper::{Keeper, Layout, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 
 use crate::fixture::scripts::acquires;
-use crate::fixture::{Bed, SOON, in_both_layouts, soon};
+use crate::fixture::{Bed, SOON, in_both_layouts, soon, spawn};
 
 in_both_layouts!(
     a_lost_cooldown_reply_does_not_free_the_name,
@@ -104,7 +104,7 @@ async fn a_start_that_nobody_took_counts_as_no_run(layout: Layout) {
     let keeper = bed.behind_proxy().await;
     let held_back = bed.proxy().on(acquires("cancelled")).hold_replies();
     let job = keeper.job_lock("cancelled").layout(layout).at_least(LEAST);
-    let call = tokio::spawn(async move { job.try_start().await.map(|run| run.is_some()) });
+    let call = spawn(async move { job.try_start().await.map(|run| run.is_some()) });
     held_back.fired().await;
     call.abort();
     assert!(call.await.unwrap_err().is_cancelled());

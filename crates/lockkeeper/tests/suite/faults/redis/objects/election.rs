@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Error, Keeper, Layout, Lease, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 
-use crate::fixture::{Bed, SOON, soon};
+use crate::fixture::{Bed, SOON, soon, spawn};
 
 const LIMIT: Duration = Duration::from_millis(200);
 
@@ -58,7 +58,7 @@ async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
         .unwrap();
     let held_back = bed.proxy().on(requests("gone")).nth(1).hold_replies();
     let election = keeper.election("gone");
-    let call = tokio::spawn(async move { election.campaign().await.map(drop) });
+    let call = spawn(async move { election.campaign().await.map(drop) });
     held_back.fired().await;
     assert!(
         other.election("gone").leader().await.unwrap().is_some(),
@@ -83,7 +83,7 @@ async fn a_lost_message_costs_one_recheck() {
     let mut observation = keeper.election("unheard").observe();
     let leader = observation.changed().await.unwrap().unwrap();
     assert_eq!(leader.term, leadership.token());
-    let observing = tokio::spawn(async move { (observation.changed().await, Instant::now()) });
+    let observing = spawn(async move { (observation.changed().await, Instant::now()) });
     bed.somebody_listens("unheard").await;
     // Delete the key without publishing a message.
     let _: () = bed.ask(redis::cmd("DEL").arg("unheard")).await;
@@ -130,7 +130,7 @@ async fn a_cut_leader_stops_before_the_next_one_leads() {
     let lease = Duration::from_millis(1_500);
     let election = keeper.election("cut").lease(Lease::renewed(lease));
     let leadership = election.campaign().await.unwrap();
-    let campaigning = tokio::spawn(async move {
+    let campaigning = spawn(async move {
         let next = other.election("cut").campaign().await.unwrap();
         (next, Instant::now())
     });

@@ -10,7 +10,7 @@ use redis::cmd;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::fixture::scripts::{is_acquire, is_release};
-use crate::fixture::{Bed, SOON, soon};
+use crate::fixture::{Bed, SOON, soon, spawn};
 
 /// The shortest grace period allowed.
 const GRACE: Duration = Duration::from_secs(2);
@@ -91,7 +91,7 @@ async fn no_queue_is_left(bed: &Bed) {
 
 fn locking(keeper: &Keeper) -> JoinHandle<Result<(MutexGuard, Instant), Error>> {
     let mutex = keeper.fair_mutex("f");
-    tokio::spawn(async move { mutex.lock().await.map(|guard| (guard, Instant::now())) })
+    spawn(async move { mutex.lock().await.map(|guard| (guard, Instant::now())) })
 }
 
 /// A dead head delays the queue by one grace period, regardless of its entry's expiry.
@@ -245,7 +245,7 @@ async fn nobody_polls_fast_in_any_state() {
     let guard = near.fair_mutex("f").lock().await.unwrap();
     enqueue(&bed, JAVA, Duration::from_secs(330)).await;
     let turn = async |mutex: Mutex| mutex.lock().await?.unlock().await;
-    let behind: Vec<_> = (0..3).map(|_| tokio::spawn(turn(far.fair_mutex("f")))).collect();
+    let behind: Vec<_> = (0..3).map(|_| spawn(turn(far.fair_mutex("f")))).collect();
     queued(&near, 4).await;
     let asked = || {
         let log = bed.proxy().log();
@@ -349,7 +349,7 @@ async fn a_long_lease_does_not_extend_a_dead_waiter() {
     let keeper = fair_keeper(&bed).await;
     let guard = keeper.fair_mutex("f").lock().await.unwrap();
     let mutex = keeper.fair_mutex("f").lease(Lease::fixed(Duration::from_secs(3_600)));
-    let next = tokio::spawn(async move { mutex.lock().await });
+    let next = spawn(async move { mutex.lock().await });
     queued(&keeper, 1).await;
     enqueue(&bed, DEAD, Duration::ZERO).await;
     guard.unlock().await.unwrap();

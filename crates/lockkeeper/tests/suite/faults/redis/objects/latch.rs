@@ -6,7 +6,7 @@ use lockkeeper::{Error, Keeper, LatchEnd, Layout};
 use lockkeeper_testkit::{Matcher, RedisServer, wait_until};
 use redis::cmd;
 
-use crate::fixture::{Bed, SOON, soon};
+use crate::fixture::{Bed, SOON, soon, spawn};
 
 /// The channel of the latch "java".
 const CHANNEL: &str = "redisson_countdownlatch__channel__{java}";
@@ -37,7 +37,7 @@ async fn a_lost_message_only_delays_the_result() {
         there.try_set_count(1).await.unwrap();
         let before = waiter.round_trips();
         let latch = waiter.latch(name);
-        let waiting = tokio::spawn(async move { latch.wait().await });
+        let waiting = spawn(async move { latch.wait().await });
         wait_until("two attempts", SOON, async || waiter.round_trips() >= before + 4).await;
         match ended {
             LatchEnd::Open => drop(there.count_down().await.unwrap()),
@@ -58,7 +58,7 @@ async fn a_peers_messages_show_how_its_latch_ended() {
     for (ended, message) in [(LatchEnd::Open, "0"), (LatchEnd::Removed, "1")] {
         let _: () = bed.ask(cmd("SET").arg("java").arg(1)).await;
         let latch = keeper.latch("java");
-        let waiting = tokio::spawn(async move { latch.wait().await });
+        let waiting = spawn(async move { latch.wait().await });
         bed.somebody_listens(CHANNEL).await;
         let before = keeper.round_trips();
         // Setting the count publishes `1` too, which must not end the wait.
@@ -98,7 +98,7 @@ async fn a_latch_that_opened_while_disconnected_is_seen_after_reconnecting() {
     let waits: Vec<_> = (0..5)
         .map(|_| {
             let latch = keeper.latch("dark");
-            tokio::spawn(async move { latch.wait().await })
+            spawn(async move { latch.wait().await })
         })
         .collect();
     bed.somebody_listens("dark").await;
@@ -146,7 +146,7 @@ async fn a_count_that_was_set_is_taken_for_no_removal() {
     let checks = Checks::of(&bed, &keeper).await;
     let _: () = bed.ask(cmd("SET").arg("java").arg(1)).await;
     let latch = keeper.latch("java");
-    let waiting = tokio::spawn(async move { latch.wait().await });
+    let waiting = spawn(async move { latch.wait().await });
     bed.somebody_listens(CHANNEL).await;
     checks.come_to(2).await;
     // Deliver the "count set" message, so that the next check overtakes the opening message.
@@ -167,7 +167,7 @@ async fn an_opening_is_not_covered_by_the_next_message() {
     let checks = Checks::of(&bed, &keeper).await;
     let _: () = bed.ask(cmd("SET").arg("java").arg(1)).await;
     let latch = keeper.latch("java");
-    let waiting = tokio::spawn(async move { latch.wait().await });
+    let waiting = spawn(async move { latch.wait().await });
     bed.somebody_listens(CHANNEL).await;
     checks.come_to(2).await;
     // Both messages arrive before the reply that the latch is gone.
@@ -191,7 +191,7 @@ async fn a_last_check_without_time_left_is_no_outage() {
     let checks = Checks::of(&bed, &keeper).await;
     let late = Instant::now() + LIMIT - Duration::from_millis(100);
     let latch = keeper.latch("java");
-    let waiting = tokio::spawn(async move { latch.limit(LIMIT).wait().await });
+    let waiting = spawn(async move { latch.limit(LIMIT).wait().await });
     bed.somebody_listens(CHANNEL).await;
     checks.come_to(2).await;
     let last_check = Matcher::scripts().when(move |request| request.at >= late);

@@ -8,7 +8,7 @@ use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 
 use crate::fixture::bed::token_key;
-use crate::fixture::{Bed, SOON, soon};
+use crate::fixture::{Bed, SOON, soon, spawn};
 
 const NAMES: [&str; 3] = ["several:a", "several:b", "several:c"];
 
@@ -77,7 +77,7 @@ async fn a_cancelled_acquire_releases_every_name() {
     let keeper = ready(&bed).await;
     let held_back = bed.proxy().on(acquires()).hold_replies();
     let mutex = several(&keeper);
-    let call = tokio::spawn(async move { mutex.lock().await });
+    let call = spawn(async move { mutex.lock().await });
     held_back.fired().await;
     for name in NAMES {
         assert!(bed.is_locked(name).await, "granted, and nobody knows");
@@ -115,7 +115,7 @@ async fn a_lock_of_redissons_keeps_all_out_and_wakes_when_it_is_freed() {
         other => panic!("{other:?}"),
     }
     let mutex = several(&keeper);
-    let waiter = tokio::spawn(async move { mutex.lock().await });
+    let waiter = spawn(async move { mutex.lock().await });
     bed.somebody_listens(NAMES[1]).await;
     assert!(!bed.is_locked(NAMES[0]).await && !bed.is_locked(NAMES[2]).await);
     let count: u32 = bed.ask(cmd("HGET").arg(NAMES[1]).arg("a-java-service:17")).await;

@@ -7,7 +7,7 @@ use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 
 use crate::fixture::scripts::{is_downgrade, is_read_renewal, is_renewal, is_upgrade};
-use crate::fixture::{Bed, SOON, ms, soon};
+use crate::fixture::{Bed, SOON, ms, soon, spawn};
 
 fn bed() -> Bed {
     Bed::new(Layout::Redisson)
@@ -45,7 +45,7 @@ async fn a_release_before_the_subscription_is_seen() {
         let guard = holder.rwlock("early").write().await.unwrap();
         let held_back = bed.proxy().on(Matcher::command("SUBSCRIBE")).hold_requests();
         let lock = waiter.rwlock("early");
-        let waiting = tokio::spawn(async move {
+        let waiting = spawn(async move {
             if writes {
                 lock.write().await.map(drop)
             } else {
@@ -179,10 +179,10 @@ async fn a_cancelled_conversion_leaves_nothing() {
 async fn convert(lock: &RwLock, upgrade: bool) -> tokio::task::JoinHandle<()> {
     if upgrade {
         let reader = lock.read().await.unwrap();
-        tokio::spawn(async move { drop(reader.try_upgrade().await) })
+        spawn(async move { drop(reader.try_upgrade().await) })
     } else {
         let writer = lock.write().await.unwrap();
-        tokio::spawn(async move { drop(writer.downgrade().await) })
+        spawn(async move { drop(writer.downgrade().await) })
     }
 }
 
@@ -197,7 +197,7 @@ async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
     let crossing = bed.proxy().on(conversions(is_read_renewal)).nth(1).hold_requests();
     crossing.fired().await;
     let answers = bed.proxy().on(conversions(is_upgrade)).nth(1).hold_replies();
-    let upgrading = tokio::spawn(reader.try_upgrade());
+    let upgrading = spawn(reader.try_upgrade());
     answers.fired().await;
     // Now the renewal finds no reader, while the upgrade is not answered yet.
     crossing.release();

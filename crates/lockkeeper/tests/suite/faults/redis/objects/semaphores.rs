@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, LatchEnd, Layout, Lease, LossReason, Semaphor
 use lockkeeper_testkit::{Matcher, wait_until};
 
 use crate::fixture::scripts::{acquires, releases};
-use crate::fixture::{Bed, SOON, soon};
+use crate::fixture::{Bed, SOON, soon, spawn};
 
 /// Returns the available and the held permits. Their sum must equal the configured total.
 async fn counts(semaphore: &Semaphore) -> (i64, i64) {
@@ -47,7 +47,7 @@ async fn no_acquire_waits_out_its_limit_while_permits_are_free() {
     let workers: Vec<_> = (0..50)
         .map(|worker| {
             let keeper = keepers[worker % 2].clone();
-            tokio::spawn(async move {
+            spawn(async move {
                 for round in 0..12 {
                     // A few names are hot, so that there is something to wait for.
                     let name = (worker * 7 + round * 13) % if round % 3 == 0 { NAMES } else { 5 };
@@ -91,8 +91,8 @@ async fn a_late_message_still_wakes_the_waiter() {
     let permit = semaphore.acquire().await.unwrap();
     plain.acquire(1).await.unwrap();
     let (leased, counted) = (waiter.semaphore("late"), waiter.counting_semaphore("late too"));
-    let leased = tokio::spawn(async move { leased.acquire().await });
-    let counted = tokio::spawn(async move { counted.acquire(1).await });
+    let leased = spawn(async move { leased.acquire().await });
+    let counted = spawn(async move { counted.acquire(1).await });
     bed.somebody_listens("redisson_sc:{late}").await;
     bed.somebody_listens("redisson_sc:{late too}").await;
     let slow = bed
@@ -168,11 +168,11 @@ async fn a_cancelled_acquire_releases_its_permits() {
     plain.release(1).await.unwrap();
     let held_back = bed.proxy().on(acquires("gone")).hold_replies();
     let calls = [
-        tokio::spawn({
+        spawn({
             let semaphore = keeper.semaphore("gone");
             async move { semaphore.acquire_many(2).await.map(drop) }
         }),
-        tokio::spawn({
+        spawn({
             let semaphore = keeper.counting_semaphore("gone too");
             async move { semaphore.acquire(2).await }
         }),

@@ -6,7 +6,7 @@ use lockkeeper::{Error, Layout, ObjectKind, Unlocked};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
+use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
 
 in_both_layouts!(
     a_key_of_another_kind_is_refused_and_kept,
@@ -75,7 +75,7 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
     let (keeper, other) = (bed.cold().await, bed.cold().await);
     let guard = bed.mutex(&keeper, "K").lock().await.unwrap();
     let waiter = bed.mutex(&other, "K");
-    let waiting = tokio::spawn(async move { waiter.lock().await });
+    let waiting = spawn(async move { waiter.lock().await });
     wait_until("a subscriber", SOON, async || {
         !bed.server().pubsub_channels().await.is_empty()
     })

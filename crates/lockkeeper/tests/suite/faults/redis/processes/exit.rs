@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Layout, Lease, Unlocked};
 
 use crate::fixture::worker::Worker;
-use crate::fixture::{Bed, in_both_layouts, ms, soon};
+use crate::fixture::{Bed, in_both_layouts, ms, soon, spawn};
 
 in_both_layouts!(
     an_exit_with_a_guard_costs_the_lease,
@@ -77,7 +77,7 @@ async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
         let mut worker = Worker::start(&bed.server().url(), layout);
         locked(&mut worker, "killed", LEASE).await;
         let waiter = mutex.clone();
-        let waiting = tokio::spawn(async move { waiter.lock().await });
+        let waiting = spawn(async move { waiter.lock().await });
         worker.0.kill().unwrap();
         let killed = Instant::now();
         let next = soon("the lock of a killed process", waiting).await.unwrap().unwrap();

@@ -7,7 +7,7 @@ use lockkeeper::{Lease, Mutex};
 
 use super::on_quorums;
 use crate::fixture::scripts::is_acquire;
-use crate::fixture::{Bed, ms, soon};
+use crate::fixture::{Bed, ms, soon, spawn};
 
 on_quorums! {
     eight_contenders_all_get_their_turns,
@@ -37,7 +37,7 @@ async fn eight_contenders_all_get_their_turns(bed: Bed) {
     for _ in 0..8 {
         let keeper = bed.behind_proxy().await;
         let mutex = bed.mutex(&keeper, "a").wait(ms(60_000));
-        contenders.push(tokio::spawn(take_turns(mutex, TURNS, Arc::clone(&counter))));
+        contenders.push(spawn(take_turns(mutex, TURNS, Arc::clone(&counter))));
     }
     for contender in contenders {
         contender.await.unwrap();
@@ -55,7 +55,7 @@ async fn tries_that_split_the_nodes_leave_them_free(bed: Bed) {
     for _ in 0..30 {
         let tries = mutexes.iter().map(|mutex| {
             let mutex = mutex.clone();
-            tokio::spawn(async move { mutex.try_lock().await })
+            spawn(async move { mutex.try_lock().await })
         });
         let tries: Vec<_> = tries.collect();
         let mut held = 0;
@@ -85,7 +85,7 @@ async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(bed: Bed) {
     for _ in 0..4 {
         let keeper = bed.behind_proxy().await;
         let mutex = bed.mutex(&keeper, "a").wait(ms(2_000));
-        waiters.push(tokio::spawn(async move { mutex.lock().await }));
+        waiters.push(spawn(async move { mutex.lock().await }));
     }
     for waiter in waiters {
         let error = soon("the end of a wait", waiter).await.unwrap().unwrap_err();

@@ -6,7 +6,7 @@ use redis::cmd;
 
 use super::on_quorums;
 use crate::fixture::scripts::{acquires, releases};
-use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon};
+use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon, spawn};
 
 on_quorums! {
     one_holder_on_all_nodes_and_nothing_left_afterwards,
@@ -80,7 +80,7 @@ async fn a_waiter_is_woken_by_a_release(bed: Bed) {
     for _ in 0..5 {
         let guard = bed.mutex(&first, "a").lock().await.unwrap();
         let mutex = bed.mutex(&second, "a");
-        let waiting = tokio::spawn(async move { mutex.lock().await });
+        let waiting = spawn(async move { mutex.lock().await });
         wait_until("a subscription on a majority", SOON, async || {
             let mut listening = 0;
             for server in &bed.servers {

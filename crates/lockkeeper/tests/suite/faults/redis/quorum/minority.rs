@@ -6,7 +6,7 @@ use redis::cmd;
 
 use super::on_quorums;
 use crate::fixture::scripts::{acquires, releases, renewals, write_backs};
-use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon};
+use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon, spawn};
 
 on_quorums! {
     a_silent_minority_costs_nothing,
@@ -145,7 +145,7 @@ async fn a_cancelled_attempt_is_revoked_everywhere(bed: Bed) {
             .map(|proxy| proxy.on(rounds.clone()).hold_replies())
             .collect();
         let mutex = bed.mutex(&keeper, "a");
-        let attempt = tokio::spawn(async move { mutex.lock().await });
+        let attempt = spawn(async move { mutex.lock().await });
         // The held nodes may be any, because a node that grants late gets no token write-back.
         wait_until("answers that are held back", SOON, async || {
             let fired = held.iter().filter(|rule| rule.times_fired() > 0).count();
@@ -350,7 +350,7 @@ async fn the_remaining_nodes_wake_a_waiter() {
     for unreachable in 0..3 {
         let guard = first.mutex("a").lock().await.unwrap();
         let mutex = second.mutex("a");
-        let waiting = tokio::spawn(async move { mutex.lock().await });
+        let waiting = spawn(async move { mutex.lock().await });
         wait_until("subscriptions", SOON, async || {
             let mut listening = 0;
             for server in &bed.servers {

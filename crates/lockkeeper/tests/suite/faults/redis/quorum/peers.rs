@@ -9,7 +9,7 @@ use lockkeeper::{Error, Layout};
 use redis::aio::MultiplexedConnection;
 use redis::{Script, cmd};
 
-use crate::fixture::{Bed, ms, soon};
+use crate::fixture::{Bed, ms, soon, spawn};
 
 /// A minimal Redlock client.
 struct Redlock {
@@ -97,7 +97,7 @@ async fn both_take_turns_and_never_meet() {
     for _ in 0..2 {
         let peer = Redlock::new(&bed).await;
         let seen_by_peer = Arc::clone(&counter);
-        tasks.push(tokio::spawn(async move {
+        tasks.push(spawn(async move {
             for _ in 0..TURNS {
                 peer.lock("a", 10_000).await;
                 let seen = seen_by_peer.load(Ordering::SeqCst);
@@ -109,7 +109,7 @@ async fn both_take_turns_and_never_meet() {
         let keeper = bed.behind_proxy().await;
         let mutex = bed.mutex(&keeper, "a").wait(ms(60_000));
         let counter = Arc::clone(&counter);
-        tasks.push(tokio::spawn(async move {
+        tasks.push(spawn(async move {
             for _ in 0..TURNS {
                 let guard = mutex.lock().await.unwrap();
                 let seen = counter.load(Ordering::SeqCst);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Keeper, Lease, MutexGuard, NodeOutcome, Refusal};
 use lockkeeper_testkit::wait_until;
 
-use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon};
+use crate::fixture::{Bed, SOON, assert_unreachable, ms, soon, spawn};
 
 const LEASE: Duration = Duration::from_millis(2_500);
 
@@ -114,7 +114,7 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
     .await;
     bed.everywhere("a", 3).await;
     let mutex = bed.mutex(&second, "a").lease(lease);
-    let rival = tokio::spawn(async move {
+    let rival = spawn(async move {
         loop {
             if let Ok(guard) = mutex.try_lock().await {
                 return guard;

@@ -6,6 +6,8 @@ use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::{RedisCluster, wait_until};
 use redis::cmd;
 
+use crate::fixture::spawn;
+
 const SOON: Duration = Duration::from_secs(20);
 
 /// These replace `cluster`, `pubsub`, `publish`, `subscribe` and `unsubscribe`.
@@ -49,7 +51,7 @@ async fn everything(cluster: &RedisCluster) -> Result<(), Error> {
     let (holder, waiting) = (Keeper::connect(&url).await?, Keeper::connect(&url).await?);
     let wait = Duration::from_secs(3);
     let guard = holder.mutex("job").wait(wait).lock().await?;
-    let next = tokio::spawn(async move { waiting.mutex("job").wait(wait).lock().await });
+    let next = spawn(async move { waiting.mutex("job").wait(wait).lock().await });
     // Wait until the waiter has subscribed or finished.
     let channel = "redisson_lock__channel:{job}";
     let listens = wait_until("a listener", SOON, async || {

@@ -5,6 +5,8 @@ use std::time::Duration;
 use lockkeeper::{Effect, Error, Keeper, Layout, Lease, Refusal};
 use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup};
 
+use crate::fixture::spawn;
+
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A server with a user that relies on preloaded scripts.
@@ -60,7 +62,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
         assert!(stuck.unlock().await.unwrap_err().is_lost());
     }
     let guard = keeper.mutex("a").lock().await.unwrap();
-    let waiting = tokio::spawn(async move { other.mutex("a").wait(PATIENCE).lock().await });
+    let waiting = spawn(async move { other.mutex("a").wait(PATIENCE).lock().await });
     lockkeeper_testkit::wait_until("a subscriber", PATIENCE, async || {
         let channels = server.pubsub_channels().await;
         if channels.is_empty() { Err(channels) } else { Ok(()) }

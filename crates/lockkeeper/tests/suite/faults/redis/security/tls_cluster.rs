@@ -8,6 +8,7 @@ use redis::cmd;
 
 use super::are_encrypted;
 use crate::faults::redis::cluster::{exists, name_on};
+use crate::fixture::spawn;
 
 /// The time limit for a hung test. It allows for a failover of several seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -53,7 +54,7 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
         let name = name_on(&cluster, index).await;
         let lease = Lease::renewed(Duration::from_secs(2));
         let guard = first.mutex(&name).lease(lease).lock().await.unwrap();
-        let waiting = tokio::spawn({
+        let waiting = spawn({
             let mutex = second.mutex(&name).wait(PATIENCE);
             async move { mutex.lock().await }
         });

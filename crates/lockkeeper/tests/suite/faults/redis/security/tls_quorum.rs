@@ -7,6 +7,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, NodeOutcome, Unlocked};
 use redis::cmd;
 
 use super::are_encrypted;
+use crate::fixture::spawn;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -36,7 +37,7 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
     let lease = Lease::renewed(Duration::from_secs(3));
     let guard = first.mutex("name").lease(lease).lock().await.unwrap();
     assert!(matches!(second.mutex("name").try_lock().await, Err(Error::Busy { .. })));
-    let waiting = tokio::spawn({
+    let waiting = spawn({
         let mutex = second.mutex("name").wait(PATIENCE);
         async move { mutex.lock().await }
     });

@@ -4,8 +4,8 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason};
 use lockkeeper_testkit::{ReplicatedGroup, wait_until};
 use redis::cmd;
 
-use crate::fixture::ms;
 use crate::fixture::sentinel::{SOON, has, keeper_with, soon};
+use crate::fixture::{ms, spawn};
 
 async fn cuttable() -> ReplicatedGroup {
     ReplicatedGroup::builder().sentinels(0).proxied_links().start().await
@@ -239,7 +239,7 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
     let held = keeper.mutex("held").lock().await.unwrap();
     group.cut_link(1);
     let (first, second) = (keeper.mutex("first"), keeper.mutex("second"));
-    let mut waiting = tokio::spawn(async move { tokio::join!(first.try_lock(), second.try_lock()) });
+    let mut waiting = spawn(async move { tokio::join!(first.try_lock(), second.try_lock()) });
     wait_until("two connections that wait", SOON, async || {
         let clients = group.nodes()[0].client_list().await;
         clients.iter().filter(|client| client.command() == "wait").count() == 2

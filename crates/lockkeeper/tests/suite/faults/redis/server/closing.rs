@@ -6,7 +6,7 @@ use lockkeeper::{Error, Keeper, Lease, LossReason};
 use lockkeeper_testkit::{Matcher, Proxy, RedisServer, wait_until};
 use redis::cmd;
 
-use crate::fixture::soon;
+use crate::fixture::{soon, spawn};
 
 /// An attempt that is answered "busy" after the keeper was closed must not queue up and wait.
 #[tokio::test]
@@ -19,7 +19,7 @@ async fn a_direct_attempt_reports_that_the_keeper_closed() {
     let held = other.mutex("seat").lock().await.unwrap();
     let slow = proxy.on(Matcher::scripts().containing("seat")).times(1).hold_requests();
     let mutex = keeper.mutex("seat");
-    let direct = tokio::spawn(async move { mutex.lock().await });
+    let direct = spawn(async move { mutex.lock().await });
     slow.fired().await;
     keeper.close().await;
     slow.release();
@@ -37,9 +37,9 @@ async fn closing_waits_for_attempts_on_their_way() {
     drop(keeper.mutex("warm").lock().await.unwrap());
     let slow = proxy.on(Matcher::scripts().containing("seat")).times(1).hold_replies();
     let mutex = keeper.mutex("seat");
-    let direct = tokio::spawn(async move { mutex.lock().await });
+    let direct = spawn(async move { mutex.lock().await });
     slow.fired().await;
-    let closing = tokio::spawn(async move { keeper.close().await });
+    let closing = spawn(async move { keeper.close().await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     slow.release();
     let report = soon("the close", closing).await.unwrap();
@@ -57,7 +57,7 @@ async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
     for _ in 0..10 {
         let keeper = Keeper::connect(&server.url()).await.unwrap();
         let mutex = keeper.mutex("seat");
-        let waiting = tokio::spawn(async move { mutex.lock().await });
+        let waiting = spawn(async move { mutex.lock().await });
         wait_until("the waiter's queue entry", Duration::from_secs(10), async || {
             other.inspect("seat").await.unwrap().waiting.len() == 1
         })
@@ -122,7 +122,7 @@ async fn close_within_keeps_its_limit_despite_a_queue_entry() {
     let held = other.fair_mutex("seat").lock().await.unwrap();
     let keeper = Keeper::connect(&server.url()).await.unwrap();
     let waiting = keeper.fair_mutex("seat").wait(Duration::from_secs(2));
-    let waiting = tokio::spawn(async move { waiting.lock().await.map(drop) });
+    let waiting = spawn(async move { waiting.lock().await.map(drop) });
     wait_until("the waiter's queue entry", Duration::from_secs(10), async || {
         other.inspect("seat").await.unwrap().waiting.len() == 1
     })
@@ -149,8 +149,8 @@ async fn closing_ends_calls_that_the_server_leaves_unanswered() {
     let election = keeper.election("scheduler");
     proxy.on(Matcher::any()).hold_requests();
     let sent = keeper.round_trips();
-    let extending = tokio::spawn(async move { guard.extend(Duration::from_secs(900)).await });
-    let asking = tokio::spawn(async move { election.leader().await });
+    let extending = spawn(async move { guard.extend(Duration::from_secs(900)).await });
+    let asking = spawn(async move { election.leader().await });
     wait_until("both requests", Duration::from_secs(10), async || {
         keeper.round_trips() >= sent + 2
     })

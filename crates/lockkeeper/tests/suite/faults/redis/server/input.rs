@@ -8,7 +8,7 @@ use lockkeeper_testkit::{RedisServer, assert_invalid, wait_until};
 use redis::cmd;
 
 use crate::fixture::scripts::{is_acquire, is_renewal, owners_and_numbers};
-use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon};
+use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
 
 in_both_layouts!(
     durations_that_are_no_lease_are_refused_before_anything_is_sent,
@@ -250,7 +250,7 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
         assert_eq!(bed.holder(name).await.as_deref(), Some(guard.owner()), "{name:?}");
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
         assert!(other.inspect(name).await.unwrap().is_held());
-        let waiting = tokio::spawn(async move { second.lock().await });
+        let waiting = spawn(async move { second.lock().await });
         // Lock key, token key, channel, the queue, its channel and the process channel.
         let keys = wait_until("a waiter", SOON, async || {
             let mut keys = bed.server().keys().await;

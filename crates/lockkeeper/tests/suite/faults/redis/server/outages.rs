@@ -10,7 +10,7 @@ use redis::cmd;
 use tokio::time::sleep;
 
 use crate::fixture::bed::{locking, traffic};
-use crate::fixture::{Bed, SOON, assert_unreachable, ends_on_time, in_both_layouts, soon};
+use crate::fixture::{Bed, SOON, assert_unreachable, ends_on_time, in_both_layouts, soon, spawn};
 
 in_both_layouts!(
     waits_end_on_time_with_a_dead_server,
@@ -372,7 +372,7 @@ async fn a_sleeping_server_costs_the_hold_and_reports_it(layout: Layout) {
     let guard = bed.mutex(&keeper, "asleep").lease(lease).lock().await.unwrap();
     let started = Instant::now();
     let mut connection = bed.server().connection().await;
-    let asleep = tokio::spawn(async move { cmd("DEBUG").arg("SLEEP").arg("1.6").exec_async(&mut connection).await });
+    let asleep = spawn(async move { cmd("DEBUG").arg("SLEEP").arg("1.6").exec_async(&mut connection).await });
     assert!(matches!(
         soon("the loss", guard.lost()).await,
         LossReason::RenewalFailed(_)
@@ -413,7 +413,7 @@ async fn a_restart_is_no_storm_of_connections() {
             let mutex = bed
                 .mutex(keeper, &format!("storm{}", number % 4))
                 .wait(Duration::from_secs(20));
-            tokio::spawn(async move {
+            spawn(async move {
                 for _ in 0..200 {
                     let guard = mutex.lock().await?;
                     sleep(Duration::from_millis(5)).await;

@@ -9,7 +9,7 @@ use redis::cmd;
 
 use crate::fixture::bed::{locking, traffic};
 use crate::fixture::scripts::{acquires, releases};
-use crate::fixture::{Bed, SOON, in_both_layouts, soon};
+use crate::fixture::{Bed, SOON, in_both_layouts, soon, spawn};
 
 in_both_layouts!(
     out_of_memory_refuses_acquires_and_nothing_else,
@@ -102,7 +102,7 @@ async fn passes_by_itself(bed: &Bed, keeper: &Keeper, held: MutexGuard, refusal:
     })
     .await;
     let renewals = traffic(bed.proxy(), "held").renewals;
-    let extending = tokio::spawn(async move { held.extend(Duration::from_secs(40)).await.map(|()| held) });
+    let extending = spawn(async move { held.extend(Duration::from_secs(40)).await.map(|()| held) });
     wait_until("two refused extensions", SOON, async || {
         traffic(bed.proxy(), "held").renewals >= renewals + 2
     })
@@ -163,7 +163,7 @@ async fn a_loading_server_is_waited_for() {
     configure(&bed, "key-load-delay", "400").await;
     let mut connection = bed.server().connection().await;
     let mut probe = bed.server().connection().await;
-    let reload = tokio::spawn(async move { cmd("DEBUG").arg("RELOAD").exec_async(&mut connection).await });
+    let reload = spawn(async move { cmd("DEBUG").arg("RELOAD").exec_async(&mut connection).await });
     wait_until("a loading server", SOON, async || {
         let reported = cmd("GET").arg("x").query_async::<Option<String>>(&mut probe).await;
         reported.is_err_and(|error| error.code() == Some("LOADING"))
@@ -234,7 +234,7 @@ async fn a_release_that_was_refused_is_repeated(layout: Layout) {
     let seen = bed.proxy().on(releases("dropped")).delay_requests(Duration::ZERO);
     configure(&bed, "min-replicas-to-write", "1").await;
     drop(dropped);
-    let unlocking = tokio::spawn(unlocked.unlock());
+    let unlocking = spawn(unlocked.unlock());
     seen.fired_times(2, Duration::from_secs(5)).await;
     configure(&bed, "min-replicas-to-write", "0").await;
     assert_eq!(soon("the release", unlocking).await.unwrap(), Ok(Unlocked::Freed));

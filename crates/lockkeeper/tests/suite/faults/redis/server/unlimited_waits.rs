@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Keeper, Lease};
 use lockkeeper_testkit::{Matcher, Proxy, RedisServer, real_time};
 
+use crate::fixture::spawn;
+
 const PATIENCE: Duration = Duration::from_secs(2);
 
 async fn impatient_keeper() -> (RedisServer, Proxy, Keeper) {
@@ -78,7 +80,7 @@ async fn a_try_asks_while_a_subscription_hangs() {
     let _held = other.mutex("seat").lock().await.unwrap();
     let hanging = proxy.on(Matcher::command("SUBSCRIBE")).black_hole();
     let waiting = keeper.mutex("seat");
-    let waiting = tokio::spawn(async move { waiting.lock().await.map(drop) });
+    let waiting = spawn(async move { waiting.lock().await.map(drop) });
     hanging.fired().await;
     let _hole = proxy.on(Matcher::any()).black_hole();
     // The queue reuses its last refusal for 100 ms.
