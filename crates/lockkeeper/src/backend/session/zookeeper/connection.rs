@@ -4,6 +4,7 @@
 //! long after their callers gave up. The client therefore runs the driver's task itself, and drops it in time.
 
 use std::cell::Cell;
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
@@ -15,17 +16,16 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, SetOnce};
+use tokio::sync::{Semaphore, SetOnce, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber;
 use tracing::subscriber::NoSubscriber;
-use zookeeper_client::{Client, Connector, Error as DriverError, MultiWriteError, SessionState};
+use zookeeper_client::{Client, Connector, Error as DriverError, EventType, MultiWriteError, SessionState};
 
 use super::error::{DriverResult, step_error};
 use super::liveness::SignOfLife;
 use super::tunnel::Tunnel;
-use super::watch::WatchedNodes;
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
 use crate::base::task;
@@ -125,6 +125,20 @@ pub(super) struct MemberTerms {
     pub(super) proof: Arc<SessionProof>,
     pub(super) clock: Arc<dyn Clock>,
 }
+
+/// What the watch of an entry's node has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum NodeWatch {
+    Requested,
+    Present,
+    Ended(Result<EventType, StepError>),
+}
+
+/// The nodes that a connection watches, by path.
+///
+/// A watch is shared, and stays until its node changes. Every entry is removed sooner or later, so cancelling the watch
+/// would only add a request to each hand-off.
+pub(super) type WatchedNodes = Mutex<HashMap<String, watch::Receiver<NodeWatch>>>;
 
 #[derive(Debug)]
 pub(super) struct ZooKeeperConnection {

@@ -1,7 +1,6 @@
 //! Watches entries and names. All watches end with their connection.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::select_all;
@@ -9,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use zookeeper_client::{AddWatchMode, EventType};
 
-use super::connection::ZooKeeperConnection;
+use super::connection::{NodeWatch, ZooKeeperConnection};
 use super::error::if_present;
 use super::read::revision_of;
 use super::tree::NodeTree;
@@ -19,20 +18,6 @@ use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::task;
 use crate::engine::StepError;
-
-/// What the watch of an entry's node has found.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum NodeWatch {
-    Requested,
-    Present,
-    Ended(Result<EventType, StepError>),
-}
-
-/// The nodes that a connection watches, by path.
-///
-/// A watch is shared, and stays until its node changes. Every entry is removed sooner or later, so cancelling the watch
-/// would only add a request to each hand-off.
-pub(super) type WatchedNodes = Mutex<HashMap<String, watch::Receiver<NodeWatch>>>;
 
 impl ZooKeeperConnection {
     /// Waits for any change below a name, after the revision `seen`.
