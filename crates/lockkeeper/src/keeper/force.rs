@@ -84,6 +84,14 @@ impl Keeper {
     fn end_all_holds(&self, name: Name) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move {
             let found = self.read_name(&name).await?;
+            if let Some(found) = found
+                .kind
+                .filter(|kind| !kind.has_holders() && !matches!(kind, ObjectKind::Other(_)))
+            {
+                // The mutex's step would report a semaphore or a latch only as a string.
+                let (name, wanted) = (name.to_string(), ObjectKind::Mutex);
+                return Err(Error::WrongKind { name, wanted, found });
+            }
             let target = self.target_of(&name, spec_of(&found, true))?;
             tracing::warn!(%name, kind = %target.spec.kind, "freeing an object by force");
             // The scripts release permits one by one. A session's holder that loses one permit releases its others
