@@ -382,23 +382,14 @@ async fn another_kind_of_key_on_a_majority_is_reported(bed: Bed) {
 async fn nodes_that_make_no_majority_are_refused() {
     let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
     let node = |index: usize| bed.proxies[index].url();
-    for nodes in [
-        vec![],
-        vec![node(0)],
-        vec![node(0), node(1)],
-        vec![node(0), node(1), node(1)],
+    for (nodes, fault) in [
+        (vec![], "odd number"),
+        (vec![node(0)], "odd number"),
+        (vec![node(0), node(1)], "odd number"),
+        (vec![node(0), node(1), node(1)], "the same node twice"),
     ] {
         let refused = Keeper::connect(&format!("quorum:{}", nodes.join(" "))).await;
-        assert!(
-            matches!(
-                refused,
-                Err(Error::Invalid {
-                    what: "configuration",
-                    ..
-                })
-            ),
-            "{refused:?}"
-        );
+        lockkeeper_testkit::assert_invalid(refused, fault);
     }
     let durable = [0, 1, 2].map(|index| node(index) + "?durable=true");
     let keeper = Keeper::connect(&format!("quorum:{}", durable.join(" "))).await.unwrap();
