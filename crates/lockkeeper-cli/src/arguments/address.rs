@@ -86,7 +86,9 @@ fn without_logins(url: &str) -> String {
 }
 
 fn without_parameters(url: &str) -> String {
-    with_parameters(url, |name| decoded(name).is_some_and(|name| name != SECRET_PARAMETER))
+    // Other clients take passwords as `pass` or `sentinel_password`. The URL is printed before it is refused.
+    let is_secret = |name: &str| name == SECRET_PARAMETER || name.contains("pass");
+    with_parameters(url, |name| decoded(name).is_some_and(|name| !is_secret(&name)))
 }
 
 /// Whether the URL sets a query parameter.

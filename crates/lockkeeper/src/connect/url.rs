@@ -127,6 +127,10 @@ impl UrlParameters {
         let unknown = || invalid(format!("unknown parameter; the known ones are {}", known.join(", ")));
         let mut parameters = Self(Vec::new());
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+            if name == "protocol" {
+                // URLs that are shared with the `redis` crate have it. Lockkeeper always uses RESP3.
+                continue;
+            }
             let name = *known.iter().find(|known| **known == name).ok_or_else(unknown)?;
             if parameters.get(name).is_some() {
                 return Err(invalid(format!("{name} is given twice")));

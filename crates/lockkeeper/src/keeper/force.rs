@@ -24,8 +24,9 @@ impl Keeper {
     /// Ends all holds of the object `name`, and wakes its waiters.
     ///
     /// Returns whether it was held. This works for every kind of object [with holders](ObjectKind::has_holders), and
-    /// also ends the cooldown of a job lock. On Redis, any string that is not a number counts as a mutex in the plain
-    /// layout, and is deleted. So [`inspect`](Self::inspect) a name that you are not sure of.
+    /// also ends the cooldown of a job lock. On Redis, one call releases at most 10,000 permits. There, any string that
+    /// is not a number and any expiring hash of counts look like a mutex, and are deleted. So
+    /// [`inspect`](Self::inspect) a name that you are not sure of.
     ///
     /// A holder [notices later](crate::guide::observing#releasing-by-force), at its deadline at the latest. Until then
     /// two holders may be active, and only the [fencing token](crate::Token) distinguishes them. This method is meant
@@ -84,11 +85,8 @@ impl Keeper {
     fn end_all_holds(&self, name: Name) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move {
             let found = self.read_name(&name).await?;
-            if let Some(found) = found
-                .kind
-                .filter(|kind| !kind.has_holders() && !matches!(kind, ObjectKind::Other(_)))
-            {
-                // The mutex's step would report a semaphore or a latch only as a string.
+            if let Some(found) = found.kind.filter(|kind| !kind.has_holders()) {
+                // The mutex's step would delete any hash that expires.
                 let (name, wanted) = (name.to_string(), ObjectKind::Mutex);
                 return Err(Error::WrongKind { name, wanted, found });
             }

@@ -190,6 +190,7 @@ fn checked(guard: Arc<GuardInner>, options: &Options) -> Result<Arc<GuardInner>,
     if let HoldState::Lost(reason) = guard.state() {
         return Err(Error::Lost(reason));
     }
+    guard.check_not_converting()?;
     let (outer, inner) = (guard.hold.spec().terms.lease, options.lease);
     if outer.is_renewed() || (!inner.is_renewed() && inner.duration() <= outer.duration()) {
         return Ok(guard);

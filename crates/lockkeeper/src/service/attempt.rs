@@ -139,7 +139,7 @@ impl Attempt {
             permits: spec.permits,
             total_permits: spec.total_permits,
             period: whole_milliseconds(spec.period),
-            yields: request.budget != Budget::Try,
+            yields: request.budget != Budget::Try && request.polling.is_none_or(|polling| polling.limit() != Some(1)),
             candidate: spec.candidate.clone(),
             ..Acquire::new(target, &owner, spec.terms.milliseconds.saturating_add(extra_ms))
         };

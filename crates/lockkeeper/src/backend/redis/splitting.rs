@@ -112,6 +112,10 @@ fn indices_by_slot(slots: impl Iterator<Item = u16>) -> BTreeMap<u16, Vec<usize>
 
 /// Acquires all names or none.
 async fn acquire(call: SplitCall<'_>, step: &Acquire, limit: Duration) -> Result<Answer, StepError> {
+    if step.requests.is_retired() {
+        // Its parts would be refused too, but their rollback would wait for a silent shard again.
+        return Err(StepError::none(Cause::Revoked));
+    }
     let mut parts = split(&step.target);
     // A quarter of the time is reserved for the rollback, in case a shard never replies.
     let until = call.until - limit / 4;

@@ -4,7 +4,7 @@
 //! server without a holder.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
 use super::{GuardInner, WaitQueue};
@@ -40,15 +40,24 @@ impl GuardInner {
         if let HoldState::Lost(reason) = self.state() {
             return Err(Error::Lost(reason));
         }
+        let hold = &self.hold;
+        let keep_reading = || {
+            hold.is_converting.store(false, Ordering::Release);
+            // A renewal during the conversion may have taken the hold off the schedule.
+            to.core.renewal.remove(hold);
+            to.core.renewal.add(hold);
+        };
+        hold.is_converting.store(true, Ordering::Release);
+        // Either this sees a guard that re-enters right now, or `check_not_converting` sees the conversion.
+        fence(Ordering::SeqCst);
         if Arc::strong_count(self) > 1 {
+            keep_reading();
             return Err(self.shared_error());
         }
-        let hold = &self.hold;
         let lose = |reason: LossReason| {
             hold.lose(reason.clone());
             Error::Lost(reason)
         };
-        hold.is_converting.store(true, Ordering::Release);
         let mut conversion = Conversion::new(self, to);
         let (effect, error) = match conversion.run().await {
             AttemptOutcome::Granted(grant) => {
@@ -70,12 +79,20 @@ impl GuardInner {
             hold.lose(LossReason::GoneOnServer);
         } else {
             conversion.is_resolved = true;
-            hold.is_converting.store(false, Ordering::Release);
-            // A renewal during the conversion may have taken the hold off the schedule.
-            to.core.renewal.remove(hold);
-            to.core.renewal.add(hold);
+            keep_reading();
         }
         Err(error)
+    }
+
+    /// Refuses re-entry during an upgrade, which would end the hold under the new guard.
+    pub(crate) fn check_not_converting(&self) -> Result<(), Error> {
+        fence(Ordering::SeqCst);
+        if self.hold.is_converting.load(Ordering::Acquire) {
+            let name = &self.queue.target.name;
+            let detail = format!("cannot re-enter \"{name}\" during its upgrade; wait for try_upgrade to return");
+            return Err(Error::invalid("call", detail));
+        }
+        Ok(())
     }
 
     fn shared_error(&self) -> Error {

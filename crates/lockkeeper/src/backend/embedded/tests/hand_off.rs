@@ -245,6 +245,26 @@ fn the_queue_yields_once_in_a_round() {
 }
 
 #[test]
+fn a_round_that_outlasts_the_yield_record_still_ends_with_a_yield() {
+    let scene = Scene::new();
+    let processes = [(); 30].map(|()| scene.process());
+    for process in &processes {
+        scene.wait(process);
+        scene.stage.pass(1);
+    }
+    for pair in processes.windows(2) {
+        // Extends the lease of the hand-off.
+        assert!(matches!(scene.wait(&pair[0]), Acquired::Granted { .. }));
+        scene.stage.pass(25_000);
+        scene.release(&pair[0], false);
+        scene.stage.pass(1);
+        scene.enqueue(&pair[0]);
+    }
+    scene.release(&processes[29], false);
+    assert_eq!(processes[0].messages().last(), Some(&retry_after(100)));
+}
+
+#[test]
 fn the_time_for_which_the_lock_was_free_earns_no_yield() {
     let scene = Scene::new();
     let [first, second, third] = [(); 3].map(|()| scene.process());
@@ -306,6 +326,8 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
             scene.release(&holder, false);
             scene.acquire(Acquire {
                 waiting: None,
+                // Its own refusals during a yield must not prolong the record.
+                polls_for: 300,
                 ..scene.ask(&holder)
             })
         };

@@ -88,7 +88,10 @@ pub(crate) fn acquire(
         if let Some(entry) = entry {
             hand_off::enqueue(store, target, entry);
         }
-        yielding::record_poll(store, step);
+        // Otherwise a lone process would keep yielding to itself.
+        if holder == HeldBy::Other {
+            yielding::record_poll(store, step);
+        }
         return Ok(Acquired::Busy(refusal));
     }
     let granted = grant(store, step, holder == HeldBy::Caller)?;

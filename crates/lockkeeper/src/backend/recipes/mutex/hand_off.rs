@@ -32,6 +32,8 @@ pub(super) fn enqueue(store: &mut Store<'_>, target: &Target, entry: String) {
     if store.check_kind(target.queue_key(), "zset").is_ok() {
         store.add_score(target.queue_key(), entry, signed(store.now.server_time), i64::min);
         store.extend(target.queue_key(), QUEUE_TTL);
+        // A round of the queue may take longer than the yield record's TTL.
+        store.extend(target.yield_key(), QUEUE_TTL);
     }
 }
 

@@ -22,7 +22,7 @@
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     9 commands when granted (11 if KEYS[3] exists), 6 when busy (2 more if the lock has no expiry), each
+-- Cost     9 commands when granted (11 if KEYS[3] exists), 7 when busy (2 more if the lock has no expiry), each
 --          O(log(waiters)).
 local function check(owner)
   local refusal, is_holder = check_yield(KEYS[5], '1', '0', check_mutex(owner))
@@ -31,6 +31,8 @@ local function check(owner)
     local added = pcall('ZADD', KEYS[4], 'LT', integer(now), ARGV[7])
     if type(added) == 'number' then
       call('PEXPIRE', KEYS[4], '${QUEUE_TTL}')
+      -- A round of the queue may take longer than the yield record's TTL.
+      pcall('PEXPIRE', KEYS[5], '${QUEUE_TTL}')
     elseif string.find(added.err, 'READONLY', 1, true) then
       -- This server became a replica, so the queue is elsewhere. After other errors the caller has no entry.
       return added

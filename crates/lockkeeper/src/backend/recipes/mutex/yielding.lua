@@ -18,11 +18,11 @@ local function yield_left(key)
 end
 
 -- Takes and returns the results of `check` in `grant`. Refuses a free lock during a yield if the caller `yields`, and
--- records that a refused caller polls for `ttl` milliseconds.
+-- records that a caller who met a holder polls for `ttl` milliseconds.
 local function check_yield(key, yields, ttl, refusal, is_holder)
   if not refusal and not is_holder and yields == '1' then
     local left = yield_left(key)
-    refusal = left and {1, now, left}
+    return left and {1, now, left}
   end
   if refusal and refusal[1] == 1 and ttl ~= '0' then
     local ends, polled = read_yield(key)

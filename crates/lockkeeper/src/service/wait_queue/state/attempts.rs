@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::QueueState;
 use super::next::{DispatcherPause, LastRefusal};
 use crate::base::clock::Moment;
-use crate::engine::{Busy, Cause, Notice, Seen, StepError};
+use crate::engine::{Busy, Cause, MAX_YIELD_US, Notice, Seen, StepError};
 use crate::error::Error;
 use crate::service::Settings;
 use crate::service::attempt::{Attempt, Budget, Grant, Request};
@@ -78,6 +78,9 @@ impl QueueState {
         }
         if let Some(polling) = head.request.polling {
             let pause = polling.pause_after(head.attempts.load(Ordering::Relaxed));
+            // The refusal may be only a yield, after which the lock is free.
+            let yield_left = busy.time_left.filter(|left| *left <= MAX_YIELD_US / 1_000);
+            let pause = yield_left.map_or(pause, |left| pause.min(Duration::from_millis(left + 1)));
             self.dispatcher.pause = Some(DispatcherPause::until(now.plus(pause)));
         } else if let (Some(_), Some(channel)) = (seen, self.wanted_channel()) {
             let until = now.plus(recheck_after(settings, self.target.spec, busy, channel.is_live()));

@@ -212,6 +212,36 @@ async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
     free(&bed, "crossing").await;
 }
 
+/// The upgrade ends the read hold, so no other guard may join that hold meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scope_does_not_re_enter_a_hold_during_its_upgrade() {
+    let bed = bed();
+    let lock = warm(bed.behind_proxy().await).await.rwlock("joining");
+    let scope = Scope::new();
+    let reader = scope.read(&lock).await.unwrap();
+    let answers = bed.proxy().on(conversions(is_upgrade)).nth(1).hold_replies();
+    let upgrading = spawn(reader.try_upgrade());
+    answers.fired().await;
+    let refused = scope.read(&lock).await.unwrap_err();
+    assert!(refused.to_string().contains("during its upgrade"), "{refused}");
+    answers.release();
+    let writer = soon("the upgrade", upgrading).await.unwrap().unwrap();
+    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forced_unlock_spares_an_expiring_hash_of_the_application() {
+    let bed = bed();
+    let _: i64 = bed
+        .server()
+        .query(cmd("HSET").arg("session").arg("user").arg("bob"))
+        .await;
+    let _: i64 = bed.server().query(cmd("EXPIRE").arg("session").arg(3600)).await;
+    let refused = bed.behind_proxy().await.force_unlock("session").await.unwrap_err();
+    assert!(matches!(refused, Error::WrongKind { .. }), "{refused}");
+    assert!(bed.server().keys().await.iter().any(|key| key == "session"));
+}
+
 /// The last release stops the renewal, however often the caller re-entered. From redisson/redisson#7272.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_renewed_after_the_last_release() {
