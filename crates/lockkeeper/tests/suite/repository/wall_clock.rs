@@ -40,14 +40,13 @@ fn the_library_reads_no_wall_clock() {
     checks.sort();
     // No deadline depends on any of these.
     let mut allowed = [
-        // etcd reports no time, so the clients expire records, and a cooldown after an election.
+        // etcd reports no time, so the clients expire records, and a cooldown after an election. A user
+        // of ZooKeeper who may only read is shown an estimate of a cooldown.
         "backend/session/record.rs",
         // The embedded engine seeds its server time.
         "backend/embedded/mod.rs",
         // The doctor only reports the offset from the server's clock.
         "backend/redis/diagnosis/facts.rs",
-        // A user who may only read is shown an estimate of a cooldown.
-        "backend/session/zookeeper/read.rs",
     ];
     allowed.sort_unstable();
     assert_eq!(checks.len(), allowed.len(), "{checks:?}");

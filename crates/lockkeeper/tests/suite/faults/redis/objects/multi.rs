@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Layout, MultiMutex, Unlocked};
-use lockkeeper_testkit::proxy::Request;
 use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 
 use crate::fixture::bed::token_key;
+use crate::fixture::scripts::is_several;
 use crate::fixture::{Bed, SOON, soon, spawn};
 
 const NAMES: [&str; 3] = ["several:a", "several:b", "several:c"];
@@ -16,10 +16,8 @@ fn several(keeper: &Keeper) -> MultiMutex {
     keeper.multi_mutex(NAMES)
 }
 
-/// Matches the acquire request: the only one with six keys per name.
 fn acquires() -> Matcher {
-    let is_acquire = |request: &Request| request.argument(1) == (6 * NAMES.len()).to_string();
-    Matcher::scripts().containing(NAMES[0]).when(is_acquire)
+    Matcher::scripts().containing(NAMES[0]).when(is_several)
 }
 
 /// A keeper behind the proxy, with the scripts loaded.

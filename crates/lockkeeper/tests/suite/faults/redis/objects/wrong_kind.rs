@@ -21,8 +21,6 @@ fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
         vec!["SADD", "K", "a"],
         vec!["ZADD", "K", "1", "a"],
         vec!["XADD", "K", "1-1", "f", "v"],
-        vec!["HSET", "K", "colour", "red"],
-        vec!["HSET", "K", "shirts", "5", "shoes", "7"],
         vec!["HSET", "K", "mode", "read", "uuid:1", "1"],
         vec!["HSET", "K", "mode", "write", "uuid:1:write", "1"],
     ];
@@ -37,7 +35,14 @@ fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
 async fn a_key_of_another_kind_is_refused_and_kept(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.cold().await;
-    for (maker, expires) in makers(layout).iter().flat_map(|maker| [(maker, true), (maker, false)]) {
+    let makers = makers(layout);
+    // With an expiry, a hash without a mode may count as a held lock, so these have none.
+    let hashes = [
+        vec!["HSET", "K", "colour", "red"],
+        vec!["HSET", "K", "shirts", "5", "shoes", "7"],
+    ];
+    let keys = makers.iter().flat_map(|maker| [(maker, true), (maker, false)]);
+    for (maker, expires) in keys.chain(hashes.iter().map(|maker| (maker, false))) {
         let _: redis::Value = bed.ask(cmd(maker[0]).arg(&maker[1..])).await;
         if expires {
             let _: () = bed.ask(cmd("PEXPIRE").arg("K").arg("60000")).await;

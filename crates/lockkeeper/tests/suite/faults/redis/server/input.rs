@@ -251,11 +251,13 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
         assert!(other.inspect(name).await.unwrap().is_held());
         let waiting = spawn(async move { second.lock().await });
-        // Lock key, token key, channel, the queue, its channel and the process channel.
+        // The lock, its token and its channel. Also the queue and the process channel, or in the plain layout the
+        // record of a waiter.
+        let expected = if layout == Layout::Plain { 4 } else { 5 };
         let keys = wait_until("a waiter", SOON, async || {
             let mut keys = bed.server().keys().await;
             keys.extend(bed.server().pubsub_channels().await);
-            if keys.len() == 6 { Ok(keys) } else { Err(keys) }
+            if keys.len() == expected { Ok(keys) } else { Err(keys) }
         })
         .await;
         let mut found = BTreeSet::new();

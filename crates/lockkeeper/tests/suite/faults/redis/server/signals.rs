@@ -414,7 +414,8 @@ async fn polling_makes_no_signal_traffic(layout: Layout) {
     let (holder, waiter) = (bed.direct().await, bed.behind_proxy().await);
     let polling = Polling::every(Duration::from_millis(5));
     for _ in 0..10 {
-        let guard = bed.mutex(&holder, "polled").lock().await.unwrap();
+        // The holder polls too. It would otherwise subscribe when the mutex yields.
+        let guard = bed.mutex(&holder, "polled").polling(polling).lock().await.unwrap();
         let checks = traffic(bed.proxy(), "polled").acquires;
         let waiting = locking(&bed.mutex(&waiter, "polled").polling(polling));
         wait_until("three attempts", SOON, async || {
