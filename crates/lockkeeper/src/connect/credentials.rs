@@ -1,7 +1,7 @@
 //! Credentials that change, and the thread that runs the user's function for them.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, io, thread};
 
@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::base::task;
+use crate::base::{lock, task};
 use crate::engine::StepError;
 
 /// How many calls may be queued for a thread that the user's function blocks.
@@ -91,14 +91,14 @@ impl CredentialsSource {
         let result = result.unwrap_or_else(|_| Err(format!("timed out after {limit:?}")));
         let credentials = result.map_err(|why| StepError::not_sent(format!("the credentials function {why}")))?;
         if let Some(user) = &credentials.user {
-            self.state().users.insert(server.to_owned(), user.clone());
+            lock(&self.state).users.insert(server.to_owned(), user.clone());
         }
         Ok(credentials)
     }
 
     /// The users of the latest credentials, whom a server may name in an error.
     pub(crate) fn users(&self) -> Vec<String> {
-        self.state().users.values().cloned().collect()
+        lock(&self.state).users.values().cloned().collect()
     }
 
     async fn call(&self, server: String) -> Result<Credentials, String> {
@@ -118,14 +118,10 @@ impl CredentialsSource {
     }
 
     fn queue(&self) -> io::Result<CredentialsQueue> {
-        match &mut self.state().queue {
+        match &mut lock(&self.state).queue {
             Some(queue) => Ok(queue.clone()),
             none => Ok(none.insert(start_thread()?).clone()),
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, CredentialsState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

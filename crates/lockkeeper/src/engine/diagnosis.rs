@@ -19,17 +19,22 @@ pub struct Diagnosis {
 }
 
 impl Diagnosis {
+    /// A diagnosis without trials.
+    pub(crate) fn new(server: String, version: String, guarantee: Option<Guarantee>, findings: Findings) -> Self {
+        Self {
+            server,
+            version,
+            guarantee,
+            findings: findings.0,
+            trials: Vec::new(),
+        }
+    }
+
     /// The diagnosis of a server that could not be queried. `explain` adds the finding for `error`.
     pub(crate) fn failed(server: String, error: &str, explain: fn(&str, &mut Findings)) -> Self {
         let mut out = Findings::default();
         explain(error, &mut out);
-        Self {
-            server,
-            version: "unknown".to_owned(),
-            guarantee: None,
-            findings: out.0,
-            trials: Vec::new(),
-        }
+        Self::new(server, "unknown".to_owned(), None, out)
     }
 
     /// Returns the highest severity among the findings.

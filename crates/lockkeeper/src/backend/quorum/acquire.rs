@@ -44,10 +44,7 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
             // `in_flight` stays unanswered, so the release will be repeated until every node is clean.
             return Ok(match step.target.spec.member {
                 Some(_) => Acquired::GrantedAll { tokens: tokens.into() },
-                None => Acquired::Granted {
-                    first_token: tokens[0],
-                    block: 1,
-                },
+                None => Acquired::granted(tokens[0], 1),
             });
         }
         Ok(FirstRound { grants, refusals }) => {

@@ -5,10 +5,11 @@
 //! random, to keep clients out of step, and grows, so that a long wait costs few requests.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::base::clock::Moment;
+use crate::base::lock;
 use crate::base::name::Name;
 
 /// Upper bound of the first pause.
@@ -36,14 +37,10 @@ struct RefusalStreak {
 }
 
 impl ContentionBackoff {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, RefusalStreak>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Counts a refusal and returns the pause before the next attempt. `is_split` means that a minority granted.
     pub(super) fn next_pause_ms(&self, name: &Name, is_split: bool, now: Moment) -> u64 {
         let is_recent = |streak: &RefusalStreak| streak.last.is_some_and(|last| now.since(last) < RESET_AFTER);
-        let mut names = self.lock();
+        let mut names = lock(&self.0);
         if names.len() >= MIN_SWEEP_SIZE {
             names.retain(|_, streak| is_recent(streak));
         }
@@ -61,7 +58,7 @@ impl ContentionBackoff {
 
     /// Forgets the refusals of a name after a grant.
     pub(super) fn reset(&self, name: &Name) {
-        self.lock().remove(name.as_str());
+        lock(&self.0).remove(name.as_str());
     }
 }
 

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -98,7 +99,9 @@ impl QuorumEngine {
             longest_lease_ms: AtomicU64::new(0),
             has_tried_connecting: AtomicBool::new(false),
         });
-        let signals = signals::start(&quorum);
+        let weak = Arc::downgrade(&quorum);
+        let relay = move |channel| signals::relay(weak.clone(), channel).boxed();
+        let signals = SignalTable::with_tasks(&quorum.keeper, relay);
         Arc::new(Self { quorum, signals })
     }
 }
@@ -253,11 +256,8 @@ impl Engine for QuorumEngine {
         let mut at: ScanPosition = cursor.position();
         Box::pin(async move {
             let Quorum { nodes, majority, .. } = &*self.quorum;
-            let (names, next) = match nodes[at.server]
-                .engine
-                .list(Cursor::at(at.clone()), pattern, limit)
-                .await
-            {
+            let page = nodes[at.server].engine.list(Cursor::at(at.clone()), pattern, limit);
+            let (names, next) = match page.await {
                 Err(error) if error.is_unanswered() && at.skipped + 1 < *majority => {
                     at.skipped += 1;
                     (Vec::new(), None)

@@ -6,10 +6,11 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use tokio::sync::Notify;
 
+use crate::base::lock;
 use crate::base::owner::Owner;
 use crate::engine::InFlightRequests;
 
@@ -161,13 +162,9 @@ struct OwnerTable {
 }
 
 impl OwnerStates {
-    fn lock(&self) -> MutexGuard<'_, OwnerTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the state of an owner id, and creates it if necessary. It is not swept while `requests` lives.
     pub(super) fn track(&self, owner: &Owner, requests: &Arc<InFlightRequests>, nodes: usize) -> Arc<OwnerState> {
-        let mut table = self.lock();
+        let mut table = lock(&self.0);
         if let Some(state) = table.states.get(owner) {
             return Arc::clone(state);
         }
@@ -182,12 +179,12 @@ impl OwnerStates {
 
     /// The state of a tracked owner id. An untracked one may have a record on any node.
     pub(super) fn get(&self, owner: &Owner) -> Option<Arc<OwnerState>> {
-        self.lock().states.get(owner).cloned()
+        lock(&self.0).states.get(owner).cloned()
     }
 
     /// Stops tracking an owner id for which all nodes are clean.
     pub(super) fn remove(&self, owner: &Owner) {
-        self.lock().states.remove(owner);
+        lock(&self.0).states.remove(owner);
     }
 }
 
@@ -240,7 +237,7 @@ mod tests {
             let owner = Owner::from_text(&format!("gone:{number}"));
             owners.track(&owner, &Arc::new(InFlightRequests::new()), 3);
         }
-        let size = owners.lock().states.len();
+        let size = lock(&owners.0).states.len();
         assert!(size <= 2 * MIN_SWEEP_SIZE, "{size}");
         assert!(owners.get(&Owner::from_text("kept:1")).is_some());
     }

@@ -11,18 +11,13 @@ use futures_util::future::select_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::Quorum;
-use crate::engine::{Channel, SignalTable, Subscription};
+use crate::engine::{Channel, Subscription};
 
 /// How long the first signal of a release waits for those of a majority. An earlier attempt would be refused.
 const MAJORITY_SIGNAL_WAIT: Duration = Duration::from_millis(2);
 
 /// For this long after a relayed signal, one signal from each remaining node counts as the same release.
 const SIGNAL_DEDUP_WINDOW: Duration = Duration::from_millis(20);
-
-pub(super) fn start(quorum: &Arc<Quorum>) -> Arc<SignalTable> {
-    let weak = Arc::downgrade(quorum);
-    SignalTable::with_tasks(&quorum.keeper, move |channel| relay(weak.clone(), channel).boxed())
-}
 
 /// The subscription to a channel on one node.
 struct NodeSubscription {
@@ -49,7 +44,7 @@ impl NodeSubscription {
 }
 
 /// Relays the nodes' signals to `channel` until the task is aborted.
-async fn relay(quorum: Weak<Quorum>, channel: Arc<Channel>) {
+pub(super) async fn relay(quorum: Weak<Quorum>, channel: Arc<Channel>) {
     let Some(quorum) = quorum.upgrade() else { return };
     let nodes = quorum.nodes.iter().map(|node| NodeSubscription {
         subscription: node.engine.listen(channel.name()),

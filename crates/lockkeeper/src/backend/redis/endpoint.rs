@@ -1,15 +1,13 @@
 //! One host and port of a server, and the driver's connection to it.
 
-use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, ConnectionAddr, PushInfo, RedisResult, cmd};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::sync::Notify;
+use tokio::sync::SetOnce;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
@@ -21,37 +19,14 @@ use crate::engine::StepError;
 /// The address of a server. A failover retires the endpoint of the old master.
 pub(super) struct Endpoint {
     pub(super) config: RedisConfig,
-    is_retired: AtomicBool,
-    retirement: Notify,
+    /// Set once another server has become the master. All requests that wait for a reply from this one then fail.
+    pub(super) retired: SetOnce<()>,
 }
 
 impl Endpoint {
     pub(super) fn new(config: RedisConfig) -> Arc<Self> {
-        Arc::new(Self {
-            config,
-            is_retired: AtomicBool::new(false),
-            retirement: Notify::new(),
-        })
-    }
-
-    /// Whether another server has become the master. The client then ignores replies from this one.
-    pub(super) fn is_retired(&self) -> bool {
-        self.is_retired.load(Ordering::Acquire)
-    }
-
-    /// Retires the endpoint, which fails all requests that wait for a reply from it.
-    pub(super) fn retire(&self) {
-        self.is_retired.store(true, Ordering::Release);
-        self.retirement.notify_waiters();
-    }
-
-    /// Waits until the endpoint is retired.
-    pub(super) async fn retired(&self) {
-        // The future receives `notify_waiters` from its creation on, even before it is polled.
-        let retirement = self.retirement.notified();
-        if !self.is_retired() {
-            retirement.await;
-        }
+        let retired = SetOnce::new();
+        Arc::new(Self { config, retired })
     }
 }
 
@@ -60,23 +35,9 @@ pub(super) type PushHandler = Box<dyn Fn(PushInfo) + Send + Sync>;
 
 /// A connection of the driver. Dropping it closes the socket, even if requests are unanswered or unsent.
 pub(super) struct DriverConnection {
-    connection: MultiplexedConnection,
+    pub(super) multiplexed: MultiplexedConnection,
     /// `None` if the driver has opened the stream, and ends its task by itself.
     task: Option<AbortHandle>,
-}
-
-impl Deref for DriverConnection {
-    type Target = MultiplexedConnection;
-
-    fn deref(&self) -> &MultiplexedConnection {
-        &self.connection
-    }
-}
-
-impl DerefMut for DriverConnection {
-    fn deref_mut(&mut self) -> &mut MultiplexedConnection {
-        &mut self.connection
-    }
 }
 
 impl Drop for DriverConnection {
@@ -138,10 +99,10 @@ async fn open(
     settings: AsyncConnectionConfig,
 ) -> RedisResult<DriverConnection> {
     let stream = address.open(target.options.tls.as_ref()).await?;
-    let (connection, task) =
+    let (multiplexed, task) =
         MultiplexedConnection::new_with_config(&target.driver_settings(), stream, settings).await?;
     let task = Some(tokio::spawn(task.boxed()).abort_handle());
-    Ok(DriverConnection { connection, task })
+    Ok(DriverConnection { multiplexed, task })
 }
 
 /// Whether the server replies to `PING`, but closes the same connection at `HELLO`, as twemproxy does.
@@ -161,6 +122,9 @@ async fn closes_at_hello(target: &RedisConfig, address: &HostAddress) -> bool {
 /// Connects to a Unix socket, or with the certificates in a user's `redis::Client`, which only the driver can read.
 async fn open_by_driver(target: &RedisConfig, settings: &AsyncConnectionConfig) -> RedisResult<DriverConnection> {
     let client = Client::open(target.info.clone().set_redis_settings(target.driver_settings()))?;
-    let connection = client.get_multiplexed_async_connection_with_config(settings).await?;
-    Ok(DriverConnection { connection, task: None })
+    let multiplexed = client.get_multiplexed_async_connection_with_config(settings).await?;
+    Ok(DriverConnection {
+        multiplexed,
+        task: None,
+    })
 }

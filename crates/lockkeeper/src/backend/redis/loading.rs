@@ -14,7 +14,6 @@ use super::connection::quarantine::QUARANTINE_SCRIPT;
 use super::connection::sharding::PROBE;
 use super::connection::{Connection, admin};
 use super::inspect::INSPECT;
-use super::replicas::replicas;
 use super::reply::text;
 use crate::backend::recipes::calls::RENEW;
 use crate::backend::recipes::calls_of;
@@ -102,7 +101,7 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
             match admin::connect(node.clone()).await {
                 Ok(master) => {
                     results.push((master.endpoint.config.server(), load_into(&master).await));
-                    for replica in replicas(&master).await {
+                    for replica in admin::replicas(&master).await {
                         let server = replica.server();
                         results.push((server, async { load_into(&admin::connect(replica).await?).await }.await));
                     }

@@ -30,7 +30,6 @@ mod process;
 mod reconnecting;
 mod refusal;
 mod renewal;
-mod replicas;
 pub(crate) mod reply;
 mod sentinel;
 mod server;
@@ -100,8 +99,9 @@ impl RedisEngine {
             updates: optimistic::Updates::new(&server, &keeper),
             server,
         });
-        if let Some(failovers) = engine.server.failovers() {
-            engine.server.watch(&keeper);
+        if let Some(sentinels) = engine.server.sentinels() {
+            sentinels.watch(&keeper);
+            let failovers = sentinels.failovers.subscribe();
             spawn(&keeper, reset_after_failovers(failovers, Arc::downgrade(&engine)));
         }
         engine
@@ -157,12 +157,12 @@ impl RedisEngine {
     pub(crate) async fn run(&self, lane: Lane, until: Instant) -> Result<Option<ServerRun>, StepError> {
         let chosen = self.choose(lane);
         chosen.as_ref().unwrap_or(&self.background).connection(until).await?;
-        self.known_run().transpose()
+        self.known_run()
     }
 
-    /// Returns the server's run as of the latest connection.
-    pub(crate) fn known_run(&self) -> Option<Result<ServerRun, StepError>> {
-        self.server.uptime.run()
+    /// Returns the server's run as of the latest connection, or `None` if there was none or restarts are not tracked.
+    pub(crate) fn known_run(&self) -> Result<Option<ServerRun>, StepError> {
+        self.server.uptime.run().transpose()
     }
 
     /// Refuses settings that ask one server for a promise about all keys, if the address stands for several.

@@ -65,6 +65,9 @@ pub(crate) const QUARANTINE: CommandGroup = CommandGroup {
     commands: &["info", "getex"],
 };
 
+/// The prefix of the one further key that a quorum needs: the channel on which it cleans up a refused attempt.
+pub(crate) const QUORUM_KEY_PREFIX: &str = "lockkeeper_quiet:{";
+
 /// The table row that only operators need. `SCAN` reveals all key names, regardless of the user's key patterns.
 pub(crate) const LISTING: &str = "listing names";
 

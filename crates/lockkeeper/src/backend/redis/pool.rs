@@ -1,13 +1,14 @@
 //! A pool of connections for commands that cannot share one, such as `WAIT` and `WATCH`.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::runtime::Handle;
 
 use super::connection::Connection;
 use super::server::Server;
 use crate::backend::keeper_ended;
+use crate::base::lock;
 use crate::base::task::run_on;
 use crate::engine::StepError;
 
@@ -32,19 +33,19 @@ impl Pool {
 
     /// Takes an idle connection. It may have broken without the client noticing.
     pub(super) fn take(&self) -> Option<Connection> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = lock(&self.idle);
         idle.retain(|connection| !connection.is_closed());
         idle.pop()
     }
 
     /// Closes the idle connections.
     pub(super) fn clear(&self) {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        lock(&self.idle).clear();
     }
 
     /// Returns a connection to the pool. It must have no request in flight.
     pub(super) fn put_back(&self, connection: Connection) {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = lock(&self.idle);
         if idle.len() < self.max_idle && !connection.is_closed() {
             idle.push(connection);
         }

@@ -9,6 +9,7 @@ use super::reply::{ScriptReply, Status, place};
 use super::steps::{check_confirmed, run_with, wait_command};
 use crate::backend::recipes::calls::{RenewalPart, Window};
 use crate::backend::recipes::calls_of;
+use crate::base::clock::Moment;
 use crate::engine::{Answer, Cause, Renew, Renewed, Reply, StepError};
 
 /// Limits how long one script blocks the server.
@@ -30,26 +31,40 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
     };
     let batches = batches(entries, sharding);
     let answers = join_all(batches.iter().map(|batch| renew_batch(connection, batch, until))).await;
-
-    // Deadlines count from the sending of the request. With several batches, the earliest one is safe for all.
     let now = connection.server.now();
-    let sent = answers.iter().flatten().map(|answer| answer.sent).min();
-    let server_time = answers.iter().flatten().map(|answer| answer.stamp).min();
-    let mut results: RenewalResults = vec![Ok(Renewed::Held); entries.len()];
-    for (batch, answer) in batches.iter().zip(answers) {
+    let indices = batches
+        .iter()
+        .map(|batch| batch.iter().map(|part| part.index).collect());
+    let estimate = connection.offset.server_time(now);
+    Ok(merge(entries.len(), indices.zip(answers), now, estimate))
+}
+
+/// Merges the answers of batches into one result for each of `entries`. A batch lists the entry of each of its parts.
+///
+/// Deadlines count from the sending of the request, so the earliest one is safe for all. The result is dated `sent` at
+/// the latest, and has `default_stamp` if no batch was answered.
+pub(super) fn merge(
+    entries: usize,
+    batches: impl Iterator<Item = (Vec<usize>, Result<Answer<RenewalResults>, StepError>)>,
+    mut sent: Moment,
+    default_stamp: u64,
+) -> Answer {
+    let (mut results, mut stamps) = (vec![Ok(Renewed::Held); entries], Vec::new());
+    for (batch, answer) in batches {
+        if let Ok(answer) = &answer {
+            sent = sent.min(answer.sent);
+            stamps.push(answer.stamp);
+        }
         let of_parts = answer.map_or_else(|error| vec![Err(error); batch.len()], |answer| answer.reply);
-        for (part, result) in batch.iter().zip(of_parts) {
-            // One lost member decides the whole entry, even if the renewal of another failed.
-            if result != Ok(Renewed::Held) && results[part.index] != Ok(Renewed::Gone) {
-                results[part.index] = result;
+        for (entry, result) in batch.into_iter().zip(of_parts) {
+            // One lost part makes the whole hold lost. Otherwise one error makes the whole renewal fail.
+            if result != Ok(Renewed::Held) && results[entry] != Ok(Renewed::Gone) {
+                results[entry] = result;
             }
         }
     }
-    Ok(Answer::new(
-        Reply::Renewed(results),
-        sent.unwrap_or(now),
-        server_time.unwrap_or_else(|| connection.offset.server_time(now)),
-    ))
+    let stamp = stamps.into_iter().min().unwrap_or(default_stamp);
+    Answer::new(Reply::Renewed(results), sent, stamp)
 }
 
 /// Parts with the same script, mode, lease and longest lease can share a batch, if they are on the same server.

@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -55,10 +54,11 @@ impl Server {
         }
     }
 
-    /// Starts watching for failovers, on the keeper's runtime.
-    pub(super) fn watch(&self, keeper: &Handle) {
-        if let Locator::Sentinels(sentinels) = &self.locator {
-            sentinels.watch(keeper);
+    /// Returns `None` for a fixed address.
+    pub(super) const fn sentinels(&self) -> Option<&Arc<Sentinels>> {
+        match &self.locator {
+            Locator::Fixed(_) => None,
+            Locator::Sentinels(sentinels) => Some(sentinels),
         }
     }
 
@@ -72,10 +72,7 @@ impl Server {
 
     /// Counts failovers. Returns `None` for a fixed address.
     pub(super) fn failovers(&self) -> Option<watch::Receiver<u64>> {
-        match &self.locator {
-            Locator::Fixed(_) => None,
-            Locator::Sentinels(sentinels) => Some(sentinels.failovers.subscribe()),
-        }
+        Some(self.sentinels()?.failovers.subscribe())
     }
 
     /// Waits for the next failover.

@@ -81,7 +81,7 @@ impl Subscriber {
                 tokio::select! {
                     _ = self.serve(&connection, &pushes, demotions) => {}
                     () = pushes.broken.notified() => {}
-                    () = connection.endpoint.retired() => {}
+                    () = connection.endpoint.retired.wait() => {}
                 }
                 if self.changes.is_closed() {
                     return;

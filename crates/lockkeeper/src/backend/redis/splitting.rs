@@ -14,14 +14,15 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::renewal;
 use super::slot::{slot_of, slot_of_target};
 use super::steps::open_for;
 use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Answer, Cause, Engine, Lane, Release, Released, Renew, Renewed, Reply, Step, StepError,
-    StepFuture, Target,
+    Acquire, Acquired, Answer, Cause, Engine, Lane, Release, Released, Renew, Reply, Step, StepError, StepFuture,
+    Target,
 };
 use crate::error::Refusal;
 
@@ -164,11 +165,8 @@ async fn acquire(call: SplitCall<'_>, step: &Acquire, limit: Duration) -> Result
         return result;
     }
     in_flight.answered();
-    Ok(Answer::new(
-        Reply::Acquired(Acquired::GrantedAll { tokens: tokens.into() }),
-        sent,
-        server_time,
-    ))
+    let granted = Acquired::GrantedAll { tokens: tokens.into() };
+    Ok(Answer::new(Reply::Acquired(granted), sent, server_time))
 }
 
 /// Renews entries in all of their slots concurrently.
@@ -178,37 +176,20 @@ async fn renew(call: SplitCall<'_>, entries: &[Renew]) -> Answer {
     for (index, entry) in entries.iter().enumerate() {
         parts.extend(split_by_slot(&entry.target).into_iter().map(|part| (index, part)));
     }
-    let batches = indices_by_slot(parts.iter().map(|(_, part)| part.slot));
-    let mut requests = Vec::new();
-    for batch in batches.values() {
-        let batch = batch.iter().map(|index| &parts[*index]).map(|(entry, part)| Renew {
+    let (mut batches, mut requests) = (Vec::new(), Vec::new());
+    for batch in indices_by_slot(parts.iter().map(|(_, part)| part.slot)).into_values() {
+        let batch = batch.iter().map(|index| &parts[*index]);
+        batches.push(batch.clone().map(|(entry, _)| *entry).collect());
+        let renewals = batch.map(|(entry, part)| Renew {
             target: Arc::clone(&part.target),
             ..entries[*entry].clone()
         });
-        requests.push(call.part(Step::Renew(batch.collect())));
+        requests.push(call.part(Step::Renew(renewals.collect())));
     }
-
-    let mut results = vec![Ok(Renewed::Held); entries.len()];
-    // Deadlines count from the earliest request.
-    let (mut sent, mut server_time) = (call.now(), None);
-    for (answer, batch) in join_all(requests).await.into_iter().zip(batches.values()) {
-        let renewed = match answer.and_then(Answer::of::<Vec<Renew>>) {
-            Ok(answer) => {
-                sent = sent.min(answer.sent);
-                server_time = Some(server_time.unwrap_or(u64::MAX).min(answer.stamp));
-                answer.reply
-            }
-            Err(error) => vec![Err(error); batch.len()],
-        };
-        for (index, result) in batch.iter().zip(renewed) {
-            // One lost part makes the whole hold lost. Otherwise one error makes the whole renewal fail.
-            let whole = &mut results[parts[*index].0];
-            if *whole != Ok(Renewed::Gone) && result != Ok(Renewed::Held) {
-                *whole = result;
-            }
-        }
-    }
-    Answer::new(Reply::Renewed(results), sent, server_time.unwrap_or(0))
+    let sent = call.now();
+    let answers = join_all(requests).await.into_iter();
+    let answers = answers.map(|answer| answer?.of::<Vec<Renew>>());
+    renewal::merge(entries.len(), batches.into_iter().zip(answers), sent, 0)
 }
 
 /// Releases the parts concurrently. The answer has the earliest server time, so it is final only if all releases are.

@@ -1,20 +1,21 @@
 //! Tracks a server's uptime, because a restarted server may have lost its locks.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use redis::Value;
 
 use super::reply::info_field;
 use crate::base::clock::Moment;
+use crate::base::lock;
 use crate::engine::StepError;
 
 /// One run of a server process, from its start to its exit.
 #[derive(Clone)]
 pub(crate) struct ServerRun {
-    id: Arc<str>,
+    pub(crate) id: Arc<str>,
     /// How many runs this client has seen, including this one.
-    number: u64,
+    pub(crate) number: u64,
     /// A lower bound of the uptime at `first_seen`.
     uptime: Duration,
     first_seen: Moment,
@@ -25,14 +26,6 @@ impl ServerRun {
     /// Returns a lower bound of the uptime.
     pub(crate) fn up_for(&self, now: Moment) -> Duration {
         self.uptime.saturating_add(now.since(self.first_seen))
-    }
-
-    pub(crate) fn id(&self) -> &Arc<str> {
-        &self.id
-    }
-
-    pub(crate) const fn number(&self) -> u64 {
-        self.number
     }
 }
 
@@ -45,7 +38,7 @@ pub(super) struct Uptime(Mutex<Option<Result<ServerRun, StepError>>>);
 impl Uptime {
     /// Returns the last known run, or `None` before the first connection.
     pub(super) fn run(&self) -> Option<Result<ServerRun, StepError>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 
     /// Records the reply to `INFO server`.
@@ -53,7 +46,7 @@ impl Uptime {
         let incomplete = || StepError::not_sent("INFO server has no run_id or no uptime_in_seconds");
         let reported = info.as_ref().map_err(StepError::clone);
         let reported = reported.and_then(|info| parse(info, now).ok_or_else(incomplete));
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.0);
         *known = Some(reported.map(|new| match known.take() {
             // The same process. Its new uptime is ignored, because its clock may have been changed.
             Some(Ok(old)) if old.id == new.id => ServerRun { last_seen: now, ..old },
@@ -103,7 +96,7 @@ mod tests {
         uptime.learn(&info("a", 100), at(5));
         uptime.learn(&info("a", 4_000), at(10));
         assert_eq!(up_for(&uptime, 20), 114);
-        assert_eq!(uptime.run().unwrap().unwrap().number(), 1);
+        assert_eq!(uptime.run().unwrap().unwrap().number, 1);
     }
 
     #[test]
@@ -119,7 +112,7 @@ mod tests {
         uptime.learn(&info("a", 100), at(5));
         uptime.learn(&info("b", 9_999), at(8));
         assert_eq!(up_for(&uptime, 8), 3);
-        assert_eq!(uptime.run().unwrap().unwrap().number(), 2);
+        assert_eq!(uptime.run().unwrap().unwrap().number, 2);
     }
 
     #[test]

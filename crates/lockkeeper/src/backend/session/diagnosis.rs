@@ -43,13 +43,9 @@ impl SessionEngine {
         }
         check_unity(&serving, &mut out);
         check_security(&self.config, &mut out);
-        let whole = Diagnosis {
-            server: format!("ensemble of {}", addresses.join(", ")),
-            version: format!("({summary})"),
-            guarantee: serving.first().map(|facts| guarantee(facts.guarantee_id, voters)),
-            findings: out.0,
-            trials: Vec::new(),
-        };
+        let server = format!("ensemble of {}", addresses.join(", "));
+        let guarantee = serving.first().map(|facts| guarantee(facts.guarantee_id, voters));
+        let whole = Diagnosis::new(server, format!("({summary})"), guarantee, out);
         let members = addresses.into_iter().zip(members).map(of_member);
         Ok([whole].into_iter().chain(members).collect())
     }
@@ -160,17 +156,12 @@ fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagn
         }
         None => "",
     };
-    Diagnosis {
-        server,
-        version: facts.version + role,
-        guarantee: Some(Guarantee {
-            deployment: "a member of the ensemble",
-            promise: "that of the ensemble",
-            ..guarantee(facts.guarantee_id, facts.voters)
-        }),
-        findings: facts.findings.0,
-        trials: Vec::new(),
-    }
+    let guarantee = Guarantee {
+        deployment: "a member of the ensemble",
+        promise: "that of the ensemble",
+        ..guarantee(facts.guarantee_id, facts.voters)
+    };
+    Diagnosis::new(server, facts.version + role, Some(guarantee), facts.findings)
 }
 
 fn report_leaderless(out: &mut Findings) {

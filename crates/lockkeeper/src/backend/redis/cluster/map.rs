@@ -3,15 +3,12 @@
 use redis::Value;
 
 use crate::backend::redis::RedisConfig;
-use crate::backend::redis::reply::{number, text};
+use crate::backend::redis::reply::{HostAndPort, number, text};
 use crate::backend::redis::slot::SLOTS;
 use crate::engine::{Cause, StepError};
 
-/// Host and port of a node.
-pub(super) type NodeAddress = (String, u16);
-
 /// First slot, last slot and their master.
-type SlotRange = (u16, u16, NodeAddress);
+type SlotRange = (u16, u16, HostAndPort);
 
 /// The slot ranges as one node reported them, in ascending order.
 #[derive(Default, PartialEq, Eq)]
@@ -33,12 +30,12 @@ impl SlotMap {
         (slot <= self.0[index].1).then_some(index)
     }
 
-    pub(super) fn master_of(&self, slot: u16) -> Option<&NodeAddress> {
+    pub(super) fn master_of(&self, slot: u16) -> Option<&HostAndPort> {
         Some(&self.0[self.range_of(slot)?].2)
     }
 
     /// The masters, sorted and without duplicates.
-    pub(super) fn masters(&self) -> Vec<NodeAddress> {
+    pub(super) fn masters(&self) -> Vec<HostAndPort> {
         let mut masters: Vec<_> = self.0.iter().map(|(.., master)| master.clone()).collect();
         masters.sort_unstable();
         masters.dedup();
@@ -51,7 +48,7 @@ impl SlotMap {
     }
 
     /// Assigns one slot to another master, splitting its range.
-    pub(super) fn move_slot(&mut self, slot: u16, to: NodeAddress) {
+    pub(super) fn move_slot(&mut self, slot: u16, to: HostAndPort) {
         if let Some(index) = self.range_of(slot) {
             let (first, last, master) = self.0.remove(index);
             self.0.extend((first < slot).then(|| (first, slot - 1, master.clone())));
@@ -80,9 +77,9 @@ pub(super) fn host_of(node: &RedisConfig) -> &str {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Redirect {
     /// The slot has a new master.
-    Moved { slot: u16, to: NodeAddress },
+    Moved { slot: u16, to: HostAndPort },
     /// The slot is migrating, and only this request is redirected.
-    Ask(NodeAddress),
+    Ask(HostAndPort),
 }
 
 impl Redirect {
@@ -106,7 +103,7 @@ impl Redirect {
 mod tests {
     use super::*;
 
-    fn at(port: u16) -> NodeAddress {
+    fn at(port: u16) -> HostAndPort {
         ("h".to_owned(), port)
     }
 

@@ -45,7 +45,8 @@ impl ClusterEngine {
     /// Creates an engine that reads the slot map from the `seeds` on first use.
     pub(crate) fn new(seeds: &[RedisConfig], clock: &Arc<dyn Clock>, keeper: &Handle) -> Arc<Self> {
         let shards = Shards::new(seeds, clock, keeper);
-        let signals = signals::start(&shards);
+        let weak = Arc::downgrade(&shards);
+        let signals = SignalTable::with_tasks(keeper, move |channel| Box::pin(signals::relay(weak.clone(), channel)));
         Arc::new(Self { shards, signals })
     }
 

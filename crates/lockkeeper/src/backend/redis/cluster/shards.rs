@@ -12,8 +12,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::map::{NodeAddress, Redirect, SlotMap, host_of};
+use super::map::{Redirect, SlotMap, host_of};
 use super::not_ready;
+use crate::backend::redis::reply::HostAndPort;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::Clock;
 use crate::base::task;
@@ -40,7 +41,7 @@ pub(super) struct Shards {
     pub(super) template: RedisConfig,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) keeper: Handle,
-    seeds: Vec<NodeAddress>,
+    seeds: Vec<HostAndPort>,
     /// Whether the cluster has sharded pub/sub. It is set before the first slot map.
     is_sharded: OnceLock<bool>,
     table: RwLock<RoutingTable>,
@@ -53,9 +54,9 @@ pub(super) struct Shards {
 /// How a request reaches its slot.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum SlotRoute {
-    Master(NodeAddress),
+    Master(HostAndPort),
     /// The slot is migrating to this node, so each request is preceded by `ASKING`.
-    Importing(NodeAddress),
+    Importing(HostAndPort),
 }
 
 #[derive(Default)]
@@ -71,18 +72,17 @@ struct RoutingTable {
 impl Shards {
     /// Starts without a slot map. The settings of the first seed apply to all masters.
     pub(super) fn new(seeds: &[RedisConfig], clock: &Arc<dyn Clock>, keeper: &Handle) -> Arc<Self> {
-        let template = seeds[0].clone();
         let engine = |seed: &RedisConfig| RedisEngine::new(seed.clone(), Arc::clone(clock), keeper.clone());
         let table = RoutingTable {
             seed_engines: seeds.iter().map(engine).collect(),
             ..RoutingTable::default()
         };
-        let seeds = seeds.iter().filter_map(RedisConfig::host_and_port);
+        let addresses = seeds.iter().filter_map(RedisConfig::host_and_port);
         let shards = Arc::new(Self {
-            template,
+            template: seeds[0].clone(),
             clock: Arc::clone(clock),
             keeper: keeper.clone(),
-            seeds: seeds.map(|(host, port)| (host.to_owned(), port)).collect(),
+            seeds: addresses.map(|(host, port)| (host.to_owned(), port)).collect(),
             is_sharded: OnceLock::new(),
             table: RwLock::new(table),
             generation: watch::Sender::new(0),
@@ -110,10 +110,8 @@ impl Shards {
                 }
             }
             // A refusal, such as that of a wrong password, explains more than a seed that is down.
-            errors
-                .into_iter()
-                .min_by_key(StepError::is_unanswered)
-                .map_or(Ok(()), Err)
+            let most_telling = errors.into_iter().min_by_key(StepError::is_unanswered);
+            most_telling.map_or(Ok(()), Err)
         })
     }
 
@@ -151,11 +149,11 @@ impl Shards {
         Some(self.master_at(address))
     }
 
-    pub(super) fn masters(&self) -> Vec<NodeAddress> {
+    pub(super) fn masters(&self) -> Vec<HostAndPort> {
         self.read().map.masters()
     }
 
-    pub(super) fn master_at(&self, address: NodeAddress) -> Arc<RedisEngine> {
+    pub(super) fn master_at(&self, address: HostAndPort) -> Arc<RedisEngine> {
         self.engine(SlotRoute::Master(address))
     }
 

@@ -3,23 +3,17 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use tokio::time::timeout;
 
 use super::shards::Shards;
 use crate::backend::redis::slot::slot_of;
-use crate::engine::{Channel, SignalTable};
+use crate::engine::Channel;
 
 /// How often a slot without a usable master is checked, unless the slot map changes first.
 const NO_MASTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) fn start(shards: &Arc<Shards>) -> Arc<SignalTable> {
-    let weak = Arc::downgrade(shards);
-    SignalTable::with_tasks(&shards.keeper, move |channel| relay(weak.clone(), channel).boxed())
-}
-
 /// Relays the signals of the slot's current master to `channel`.
-async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
+pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
     let slot = slot_of(channel.name());
     let current_master = || shards.upgrade()?.known_master(slot);
     while let Some(mut map_changes) = shards.upgrade().map(|shards| shards.changes()) {

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::Connection;
 use crate::backend::redis::config::RedisConfig;
 use crate::backend::redis::connecting_error;
+use crate::backend::redis::reply::{host_and_port, is_master};
 use crate::backend::redis::server::Server;
 use crate::base::clock::SystemClock;
 use crate::engine::trial_log::{DeleteKeys, TrialLog};
@@ -32,6 +33,16 @@ pub(in crate::backend::redis) async fn request(
 ) -> Result<Value, Error> {
     let reply = connection.request(command, Instant::now() + limit).await;
     reply.map_err(connecting_error)
+}
+
+/// Returns the replicas that `ROLE` reports. The list is empty if the request fails or the server is not a master.
+pub(in crate::backend::redis) async fn replicas(connection: &Connection) -> Vec<RedisConfig> {
+    let limit = connection.server.config.options.response_limit;
+    let role = request(connection, &cmd("ROLE"), limit).await.ok().filter(is_master);
+    let replicas = role.as_ref().and_then(|role| role.as_sequence()?.get(2)?.as_sequence());
+    let addresses = replicas.unwrap_or_default().iter().filter_map(host_and_port);
+    let master = &connection.endpoint.config;
+    addresses.map(|(host, port)| master.at(&host, port)).collect()
 }
 
 /// Records the keys of a script call for the clean-up after a trial.

@@ -7,7 +7,7 @@
 //! A step therefore has the same result with and without batching.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -22,6 +22,7 @@ use crate::backend::recipes::batch::batch_call;
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::script::ScriptCall;
 use crate::backend::redis::reply::{ScriptReply, Status, not_understood, number, place};
+use crate::base::lock;
 use crate::engine::{Acquired, Answer, Cause, Layout, MUTEX, PLAIN_MUTEX, Released, Reply, Step, StepError};
 use crate::error::{Effect, Refusal};
 
@@ -100,20 +101,13 @@ impl Batcher {
         }
     }
 
-    fn open(&self) -> MutexGuard<'_, Vec<OpenBatch>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Lets other tasks run until none of them joins the open batch of this kind.
     async fn stops_growing(&self, kind: BatchKind) {
         let mut last_len = None;
         loop {
             tokio::task::yield_now().await;
-            let len = self
-                .open()
-                .iter()
-                .find(|batch| batch.kind == kind)
-                .map(|batch| batch.members.len());
+            let is_ours = |batch: &&OpenBatch| batch.kind == kind;
+            let len = lock(&self.open).iter().find(is_ours).map(|batch| batch.members.len());
             if std::mem::replace(&mut last_len, len) == len {
                 return;
             }
@@ -179,7 +173,7 @@ impl<'a> BatchCandidate<'a> {
     /// Adds the member to the open batch of its kind, or starts one.
     fn join(&self, member: BatchMember) {
         let (batcher, kind) = (&self.connection.batcher, self.kind);
-        let mut open = batcher.open();
+        let mut open = lock(&batcher.open);
         let Some(index) = open.iter().position(|batch| batch.kind == kind) else {
             let ((task, full), mut members) = (oneshot::channel(), Vec::with_capacity(MAX_BATCH_LEN));
             members.push(member);
@@ -221,7 +215,7 @@ struct Collecting {
 impl Collecting {
     /// Closes the batch and returns its members, unless they have been taken.
     fn close(&mut self) -> Option<Vec<BatchMember>> {
-        let mut open = self.connection.batcher.open();
+        let mut open = lock(&self.connection.batcher.open);
         match self.full.try_recv() {
             Err(TryRecvError::Empty) => Some(open.extract_if(.., |batch| batch.kind == self.kind).next()?.members),
             full => full.ok(),
@@ -292,11 +286,8 @@ async fn send(
     let steps: Vec<_> = members.iter().map(|member| &member.step).collect();
     let ((script, command), sent) = (kind.call(&steps, window), connection.server.now());
     let (value, _) = connection.evaluate(script, &command, &Vec::new).await?;
-    let ScriptReply {
-        status,
-        server_time,
-        rest,
-    } = ScriptReply::parse(&value)?;
+    let reply = ScriptReply::parse(&value)?;
+    let server_time = reply.server_time;
     connection.offset.learn(server_time, sent, connection.server.now());
     let answer = |receivers| {
         let reply = match steps[0] {
@@ -305,8 +296,8 @@ async fn send(
         };
         Answer::new(reply, sent, server_time)
     };
-    let mut answers = vec![(status == Status::Done).then(|| answer(0)); steps.len()];
-    for exception in rest.chunks(2) {
+    let mut answers = vec![(reply.status == Status::Done).then(|| answer(0)); steps.len()];
+    for exception in reply.rest.chunks(2) {
         let [index, receivers @ Value::Int(_)] = exception else {
             return Err(not_understood());
         };

@@ -32,7 +32,7 @@ impl Connection {
             let endpoint = server.endpoint().await?;
             let mut connection = tokio::select! {
                 biased;
-                () = endpoint.retired() => Err(StepError::not_sent(MASTER_CHANGED)),
+                () = endpoint.retired.wait() => Err(StepError::not_sent(MASTER_CHANGED)),
                 error = plain_text_port(&endpoint.config, limit / 2) => Err(error),
                 result = Self::handshake(server, &config, &endpoint, on_push) => result,
             }?;
@@ -63,12 +63,8 @@ impl Connection {
             }
             on_push(push);
         };
-        let mut driver = connect(
-            &endpoint.config.with_login(&config.options.login),
-            config,
-            Box::new(on_push),
-        )
-        .await?;
+        let target = endpoint.config.with_login(&config.options.login);
+        let mut driver = connect(&target, config, Box::new(on_push)).await?;
 
         let mut commands = redis::pipe();
         commands.cmd("HELLO").arg(3);
@@ -79,7 +75,10 @@ impl Connection {
         }
         server.count_request();
         let sent = server.now();
-        let replies = driver.send_packed_commands(&commands, 0, commands.len()).await;
+        let replies = driver
+            .multiplexed
+            .send_packed_commands(&commands, 0, commands.len())
+            .await;
         let received = server.now();
         let replies = replies.map_err(|error| not_connected(config, &error))?;
         let server_time = check_replies(server, &replies).map_err(StepError::none)?;

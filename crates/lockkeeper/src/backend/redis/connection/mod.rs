@@ -68,7 +68,7 @@ impl Connection {
 
     /// Whether the connection broke, lost its runtime, or leads to a former master.
     pub(super) fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::Acquire) || self.endpoint.is_retired()
+        self.closed.load(Ordering::Acquire) || self.endpoint.retired.initialized()
     }
 
     /// Marks the connection as closed, so that its owner replaces it.
@@ -112,16 +112,11 @@ impl Connection {
                 }
             }
             // `SCRIPT` is withheld, a proxy sends it to another server, or the cache is flushed again and again.
-            let result = self
-                .send(&script.whole_call(command, config.sharded), follow_ups())
-                .await;
-            result.map_err(|error| {
-                if is_script_missing(&error) {
-                    not_loaded(script)
-                } else {
-                    error
-                }
-            })
+            let whole_call = script.whole_call(command, config.sharded);
+            match self.send(&whole_call, follow_ups()).await {
+                Err(error) if is_script_missing(&error) => Err(not_loaded(script)),
+                result => result,
+            }
         })
     }
 
@@ -137,7 +132,7 @@ impl Connection {
 
     /// Returns once the server replies to a ping, even with an error. Never returns if the connection is broken.
     pub(super) async fn ping(&self) {
-        let mut driver = self.driver.clone();
+        let mut driver = self.driver.multiplexed.clone();
         let reply = driver.send_packed_command(&redis::cmd("PING")).await;
         if self.note_reply(reply).is_err() {
             std::future::pending::<()>().await;
@@ -148,7 +143,7 @@ impl Connection {
     async fn send(&self, command: &Cmd, follow_ups: Vec<Cmd>) -> RepliesResult {
         let asking = self.server.config.asking;
         let (reply, rest) = if follow_ups.is_empty() && !asking {
-            let mut driver = self.driver.clone();
+            let mut driver = self.driver.multiplexed.clone();
             let reply = pin!(driver.send_packed_command(command));
             (self.round_trip(reply).await?, Vec::new())
         } else {
@@ -177,7 +172,7 @@ impl Connection {
     }
 
     fn send_all<'a>(&'a self, commands: &'a Pipeline) -> ReplyFuture<'a, Vec<Value>> {
-        let (mut driver, count) = (self.driver.clone(), commands.len());
+        let (mut driver, count) = (self.driver.multiplexed.clone(), commands.len());
         Box::pin(async move { self.round_trip(driver.send_packed_commands(commands, 0, count)).await })
     }
 
@@ -191,7 +186,7 @@ impl Connection {
         }
         tokio::select! {
             biased;
-            () = self.endpoint.retired() => Err(StepError::possible(Cause::Unreachable(MASTER_CHANGED.to_owned()))),
+            () = self.endpoint.retired.wait() => Err(StepError::possible(Cause::Unreachable(MASTER_CHANGED.to_owned()))),
             reply = reply => self.note_reply(reply),
         }
     }

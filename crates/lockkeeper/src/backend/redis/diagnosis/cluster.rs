@@ -11,17 +11,13 @@ use crate::error::Error;
 /// Returns the diagnosis of the whole cluster, followed by those of its masters. One reachable seed is enough.
 pub(super) async fn diagnose(seeds: &[RedisConfig]) -> Result<Vec<Diagnosis>, Error> {
     let survey = ClusterSurvey::of(seeds).await?;
-    let (mut diagnoses, reached) = diagnose_masters(&survey.masters, report_unreachable).await;
-    let servers: Vec<_> = survey.masters.iter().map(RedisConfig::server).collect();
-    let whole = Diagnosis {
-        server: format!("cluster of {}", servers.join(", ")),
-        version: counted(servers.len() as u64, "master"),
-        guarantee: Some(guarantee::of_cluster(&reached, servers.len())),
-        findings: check_cluster(&survey, &reached).0,
-        trials: Vec::new(),
+    let masters = survey.masters.len();
+    let of_whole = |servers: &str, reached: &[ServerFacts]| {
+        let (server, size) = (format!("cluster of {servers}"), counted(masters as u64, "master"));
+        let guarantee = guarantee::of_cluster(reached, masters);
+        Diagnosis::new(server, size, Some(guarantee), check_cluster(&survey, reached))
     };
-    diagnoses.insert(0, whole);
-    Ok(diagnoses)
+    Ok(diagnose_masters(&survey.masters, report_unreachable, of_whole).await)
 }
 
 fn report_unreachable(error: &str, out: &mut Findings) {

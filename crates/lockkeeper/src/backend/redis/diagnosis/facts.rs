@@ -7,11 +7,9 @@ use redis::{Cmd, cmd};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backend::redis::config::RedisConfig;
-use crate::backend::redis::connection::Connection;
-use crate::backend::redis::connection::admin;
 use crate::backend::redis::connection::quarantine::Quarantine;
 use crate::backend::redis::connection::sharding::Sharding;
-use crate::backend::redis::replicas::replicas;
+use crate::backend::redis::connection::{Connection, admin};
 use crate::backend::redis::reply::{any_text, time_reply};
 use crate::backend::redis::sentinel::SentinelSurvey;
 use crate::error::Error;
@@ -215,7 +213,7 @@ async fn server_time(connection: &Connection) -> Result<Option<i64>, Error> {
 /// How many microseconds each reachable replica's clock is ahead, beyond what network latency can explain.
 async fn replica_clocks(master: &Connection) -> Vec<(String, i64)> {
     let mut offsets = Vec::new();
-    for config in replicas(master).await {
+    for config in admin::replicas(master).await {
         if let Ok(replica) = admin::connect(config.clone()).await
             && let Ok(Some(before)) = server_time(master).await
             && let Ok(Some(time)) = server_time(&replica).await

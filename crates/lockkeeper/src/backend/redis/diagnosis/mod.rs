@@ -62,44 +62,36 @@ fn diagnose_server(config: RedisConfig) -> BoxFuture<'static, Result<(Diagnosis,
                 detail,
                 ..
             }) => {
-                return Ok((
-                    Diagnosis::failed(config.server(), &detail, versions::report_too_old),
-                    None,
-                ));
+                let diagnosis = Diagnosis::failed(config.server(), &detail, versions::report_too_old);
+                return Ok((diagnosis, None));
             }
             facts => facts?,
         };
         let mut out = Findings::default();
         CHECKS.iter().for_each(|check| check(&facts, &mut out));
         let (program, version) = facts.program_and_version();
-        let diagnosis = Diagnosis {
-            server: config.server(),
-            version: format!("{program} {version}"),
-            guarantee: guarantee::of_server(&facts),
-            findings: out.0,
-            trials: Vec::new(),
-        };
-        Ok((diagnosis, Some(facts)))
+        let (version, guarantee) = (format!("{program} {version}"), guarantee::of_server(&facts));
+        Ok((Diagnosis::new(config.server(), version, guarantee, out), Some(facts)))
     })
 }
 
-/// Diagnoses masters concurrently. Returns one diagnosis for each, and the facts of those that could be queried.
+/// Diagnoses masters concurrently. Returns the diagnosis of the whole, followed by one for each master.
+///
+/// `of_whole` gets the list of their addresses, and the facts of those that could be queried.
 async fn diagnose_masters(
     masters: &[RedisConfig],
     report_unreachable: fn(&str, &mut Findings),
-) -> (Vec<Diagnosis>, Vec<ServerFacts>) {
+    of_whole: impl FnOnce(&str, &[ServerFacts]) -> Diagnosis,
+) -> Vec<Diagnosis> {
     let results = join_all(masters.iter().map(|master| diagnose_server(master.clone()))).await;
+    let servers: Vec<_> = masters.iter().map(RedisConfig::server).collect();
     let (mut diagnoses, mut reached) = (Vec::new(), Vec::new());
-    for (master, result) in masters.iter().zip(results) {
-        let failed = |error: Error| {
-            (
-                Diagnosis::failed(master.server(), &error.to_string(), report_unreachable),
-                None,
-            )
-        };
-        let (diagnosis, facts) = result.unwrap_or_else(failed);
+    for (server, result) in servers.iter().zip(results) {
+        let failed = |error: Error| Diagnosis::failed(server.clone(), &error.to_string(), report_unreachable);
+        let (diagnosis, facts) = result.unwrap_or_else(|error| (failed(error), None));
         diagnoses.push(diagnosis);
         reached.extend(facts);
     }
-    (diagnoses, reached)
+    diagnoses.insert(0, of_whole(&servers.join(", "), &reached));
+    diagnoses
 }

@@ -8,18 +8,13 @@ use crate::engine::diagnosis::{Findings, counted};
 
 /// Returns the diagnosis of the whole quorum, followed by those of its nodes.
 pub(super) async fn diagnose(nodes: &[RedisConfig]) -> Vec<Diagnosis> {
-    let (mut diagnoses, reached) = diagnose_masters(nodes, report_unreachable).await;
-    let servers: Vec<_> = nodes.iter().map(RedisConfig::server).collect();
-    let majority = nodes.len() / 2 + 1;
-    let whole = Diagnosis {
-        server: format!("quorum of {}", servers.join(", ")),
-        version: format!("{} nodes, majority of {majority}", nodes.len()),
-        guarantee: Some(guarantee::of_quorum(nodes.len())),
-        findings: check_quorum(nodes.len(), majority, &reached).0,
-        trials: Vec::new(),
+    let (count, majority) = (nodes.len(), nodes.len() / 2 + 1);
+    let of_whole = |servers: &str, reached: &[ServerFacts]| {
+        let size = format!("{count} nodes, majority of {majority}");
+        let (guarantee, findings) = (guarantee::of_quorum(count), check_quorum(count, majority, reached));
+        Diagnosis::new(format!("quorum of {servers}"), size, Some(guarantee), findings)
     };
-    diagnoses.insert(0, whole);
-    diagnoses
+    diagnose_masters(nodes, report_unreachable, of_whole).await
 }
 
 fn report_unreachable(error: &str, out: &mut Findings) {

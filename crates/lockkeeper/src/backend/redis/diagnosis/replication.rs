@@ -34,13 +34,10 @@ pub(super) fn check_availability(facts: &ServerFacts, out: &mut Findings) {
             .remedy("Set the same quarantine in all clients, and use no lease that exceeds it.");
     }
     if facts.config.quarantine.is_some() && facts.quarantine_left.is_none() {
-        out.add(
-            Serious,
-            "quarantine-hidden",
-            "this user cannot read the record of the quarantine",
-        )
-        .why("No lock can be acquired, because a data loss could not be detected.")
-        .remedy("Grant +info +getex ~lockkeeper_quarantine to this user.");
+        let found = "this user cannot read the record of the quarantine";
+        out.add(Serious, "quarantine-hidden", found)
+            .why("No lock can be acquired, because a data loss could not be detected.")
+            .remedy("Grant +info +getex ~lockkeeper_quarantine to this user.");
     }
     if let Some(left) = facts.quarantine_left.filter(|left| !left.is_zero()) {
         let found = format!("the server is quarantined for another {} s", left.as_secs_f64().ceil());

@@ -5,12 +5,14 @@ mod transaction;
 use std::sync::Arc;
 use std::time::Duration;
 
+use redis::{Cmd, ToRedisArgs, cmd};
 use tokio::runtime::Handle;
 
 use self::transaction::Transaction;
 use super::pool::Pool;
 use super::server::Server;
 use crate::base::backoff::Backoff;
+use crate::base::lease::whole_milliseconds;
 use crate::error::Error;
 
 /// How many connections are kept for the next update.
@@ -18,36 +20,29 @@ const MAX_IDLE_CONNECTIONS: usize = 4;
 
 /// The writes of one [update](Updates::update). All of them take effect, or none.
 #[derive(Debug)]
-pub struct Changes(Vec<Change>);
-
-#[derive(Debug)]
-struct Change {
-    key: Vec<u8>,
-    /// `None` deletes the key.
-    value: Option<Vec<u8>>,
-    life: Option<Duration>,
-}
+pub struct Changes(Vec<Cmd>);
 
 impl Changes {
     /// Writes a value and keeps the key's expiry, if it has one.
     pub fn set(&mut self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
-        self.push(key.into(), Some(value.into()), None);
+        self.push("SET", (key.into(), value.into(), "KEEPTTL"));
     }
 
     /// Writes a value that expires after `life`.
     ///
     /// The expiry is set in whole milliseconds, and is at least one.
     pub fn set_for(&mut self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>, life: Duration) {
-        self.push(key.into(), Some(value.into()), Some(life));
+        let ttl_ms = whole_milliseconds(life).max(1);
+        self.push("SET", (key.into(), value.into(), "PX", ttl_ms));
     }
 
     /// Removes the key.
     pub fn delete(&mut self, key: impl Into<Vec<u8>>) {
-        self.push(key.into(), None, None);
+        self.push("DEL", key.into());
     }
 
-    fn push(&mut self, key: Vec<u8>, value: Option<Vec<u8>>, life: Option<Duration>) {
-        self.0.push(Change { key, value, life });
+    fn push(&mut self, command: &str, arguments: impl ToRedisArgs) {
+        self.0.push(cmd(command).arg(arguments).clone());
     }
 }
 

@@ -3,16 +3,14 @@
 //! The futures are boxed because their caller is generic, and would compile them again in the user's crate.
 
 use futures_util::future::BoxFuture;
-use redis::{Pipeline, ServerError, Value};
+use redis::{Cmd, Pipeline, ServerError, Value};
 use tokio::time::Instant;
 
-use super::Change;
 use crate::backend::recipes::stored::kind_of_found;
 use crate::backend::redis::connection::Connection;
 use crate::backend::redis::pool::Pool;
 use crate::backend::redis::refusal::server_refused;
 use crate::base::kind::ObjectKind;
-use crate::base::lease::whole_milliseconds;
 use crate::engine::{Cause, StepError};
 use crate::error::{Effect, Error};
 
@@ -66,7 +64,7 @@ impl Transaction {
     }
 
     /// Writes the changes, if any. Returns `false` without writing if a watched key has changed.
-    pub(super) fn commit(self, pool: &Pool, changes: Vec<Change>) -> BoxFuture<'_, Result<bool, Error>> {
+    pub(super) fn commit(self, pool: &Pool, changes: Vec<Cmd>) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move {
             if changes.is_empty() {
                 // The values were current when they were read. The reply only decides whether the connection is reused.
@@ -75,7 +73,12 @@ impl Transaction {
                 }
                 return Ok(true);
             }
-            let replies = self.send(&multi_exec(&changes), Effect::Possible).await?;
+            let mut commands = redis::pipe();
+            commands.cmd("MULTI");
+            for change in changes {
+                commands.add_command(change);
+            }
+            let replies = self.send(commands.cmd("EXEC"), Effect::Possible).await?;
             let is_written = match replies.last() {
                 Some(Value::Nil) => false,
                 Some(Value::Array(results)) => match first_error(results) {
@@ -128,20 +131,6 @@ fn printable(character: char) -> String {
     }
 }
 
-fn multi_exec(changes: &[Change]) -> Pipeline {
-    let mut commands = redis::pipe();
-    commands.cmd("MULTI");
-    for Change { key, value, life } in changes {
-        match (value, life.map(whole_milliseconds)) {
-            (Some(value), None) => commands.cmd("SET").arg(key).arg(value).arg("KEEPTTL"),
-            (Some(value), Some(ttl_ms)) => commands.cmd("SET").arg(key).arg(value).arg("PX").arg(ttl_ms.max(1)),
-            (None, _) => commands.cmd("DEL").arg(key),
-        };
-    }
-    commands.cmd("EXEC");
-    commands
-}
-
 fn first_error(replies: &[Value]) -> Option<&ServerError> {
     replies.iter().find_map(|reply| match reply {
         Value::ServerError(error) => Some(error),
@@ -154,8 +143,6 @@ fn failed(cause: Cause, effect: Effect) -> Error {
 }
 
 fn not_understood(effect: Effect) -> Error {
-    failed(
-        Cause::Unreachable("the server's reply was not understood".to_owned()),
-        effect,
-    )
+    let detail = "the server's reply was not understood".to_owned();
+    failed(Cause::Unreachable(detail), effect)
 }

@@ -7,7 +7,7 @@
 mod survey;
 mod watch;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -21,6 +21,7 @@ use super::config::{RedisConfig, SentinelConfig};
 use super::endpoint::{Endpoint, connect};
 use super::refusal::{not_connected, server_refused};
 use super::reply::{HostAndPort, host_and_port};
+use crate::base::lock;
 use crate::engine::{Cause, StepError};
 
 /// A client for the sentinels of one master.
@@ -52,12 +53,9 @@ impl Sentinels {
     pub(super) fn new(config: &RedisConfig, group: &SentinelConfig) -> Self {
         let mut template = config.with_login(&group.login);
         template.database = 0;
+        let members = group.hosts.iter().map(|(host, port)| template.at(host, *port));
         Self {
-            members: group
-                .hosts
-                .iter()
-                .map(|(host, port)| template.at(host, *port))
-                .collect(),
+            members: members.collect(),
             config: config.clone(),
             group: group.clone(),
             state: Mutex::default(),
@@ -66,14 +64,10 @@ impl Sentinels {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, MasterState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Looks up the current master. Returns as soon as a majority agrees, without waiting for slow sentinels.
     pub(super) async fn endpoint(&self) -> Result<Arc<Endpoint>, StepError> {
         let lookup = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             state.next_lookup += 1;
             state.next_lookup - 1
         };
@@ -88,7 +82,7 @@ impl Sentinels {
                 Ok(Some(address)) => {
                     let count = 1 + votes.iter().flatten().filter(|vote| **vote == address).count();
                     if count >= self.group.majority() {
-                        return self.adopt(address, lookup);
+                        return Ok(self.adopt(address, lookup));
                     }
                     most_votes = count.max(most_votes);
                     votes.push(Some(address));
@@ -103,13 +97,9 @@ impl Sentinels {
     /// Describes a failed lookup. A vote is `None` if the sentinel does not know the master's name.
     fn no_majority(&self, votes: &[Option<HostAndPort>], failures: &[StepError]) -> StepError {
         // Wrong credentials are reported as such, because retrying does not help.
-        let refusals = || {
-            failures
-                .iter()
-                .filter(|error| matches!(error.cause, Cause::Refused(..)))
-        };
-        if refusals().count() >= self.group.majority()
-            && let Some(error) = refusals().next()
+        let is_refusal = |error: &&StepError| matches!(error.cause, Cause::Refused(..));
+        if failures.iter().filter(is_refusal).count() >= self.group.majority()
+            && let Some(error) = failures.iter().find(is_refusal)
         {
             return error.clone();
         }
@@ -129,11 +119,8 @@ impl Sentinels {
                 Cause::Unreachable(reason) => Some(format!(" ({reason})")),
                 _ => None,
             });
-            details.push(format!(
-                "{} are unavailable{}",
-                failures.len(),
-                reason.unwrap_or_default()
-            ));
+            let reason = reason.unwrap_or_default();
+            details.push(format!("{} are unavailable{reason}", failures.len()));
         }
         let (group, all, details) = (self.config.server(), self.members.len(), details.join(", "));
         StepError::not_sent(format!(
@@ -147,7 +134,7 @@ impl Sentinels {
         command.arg(subcommand).arg(&self.group.master);
         let reply = async move {
             let mut driver = connect(sentinel, &self.config, Box::new(drop)).await?;
-            match driver.send_packed_command(&command).await {
+            match driver.multiplexed.send_packed_command(&command).await {
                 Ok(Value::ServerError(error)) => Err(server_refused(&self.config, &error)),
                 reply => reply.map_err(|error| not_connected(&self.config, &error)),
             }
@@ -160,30 +147,27 @@ impl Sentinels {
 
     /// The time limit for connecting to one sentinel and getting its reply.
     fn query_limit(&self) -> Duration {
-        self.config
-            .options
-            .connect_limit
-            .min(self.config.options.response_limit)
-            / 2
+        let options = &self.config.options;
+        options.connect_limit.min(options.response_limit) / 2
     }
 
     /// Records the result of a lookup. If the master has changed, retires the old endpoint.
-    fn adopt(&self, address: HostAndPort, lookup: u64) -> Result<Arc<Endpoint>, StepError> {
-        let mut state = self.state();
+    fn adopt(&self, address: HostAndPort, lookup: u64) -> Arc<Endpoint> {
+        let mut state = lock(&self.state);
         if let Some((current, endpoint)) = &state.master
             && (*current == address || lookup < state.stale_below)
         {
-            return Ok(Arc::clone(endpoint));
+            return Arc::clone(endpoint);
         }
         let endpoint = Endpoint::new(self.config.at(&address.0, address.1));
         state.stale_below = state.next_lookup;
         let previous = state.master.replace((address, Arc::clone(&endpoint)));
         drop(state);
         if let Some((_, previous)) = previous {
-            previous.retire();
+            let _ = previous.retired.set(());
             tracing::info!(master = %self.group.master, address = %endpoint.config.server(), "the master has changed");
             self.failovers.send_modify(|count| *count += 1);
         }
-        Ok(endpoint)
+        endpoint
     }
 }

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::{HostAndPort, RedisConfig, Sentinels, connect};
 use crate::backend::redis::reply::text;
 use crate::base::backoff::Backoff;
+use crate::base::lock;
 use crate::base::task::spawn;
 
 /// The channel on which a sentinel announces a failover.
@@ -46,7 +47,7 @@ impl Sentinels {
     }
 
     fn has_unverified_announcement(&self) -> bool {
-        let state = &mut *self.state();
+        let state = &mut *lock(&self.state);
         if let Some((current, _)) = &state.master {
             state.announced.take_if(|announced| announced == current);
         }
@@ -71,26 +72,24 @@ impl Sentinels {
         let on_push = move |push: PushInfo| match (push.kind, sentinels.upgrade()) {
             (PushKind::Message, Some(sentinels)) => {
                 if let Some(address) = switched_to(&push.data, &sentinels.group.master) {
-                    sentinels.state().announced = Some(address);
+                    lock(&sentinels.state).announced = Some(address);
                     sentinels.recheck.notify_one();
                 }
             }
             (PushKind::Disconnection, _) => on_disconnect.notify_one(),
             _ => {}
         };
+        let command = cmd("SUBSCRIBE").arg(FAILOVER_CHANNEL).clone();
         let subscribing = async {
             let mut driver = connect(sentinel, &self.config, Box::new(on_push)).await.ok()?;
-            let reply = driver
-                .send_packed_command(cmd("SUBSCRIBE").arg(FAILOVER_CHANNEL))
-                .await
-                .ok()?;
+            let reply = driver.multiplexed.send_packed_command(&command).await.ok()?;
             (!matches!(reply, Value::ServerError(_))).then_some(driver)
         };
         let mut driver = timeout(self.query_limit(), subscribing).await.ok()??;
         // The client missed any announcement that was published before it subscribed.
         self.recheck.notify_one();
         while timeout(self.config.heartbeat, disconnected.notified()).await.is_err() {
-            let reply = timeout(self.query_limit(), driver.send_packed_command(&cmd("PING"))).await;
+            let reply = timeout(self.query_limit(), driver.multiplexed.send_packed_command(&cmd("PING"))).await;
             if !matches!(reply, Ok(Ok(_))) {
                 break;
             }

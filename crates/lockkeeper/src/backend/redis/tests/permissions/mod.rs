@@ -3,14 +3,14 @@
 mod patterns;
 mod trial;
 
-use self::patterns::{channels, keys, specs};
+use self::patterns::{channels, clean_up_keys, keys, specs};
 use self::trial::{PREFIX, Trial, rules_without};
 use std::collections::BTreeSet;
 
 use super::*;
 use crate::backend::recipes::samples;
-use crate::backend::redis::permissions::{BASE, CLUSTER, CONFIRMING, OBJECT_NEEDS, QUARANTINE};
-use crate::engine::MUTEX;
+use crate::backend::redis::permissions::{BASE, CLUSTER, CONFIRMING, OBJECT_NEEDS, QUARANTINE, QUORUM_KEY_PREFIX};
+use crate::engine::{MULTI_MUTEX, MUTEX, PLAIN_MUTEX};
 
 #[tokio::test]
 async fn each_object_works_with_these_commands_and_with_none_less() {
@@ -109,6 +109,15 @@ fn the_guide_has_the_same_tables() {
         "the guide's chapter on security lacks these rows:\n{}",
         missing.concat()
     );
+}
+
+#[test]
+fn the_guide_has_the_key_of_a_quorums_clean_up() {
+    for spec in [&MUTEX, &PLAIN_MUTEX, &MULTI_MUTEX] {
+        assert_eq!(Vec::from_iter(clean_up_keys(spec)), [QUORUM_KEY_PREFIX], "{spec}");
+    }
+    let row = format!("| a quorum | `~{QUORUM_KEY_PREFIX}{PREFIX}*`");
+    assert!(include_str!("../../../../guide/security.md").contains(&row), "{row}");
 }
 
 /// The guide's complete example user can use a mutex.
