@@ -69,26 +69,22 @@ fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     else {
         return None;
     };
-    let mut holders = timed(permits, now, hex)?;
-    holders.sort_unstable();
-    let permits = LeasedPermits {
-        held: *held,
-        ended: *ended,
-        holders: holders.into_iter().map(|(id, left)| Holder::new(id, left)).collect(),
-    };
-    let mut parties = timed(parties, now, any_text)?;
-    parties.sort_unstable();
+    let (mut holders, mut parties) = (timed(permits, now, hex)?, timed(parties, now, any_text)?);
+    for members in [&mut holders, &mut parties] {
+        members.sort_unstable_by(|one, next| (&one.owner, one.time_left).cmp(&(&next.owner, next.time_left)));
+    }
+    let (held, ended) = (*held, *ended);
     Some(StoredKeys {
         time_left: time_left(left),
         token: last_token(record).max(last_token(peer)),
         server_time,
         number_kind: Some(any_text(number_kind)).filter(|kind| !kind.is_empty()),
-        permits: (*held >= 0).then_some(permits),
+        permits: (held >= 0).then_some(LeasedPermits { held, ended, holders }),
         read_holds: read_holds_of(content, read_holds)?,
         queue: queued(queue)?,
-        fair_queue: waiting(timed(fair_queue, now, any_text)?),
-        writers: waiting(timed(writers, now, any_text)?),
-        parties: waiting(parties),
+        fair_queue: timed(fair_queue, now, any_text)?,
+        writers: timed(writers, now, any_text)?,
+        parties,
         content: content_of(text(kind)?, content),
     })
 }
@@ -97,11 +93,10 @@ fn content_of(kind: &str, content: &Value) -> KeyContent {
     match (kind, content.as_map_iter()) {
         ("none", _) => KeyContent::Nothing,
         ("string", _) => KeyContent::Text(any_text(content)),
-        ("hash", Some(fields)) => KeyContent::Fields(
-            fields
-                .map(|(field, value)| (any_text(field), any_text(value)))
-                .collect(),
-        ),
+        ("hash", Some(fields)) => {
+            let as_text = |(field, value)| (any_text(field), any_text(value));
+            KeyContent::Fields(fields.map(as_text).collect())
+        }
         // A hash that is too large for a lock comes without its fields.
         ("hash", None) => KeyContent::Other("hash"),
         (kind, _) => {
@@ -116,33 +111,25 @@ fn content_of(kind: &str, content: &Value) -> KeyContent {
 /// How long the longest read hold of each holder has left. There is a number for each field of the hash.
 fn read_holds_of(fields: &Value, left: &Value) -> Option<HashMap<String, Option<u64>>> {
     let left = left.as_sequence()?.iter().map(time_left);
-    let owners = fields
-        .as_map_iter()
-        .into_iter()
-        .flatten()
-        .map(|(owner, _)| any_text(owner));
-    Some(owners.zip(left).collect())
+    let fields = fields.as_map_iter().into_iter().flatten();
+    Some(fields.map(|(owner, _)| any_text(owner)).zip(left).collect())
 }
 
-/// Parses pairs of a member and its expiry, which may have an exponent, into the milliseconds left.
+/// Parses pairs of a member and its expiry, which may have an exponent, into holders with their time left.
 ///
 /// The time is `None` if the member never expires or has no score.
-fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<(String, Option<u64>)>> {
+fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<Holder>> {
     let pairs = pairs.as_sequence()?.chunks(2);
     pairs
         .map(|pair| {
             let [name, moment] = pair else { return None };
             let moment = text(moment).and_then(|moment| moment.parse::<f64>().ok());
             let moment = moment.and_then(|moment| format!("{:.0}", moment.max(0.0)).parse::<u64>().ok());
-            let left = moment.filter(|moment| *moment < NEVER.unsigned_abs());
-            Some((member(name), left.map(|moment| moment.saturating_sub(now))))
+            let moment = moment.filter(|moment| *moment < NEVER.unsigned_abs());
+            let left = moment.map(|moment| moment.saturating_sub(now));
+            Some(Holder::new(member(name), left))
         })
         .collect()
-}
-
-fn waiting(members: Vec<(String, Option<u64>)>) -> Vec<Holder> {
-    let waiter = |(owner, time_left)| Holder::new(owner, time_left);
-    members.into_iter().map(waiter).collect()
 }
 
 /// The processes in the queue of a mutex.

@@ -6,12 +6,8 @@ impl RedisConfig {
     /// Removes users and passwords from a message of the server or the driver.
     pub(crate) fn scrub(&self, message: &str) -> String {
         let mut clean = message.to_owned();
-        let mut users = self
-            .options
-            .credentials
-            .as_ref()
-            .map(|source| source.users())
-            .unwrap_or_default();
+        let source = self.options.credentials.as_ref();
+        let mut users = source.map(|source| source.users()).unwrap_or_default();
         let of_sentinels = self.sentinels().map(|sentinels| &sentinels.login);
         for login in std::iter::once(&self.options.login).chain(of_sentinels) {
             if let Some(password) = login.password.as_ref().filter(|password| !password.is_empty()) {

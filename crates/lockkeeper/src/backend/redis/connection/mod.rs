@@ -1,8 +1,8 @@
 //! One open connection: sends commands and runs scripts.
 //!
-//! [`handshake`] opens it, [`sharding`] finds out which names may share a
-//! script, and [`quarantine`] detects data loss. A script call is the hot path. The other futures are boxed, so that
-//! they are compiled once and do not enlarge their callers.
+//! [`handshake`] opens it, [`sharding`] finds out which names may share a script, and [`quarantine`] detects data loss.
+//! A script call is the hot path. The other futures are boxed, so that they are compiled once and do not enlarge their
+//! callers.
 
 pub(super) mod admin;
 pub(super) mod batching;

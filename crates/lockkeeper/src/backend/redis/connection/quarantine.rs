@@ -14,8 +14,7 @@ use super::Connection;
 use crate::backend::recipes::script::{Script, ScriptCall};
 use crate::backend::redis::refusal::server_refused;
 use crate::backend::redis::reply::{ScriptReply, Status, info_field, not_understood, number, text, time_reply};
-use crate::base::lease::too_long;
-use crate::base::lease::whole_milliseconds;
+use crate::base::lease::{too_long, whole_milliseconds};
 use crate::engine::{Cause, StepError};
 
 pub(crate) static QUARANTINE_SCRIPT: Script = Script::new("quarantine", &[], include_str!("quarantine.lua"));
