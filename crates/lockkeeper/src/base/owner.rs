@@ -1,10 +1,11 @@
 //! Owner ids: their format, and how they are generated.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crc::{CRC_32_ISO_HDLC, Crc};
 
+use super::lock;
 use super::process::ProcessId;
 
 /// An owner id, `uuid:number`. It identifies one acquisition on the server.
@@ -147,7 +148,7 @@ impl OwnerSource {
     }
 
     fn current(&self) -> MutexGuard<'_, ProcessIdentity> {
-        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut identity = lock(&self.identity);
         if identity.fork.detected_fork() {
             *identity = ProcessIdentity::new(ProcessId::random());
         }

@@ -41,10 +41,9 @@ pub(crate) use object::{
     OwnerIds, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, SEMAPHORE, ServerQueue, Support, Target, WRITER, all_specs,
     job_lock_in, mutex_in,
 };
-pub(crate) use operation::BarrierState;
 pub(crate) use operation::{
-    Action, BarrierAction, BarrierSeat, IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome,
-    ParticipantState,
+    Action, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED,
+    Operation, Outcome, ParticipantState,
 };
 pub(crate) use process::{ProcessFuture, ProcessList, ProcessRecord, ProcessRequest};
 pub(crate) use proof::{RemovalNotice, SessionProof};
@@ -220,6 +219,7 @@ typed_steps! {
     Release(Release) => Released(Released),
     ForceRelease(ForceRelease) => ForceReleased(bool),
     Operate(Operation) => Operated(Outcome),
+    Inspect(Inspect) => Inspected(Box<Inspection>),
 }
 
 /// A step of any type.
@@ -252,23 +252,6 @@ impl TypedStep for Renew {
 /// Reports what is stored for a name, whatever kind of object it is.
 #[derive(Clone, Debug)]
 pub(crate) struct Inspect(pub(crate) Name);
-
-impl From<Inspect> for Step {
-    fn from(step: Inspect) -> Self {
-        Self::Inspect(step)
-    }
-}
-
-impl TypedStep for Inspect {
-    type Reply = Inspection;
-
-    fn reply(reply: Reply) -> Result<Inspection, StepError> {
-        match reply {
-            Reply::Inspected(inspection) => Ok(*inspection),
-            other => Err(other.to_another_step()),
-        }
-    }
-}
 
 /// The reply to a step.
 #[derive(Clone, Debug, PartialEq, Eq)]

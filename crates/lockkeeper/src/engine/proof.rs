@@ -26,13 +26,13 @@ pub(crate) struct SessionProof {
 }
 
 impl SessionProof {
-    pub(crate) const fn new(timeout: Duration, since: Moment) -> Self {
+    pub(crate) fn new(timeout: Duration, since: Moment) -> Self {
         Self {
             timeout,
             since: AtomicU64::new(since.as_nanos()),
             is_gone: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
-            heartbeats: RenewalRecord::new(),
+            heartbeats: RenewalRecord::default(),
         }
     }
 

@@ -1,10 +1,11 @@
 //! Tracks unanswered requests, to decide when the release of an owner id is final.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use super::{Cause, StepError};
 use crate::base::clock::Moment;
+use crate::base::lock;
 use crate::error::Effect;
 
 /// The requests that were sent under one owner id.
@@ -148,35 +149,27 @@ impl Drop for InFlightRequest<'_> {
 /// Why a hold or a session is not being renewed, for the report of its loss.
 ///
 /// It has the time at which the first unconfirmed renewal was sent, and the last error since then.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RenewalRecord(Mutex<Option<(Moment, Option<StepError>)>>);
 
 impl RenewalRecord {
-    pub(crate) const fn new() -> Self {
-        Self(Mutex::new(None))
-    }
-
-    fn state(&self) -> MutexGuard<'_, Option<(Moment, Option<StepError>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn sending(&self, now: Moment) {
-        self.state().get_or_insert((now, None));
+        lock(&self.0).get_or_insert((now, None));
     }
 
     pub(crate) fn confirmed(&self) {
-        *self.state() = None;
+        *lock(&self.0) = None;
     }
 
     pub(crate) fn failed(&self, error: &StepError) {
-        if let Some((_, last)) = &mut *self.state() {
+        if let Some((_, last)) = &mut *lock(&self.0) {
             last.get_or_insert_with(|| error.clone()).follow_with(error.clone());
         }
     }
 
     /// Why the last renewal is unconfirmed, if it is.
     pub(crate) fn failure(&self, now: Moment) -> Option<StepError> {
-        let (since, last) = self.state().clone()?;
+        let (since, last) = lock(&self.0).clone()?;
         Some(last.unwrap_or_else(|| StepError::possible(Cause::NoReply("answer", now.since(since)))))
     }
 }

@@ -3,13 +3,14 @@
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
+use crate::base::lock;
 use crate::base::owner::Owner;
 
 /// This process's view of one topic: a rising count of signals.
@@ -121,19 +122,18 @@ impl Channel {
 
     /// Stores a notice for the dispatcher and wakes it.
     pub(crate) fn notify(&self, notice: Notice) {
-        {
-            let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
-            if notices.len() == MAX_UNREAD_NOTICES {
-                notices.pop_front();
-            }
-            notices.push_back(notice);
+        let mut notices = lock(&self.notices);
+        if notices.len() == MAX_UNREAD_NOTICES {
+            notices.pop_front();
         }
+        notices.push_back(notice);
+        drop(notices);
         self.signal();
     }
 
     /// Takes the oldest unread notice.
     pub(crate) fn next_notice(&self) -> Option<Notice> {
-        self.notices.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
+        lock(&self.notices).pop_front()
     }
 
     /// Wakes all waiters, so that they retry.
@@ -250,7 +250,7 @@ impl SignalTable {
     ) -> Arc<Self> {
         let (keeper, tasks) = (keeper.clone(), Mutex::new(HashMap::new()));
         Arc::new(Self::new(move |change| {
-            let mut tasks = tasks.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut tasks = lock(&tasks);
             let unused = match change {
                 SignalChange::First(channel) => tasks.insert(Arc::clone(channel.name()), keeper.spawn(task(channel))),
                 SignalChange::Last(channel) => tasks.remove(channel.name()),
@@ -263,7 +263,7 @@ impl SignalTable {
 
     pub(crate) fn subscribe(self: &Arc<Self>, name: &str) -> Subscription {
         let name = &Arc::from(name);
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = lock(&self.channels);
         let (channel, users) = channels
             .entry(Arc::clone(name))
             .or_insert_with(|| (Arc::new(Channel::new(name)), 0));
@@ -279,18 +279,16 @@ impl SignalTable {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Channel>> {
-        let channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        channels.get(name).map(|(channel, _)| Arc::clone(channel))
+        lock(&self.channels).get(name).map(|(channel, _)| Arc::clone(channel))
     }
 
     /// Counts the subscriptions of a channel.
     pub(crate) fn listeners(&self, name: &str) -> u64 {
-        let channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        channels.get(name).map_or(0, |(_, users)| *users as u64)
+        lock(&self.channels).get(name).map_or(0, |(_, users)| *users as u64)
     }
 
     fn unsubscribe(&self, name: &Arc<str>) {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = lock(&self.channels);
         if let Some((_, users)) = channels.get_mut(name) {
             *users -= 1;
             if *users == 0

@@ -14,8 +14,7 @@ use crate::engine::Engine;
 use crate::service::executor::Executor;
 use crate::service::parking::ParkedThread;
 use crate::service::renewal::Renewal;
-use crate::service::time::Timebase;
-use crate::service::{Core, Settings};
+use crate::service::{Core, Settings, Timebase};
 
 impl KeeperBuilder {
     /// Creates a keeper with an embedded engine. See [`Keeper::embedded`].
@@ -63,7 +62,7 @@ impl Keeper {
     /// ```
     #[must_use]
     pub fn embedded_peer(&self) -> Option<Self> {
-        let engine = self.extras.embedded.clone()?;
+        let engine = self.embedded.clone()?;
         Some(Self::on_embedded(engine, self.core.settings.clone(), None))
     }
 

@@ -75,13 +75,7 @@ impl Keeper {
 
     /// Inspects `name` without looking up the processes of its holders.
     pub(super) async fn read_name(&self, name: &Name) -> Result<Inspection, Error> {
-        ask_once(
-            &self.core,
-            Inspect(name.clone()),
-            "inspecting",
-            name,
-            ObjectKind::Other("name"),
-        )
-        .await
+        let (step, wanted) = (Inspect(name.clone()), ObjectKind::Other("name"));
+        Ok(*ask_once(&self.core, step, "inspecting", name, wanted).await?)
     }
 }

@@ -4,7 +4,6 @@ mod assembly;
 mod blocking;
 mod builder;
 mod closing;
-mod credentials;
 mod embedded;
 mod force;
 mod inspection;
@@ -47,18 +46,13 @@ pub use stats::Stats;
 #[derive(Clone, Debug)]
 pub struct Keeper {
     pub(crate) core: Arc<Core>,
-    extras: Arc<KeeperExtras>,
+    /// The embedded engine, which other keepers may share.
+    embedded: Option<Arc<EmbeddedEngine>>,
+    /// Dropped after the core, whose end may start a last request.
+    _flush: Option<Arc<FlushOnDrop>>,
     /// Optimistic updates, which need a single Redis master.
     #[cfg(feature = "redis")]
     optimistic: Option<crate::redis::Updates>,
-}
-
-/// The parts of a keeper that the services do not need.
-#[derive(Debug)]
-struct KeeperExtras {
-    /// The embedded engine, which other keepers may share.
-    embedded: Option<Arc<EmbeddedEngine>>,
-    _flush: Option<FlushOnDrop>,
 }
 
 impl Keeper {
@@ -96,13 +90,10 @@ impl Keeper {
     }
 
     fn new(core: Arc<Core>, embedded: Option<Arc<EmbeddedEngine>>, flush: Option<Duration>) -> Self {
-        let extras = Arc::new(KeeperExtras {
-            embedded,
-            _flush: flush.map(|limit| FlushOnDrop::new(&core, limit)),
-        });
         Self {
+            _flush: flush.map(|limit| Arc::new(FlushOnDrop::new(&core, limit))),
             core,
-            extras,
+            embedded,
             #[cfg(feature = "redis")]
             optimistic: None,
         }

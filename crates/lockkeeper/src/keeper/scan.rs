@@ -104,8 +104,8 @@ impl Scan {
             }
             if !self.names.is_empty() {
                 self.inspect_batch().await?;
-            } else if self.cursor.is_some() {
-                self.list_page().await?;
+            } else if let Some(cursor) = self.cursor.clone() {
+                self.list_page(cursor).await?;
             } else {
                 return Ok(None);
             }
@@ -120,25 +120,20 @@ impl Scan {
             let found = join_all(batch.map(|name| self.keeper.inspect_name(name.clone()))).await;
             let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
             self.names.drain(..count);
-            self.found.extend(
-                found
-                    .into_iter()
-                    .filter(|found| !matches!(found.kind, None | Some(ObjectKind::Other(_))) && !found.may_be_data),
-            );
+            let is_object =
+                |found: &Inspection| !matches!(found.kind, None | Some(ObjectKind::Other(_))) && !found.may_be_data;
+            self.found.extend(found.into_iter().filter(is_object));
             Ok(())
         })
     }
 
     /// Lists the next page of names.
-    fn list_page(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+    fn list_page(&mut self, cursor: Cursor) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let Some(cursor) = &self.cursor else {
-                return Ok(());
-            };
             let core = &self.keeper.core;
             core.check_open()?;
             let limit = core.settings.response_limit;
-            let page = core.engine.list(cursor.clone(), &self.pattern, limit).await;
+            let page = core.engine.list(cursor, &self.pattern, limit).await;
             let (names, next) = page.map_err(|error| error.into_nameless_error("listing"))?;
             self.cursor = next;
             for name in names {

@@ -1,19 +1,16 @@
 //! The cyclic barrier.
 
-use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
+use super::options::QueueRef;
 use crate::base::lease::Lease;
 use crate::base::name::Name;
-use crate::engine::{Action, BARRIER, BarrierAction, BarrierSeat, BarrierState, Outcome, Target};
+use crate::engine::{Action, BARRIER, BarrierAction, BarrierSeat, BarrierState, Outcome};
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::service::Core;
 use crate::service::barrier::{BarrierEvent, BarrierParticipant};
-use crate::service::operation::operate;
 
 /// The maximum number of participants.
 const MAX_PARTIES: u32 = 10_000;
@@ -59,11 +56,10 @@ const MAX_PARTIES: u32 = 10_000;
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until it is waited on"]
 pub struct Barrier {
-    core: Arc<Core>,
-    target: Result<Arc<Target>, Error>,
+    queue: QueueRef,
     parties: u32,
     lease: Duration,
     limit: Option<Duration>,
@@ -91,9 +87,9 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn barrier(&self, name: impl AsRef<str>, parties: u32) -> Barrier {
+        let name = Name::new(name.as_ref()).and_then(|name| check_parties(parties).map(|()| name));
         Barrier {
-            core: Arc::clone(&self.core),
-            target: target(&self.core, name.as_ref(), parties),
+            queue: QueueRef(name.map(|name| self.core.queue(&BARRIER, name))),
             parties,
             lease: Lease::default().duration(),
             limit: None,
@@ -211,8 +207,8 @@ impl Barrier {
     /// The barrier may or may not have been reset.
     pub async fn reset(&self) -> Result<(), Error> {
         let parties = self.parties.into();
-        self.operate(BarrierAction::Reset { parties }, "resetting a barrier")
-            .await?;
+        let reset = Action::Barrier(BarrierAction::Reset { parties });
+        self.queue.operate(reset, "resetting a barrier").await?;
         Ok(())
     }
 
@@ -233,10 +229,8 @@ impl Barrier {
     }
 
     async fn state(&self) -> Result<BarrierState, Error> {
-        match self
-            .operate(BarrierAction::Query, "reading the state of a barrier")
-            .await?
-        {
+        let query = Action::Barrier(BarrierAction::Query);
+        match self.queue.operate(query, "reading the state of a barrier").await? {
             Outcome::Barrier(found) => Ok(found),
             _ => Err(Error::OutcomeUnknown {
                 detail: "unexpected type of reply".to_owned(),
@@ -251,19 +245,12 @@ impl Barrier {
     }
 
     fn arrive(&self, acts: bool) -> Result<BarrierParticipant, Error> {
-        let target = self.target()?;
+        let queue = self.queue.get()?;
         let lease = Lease::renewed(self.lease).terms(None)?;
-        self.core.check(target)?;
-        self.core.now();
+        queue.core.check(&queue.target)?;
+        queue.core.now();
         let has_limit = self.limit.is_some();
-        Ok(BarrierParticipant::arrive(
-            &self.core,
-            target,
-            self.parties,
-            lease,
-            acts,
-            has_limit,
-        ))
+        Ok(BarrierParticipant::arrive(queue, self.parties, lease, acts, has_limit))
     }
 
     fn round(&self, seat: BarrierSeat) -> BarrierRound {
@@ -273,32 +260,13 @@ impl Barrier {
             parties: self.parties,
         }
     }
-
-    fn operate(&self, action: BarrierAction, doing: &'static str) -> BoxFuture<'_, Result<Outcome, Error>> {
-        Box::pin(async move { operate(&self.core, self.target()?, Action::Barrier(action), doing).await })
-    }
-
-    fn target(&self) -> Result<&Arc<Target>, Error> {
-        self.target.as_ref().map_err(Clone::clone)
-    }
 }
 
-/// Validates the arguments. The handle stores an error and returns it from each call.
-fn target(core: &Core, name: &str, parties: u32) -> Result<Arc<Target>, Error> {
-    let name = Name::new(name)?;
+fn check_parties(parties: u32) -> Result<(), Error> {
     let detail = match parties {
         0 => "a barrier needs at least one participant".to_owned(),
-        1..=MAX_PARTIES => return Ok(core.adapted(Target::new(&BARRIER, name))),
+        1..=MAX_PARTIES => return Ok(()),
         _ => format!("a barrier takes at most {MAX_PARTIES} participants, not {parties}"),
     };
     Err(Error::invalid("number of parties", detail))
-}
-
-impl fmt::Debug for Barrier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Barrier")
-            .field("name", &self.target.as_ref().map(|target| &target.name))
-            .field("parties", &self.parties)
-            .finish_non_exhaustive()
-    }
 }

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::guard::{extend, unlock};
+use super::guard::extend;
 use super::mutex::{Mutex, MutexGuard};
 use super::options::Options;
 use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -153,7 +153,7 @@ impl<G> BlockingGuard<G> {
     pub fn unlock(self) -> Result<Unlocked, Error> {
         let inner = self.inner.upgrade().ok_or(Error::GONE)?;
         drop(self.guard);
-        block_on(&Arc::clone(inner.core()), unlock(inner))?
+        block_on(&Arc::clone(inner.core()), inner.unlock())?
     }
 
     /// Returns the wrapped guard, which can move to other threads.

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use super::election::Election;
-use super::guard::{check_held, unlock, until_lost};
+use super::guard::{check_held, until_lost};
 use super::hold_handle::HoldHandle;
 use super::job_lock::JobLock;
 use super::multi::{MultiMutex, MultiMutexGuard};
@@ -53,7 +53,7 @@ fn spawn(inner: Arc<GuardInner>, work: BoxFuture<'static, bool>) -> BoxFuture<'s
         let (failed, lost) = until_lost(&inner, |_| work).await;
         // A silent server must not withhold the result for a whole lease. The release continues in the background.
         let limit = core.clock_now().plus(core.settings.response_limit);
-        let release = core.timeout_at(limit, unlock(inner)).await;
+        let release = core.timeout_at(limit, inner.unlock()).await;
         let held = check_held(lost, release.and_then(Result::err));
         if let Err(held) = caller.send(held)
             && (held.is_err() || failed == Some(true))

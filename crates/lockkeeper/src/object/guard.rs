@@ -12,7 +12,6 @@ use crate::base::lease::Lease;
 use crate::engine::{Lane, Renewed};
 use crate::error::{Error, LossReason};
 use crate::object::hold_handle::HoldHandle;
-use crate::service::hold::{HoldState, Unlocked};
 use crate::service::retry::ask_until;
 use crate::service::wait_queue::GuardInner;
 
@@ -22,9 +21,7 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
         let hold = &inner.hold;
         let core = inner.core();
         let terms = Lease::fixed(duration).terms(hold.spec().terms.margin)?;
-        if let HoldState::Lost(reason) = inner.state() {
-            return Err(Error::Lost(reason));
-        }
+        inner.check()?;
         core.own_record.cover(terms.milliseconds);
         let renewal = || hold.renew_step(terms.milliseconds, true);
         let until = hold.deadline();
@@ -37,19 +34,8 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
             Renewed::Held => hold.confirm(answer.sent, terms.trusted(), core.now()),
             Renewed::Gone => hold.lose(LossReason::GoneOnServer),
         }
-        match inner.state() {
-            HoldState::Lost(reason) => Err(Error::Lost(reason)),
-            _ => Ok(()),
-        }
+        inner.check()
     })
-}
-
-/// Releases the hold, unless re-entrant guards still share it.
-pub(crate) async fn unlock(inner: Arc<GuardInner>) -> Result<Unlocked, Error> {
-    match Arc::try_unwrap(inner) {
-        Ok(inner) => inner.unlock().await,
-        Err(_) => Ok(Unlocked::StillHeld),
-    }
 }
 
 /// Fails if the hold was lost during the work, or if its release found it gone.
@@ -66,7 +52,7 @@ pub(crate) async fn run_under<F: Future>(
     work: impl FnOnce(HoldHandle) -> F,
 ) -> Result<F::Output, Error> {
     let (value, lost) = until_lost(&inner, work).await;
-    check_held(lost, unlock(inner).await.err())?;
+    check_held(lost, inner.unlock().await.err())?;
     value.ok_or(Error::GONE)
 }
 
@@ -76,18 +62,14 @@ pub(super) async fn until_lost<F: Future>(
     work: impl FnOnce(HoldHandle) -> F,
 ) -> (Option<F::Output>, Option<LossReason>) {
     let handle = HoldHandle::new(inner);
-    let loss = || match inner.state() {
-        HoldState::Lost(reason) => Some(reason),
-        _ => None,
-    };
     let value = tokio::select! {
         biased;
         // After a pause the work may wake before the timer does. It must not take another step.
-        _ = poll_fn(|_| loss().map_or(Poll::Pending, Poll::Ready)) => None,
+        _ = poll_fn(|_| inner.loss().map_or(Poll::Pending, Poll::Ready)) => None,
         value = work(handle.clone()) => Some(value),
         _ = handle.lost() => None,
     };
-    (value, loss())
+    (value, inner.loss())
 }
 
 /// The `Debug` output of a guard. It omits the owner id, which is a secret.
@@ -187,7 +169,7 @@ macro_rules! hold_methods {
             /// # Cancelling
             /// The release continues in the background.
             pub async fn unlock(self) -> Result<Unlocked, Error> {
-                $crate::object::guard::unlock(self.0).await
+                self.0.unlock().await
             }
 
             /// Runs `work`, cancels it if the hold is lost, and then releases the hold.

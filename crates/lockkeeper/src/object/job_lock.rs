@@ -5,13 +5,12 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::mutex::MutexGuard;
-use super::options::{Options, lease_options};
+use super::options::{Options, QueueRef, lease_options};
 use crate::base::lease::{Lease, too_long};
 use crate::engine::{JOB_LOCK, Layout, job_lock_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::object::hold_handle::HoldHandle;
-use crate::object::options::QueueRef;
 
 /// The upper limit of [`JobLock::at_least`].
 const MAX_COOLDOWN: Duration = Duration::from_secs(400 * 24 * 60 * 60);

@@ -1,17 +1,14 @@
 //! The count-down latch.
 
-use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use crate::base::name::Name;
-use crate::engine::{Action, Busy, LATCH, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Outcome, Target};
+use super::options::QueueRef;
+use crate::engine::{Action, Busy, LATCH, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Outcome};
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::service::Core;
-use crate::service::operation::operate;
+use crate::service::wait_queue::WaitQueue;
 use crate::service::watch::{SignalCounts, Watch};
 
 /// A distributed latch that blocks waiters until its count reaches zero.
@@ -46,11 +43,10 @@ use crate::service::watch::{SignalCounts, Watch};
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until it is used"]
 pub struct CountDownLatch {
-    core: Arc<Core>,
-    target: Result<Arc<Target>, Error>,
+    queue: QueueRef,
     limit: Option<Duration>,
 }
 
@@ -82,10 +78,8 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn latch(&self, name: impl AsRef<str>) -> CountDownLatch {
-        let name = Name::new(name.as_ref());
         CountDownLatch {
-            core: Arc::clone(&self.core),
-            target: name.map(|name| self.core.adapted(Target::new(&LATCH, name))),
+            queue: QueueRef::new(self, &LATCH, name.as_ref()),
             limit: None,
         }
     }
@@ -178,10 +172,11 @@ impl CountDownLatch {
 
     fn wait_within(&self, limit: Option<Duration>) -> BoxFuture<'_, Result<LatchEnd, Error>> {
         Box::pin(async move {
-            let mut watch = Watch::new(&self.core, self.target()?, limit);
-            if self.target()?.is_in_session() && limit != Some(Duration::ZERO) {
+            let WaitQueue { core, target, .. } = &**self.queue.get()?;
+            let mut watch = Watch::new(core, target, limit);
+            if target.is_in_session() && limit != Some(Duration::ZERO) {
                 // These servers keep how the latch ended only for processes that are subscribed.
-                self.core.check(self.target()?)?;
+                core.check(target)?;
                 watch.subscribe_first();
             }
             // The version at which the latch was last seen closed, and the signal counts at that point if
@@ -191,12 +186,11 @@ impl CountDownLatch {
             loop {
                 let heard = watch.signal_counts();
                 let answer = watch.query(Action::AwaitLatch { since }).await?;
-                let seen = answer.reply;
-                let (time_left, version) = match seen {
+                let (time_left, version) = match answer.reply {
                     Outcome::Latch { time_left, version, .. } => (time_left, version),
                     _ => (None, None),
                 };
-                match (seen.number(), closed) {
+                match (answer.reply.number(), closed) {
                     (LATCH_OPENED, _) | (LATCH_GONE, None) => return Ok(LatchEnd::Open),
                     (LATCH_REMOVED, _) => return Ok(LatchEnd::Removed),
                     (LATCH_GONE, Some(closed)) => return self.end_from_messages(&watch, closed).await,
@@ -215,7 +209,7 @@ impl CountDownLatch {
     /// The last message may still be in flight. Only 0 (opened) is unambiguous. 1 means either a removal, or the
     /// original setting of the count delivered late.
     async fn end_from_messages(&self, watch: &Watch, closed: SignalCounts) -> Result<LatchEnd, Error> {
-        let limit = self.core.settings.recheck_unsubscribed;
+        let limit = self.queue.get()?.core.settings.recheck_unsubscribed;
         if watch.receives_zero(closed, limit).await? {
             return Ok(LatchEnd::Open);
         }
@@ -225,22 +219,7 @@ impl CountDownLatch {
         })
     }
 
-    fn operate(&self, action: Action, doing: &'static str) -> BoxFuture<'_, Result<i64, Error>> {
-        Box::pin(async move {
-            let outcome = operate(&self.core, self.target()?, action, doing).await?;
-            Ok(outcome.number())
-        })
-    }
-
-    fn target(&self) -> Result<&Arc<Target>, Error> {
-        self.target.as_ref().map_err(Clone::clone)
-    }
-}
-
-impl fmt::Debug for CountDownLatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CountDownLatch")
-            .field("name", &self.target.as_ref().map(|target| &target.name))
-            .finish_non_exhaustive()
+    async fn operate(&self, action: Action, doing: &'static str) -> Result<i64, Error> {
+        Ok(self.queue.operate(action, doing).await?.number())
     }
 }

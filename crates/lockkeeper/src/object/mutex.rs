@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use super::hold_handle::HoldHandle;
-use super::options::{Options, hold_options};
+use super::options::{Options, QueueRef, hold_options};
 use crate::base::kind::ObjectKind;
 use crate::base::token::Token;
 use crate::engine::{FAIR_MUTEX, FENCED_MUTEX, Layout, MUTEX, ObjectSpec, mutex_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::object::guard::hold_methods;
-use crate::object::options::QueueRef;
 use crate::service::hold::Unlocked;
 use crate::service::wait_queue::GuardInner;
 use crate::service::waiting::SPINNING;

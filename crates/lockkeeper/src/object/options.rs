@@ -1,14 +1,18 @@
-//! What the handle of an object that can be held consists of: its options with their setters, and its wait queue.
+//! What a handle consists of: its wait queue and, if the object can be held, its options with their setters.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use crate::base::lease::Lease;
 use crate::base::name::Name;
-use crate::engine::ObjectSpec;
+use crate::engine::{Action, ObjectSpec, Outcome};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::service::attempt::{Budget, HoldSpec, Request};
+use crate::service::operation::operate;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::waiting::Polling;
 
@@ -114,7 +118,7 @@ pub(crate) use hold_options;
 /// An object's wait queue, or the reason why its handle is invalid.
 ///
 /// Creating a handle never fails. The error is stored here, and every call on the handle returns it.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct QueueRef(pub(super) Result<Arc<WaitQueue>, Error>);
 
 impl QueueRef {
@@ -130,6 +134,20 @@ impl QueueRef {
     /// The queue of the same name for another spec.
     pub(super) fn with_spec(&self, spec: &'static ObjectSpec) -> Self {
         Self(self.get().map(|queue| sibling(queue, spec)))
+    }
+
+    /// Performs an operation on the object; see [`operate`]. `doing` describes it in an error.
+    pub(super) fn operate(&self, action: Action, doing: &'static str) -> BoxFuture<'_, Result<Outcome, Error>> {
+        Box::pin(async move {
+            let queue = self.get()?;
+            operate(&queue.core, &queue.target, action, doing).await
+        })
+    }
+}
+
+impl fmt::Debug for QueueRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.as_ref().map(|queue| &queue.target.name).fmt(f)
     }
 }
 

@@ -1,15 +1,14 @@
 //! Re-entry: a caller's list of holds, and the rules for sharing them.
 
 use std::fmt;
-use std::sync::{Arc, Mutex as StdMutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex as StdMutex, Weak};
 
 use super::mutex::{Mutex, MutexGuard};
-use super::options::Options;
+use super::options::{Options, QueueRef};
 use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use crate::base::lock;
 use crate::error::Error;
-use crate::object::options::QueueRef;
 use crate::service::attempt::Request;
-use crate::service::hold::HoldState;
 use crate::service::wait_queue::GuardInner;
 
 /// One logical caller, which can lock again what it already holds.
@@ -167,29 +166,27 @@ impl Scope {
         let queue = queue.get()?;
         // Collect first. Dropping the last reference releases the hold, which must not happen under this mutex.
         let guards: Vec<_> = {
-            let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+            let held = lock(&self.held);
             held.iter().filter_map(Weak::upgrade).collect()
         };
         Ok(guards.into_iter().find(|inner| inner.queue.is_for_same(queue)))
     }
 
     pub(super) fn remember(&self, inner: &Arc<GuardInner>) {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = lock(&self.held);
         held.retain(|inner| inner.strong_count() > 0);
         held.push(Arc::downgrade(inner));
     }
 
     pub(super) fn forget(&self, inner: &Weak<GuardInner>) {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = lock(&self.held);
         held.retain(|known| !known.ptr_eq(inner));
     }
 }
 
 /// Checks that the hold is not lost, and that its lease covers the requested one.
 fn checked(guard: Arc<GuardInner>, options: &Options) -> Result<Arc<GuardInner>, Error> {
-    if let HoldState::Lost(reason) = guard.state() {
-        return Err(Error::Lost(reason));
-    }
+    guard.check()?;
     guard.check_not_converting()?;
     let (outer, inner) = (guard.hold.spec().terms.lease, options.lease);
     if outer.is_renewed() || (!inner.is_renewed() && inner.duration() <= outer.duration()) {

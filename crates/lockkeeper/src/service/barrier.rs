@@ -8,12 +8,11 @@ use tokio::sync::{SetOnce, watch};
 
 use super::Core;
 use super::operation::operate_until;
+use super::wait_queue::WaitQueue;
 use super::watch::Watch;
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
-use crate::engine::{
-    Action, BarrierAction, BarrierSeat, Busy, Cause, Lane, Operation, ParticipantState, StepError, Target,
-};
+use crate::engine::{Action, BarrierAction, BarrierSeat, Busy, Cause, Lane, Operation, ParticipantState, StepError};
 use crate::error::Error;
 
 /// How long a timed-out caller waits to learn whether its round opened at the last moment.
@@ -49,14 +48,8 @@ impl BarrierParticipant {
     /// Arrives at the barrier in the background. `acts` says whether the participant has an action to run.
     ///
     /// If the caller `has_limit`, an unreachable server is retried for as long as the caller waits.
-    pub(crate) fn arrive(
-        core: &Arc<Core>,
-        target: &Arc<Target>,
-        parties: u32,
-        lease: Terms,
-        acts: bool,
-        has_limit: bool,
-    ) -> Self {
+    pub(crate) fn arrive(queue: &WaitQueue, parties: u32, lease: Terms, acts: bool, has_limit: bool) -> Self {
+        let WaitQueue { core, target, .. } = queue;
         let arrive = BarrierAction::Arrive {
             parties: parties.into(),
             lease: lease.milliseconds,

@@ -96,7 +96,7 @@ impl Hold {
             is_converting: AtomicBool::new(false),
             renewal_due: AtomicMoment::default(),
             token_refreshed: AtomicMoment::new(token_refreshed),
-            renewals: RenewalRecord::new(),
+            renewals: RenewalRecord::default(),
             meters,
             fork: forkguard::new(),
             deadline: AtomicMoment::new(since.plus(grant.trusted).min(max_deadline)),

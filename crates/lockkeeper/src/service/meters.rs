@@ -23,32 +23,19 @@ pub(crate) enum Counted {
     Lost(&'static str),
 }
 
-const WITHOUT_LOSSES: [Counted; 6] = [
-    Counted::Acquired,
-    Counted::LocalHandoff,
-    Counted::Busy,
-    Counted::TimedOut,
-    Counted::Failed,
-    Counted::Revocation,
-];
-
-/// Every event that has a counter, with one loss for each reason.
-const COUNTED: [Counted; WITHOUT_LOSSES.len() + LossReason::LABELS.len()] = {
-    let (mut all, mut index) = ([Counted::Acquired; WITHOUT_LOSSES.len() + LossReason::LABELS.len()], 0);
-    while index < all.len() {
-        all[index] = match index.checked_sub(WITHOUT_LOSSES.len()) {
-            None => WITHOUT_LOSSES[index],
-            Some(reason) => Counted::Lost(LossReason::LABELS[reason]),
-        };
-        index += 1;
+impl Counted {
+    /// Every event that has a counter, with one loss for each reason.
+    fn all() -> impl Iterator<Item = Self> {
+        use Counted::{Acquired, Busy, Failed, LocalHandoff, Lost, Revocation, TimedOut};
+        let others = [Acquired, LocalHandoff, Busy, TimedOut, Failed, Revocation];
+        others.into_iter().chain(LossReason::LABELS.iter().copied().map(Lost))
     }
-    all
-};
+}
 
 /// The handles of one recorder. They are kept, because a lookup costs more than a local hand-off.
 #[derive(Debug)]
 pub(super) struct MetricHandles {
-    counters: [Counter; COUNTED.len()],
+    counters: Vec<Counter>,
     wait: Histogram,
     pub(super) hold: Histogram,
     pub(super) renewal_slack: Histogram,
@@ -57,16 +44,17 @@ pub(super) struct MetricHandles {
 impl MetricHandles {
     /// Registers the metrics with the recorder that is currently installed.
     fn register() -> Self {
+        let counters = Counted::all().map(|event| match event {
+            Counted::Acquired => counter!("lockkeeper_acquired_total"),
+            Counted::Busy => counter!("lockkeeper_busy_total"),
+            Counted::TimedOut => counter!("lockkeeper_timed_out_total"),
+            Counted::Failed => counter!("lockkeeper_failed_total"),
+            Counted::LocalHandoff => counter!("lockkeeper_local_handoffs_total"),
+            Counted::Revocation => counter!("lockkeeper_revocations_total"),
+            Counted::Lost(reason) => counter!("lockkeeper_lost_total", "reason" => reason),
+        });
         Self {
-            counters: COUNTED.map(|event| match event {
-                Counted::Acquired => counter!("lockkeeper_acquired_total"),
-                Counted::Busy => counter!("lockkeeper_busy_total"),
-                Counted::TimedOut => counter!("lockkeeper_timed_out_total"),
-                Counted::Failed => counter!("lockkeeper_failed_total"),
-                Counted::LocalHandoff => counter!("lockkeeper_local_handoffs_total"),
-                Counted::Revocation => counter!("lockkeeper_revocations_total"),
-                Counted::Lost(reason) => counter!("lockkeeper_lost_total", "reason" => reason),
-            }),
+            counters: counters.collect(),
             wait: histogram!("lockkeeper_wait_seconds"),
             hold: histogram!("lockkeeper_hold_seconds"),
             renewal_slack: histogram!("lockkeeper_renewal_slack_seconds"),
@@ -77,7 +65,7 @@ impl MetricHandles {
 /// Counts events, and passes them to a recorder that is installed before or after the keeper's creation.
 #[derive(Debug)]
 pub(crate) struct Meters {
-    totals: [AtomicU64; COUNTED.len()],
+    totals: Vec<AtomicU64>,
     /// The handles of the recorder that was current at the keeper's creation.
     first: MetricHandles,
     /// The address of that recorder, if it may be the facade's placeholder for "none installed".
@@ -92,7 +80,7 @@ impl Meters {
         // recorder without fields works too, because nothing replaces it.
         let placeholder = with_recorder(|recorder| (size_of_val(recorder) == 0).then(|| address_of(recorder)));
         Self {
-            totals: Default::default(),
+            totals: Counted::all().map(|_| AtomicU64::new(0)).collect(),
             first: MetricHandles::register(),
             placeholder,
             later: OnceLock::new(),
@@ -117,7 +105,7 @@ impl Meters {
     }
 
     pub(super) fn count(&self, event: Counted) {
-        if let Some(index) = COUNTED.iter().position(|known| *known == event) {
+        if let Some(index) = Counted::all().position(|known| known == event) {
             // In the other order, a new recorder would receive this event twice.
             self.handles().counters[index].increment(1);
             self.totals[index].fetch_add(1, Ordering::Relaxed);
@@ -138,7 +126,7 @@ impl Meters {
     /// How often each event has happened.
     pub(crate) fn totals(&self) -> impl Iterator<Item = (Counted, u64)> {
         let totals = self.totals.iter().map(|total| total.load(Ordering::Relaxed));
-        COUNTED.into_iter().zip(totals)
+        Counted::all().zip(totals)
     }
 }
 

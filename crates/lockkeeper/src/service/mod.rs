@@ -16,11 +16,11 @@ pub(crate) mod parking;
 mod processes;
 pub(crate) mod renewal;
 pub(crate) mod retry;
-pub(crate) mod time;
 pub(crate) mod wait_queue;
 pub(crate) mod waiting;
 pub(crate) mod watch;
 
+use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -32,16 +32,22 @@ use self::executor::Executor;
 use self::holder_lookup::HolderLookup;
 use self::in_flight::{CleanUpWindow, InFlightReleases, TaskCount};
 use self::meters::Meters;
+use self::parking::ParkedThread;
 use self::processes::{OwnRecord, ProcessCache};
 use self::renewal::Renewal;
-use self::time::{RealTime, Timebase};
 use self::wait_queue::QueueRegistry;
-use crate::base::clock::Moment;
+use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
 use crate::base::owner::OwnerSource;
 use crate::base::process::ProcessId;
 use crate::engine::{Engine, Target};
 use crate::error::Error;
+
+/// The longest sleep between two readings of the deadline clock.
+///
+/// Timers stop while the machine is suspended, but that clock does not. After a resume, the client notices a passed
+/// deadline within this time.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that all handles of one keeper share.
 #[derive(Debug)]
@@ -69,7 +75,38 @@ pub(crate) struct Core {
     repeated_clean_up: CleanUpWindow,
     owners: OwnerSource,
     pub(crate) meters: Arc<Meters>,
-    closed: SetOnce<()>,
+    closed: Arc<SetOnce<()>>,
+}
+
+/// The time of one keeper: real time with a server, or the virtual time of the embedded engine.
+///
+/// Virtual time moves in jumps, so it needs to know what is due and who is still at work.
+pub(crate) trait Timebase: fmt::Debug + Send + Sync {
+    /// Reads the deadline clock, after running any renewals that a jump has passed.
+    fn now(&self) -> Moment;
+
+    /// A timer for `moment`. It may fire early.
+    fn timer(&self, moment: Moment, executor: &Executor) -> BoxFuture<'_, ()>;
+
+    /// Announces that a renewal is due at this time.
+    fn expect_renewal(&self, _due: Moment) {}
+
+    /// Announces a thread that has begun a blocking call.
+    fn add_thread(&self, _thread: &Arc<ParkedThread>) {}
+}
+
+/// Time that passes by itself.
+#[derive(Debug)]
+struct RealTime(Arc<dyn Clock>);
+
+impl Timebase for RealTime {
+    fn now(&self) -> Moment {
+        Moment::of(&*self.0)
+    }
+
+    fn timer(&self, moment: Moment, executor: &Executor) -> BoxFuture<'_, ()> {
+        Box::pin(executor.sleep(moment.since(self.now()).min(CLOCK_CHECK_INTERVAL)))
+    }
 }
 
 /// The time limits and options of a keeper.
@@ -176,7 +213,7 @@ impl Core {
             repeated_clean_up: CleanUpWindow::new(),
             owners: OwnerSource::of(id),
             meters: Arc::new(Meters::new()),
-            closed: SetOnce::new(),
+            closed: Arc::default(),
         })
     }
 
@@ -227,7 +264,7 @@ impl Core {
     }
 
     /// Asks the engine how it serves an object.
-    pub(crate) fn adapted(&self, mut target: Target) -> Arc<Target> {
+    fn adapted(&self, mut target: Target) -> Arc<Target> {
         target.support = self.engine.support(&target);
         Arc::new(target)
     }
@@ -243,7 +280,6 @@ impl Core {
     }
 
     pub(crate) fn mark_closed(&self) {
-        self.own_record.stop();
         // Closing twice is allowed.
         let _ = self.closed.set(());
     }

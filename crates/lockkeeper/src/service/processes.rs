@@ -3,7 +3,7 @@
 //! All of this is best effort. A failed request leaves a holder undescribed, and never fails a call.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
@@ -42,7 +42,6 @@ const MAX_RECORD_READS: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct OwnRecord {
     longest_lease_ms: AtomicU64,
-    is_stopped: AtomicBool,
     changed: Notify,
 }
 
@@ -52,10 +51,6 @@ impl OwnRecord {
         if lease_ms > MIN_COVERED_LEASE_MS && self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel) < lease_ms {
             self.changed.notify_one();
         }
-    }
-
-    pub(super) fn stop(&self) {
-        self.is_stopped.store(true, Ordering::Release);
     }
 
     fn ttl(&self) -> Duration {
@@ -81,11 +76,11 @@ impl Core {
             return;
         }
         let (engine, record) = (Arc::clone(&self.engine), Arc::clone(&self.own_record));
-        let limit = self.settings.response_limit;
+        let (closed, limit) = (Arc::clone(&self.closed), self.settings.response_limit);
         let (first_write, written) = oneshot::channel::<()>();
         let mut first_write = Some(first_write);
         self.executor.spawn(async move {
-            while !record.is_stopped.load(Ordering::Acquire) {
+            while !closed.initialized() {
                 let mut pause = RECORD_INTERVAL;
                 if let Err(error) = engine.processes(ProcessRequest::Record(record.ttl()), limit).await {
                     tracing::debug!(?error, "cannot write the process record");

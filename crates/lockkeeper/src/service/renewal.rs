@@ -9,8 +9,7 @@ use futures_util::FutureExt;
 use tokio::sync::Notify;
 
 use super::hold::{AtomicMoment, Hold};
-use super::lock;
-use super::time::{CLOCK_CHECK_INTERVAL, Timebase};
+use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
 use crate::base::clock::Moment;
 use crate::engine::{Answer, Engine, Lane, Renew, Renewed, StepError};
 use crate::error::LossReason;

@@ -105,7 +105,7 @@ impl FairQueueStage {
 
     async fn inspect(&self) -> Inspection {
         let step = Inspect(self.target.name.clone());
-        self.perform(step).await
+        *self.perform(step).await
     }
 
     /// Asserts the waiters, and the approximate milliseconds until their timeouts.

@@ -167,7 +167,7 @@ impl CountingSemaphore {
             permits: permits.into(),
             if_there: true,
         };
-        let released = operations::perform(&self.queue, action, "releasing permits").await?;
+        let released = self.queue.operate(action, "releasing permits").await?;
         Ok(released.number() == 1)
     }
 

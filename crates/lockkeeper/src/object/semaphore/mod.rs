@@ -2,19 +2,20 @@
 
 mod counting;
 mod operations;
-mod permit;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use counting::CountingSemaphore;
-pub use permit::SemaphorePermit;
 
-use super::options::{Options, hold_options};
+use super::guard::hold_methods;
+use super::options::{Options, QueueRef, hold_options};
 use crate::engine::{Action, SEMAPHORE};
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::object::options::QueueRef;
 use crate::service::attempt::Request;
+use crate::service::hold::Unlocked;
+use crate::service::wait_queue::GuardInner;
 
 /// The maximum number of permits in one hold. Each has its own id, and one script acquires or renews them all.
 const MAX_HELD: u32 = 1_000;
@@ -216,7 +217,7 @@ impl Semaphore {
     /// The number may or may not have been set.
     pub async fn set_permits(&self, permits: u32) -> Result<(), Error> {
         let action = Action::SetPermits(operations::checked(permits)?);
-        operations::perform(&self.queue, action, "setting permits").await?;
+        self.queue.operate(action, "setting permits").await?;
         Ok(())
     }
 
@@ -293,5 +294,47 @@ impl Semaphore {
     /// The semaphore may or may not have been removed.
     pub async fn remove(&self) -> Result<bool, Error> {
         operations::remove(&self.queue).await
+    }
+}
+
+/// One or more held permits of a [`Semaphore`].
+///
+/// You can send this guard to another task and release it there. **Dropping** it releases the permits in the
+/// background. That never blocks or panics, and needs no runtime. To wait for the release, call
+/// [`unlock`](Self::unlock).
+///
+/// A permit is never returned twice. If it has already expired or been released by force, `unlock` returns
+/// [`Error::Lost`].
+///
+/// ```
+/// # async fn example() -> Result<(), lockkeeper::Error> {
+/// use lockkeeper::Keeper;
+///
+/// let semaphore = Keeper::embedded().semaphore("workers");
+/// semaphore.try_set_permits(4).await?;
+/// let permit = semaphore.acquire_many(3).await?;
+/// assert_eq!((permit.num_permits(), permit.ids().count()), (3, 3));
+/// permit.unlock().await?;
+/// assert_eq!(semaphore.available_permits().await?, 4);
+/// # Ok(()) }
+/// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
+/// ```
+#[must_use = "the permit is released at once if it is unused"]
+pub struct SemaphorePermit(pub(crate) Arc<GuardInner>);
+
+hold_methods!(SemaphorePermit);
+
+impl SemaphorePermit {
+    /// The number of permits that this guard holds.
+    #[must_use]
+    pub fn num_permits(&self) -> usize {
+        self.ids().count()
+    }
+
+    /// The permit ids in Redisson's format, 32 hexadecimal digits each.
+    ///
+    /// An id is enough to release its permit, so keep it out of logs.
+    pub fn ids(&self) -> impl Iterator<Item = &str> {
+        self.0.hold.owner().permits()
     }
 }

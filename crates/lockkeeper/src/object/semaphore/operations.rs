@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-
 use crate::engine::{Action, Outcome};
 use crate::error::Error;
 use crate::object::options::QueueRef;
-use crate::service::operation::operate;
 
 /// The maximum number of permits. Redisson counts them in a signed 32-bit integer.
 const MAX_PERMITS: u32 = i32::MAX.cast_unsigned();
@@ -15,48 +12,41 @@ const MAX_PERMITS: u32 = i32::MAX.cast_unsigned();
 /// The maximum time to live of a semaphore: a year.
 const MAX_TTL_MS: u64 = 365 * 24 * 60 * 60 * 1000;
 
-pub(super) fn perform<'a>(
-    queue: &'a QueueRef,
-    action: Action,
-    doing: &'static str,
-) -> BoxFuture<'a, Result<Outcome, Error>> {
-    Box::pin(async move {
-        let queue = queue.get()?;
-        operate(&queue.core, &queue.target, action, doing).await
-    })
-}
-
 pub(super) async fn try_set(queue: &QueueRef, permits: u32, ttl: Option<Duration>) -> Result<bool, Error> {
     let permits = checked(permits)?;
     let life = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
     if life.is_some_and(|ttl_ms| !(1..=MAX_TTL_MS).contains(&ttl_ms)) {
         return Err(invalid("the time to live must be between a millisecond and a year"));
     }
-    let set = perform(queue, Action::TrySetPermits { permits, life }, "setting permits").await?;
+    let set = queue
+        .operate(Action::TrySetPermits { permits, life }, "setting permits")
+        .await?;
     Ok(set.number() == 1)
 }
 
 pub(super) async fn add(queue: &QueueRef, permits: i64) -> Result<(), Error> {
     let if_there = false;
-    perform(queue, Action::AddPermits { permits, if_there }, "adding permits").await?;
+    queue
+        .operate(Action::AddPermits { permits, if_there }, "adding permits")
+        .await?;
     Ok(())
 }
 
 pub(super) async fn drain(queue: &QueueRef) -> Result<u32, Error> {
-    let drained = perform(queue, Action::DrainPermits, "draining permits").await?;
+    let drained = queue.operate(Action::DrainPermits, "draining permits").await?;
     Ok(u32::try_from(drained.number()).unwrap_or(u32::MAX))
 }
 
 /// Returns the numbers of available and of acquired permits.
 pub(super) async fn count(queue: &QueueRef) -> Result<(i64, i64), Error> {
-    match perform(queue, Action::CountPermits, "counting permits").await? {
+    match queue.operate(Action::CountPermits, "counting permits").await? {
         Outcome::Permits { available, acquired } => Ok((available, acquired)),
         other => Ok((other.number(), 0)),
     }
 }
 
 pub(super) async fn remove(queue: &QueueRef) -> Result<bool, Error> {
-    let removed = perform(queue, Action::RemovePermits, "removing a semaphore").await?;
+    let removed = queue.operate(Action::RemovePermits, "removing a semaphore").await?;
     Ok(removed.number() == 1)
 }
 

@@ -12,7 +12,6 @@ use crate::base::clock::Moment;
 use crate::engine::{Acquire, Cause, Lane, StepError};
 use crate::error::{Effect, Error, LossReason};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant};
-use crate::service::hold::HoldState;
 use crate::service::lock;
 
 impl GuardInner {
@@ -37,9 +36,7 @@ impl GuardInner {
     ///
     /// After a refusal the read guard is unchanged. If the outcome is unknown, it is lost.
     pub(crate) async fn upgrade(self: &Arc<Self>, to: &Arc<WaitQueue>) -> Result<Arc<Self>, Error> {
-        if let HoldState::Lost(reason) = self.state() {
-            return Err(Error::Lost(reason));
-        }
+        self.check()?;
         let hold = &self.hold;
         let keep_reading = || {
             hold.is_converting.store(false, Ordering::Release);

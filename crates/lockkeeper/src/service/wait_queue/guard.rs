@@ -44,11 +44,29 @@ impl GuardInner {
         self.hold.state_here(self.core().now())
     }
 
-    /// Hands the hold off or releases it. If the future is dropped, the release continues in the background.
-    pub(crate) async fn unlock(&self) -> Result<Unlocked, Error> {
-        match self.unlock_locally().map_err(Error::Lost)? {
+    /// Why the hold is lost, if it is.
+    pub(crate) fn loss(&self) -> Option<LossReason> {
+        match self.state() {
+            HoldState::Lost(reason) => Some(reason),
+            HoldState::Held | HoldState::Doubtful => None,
+        }
+    }
+
+    /// Fails if the hold is lost.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        self.loss().map_or(Ok(()), |reason| Err(Error::Lost(reason)))
+    }
+
+    /// Hands the hold off or releases it, unless re-entrant guards still share it.
+    ///
+    /// If the future is dropped, the release continues in the background.
+    pub(crate) async fn unlock(self: Arc<Self>) -> Result<Unlocked, Error> {
+        let Ok(guard) = Arc::try_unwrap(self) else {
+            return Ok(Unlocked::StillHeld);
+        };
+        match guard.unlock_locally().map_err(Error::Lost)? {
             Some(unlocked) => Ok(unlocked),
-            None => self.queue.release(&self.hold).await,
+            None => guard.queue.release(&guard.hold).await,
         }
     }
 

@@ -206,7 +206,7 @@ impl WaitQueue {
         leave.disarm();
         let guard = result?;
         guard.hold.is_picked_up.store(true, Ordering::Release);
-        Ok((!matches!(guard.state(), HoldState::Lost(_))).then_some(guard))
+        Ok(guard.loss().is_none().then_some(guard))
     }
 
     /// Delays a `try` call while this process yields the lock, so that a loop of tries cannot starve other processes.

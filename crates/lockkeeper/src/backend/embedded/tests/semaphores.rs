@@ -108,7 +108,7 @@ impl Stage {
 
     fn inspect(&self) -> Inspection {
         let step = Inspect(self.target.name.clone());
-        self.reply(step).unwrap()
+        *self.reply(step).unwrap()
     }
 }
 

@@ -94,7 +94,7 @@ impl Stage {
 
     pub(super) fn inspect(&self, target: &Target) -> Inspection {
         let step = Inspect(target.name.clone());
-        self.reply(step).unwrap()
+        *self.reply(step).unwrap()
     }
 }
 

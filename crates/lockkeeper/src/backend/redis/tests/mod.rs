@@ -154,7 +154,7 @@ impl Stage {
 
     async fn inspect(&self, target: &Target) -> Inspection {
         let step = Inspect(target.name.clone());
-        self.perform(step).await.unwrap().reply
+        *self.perform(step).await.unwrap().reply
     }
 
     async fn perform<S: TypedStep>(&self, step: S) -> Result<Answer<S::Reply>, StepError> {

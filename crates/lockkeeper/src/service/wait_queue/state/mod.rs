@@ -5,15 +5,13 @@
 
 mod attempts;
 mod next;
-mod yielding;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::next::DispatcherState;
 pub(super) use self::next::{DispatcherPause, DispatcherStep};
-use self::yielding::Yielding;
+use self::next::{DispatcherState, Yielding};
 use super::waiter::LocalWaiter;
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;

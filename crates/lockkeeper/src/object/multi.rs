@@ -1,17 +1,17 @@
 //! The multi mutex.
 
-mod guard;
-
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-pub use guard::MultiMutexGuard;
-
-use super::hold_handle::HoldHandle;
-use super::options::{Options, hold_options};
+use super::guard::hold_methods;
+use super::hold_handle::{HoldHandle, token_of};
+use super::options::{Options, QueueRef, hold_options};
 use crate::base::name::Name;
+use crate::base::token::Token;
 use crate::error::Error;
 use crate::keeper::Keeper;
-use crate::object::options::QueueRef;
+use crate::service::hold::Unlocked;
+use crate::service::wait_queue::GuardInner;
 
 /// The maximum number of names. It keeps one script from blocking the server for long.
 const MAX_NAMES: usize = 100;
@@ -143,4 +143,44 @@ fn checked(names: impl IntoIterator<Item: AsRef<str>>) -> Result<BTreeSet<Name>,
         }
     };
     Err(Error::invalid("name", detail))
+}
+
+/// A held [`MultiMutex`]. Dropping the guard releases all names and wakes their waiters.
+///
+/// If one name is lost, the whole guard is lost. [`unlock`](Self::unlock) and dropping release the remaining names.
+/// `unlock` returns [`Error::Lost`] if any name was missing on the server.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// use lockkeeper::{Keeper, Unlocked};
+///
+/// let both = Keeper::embedded().multi_mutex(["b", "a"]).lock().await?;
+/// assert!(both.names().eq(["a", "b"]));
+/// assert!(both.token("a").is_some() && both.token("c").is_none());
+/// assert_eq!(both.unlock().await?, Unlocked::Freed);
+/// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
+/// ```
+#[must_use = "the locks are released at once if the guard is unused"]
+pub struct MultiMutexGuard(pub(crate) Arc<GuardInner>);
+
+hold_methods!(MultiMutexGuard without name);
+
+impl MultiMutexGuard {
+    /// The names, sorted and without duplicates.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.hold.members().map(|(name, _)| name)
+    }
+
+    /// The fencing token of `name`, or `None` if this guard does not hold it.
+    ///
+    /// Send the token with every write to the resource that the name protects.
+    #[must_use]
+    pub fn token(&self, name: impl AsRef<str>) -> Option<Token> {
+        token_of(&self.0.hold, name.as_ref())
+    }
+
+    /// Every name with its fencing token.
+    pub fn tokens(&self) -> impl Iterator<Item = (&str, Token)> {
+        self.0.hold.members()
+    }
 }
