@@ -19,7 +19,6 @@ on_both_engines!(
     a_timed_wait_ends_with_the_latch_or_on_time,
     a_zero_wait_is_one_check,
     a_removed_latch_ends_waits_with_a_result_of_its_own,
-    #[needs(RealTime)]
     a_wait_outlives_a_latch_that_is_set_again,
     a_name_of_another_kind_is_refused,
     a_name_that_cannot_be_used_is_reported_by_the_first_call,
@@ -190,7 +189,6 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(stage: Stage) {
 }
 
 /// The wait ends with its own latch, even if a new latch has the same name when the waiter checks.
-/// Only the server time tells the two latches apart, so it must advance between the steps.
 async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("again"), second.latch("again"));

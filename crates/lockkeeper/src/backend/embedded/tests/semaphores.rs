@@ -323,6 +323,7 @@ fn a_waiter_learns_how_a_latch_ended_since_its_last_poll() {
         LATCH_OPENED,
         "though it is closed again"
     );
+    stage.pass(1);
     assert_eq!(
         stage.operate(Action::AwaitLatch { since: stage.now() }),
         7,
@@ -331,11 +332,37 @@ fn a_waiter_learns_how_a_latch_ended_since_its_last_poll() {
     stage.pass(1);
     stage.operate(Action::RemoveLatch);
     assert_eq!(stage.operate(Action::AwaitLatch { since: looked }), LATCH_REMOVED);
+    stage.pass(1);
     let looked = stage.now();
     stage.engine.put_foreign("s", Foreign::Text("1".to_owned()), None);
     assert_eq!(stage.operate(Action::AwaitLatch { since: looked }), 1);
     stage.engine.remove_key("s");
     assert_eq!(stage.operate(Action::AwaitLatch { since: looked }), LATCH_GONE);
+}
+
+#[test]
+fn the_ends_of_a_latch_are_told_apart_while_the_time_stands_still() {
+    let stage = Stage::new(&LATCH);
+    let version_when_closed = || {
+        let step = Operation::new(
+            &stage.target,
+            Action::AwaitLatch { since: 0 },
+            &Owner::from_text("waiter"),
+        );
+        let answer = stage.engine.perform_now(step).unwrap();
+        match answer.reply {
+            Outcome::Latch { count: 1, version, .. } => version.unwrap_or(answer.stamp),
+            other => panic!("{other:?}"),
+        }
+    };
+    stage.operate(Action::SetCount(1));
+    for (action, end) in [(Action::CountDown, LATCH_OPENED), (Action::RemoveLatch, LATCH_REMOVED)].repeat(2) {
+        let since = version_when_closed();
+        assert_eq!(stage.operate(Action::AwaitLatch { since }), 1);
+        stage.operate(action);
+        stage.operate(Action::SetCount(1));
+        assert_eq!(stage.operate(Action::AwaitLatch { since }), end);
+    }
 }
 
 #[test]

@@ -35,16 +35,18 @@ impl Steps for LatchSteps {
             }
             Action::Count => count,
             Action::AwaitLatch { since } => {
-                let count = match end_since(store, target, since) {
-                    Some(end) => end,
-                    None if count > 0 || since == 0 => count,
-                    None => LATCH_GONE,
+                let end = last_end(store, target);
+                let count = match end {
+                    Some((how, at)) if since > 0 && at > since => how,
+                    _ if count > 0 || since == 0 => count,
+                    _ => LATCH_GONE,
                 };
                 let time_left = store.ttl(key).filter(|_| count > 0);
                 return Ok(Outcome::Latch {
                     count,
                     time_left,
-                    version: None,
+                    // An end that is dated ahead has already happened, so the waiter must not take it for the next.
+                    version: end.map(|(_, at)| at).filter(|at| *at > store.now.server_time),
                 });
             }
             _ => 0,
@@ -52,23 +54,26 @@ impl Steps for LatchSteps {
     }
 }
 
-/// How one of our steps ended the latch after the server time `since`. It may have been set again meanwhile.
-fn end_since(store: &mut Store<'_>, target: &Target, since: u64) -> Option<i64> {
-    let record = store.text(&target.latch_record_key()).filter(|_| since > 0)?;
-    let (end, at) = record.split_once(' ')?;
-    let at: u64 = at.parse().ok()?;
-    match end {
-        "open" if at > since => Some(LATCH_OPENED),
-        "removed" if at > since => Some(LATCH_REMOVED),
-        _ => None,
-    }
+/// How and when one of our steps last ended the latch. It may have been set again meanwhile.
+fn last_end(store: &mut Store<'_>, target: &Target) -> Option<(i64, u64)> {
+    let (how, at) = store.text(&target.latch_record_key())?.split_once(' ')?;
+    let how = match how {
+        "open" => LATCH_OPENED,
+        "removed" => LATCH_REMOVED,
+        _ => return None,
+    };
+    Some((how, at.parse().ok()?))
 }
 
 /// Deletes the latch, records how it ended, and publishes a message.
+///
+/// Unlike the time of Redis, virtual time may not advance between steps. So the end is dated one microsecond after the
+/// present and after the previous end, which is later than the version of every waiter.
 fn end_latch(store: &mut Store<'_>, target: &Target, how: &str, message: i64) {
+    let previous = last_end(store, target).map_or(0, |(_, at)| at);
     store.remove(target.key());
     store.remove(&target.kind_record_key());
-    let record = format!("{how} {}", store.now.server_time);
+    let record = format!("{how} {}", previous.max(store.now.server_time).saturating_add(1));
     store.put_text(&target.latch_record_key(), &record, LATCH_END_TTL);
     store.publish(target.channel(), message);
 }
