@@ -13,7 +13,7 @@ pub(crate) mod tests;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use self::clock::RuntimeClock;
@@ -23,6 +23,7 @@ use crate::backend::recipes::steps_of;
 use crate::backend::recipes::store::Store;
 use crate::backend::recipes::store::keyspace::{Keyspace, Now};
 use crate::base::clock::{Clock, Moment};
+use crate::base::lock;
 use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::engine::{
@@ -121,30 +122,25 @@ impl EmbeddedEngine {
 
     /// Performs a step at its due time. Only [`ScheduledWork::run_due`] calls this.
     pub(crate) fn perform_at<S: TypedStep>(&self, at: Moment, step: S) -> Result<Answer<S::Reply>, StepError> {
-        self.run(step.into(), |reached| reached.max(at))?.of::<S>()
+        self.run(step.into(), at)?.of::<S>()
     }
 
-    /// Performs a step now, after everything that was due before.
+    /// Performs a step now, after everything that was due before. If some is still pending, at the time reached.
     pub(crate) fn perform_now<S: TypedStep>(&self, step: S) -> Result<Answer<S::Reply>, StepError> {
-        let now = Moment::of(&*self.clock);
-        let is_advanced = self.timeline.advance_to(now, self);
-        // If earlier work is still pending, the step runs at the time reached so far.
-        let moment = |reached: Moment| if is_advanced { reached.max(now) } else { reached };
-        self.run(step.into(), moment)?.of::<S>()
+        self.run(step.into(), self.settle())?.of::<S>()
     }
 
-    fn run(&self, step: Step, moment: impl FnOnce(Moment) -> Moment) -> Result<Answer, StepError> {
+    fn run(&self, step: Step, at: Moment) -> Result<Answer, StepError> {
         self.steps.fetch_add(1, Ordering::Relaxed);
         let mut state = self.state();
-        let at = moment(state.reached);
+        let at = state.reached.max(at);
         state.reached = at;
         let now = Now {
             at,
             server_time: self.server_time(at),
         };
         let has_timed_turns = state.has_timed_turns;
-        let mut store = Store::new(&mut state.keyspace, now, &self.signals);
-        store.has_timed_turns = has_timed_turns;
+        let mut store = Store::new(&mut state.keyspace, now, &self.signals, has_timed_turns);
         let reply = dispatch(step, &mut store);
         let outbox = store.outbox;
         drop(state);
@@ -162,7 +158,7 @@ impl EmbeddedEngine {
     }
 
     fn state(&self) -> MutexGuard<'_, EmbeddedState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn server_time(&self, at: Moment) -> u64 {

@@ -2,12 +2,13 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::thread::ThreadId;
 use std::time::Duration;
 
 use super::EmbeddedEngine;
 use crate::base::clock::Moment;
+use crate::base::lock;
 
 /// Work that is due at certain times, such as a keeper's renewals.
 ///
@@ -59,7 +60,7 @@ impl Timeline {
 
     pub(super) fn enroll(&self, work: Weak<dyn ScheduledWork>) {
         let due = work.upgrade().and_then(|work| work.next_due());
-        self.scheduled.lock().unwrap_or_else(PoisonError::into_inner).push(work);
+        lock(&self.scheduled).push(work);
         self.expect(due.unwrap_or(Moment::MAX));
     }
 
@@ -108,7 +109,7 @@ impl Timeline {
     }
 
     fn live_work(&self) -> Vec<Arc<dyn ScheduledWork>> {
-        let mut scheduled = self.scheduled.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut scheduled = lock(&self.scheduled);
         scheduled.retain(|work| work.strong_count() > 0);
         scheduled.iter().filter_map(Weak::upgrade).collect()
     }
@@ -129,7 +130,7 @@ impl Timeline {
     /// Acquires the right to run due work. Fails if this thread already has it, or another keeps it too long.
     fn start_advance(&self) -> Option<AdvanceGuard<'_>> {
         let me = std::thread::current().id();
-        let running = self.lock_running();
+        let running = lock(&self.running);
         if *running == Some(me) {
             return None;
         }
@@ -143,10 +144,6 @@ impl Timeline {
         *running = Some(me);
         Some(AdvanceGuard { timeline: self })
     }
-
-    fn lock_running(&self) -> MutexGuard<'_, Option<ThreadId>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// The right to run due work. It is released on drop, also after a panic.
@@ -156,7 +153,7 @@ struct AdvanceGuard<'a> {
 
 impl Drop for AdvanceGuard<'_> {
     fn drop(&mut self) {
-        *self.timeline.lock_running() = None;
+        *lock(&self.timeline.running) = None;
         self.timeline.finished.notify_all();
     }
 }

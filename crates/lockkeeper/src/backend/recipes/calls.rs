@@ -4,7 +4,7 @@ use redis::{Cmd, Value};
 
 use crate::backend::recipes::keys::record_ttl;
 use crate::backend::recipes::script::{Script, ScriptArg, ScriptCall};
-use crate::engine::{Acquire, Action, ObjectSpec, Operation, Outcome, Release, Renew, StepError, Target};
+use crate::engine::{Acquire, Action, Layout, ObjectSpec, Operation, Outcome, Release, Renew, StepError, Target};
 
 /// Renews locks that are a hash with the owner id as a field.
 pub(crate) static RENEW: Script = Script::new("renew", &[], include_str!("renew.lua"));
@@ -49,7 +49,7 @@ pub(crate) trait Calls: Sync {
 
     /// Renews a batch of holds with the same mode, lease and longest lease.
     fn renew(&self, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
-        renew_locks_call(&RENEW, Some(batch[0].target.spec.mode()), batch, window)
+        renew_locks_call(self.renewal(batch[0].target.spec), batch, window)
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
@@ -64,18 +64,20 @@ pub(crate) trait Calls: Sync {
         Err(StepError::not_offered(&step.target))
     }
 
-    /// One sample of each operation for the tests, ordered so that the later ones find state to work on.
-    #[cfg(test)]
-    fn operations(&self) -> Vec<Action> {
-        Vec::new()
-    }
-
     /// Parses the reply to an operation, after its status and the server time.
-    fn outcome(&self, _: Action, reply: &[Value]) -> Option<Outcome> {
-        match reply {
-            [Value::Int(number)] => Some(Outcome::Number(*number)),
-            _ => None,
-        }
+    fn outcome(&self, action: Action, reply: &[Value]) -> Option<Outcome> {
+        Some(match (action, reply) {
+            (_, &[Value::Int(number)]) => Outcome::Number(number),
+            (Action::CountPermits, &[Value::Int(available), Value::Int(acquired)]) => {
+                Outcome::Permits { available, acquired }
+            }
+            (Action::AwaitLatch { .. }, &[Value::Int(count), Value::Int(left)]) => Outcome::Latch {
+                count,
+                time_left: u64::try_from(left).ok(),
+                version: None,
+            },
+            _ => return None,
+        })
     }
 }
 
@@ -121,12 +123,9 @@ pub(super) fn renewal_call(
 }
 
 /// Renews locks and their token records. The parts whose record is refreshed must come first in the batch.
-pub(super) fn renew_locks_call(
-    script: &'static Script,
-    mode: Option<&str>,
-    batch: &[RenewalPart<'_>],
-    window: Window,
-) -> ScriptCall {
+pub(super) fn renew_locks_call(script: &'static Script, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
+    let spec = batch[0].target.spec;
+    let mode = (spec.layout == Layout::Redisson).then(|| spec.mode());
     let mut keys: Vec<_> = batch.iter().map(|part| part.target.key()).collect();
     let refreshed = batch.iter().filter(|part| part.entry.refresh_token);
     keys.extend(refreshed.map(|part| part.target.token_key()));

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::{barrier, election, rwlock};
 use crate::backend::recipes::stored::{
-    KeyContent, LeasedPermits, StoredKeys, UNLOCK_LATCH, is_cooldown_marker, is_data, is_unlock_latch, parse_counter,
+    BARRIER_MODE, ELECTION_MODE, KeyContent, LeasedPermits, READ_MODE, StoredKeys, UNLOCK_LATCH, WRITE_MODE,
+    is_cooldown_marker, is_data, is_unlock_latch, parse_counter,
 };
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
@@ -26,25 +27,17 @@ pub(crate) fn inspect(name: &Name, stored: StoredKeys) -> Inspection {
             Some(found) => found,
             None => lock(Layout::Plain, vec![Holder::new(text.clone(), stored.time_left)], stored),
         },
-        KeyContent::Fields(fields) => match fields.get("mode") {
-            Some(mode) => {
-                let found = match all_specs()
-                    .find(|spec| !mode.is_empty() && spec.mode() == mode)
-                    .map(|spec| spec.kind)
-                {
-                    Some(ObjectKind::RwLock) => rwlock::inspect(&stored),
-                    Some(ObjectKind::Election) => election::inspect(&stored),
-                    Some(ObjectKind::Barrier) => barrier::inspect(&stored),
-                    _ => None,
-                };
+        KeyContent::Fields(fields) => {
+            let found = match fields.get("mode").map(String::as_str) {
+                None => holders(fields, stored.time_left).map(|holders| lock(Layout::Redisson, holders, stored)),
+                Some(READ_MODE | WRITE_MODE) => rwlock::inspect(fields, &stored),
+                Some(ELECTION_MODE) => election::inspect(fields, &stored),
+                Some(BARRIER_MODE) => barrier::inspect(fields, &stored),
                 // Another program may have such a field too.
-                found.unwrap_or_else(|| ObjectKind::Other("hash").into())
-            }
-            None => match holders(fields, stored.time_left) {
-                Some(holders) => lock(Layout::Redisson, holders, stored),
-                None => ObjectKind::Other("hash").into(),
-            },
-        },
+                Some(_) => None,
+            };
+            found.unwrap_or_else(|| ObjectKind::Other("hash").into())
+        }
     };
     // Only Lockkeeper's exclusive grants take their token from the clock. Other holders leave an older one.
     let is_shared = matches!(found.kind, Some(ObjectKind::RwLock | ObjectKind::Semaphore));

@@ -47,7 +47,7 @@ pub(crate) use inspect::{inspect, may_be_data};
 pub(crate) use mutex::queued;
 pub(crate) use number::kind_on_record;
 pub(crate) use rwlock::{RWLOCK_LUA, read_hold_ttls, waiting_writers};
-pub(crate) use semaphore::has_expired;
+pub(crate) use semaphore::leased_permits;
 
 /// An object: its spec, its steps on the embedded engine, and its script calls on Redis.
 type ObjectRow = (&'static ObjectSpec, &'static dyn Steps, &'static dyn Calls);
@@ -56,7 +56,7 @@ type ObjectRow = (&'static ObjectSpec, &'static dyn Steps, &'static dyn Calls);
 static OBJECTS: &[ObjectRow] = &[
     row(&MUTEX, &mutex::MutexSteps),
     (&PLAIN_MUTEX, &mutex::MutexSteps, &plain_mutex::PlainMutexSteps),
-    row(&FENCED_MUTEX, &fenced_mutex::FencedMutexSteps),
+    (&FENCED_MUTEX, &mutex::MutexSteps, &fenced_mutex::FencedMutexSteps),
     row(&FAIR_MUTEX, &fair_mutex::FairMutexSteps),
     row(&MULTI_MUTEX, &multi_mutex::MultiMutexSteps),
     row(&JOB_LOCK, &mutex::MutexSteps),

@@ -7,12 +7,13 @@ use redis::{Arg, Cmd};
 use crate::backend::recipes::calls::{RenewalPart, Window};
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::Script;
+use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Cooldown, ForceRelease, InFlightRequests, Inspect, MULTI_MUTEX, ObjectSpec, Operation, Release, Renew,
-    SEMAPHORE, Step, Target, Waiting,
+    Acquire, Action, BarrierAction, Cooldown, ForceRelease, InFlightRequests, Inspect, Layout, MULTI_MUTEX, ObjectSpec,
+    Operation, Release, Renew, SEMAPHORE, Step, Target, Waiting,
 };
 
 const LEASE: u64 = 5_000;
@@ -21,6 +22,20 @@ pub(crate) const WINDOW: Window = Window {
     use_by: 1_700_000_000_000_000,
     limit: 2_000_000,
 };
+
+impl Cooldown {
+    /// A cooldown that ends at `until`, in milliseconds of server time.
+    pub(in crate::backend) fn ending_at(until: u64, period: u64) -> Self {
+        let stamp = until.saturating_sub(period) * 1_000;
+        let arrived = Moment::from_nanos(0);
+        Self {
+            period,
+            token: stamp,
+            stamp,
+            arrived,
+        }
+    }
+}
 
 /// The target with this name. A multi mutex gets it as its only member.
 pub(crate) fn target(spec: &'static ObjectSpec, name: Name) -> Arc<Target> {
@@ -36,6 +51,55 @@ pub(crate) fn owner(spec: &ObjectSpec) -> Owner {
         spec if spec == &SEMAPHORE => "61616161616161616161616161616161",
         _ => "asker:1",
     })
+}
+
+/// One sample of each operation of an object, ordered so that the later ones find state to work on.
+pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
+    match spec.kind {
+        ObjectKind::Mutex | ObjectKind::JobLock if spec.layout == Layout::Redisson => {
+            vec![Action::RaiseToken { floor: 7, lease: 5_000 }]
+        }
+        ObjectKind::Latch => vec![
+            Action::SetCount(3),
+            Action::Count,
+            Action::AwaitLatch { since: 1 },
+            Action::CountDown,
+            Action::RemoveLatch,
+        ],
+        ObjectKind::Semaphore => vec![
+            Action::SetPermits(3),
+            Action::CountPermits,
+            Action::DrainPermits,
+            Action::RemovePermits,
+        ],
+        ObjectKind::CountingSemaphore => vec![
+            Action::TrySetPermits { permits: 3, life: None },
+            Action::CountPermits,
+            Action::AddPermits {
+                permits: 1,
+                if_there: true,
+            },
+            Action::DrainPermits,
+            Action::RemovePermits,
+        ],
+        ObjectKind::Barrier => {
+            let (parties, lease) = (2, 5_000);
+            let actions = [
+                BarrierAction::Query,
+                BarrierAction::Arrive {
+                    parties,
+                    lease,
+                    acts: true,
+                },
+                BarrierAction::Heartbeat { lease },
+                BarrierAction::Open,
+                BarrierAction::Leave,
+                BarrierAction::Reset { parties },
+            ];
+            actions.map(Action::Barrier).to_vec()
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// One sample of each step, ordered so that the later ones find state to work on.
@@ -80,7 +144,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
         steps.push(Step::Release(Release::new(target, owner)));
     }
     let mut changes = 0;
-    for action in calls.operations() {
+    for action in operations(target.spec) {
         // Each change needs a new idempotency key, or it would count as a retry.
         let idempotency_key = match changes {
             0 => owner.clone(),

@@ -1,7 +1,9 @@
-//! The trait for an object's steps on the embedded engine.
+//! The trait for an object's steps on the embedded engine, and the steps that several objects share.
 
-use crate::backend::recipes::store::Store;
-use crate::engine::{Acquire, Acquired, Operation, Outcome, Release, Released, Renew, Renewed, StepError, Target};
+use crate::backend::recipes::store::{Store, Value, token, wrong_kind};
+use crate::engine::{
+    Acquire, Acquired, Layout, Operation, Outcome, Release, Released, Renew, Renewed, StepError, Target,
+};
 
 /// The embedded steps of one kind of object. Steps that the object lacks are refused.
 pub(crate) trait Steps: Sync {
@@ -9,8 +11,8 @@ pub(crate) trait Steps: Sync {
         Err(StepError::not_offered(&step.target))
     }
 
-    fn renew(&self, _: &mut Store<'_>, _: &Renew) -> Renewed {
-        Renewed::Gone
+    fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
+        renew_lock(store, &step.target, step)
     }
 
     fn release(&self, _: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
@@ -24,4 +26,38 @@ pub(crate) trait Steps: Sync {
     fn operate(&self, _: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
         Err(StepError::not_offered(&step.target))
     }
+}
+
+/// The holder of a lock, as one owner sees it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HeldBy {
+    Nobody,
+    Caller,
+    Other,
+}
+
+/// Reads the holder. Fails if the key is not a lock of the target's layout and mode.
+pub(crate) fn held_by(store: &mut Store<'_>, target: &Target, owner: &str) -> Result<HeldBy, StepError> {
+    let mode = Some(target.spec.mode()).filter(|mode| !mode.is_empty());
+    let is_caller = match (store.get(target.key()).map(|entry| &entry.value), target.spec.layout) {
+        (None, _) => return Ok(HeldBy::Nobody),
+        (Some(Value::Hash(fields)), Layout::Redisson) if fields.get("mode").map(String::as_str) == mode => {
+            fields.contains_key(owner)
+        }
+        (Some(Value::Text(text)), Layout::Plain) => text == owner,
+        (Some(other), _) => return Err(wrong_kind(&other.kind())),
+    };
+    Ok(if is_caller { HeldBy::Caller } else { HeldBy::Other })
+}
+
+/// Renews a lock that expires with its key: a mutex, a write hold or a leadership. It never acquires a lost one again.
+pub(crate) fn renew_lock(store: &mut Store<'_>, target: &Target, entry: &Renew) -> Renewed {
+    if held_by(store, target, entry.owner.as_str()) != Ok(HeldBy::Caller) {
+        return Renewed::Gone;
+    }
+    store.clamp_ttl(target.key(), entry.lease, entry.longest);
+    if entry.refresh_token {
+        token::refresh(store, target, entry.lease);
+    }
+    Renewed::Held
 }

@@ -32,19 +32,6 @@ pub(crate) fn cooldown_marker(owner: &Owner) -> String {
 }
 
 impl Cooldown {
-    /// A cooldown that ends at `until`, in milliseconds of server time.
-    #[cfg(test)]
-    pub(in crate::backend) fn ending_at(until: u64, period: u64) -> Self {
-        let stamp = until.saturating_sub(period) * 1_000;
-        let arrived = crate::base::clock::Moment::from_nanos(0);
-        Self {
-            period,
-            token: stamp,
-            stamp,
-            arrived,
-        }
-    }
-
     /// The end, in milliseconds of server time. If that clock steps back, the period still limits what is left.
     pub(in crate::backend) fn until(self) -> u64 {
         // Both are upper bounds of the grant's time: the reply may belong to a retry, and the token may be ahead.
@@ -95,6 +82,10 @@ pub(crate) fn is_cooldown_marker(text: &str) -> bool {
     text.starts_with(COOLDOWN_PREFIX)
 }
 
+/// The field `mode` of a read-write lock's hash, while readers or a writer hold it.
+pub(crate) const READ_MODE: &str = "read";
+pub(crate) const WRITE_MODE: &str = "write";
+
 /// The field `mode` of a barrier's hash.
 pub(crate) const BARRIER_MODE: &str = "barrier";
 
@@ -105,8 +96,8 @@ impl ObjectSpec {
     /// The field `mode` of the hash under the object's name; empty if it has none.
     pub(in crate::backend) fn mode(&self) -> &'static str {
         match self.kind {
-            ObjectKind::RwLock if self == &WRITER => "write",
-            ObjectKind::RwLock => "read",
+            ObjectKind::RwLock if self == &WRITER => WRITE_MODE,
+            ObjectKind::RwLock => READ_MODE,
             ObjectKind::Election => ELECTION_MODE,
             ObjectKind::Barrier => BARRIER_MODE,
             _ => "",
@@ -175,14 +166,4 @@ pub(crate) enum KeyContent {
     Fields(BTreeMap<String, String>),
     /// The Redis type of a key that cannot be an object.
     Other(&'static str),
-}
-
-impl StoredKeys {
-    /// A field's value, if the key is a hash.
-    pub(crate) fn field(&self, name: &str) -> Option<&str> {
-        match &self.content {
-            KeyContent::Fields(fields) => fields.get(name).map(String::as_str),
-            _ => None,
-        }
-    }
 }

@@ -5,6 +5,8 @@ pub(crate) mod record;
 #[cfg(feature = "redis")]
 mod redis;
 
+use std::collections::BTreeMap;
+
 use crate::backend::recipes::stored::StoredKeys;
 use crate::base::kind::ObjectKind;
 use crate::engine::Inspection;
@@ -21,14 +23,14 @@ const REVOKED_SEAT: &str = "0 0";
 pub(super) struct BarrierSteps;
 
 /// Reports the state and the participants; `None` if the hash is malformed.
-pub(super) fn inspect(stored: &StoredKeys) -> Option<Inspection> {
-    let parties = stored.field("parties")?.parse().ok()?;
+pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) -> Option<Inspection> {
+    let parties = fields.get("parties")?.parse().ok()?;
     // An expired lease has broken the round, even if no step has recorded that yet.
     let has_expired_lease = stored
         .parties
         .iter()
         .any(|participant| participant.time_left.unwrap_or_default().is_zero());
-    let broken = has_expired_lease || stored.field("broken").is_some();
+    let broken = has_expired_lease || fields.contains_key("broken");
     let waiting = if broken { Vec::new() } else { stored.parties.clone() };
     let counts = [
         ("parties", parties),

@@ -91,22 +91,4 @@ impl Calls for BarrierSteps {
             }),
         })
     }
-
-    #[cfg(test)]
-    fn operations(&self) -> Vec<Action> {
-        let (parties, lease) = (2, 5_000);
-        let actions = [
-            BarrierAction::Query,
-            BarrierAction::Arrive {
-                parties,
-                lease,
-                acts: true,
-            },
-            BarrierAction::Heartbeat { lease },
-            BarrierAction::Open,
-            BarrierAction::Leave,
-            BarrierAction::Reset { parties },
-        ];
-        actions.map(Action::Barrier).to_vec()
-    }
 }

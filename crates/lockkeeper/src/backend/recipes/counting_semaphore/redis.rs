@@ -1,13 +1,11 @@
 //! The script calls of the counting semaphore.
 
-use redis::Value;
-
 use super::CountingSemaphoreSteps;
 use crate::backend::recipes::calls::{Calls, Window, counter_call};
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::semaphore::{SEMAPHORE_LUA, SHARED_SCRIPTS, SemaphoreSteps};
-use crate::engine::{Acquire, Action, Operation, Outcome, Release, StepError};
+use crate::engine::{Acquire, Operation, Release, StepError};
 
 scripts! { "counting_semaphore" with [NUMBER_LUA, SEMAPHORE_LUA];
     ACQUIRE = "acquire";
@@ -31,23 +29,5 @@ impl Calls for CountingSemaphoreSteps {
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
         SemaphoreSteps.operate(step, window)
-    }
-
-    fn outcome(&self, action: Action, reply: &[Value]) -> Option<Outcome> {
-        SemaphoreSteps.outcome(action, reply)
-    }
-
-    #[cfg(test)]
-    fn operations(&self) -> Vec<Action> {
-        vec![
-            Action::TrySetPermits { permits: 3, life: None },
-            Action::CountPermits,
-            Action::AddPermits {
-                permits: 1,
-                if_there: true,
-            },
-            Action::DrainPermits,
-            Action::RemovePermits,
-        ]
     }
 }

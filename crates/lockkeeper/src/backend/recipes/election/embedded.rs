@@ -1,11 +1,10 @@
 //! The embedded steps of the election. The start and the end of each term are published, but an expiry is not.
 
 use super::{ElectionSteps, TERM, TERM_ENDED, TERM_STARTED};
-use crate::backend::recipes::mutex::{self, HeldBy, held_by};
-use crate::backend::recipes::steps::Steps;
+use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
 use crate::backend::recipes::store::{Store, Value, token};
 use crate::backend::recipes::stored::ELECTION_MODE;
-use crate::engine::{Acquire, Acquired, Busy, Release, Released, Renew, Renewed, StepError, Target};
+use crate::engine::{Acquire, Acquired, Busy, Release, Released, StepError, Target};
 
 impl Steps for ElectionSteps {
     /// Starts a term, or returns the time left of the current one. A retry by the leader gets the same reply.
@@ -28,10 +27,6 @@ impl Steps for ElectionSteps {
         }
         store.extend(target.key(), step.lease);
         Ok(granted)
-    }
-
-    fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
-        mutex::renew(store, &step.target, step)
     }
 
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {

@@ -4,7 +4,9 @@ mod embedded;
 #[cfg(feature = "redis")]
 mod redis;
 
-use crate::backend::recipes::stored::{KeyContent, StoredKeys};
+use std::collections::BTreeMap;
+
+use crate::backend::recipes::stored::StoredKeys;
 use crate::base::kind::ObjectKind;
 use crate::base::token::Token;
 use crate::engine::{Holder, Inspection};
@@ -19,10 +21,7 @@ const TERM: &str = "term";
 pub(super) struct ElectionSteps;
 
 /// Reports the leader, with the term as the token.
-pub(super) fn inspect(stored: &StoredKeys) -> Option<Inspection> {
-    let KeyContent::Fields(fields) = &stored.content else {
-        return None;
-    };
+pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) -> Option<Inspection> {
     let mut leaders = fields.iter().filter(|(field, _)| *field != "mode" && *field != TERM);
     let (owner, candidate) = leaders.next()?;
     Some(Inspection {

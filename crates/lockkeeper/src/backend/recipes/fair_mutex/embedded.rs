@@ -3,11 +3,11 @@
 use super::FairMutexSteps;
 use super::queue::{FAIR_POLL_INTERVAL, FairQueue, WOKEN_TTL, handoff_ttl, process_of};
 use crate::backend::recipes::message::Message;
-use crate::backend::recipes::mutex::{self, HeldBy, MutexSteps};
-use crate::backend::recipes::steps::Steps;
+use crate::backend::recipes::mutex::{self, MutexSteps};
+use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
 use crate::backend::recipes::store::{Store, token};
 use crate::base::owner::Owner;
-use crate::engine::{Acquire, Acquired, Busy, Release, Released, Renew, Renewed, StepError, Target};
+use crate::engine::{Acquire, Acquired, Busy, Release, Released, StepError, Target};
 
 impl Steps for FairMutexSteps {
     /// Grants the mutex to the head of the queue, or enqueues the caller. A caller that does not wait neither enqueues
@@ -18,7 +18,7 @@ impl Steps for FairMutexSteps {
         let mut busy = Busy::until(None);
         busy.retry_after = grace.and(Some(FAIR_POLL_INTERVAL));
         let mut queue = FairQueue::new(store, target);
-        let holder = mutex::held_by(queue.store, target, owner)?;
+        let holder = held_by(queue.store, target, owner)?;
         busy.time_left = match holder {
             HeldBy::Caller => return MutexSteps.acquire(store, step),
             HeldBy::Nobody => Some(0),
@@ -51,10 +51,6 @@ impl Steps for FairMutexSteps {
             }
         }
         Ok(Acquired::Busy(busy))
-    }
-
-    fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
-        mutex::renew(store, &step.target, step)
     }
 
     /// Releases this owner's hold, or removes it from the queue. The head is handed the lock, or woken if it is free.

@@ -22,10 +22,10 @@ impl Calls for FencedMutexSteps {
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
-        Calls::release(&MutexSteps, step)
+        MutexSteps.release(step)
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
-        Calls::force_release(&MutexSteps, target)
+        MutexSteps.force_release(target)
     }
 }

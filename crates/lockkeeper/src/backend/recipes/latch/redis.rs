@@ -1,12 +1,10 @@
 //! The script calls of the latch.
 
-use redis::Value;
-
 use super::{LATCH_LUA, LatchSteps};
 use crate::backend::recipes::calls::{Calls, Window, counter_call};
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
-use crate::engine::{Action, Operation, Outcome, StepError};
+use crate::engine::{Action, Operation, StepError};
 
 scripts! { "latch" with [NUMBER_LUA, LATCH_LUA];
     SET_COUNT = "set_count";
@@ -32,28 +30,5 @@ impl Calls for LatchSteps {
             Action::AwaitLatch { since } => counter_call(&AWAIT, target, &[end], &[&since]),
             _ => return Err(StepError::not_offered(target)),
         })
-    }
-
-    fn outcome(&self, _: Action, reply: &[Value]) -> Option<Outcome> {
-        match reply {
-            [Value::Int(number)] => Some(Outcome::Number(*number)),
-            [Value::Int(count), Value::Int(left)] => Some(Outcome::Latch {
-                count: *count,
-                time_left: u64::try_from(*left).ok(),
-                version: None,
-            }),
-            _ => None,
-        }
-    }
-
-    #[cfg(test)]
-    fn operations(&self) -> Vec<Action> {
-        vec![
-            Action::SetCount(3),
-            Action::Count,
-            Action::AwaitLatch { since: 1 },
-            Action::CountDown,
-            Action::RemoveLatch,
-        ]
     }
 }

@@ -1,8 +1,8 @@
 //! The embedded steps of the multi mutex. Each member is an ordinary mutex with its own token.
 
 use super::MultiMutexSteps;
-use crate::backend::recipes::mutex::{self, HeldBy};
-use crate::backend::recipes::steps::Steps;
+use crate::backend::recipes::mutex;
+use crate::backend::recipes::steps::{HeldBy, Steps, held_by, renew_lock};
 use crate::backend::recipes::store::{Store, token};
 use crate::base::owner::Owner;
 use crate::engine::{Acquire, Acquired, Busy, Cause, Release, Released, Renew, Renewed, StepError, Target};
@@ -16,7 +16,7 @@ impl Steps for MultiMutexSteps {
         let members = &step.target.members;
         let mut holders = Vec::with_capacity(members.len());
         for (index, member) in members.iter().enumerate() {
-            holders.push(mutex::held_by(store, member, step.owner.as_str()).map_err(|error| of_member(error, index))?);
+            holders.push(held_by(store, member, step.owner.as_str()).map_err(|error| of_member(error, index))?);
         }
         if let Some(member) = holders.iter().position(|holder| *holder == HeldBy::Other) {
             let busy = mutex::busy(store, &members[member]).map_err(|error| of_member(error, member))?;
@@ -45,7 +45,7 @@ impl Steps for MultiMutexSteps {
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
         let mut renewed = Renewed::Held;
         for member in &step.target.members {
-            if mutex::renew(store, member, step) == Renewed::Gone {
+            if renew_lock(store, member, step) == Renewed::Gone {
                 renewed = Renewed::Gone;
             }
         }

@@ -1,21 +1,48 @@
-//! The embedded steps of a mutex, in both layouts.
+//! The embedded steps of a mutex in both layouts, and of the fenced mutex.
 
-use super::key::{HeldBy, busy, end_hold, held_by, release_without_handoff, signal, start_cooldown, write_hold};
+use super::key::{busy, end_hold, release_without_handoff, signal, start_cooldown, write_hold};
 use super::{MutexSteps, hand_off, yielding};
 use crate::backend::recipes::message::Message;
-use crate::backend::recipes::steps::Steps;
+use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
 use crate::backend::recipes::store::{Store, signed, token};
 use crate::engine::{
-    Acquire, Acquired, Action, Busy, Layout, Operation, Outcome, Release, Released, Renew, Renewed, StepError, Target,
+    Acquire, Acquired, Action, Busy, FENCED_MUTEX, Layout, Operation, Outcome, Release, Released, StepError, Target,
 };
 
 impl Steps for MutexSteps {
+    /// Acquires the mutex, or returns the time left of the current hold.
+    ///
+    /// A retry by the holder gets the same reply and never shortens the lease, so a lost reply is harmless.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
-        acquire(store, step, token::grant)
-    }
-
-    fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
-        renew(store, &step.target, step)
+        let target = &*step.target;
+        let entry = step.queue_entry().map(|entry| entry.entry(&step.owner));
+        let holder = held_by(store, target, step.owner.as_str())?;
+        let refusal = match holder {
+            HeldBy::Other => Some(busy(store, target)?),
+            HeldBy::Nobody => yielding::refusal(store, step).map(|left| Busy::until(Some(left))),
+            HeldBy::Caller => None,
+        };
+        if let Some(refusal) = refusal {
+            if let Some(entry) = entry {
+                hand_off::enqueue(store, target, entry);
+            }
+            // Otherwise a lone process would keep yielding to itself.
+            if holder == HeldBy::Other {
+                yielding::record_poll(store, step);
+            }
+            return Ok(Acquired::Busy(refusal));
+        }
+        let grant = if target.spec == &FENCED_MUTEX {
+            token::grant_fenced
+        } else {
+            token::grant
+        };
+        let granted = grant(store, step, holder == HeldBy::Caller)?;
+        write_hold(store, target, &step.owner, step.ttl());
+        if let Some(entry) = entry.filter(|_| holder == HeldBy::Nobody) {
+            store.remove_score(target.queue_key(), &entry);
+        }
+        Ok(granted)
     }
 
     /// Ends this owner's hold and removes its queue entry. The mutex is handed off to the queue, or becomes free.
@@ -59,57 +86,7 @@ impl Steps for MutexSteps {
         let Action::RaiseToken { floor, lease } = step.action else {
             return Err(StepError::not_offered(&step.target));
         };
-        Ok(Outcome::Number(signed(token::raise(
-            store,
-            &step.target,
-            floor,
-            lease,
-        )?)))
+        let last = token::raise(store, &step.target, floor, lease)?;
+        Ok(Outcome::Number(signed(last)))
     }
-}
-
-/// Acquires the mutex with tokens from `grant`, or returns the time left of the current hold.
-///
-/// A retry by the holder gets the same reply and never shortens the lease, so a lost reply is harmless.
-pub(crate) fn acquire(
-    store: &mut Store<'_>,
-    step: &Acquire,
-    grant: fn(&mut Store<'_>, &Acquire, bool) -> Result<Acquired, StepError>,
-) -> Result<Acquired, StepError> {
-    let target = &*step.target;
-    let entry = step.queue_entry().map(|entry| entry.entry(&step.owner));
-    let holder = held_by(store, target, step.owner.as_str())?;
-    let refusal = match holder {
-        HeldBy::Other => Some(busy(store, target)?),
-        HeldBy::Nobody => yielding::refusal(store, step).map(|left| Busy::until(Some(left))),
-        HeldBy::Caller => None,
-    };
-    if let Some(refusal) = refusal {
-        if let Some(entry) = entry {
-            hand_off::enqueue(store, target, entry);
-        }
-        // Otherwise a lone process would keep yielding to itself.
-        if holder == HeldBy::Other {
-            yielding::record_poll(store, step);
-        }
-        return Ok(Acquired::Busy(refusal));
-    }
-    let granted = grant(store, step, holder == HeldBy::Caller)?;
-    write_hold(store, target, &step.owner, step.ttl());
-    if let Some(entry) = entry.filter(|_| holder == HeldBy::Nobody) {
-        store.remove_score(target.queue_key(), &entry);
-    }
-    Ok(granted)
-}
-
-/// Renews a lock that expires with its key: a mutex, a write hold or a leadership. It never acquires a lost one again.
-pub(crate) fn renew(store: &mut Store<'_>, target: &Target, entry: &Renew) -> Renewed {
-    if held_by(store, target, entry.owner.as_str()) != Ok(HeldBy::Caller) {
-        return Renewed::Gone;
-    }
-    store.clamp_ttl(target.key(), entry.lease, entry.longest);
-    if entry.refresh_token {
-        token::refresh(store, target, entry.lease);
-    }
-    Renewed::Held
 }

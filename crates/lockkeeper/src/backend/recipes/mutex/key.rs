@@ -3,6 +3,7 @@
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::message::Message;
 use crate::backend::recipes::number;
+use crate::backend::recipes::steps::{HeldBy, held_by};
 use crate::backend::recipes::store::{Store, Value, wrong_kind};
 use crate::backend::recipes::stored::{cooldown_marker, is_data, is_number};
 use crate::base::owner::Owner;
@@ -12,28 +13,6 @@ use crate::engine::{Busy, Cooldown, Layout, Release, Released, StepError, Target
 const MAX_FAIR_WAKE_UPS: usize = 64;
 
 pub(crate) const MUTEX_LUA: LuaLibrary = library!("shared.lua", MAX_FAIR_WAKE_UPS);
-
-/// The holder of a lock, as one owner sees it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HeldBy {
-    Nobody,
-    Caller,
-    Other,
-}
-
-/// Reads the holder. Fails if the key is not a lock of the target's layout and mode.
-pub(crate) fn held_by(store: &mut Store<'_>, target: &Target, owner: &str) -> Result<HeldBy, StepError> {
-    let mode = Some(target.spec.mode()).filter(|mode| !mode.is_empty());
-    let is_caller = match (store.get(target.key()).map(|entry| &entry.value), target.spec.layout) {
-        (None, _) => return Ok(HeldBy::Nobody),
-        (Some(Value::Hash(fields)), Layout::Redisson) if fields.get("mode").map(String::as_str) == mode => {
-            fields.contains_key(owner)
-        }
-        (Some(Value::Text(text)), Layout::Plain) => text == owner,
-        (Some(other), _) => return Err(wrong_kind(&other.kind())),
-    };
-    Ok(if is_caller { HeldBy::Caller } else { HeldBy::Other })
-}
 
 /// The refusal for a mutex that another owner holds.
 ///

@@ -7,9 +7,8 @@ mod key;
 mod redis;
 mod yielding;
 
-pub(crate) use self::embedded::{acquire, renew};
 pub(crate) use self::hand_off::{grant_remotely, queued};
-pub(crate) use self::key::{HeldBy, MUTEX_LUA, busy, end_hold, held_by, release_without_handoff, signal, write_hold};
+pub(crate) use self::key::{MUTEX_LUA, busy, end_hold, release_without_handoff, signal, write_hold};
 #[cfg(feature = "redis")]
 pub(crate) use self::redis::{ACQUIRE_BATCH, FORCE_RELEASE, RELEASE, RELEASE_BATCH, cooldown_call};
 pub(crate) use self::yielding::{YIELD_LUA, yield_terms};

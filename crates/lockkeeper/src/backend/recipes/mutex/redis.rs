@@ -62,11 +62,6 @@ impl Calls for MutexSteps {
         let keys = [step.target.token_key(), step.target.peer_token_key()];
         Ok(RAISE_TOKEN.call(&keys, &[&floor, &record_ttl(lease)]))
     }
-
-    #[cfg(test)]
-    fn operations(&self) -> Vec<Action> {
-        vec![Action::RaiseToken { floor: 7, lease: 5_000 }]
-    }
 }
 
 /// Calls the cooldown script of either layout.

@@ -1,7 +1,7 @@
 //! The script calls of the mutex in the plain layout.
 
 use super::PlainMutexSteps;
-use crate::backend::recipes::calls::{Calls, RenewalPart, Window, grant_call, renew_locks_call};
+use crate::backend::recipes::calls::{Calls, Window, grant_call};
 use crate::backend::recipes::mutex::{MutexSteps, YIELD_LUA, cooldown_call, yield_terms};
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
@@ -30,10 +30,6 @@ impl Calls for PlainMutexSteps {
 
     fn renewal(&self, _: &ObjectSpec) -> &'static Script {
         &RENEW
-    }
-
-    fn renew(&self, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
-        renew_locks_call(&RENEW, None, batch, window)
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {

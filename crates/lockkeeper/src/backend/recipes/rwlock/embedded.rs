@@ -3,8 +3,7 @@
 use super::fairness::{self, PRIORITY_EXTRA_TTL, READER_PRIORITY_AFTER, WRITER_POLL_INTERVAL};
 use super::hash::{RwLockHash, read_lock};
 use super::{RwLockSteps, WAKE_ALL, WAKE_ONE};
-use crate::backend::recipes::mutex::{self, HeldBy};
-use crate::backend::recipes::steps::Steps;
+use crate::backend::recipes::steps::{HeldBy, Steps, held_by, renew_lock};
 use crate::backend::recipes::store::{Store, Value, token};
 use crate::base::owner::Owner;
 use crate::engine::{
@@ -31,9 +30,9 @@ impl Steps for RwLockSteps {
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
         let target = &*step.target;
         if target.spec == &WRITER {
-            return mutex::renew(store, target, step);
+            return renew_lock(store, target, step);
         }
-        if mutex::held_by(store, target, step.owner.as_str()) == Ok(HeldBy::Caller)
+        if held_by(store, target, step.owner.as_str()) == Ok(HeldBy::Caller)
             && let Some(ttl) = store.clamp_ttl(&target.hold_key(&step.owner), step.lease, step.longest)
         {
             store.extend(target.key(), ttl);

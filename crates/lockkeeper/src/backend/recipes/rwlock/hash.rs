@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use crate::backend::recipes::store::{Store, Value, wrong_kind};
-use crate::backend::recipes::stored::is_digits;
+use crate::backend::recipes::stored::{READ_MODE, WRITE_MODE, is_digits};
 use crate::base::owner::Owner;
 use crate::engine::{StepError, Target};
 
@@ -76,8 +76,8 @@ pub(super) fn read_lock(store: &mut Store<'_>, target: &Target) -> Result<Option
         Some(other) => return Err(wrong_kind(&other.kind())),
     };
     let writes = match fields.get("mode").map(String::as_str) {
-        Some("write") => true,
-        Some("read") => false,
+        Some(WRITE_MODE) => true,
+        Some(READ_MODE) => false,
         _ => return Err(wrong_kind("hash")),
     };
     let mut holders = BTreeMap::new();

@@ -6,9 +6,11 @@ mod hash;
 #[cfg(feature = "redis")]
 mod redis;
 
+use std::collections::BTreeMap;
+
 pub(crate) use self::fairness::{RWLOCK_LUA, waiting_writers};
 pub(crate) use self::hash::read_hold_ttls;
-use crate::backend::recipes::stored::{KeyContent, StoredKeys};
+use crate::backend::recipes::stored::StoredKeys;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::is_writing;
 use crate::engine::{Holder, Inspection, Layout, WRITER};
@@ -20,11 +22,8 @@ const WAKE_ALL: i64 = 1;
 pub(super) struct RwLockSteps;
 
 /// Reports the readers or the writer, and the waiting writers.
-pub(super) fn inspect(stored: &StoredKeys) -> Option<Inspection> {
-    let KeyContent::Fields(fields) = &stored.content else {
-        return None;
-    };
-    let is_written = stored.field("mode") == Some(WRITER.mode());
+pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) -> Option<Inspection> {
+    let is_written = fields.get("mode")? == WRITER.mode();
     let holders = fields.iter().filter(|(field, _)| *field != "mode");
     let holder = |(owner, holds): (&String, &String)| {
         let writes = is_written && is_writing(owner);

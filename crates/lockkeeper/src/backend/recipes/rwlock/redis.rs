@@ -4,7 +4,7 @@ use super::{RWLOCK_LUA, RwLockSteps, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::calls::{Calls, RENEW, RenewalPart, Window, grant_call, renew_locks_call, renewal_call};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::store::signed;
-use crate::engine::{Acquire, ObjectSpec, READER, Release, StepError, Target, WRITER};
+use crate::engine::{Acquire, ObjectSpec, READER, Release, StepError, Target};
 
 scripts! { "rwlock" with [RWLOCK_LUA];
     ACQUIRE_READ = "acquire_read";
@@ -52,7 +52,7 @@ impl Calls for RwLockSteps {
 
     fn renew(&self, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
         if batch[0].target.spec != &READER {
-            return renew_locks_call(&RENEW, Some(WRITER.mode()), batch, window);
+            return renew_locks_call(&RENEW, batch, window);
         }
         let hold_key = |part: &RenewalPart<'_>| part.target.hold_key(&part.entry.owner);
         let holds: Vec<_> = batch.iter().map(hold_key).collect();

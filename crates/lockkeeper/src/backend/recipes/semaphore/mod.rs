@@ -5,7 +5,7 @@ pub(crate) mod permits;
 #[cfg(feature = "redis")]
 mod redis;
 
-pub(crate) use self::permits::{add, has_expired};
+pub(crate) use self::permits::{add, leased_permits};
 #[cfg(feature = "redis")]
 pub(crate) use self::redis::{SEMAPHORE_LUA, SHARED_SCRIPTS};
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use crate::backend::recipes::number::{read_counter, record_kind, refresh_kind};
 use crate::backend::recipes::store::{Now, Store, Value, signed};
-use crate::backend::recipes::stored::NUMBER_LIMIT;
-use crate::engine::{Action, Cause, Operation, Outcome, StepError, Target};
+use crate::backend::recipes::stored::{LeasedPermits, NEVER, NUMBER_LIMIT};
+use crate::engine::{Action, Cause, Holder, Operation, Outcome, StepError, Target};
 use crate::error::Refusal;
 
 pub(crate) const OUT_OF_RANGE: &str = "the number of permits must stay between -2^53 and 2^53";
@@ -18,7 +18,7 @@ pub(super) fn leased(store: &mut Store<'_>, target: &Target) -> BTreeMap<String,
     store.scores(&target.permits_key()).cloned().unwrap_or_default()
 }
 
-pub(crate) fn has_expired(expiry: i64, now: Now) -> bool {
+fn has_expired(expiry: i64, now: Now) -> bool {
     (0..=now.milliseconds()).contains(&expiry)
 }
 
@@ -118,10 +118,23 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
 /// Counts the available and the held permits. Expired permits count as available.
 fn count(store: &mut Store<'_>, target: &Target) -> Result<Outcome, StepError> {
     let available = read_counter(store, target)?;
-    let ids = available.map(|_| leased(store, target)).unwrap_or_default();
-    let expired = ids.values().filter(|expiry| has_expired(**expiry, store.now)).count();
+    let permits = available.and(leased_permits(store, target)).unwrap_or_default();
     Ok(Outcome::Permits {
-        available: available.unwrap_or(0) + signed(expired),
-        acquired: signed(ids.len() - expired),
+        available: available.unwrap_or(0) + permits.ended,
+        acquired: permits.held,
+    })
+}
+
+/// The leased permits with their holders; `None` if there are none.
+pub(crate) fn leased_permits(store: &mut Store<'_>, target: &Target) -> Option<LeasedPermits> {
+    let now = store.now;
+    let ids = &*store.scores(&target.permits_key())?;
+    let expired = ids.values().filter(|expiry| has_expired(**expiry, now)).count();
+    let held = ids.iter().filter(|(_, expiry)| **expiry > now.milliseconds());
+    let holders = held.map(|(id, expiry)| Holder::new(id.clone(), (*expiry < NEVER).then(|| now.until(*expiry))));
+    Some(LeasedPermits {
+        held: signed(ids.len() - expired),
+        ended: signed(expired),
+        holders: holders.collect(),
     })
 }

@@ -1,7 +1,5 @@
 //! The script calls of the semaphore with leased permits. The counting semaphore shares its operations.
 
-use redis::Value;
-
 use super::SemaphoreSteps;
 use super::permits::OUT_OF_RANGE;
 use crate::backend::recipes::calls::{Calls, RenewalPart, Window, counter_call, renewal_call};
@@ -9,7 +7,7 @@ use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptArg, ScriptCall, scripts};
 use crate::backend::recipes::stored::NEVER;
-use crate::engine::{Acquire, Action, ObjectSpec, Operation, Outcome, Release, StepError};
+use crate::engine::{Acquire, Action, ObjectSpec, Operation, Release, StepError};
 
 pub(crate) const SEMAPHORE_LUA: LuaLibrary = library!("shared.lua", NEVER, OUT_OF_RANGE);
 
@@ -34,14 +32,9 @@ impl Calls for SemaphoreSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let total = step.total_permits.map_or(-1, i64::from);
+        let (target, total) = (&*step.target, step.total_permits.map_or(-1, i64::from));
         let arguments: &[&dyn ScriptArg] = &[&step.owner, &step.lease, &window, &total];
-        Ok(counter_call(
-            &ACQUIRE,
-            &step.target,
-            &[step.target.channel()],
-            arguments,
-        ))
+        Ok(counter_call(&ACQUIRE, target, &[target.channel()], arguments))
     }
 
     fn renewal(&self, _: &ObjectSpec) -> &'static Script {
@@ -75,23 +68,5 @@ impl Calls for SemaphoreSteps {
             Action::CountPermits => counter_call(&COUNT, target, &[], &[&kind]),
             _ => return Err(StepError::not_offered(target)),
         })
-    }
-
-    fn outcome(&self, _: Action, reply: &[Value]) -> Option<Outcome> {
-        match *reply {
-            [Value::Int(number)] => Some(Outcome::Number(number)),
-            [Value::Int(available), Value::Int(acquired)] => Some(Outcome::Permits { available, acquired }),
-            _ => None,
-        }
-    }
-
-    #[cfg(test)]
-    fn operations(&self) -> Vec<Action> {
-        vec![
-            Action::SetPermits(3),
-            Action::CountPermits,
-            Action::DrainPermits,
-            Action::RemovePermits,
-        ]
     }
 }

@@ -43,11 +43,8 @@ pub(crate) enum Value {
 
 impl Value {
     pub(crate) fn hash(pairs: &[(&str, &str)]) -> Self {
-        let mut fields = BTreeMap::new();
-        for &(field, value) in pairs {
-            fields.insert(field.to_owned(), value.to_owned());
-        }
-        Self::Hash(fields)
+        let fields = pairs.iter().map(|&(field, value)| (field.to_owned(), value.to_owned()));
+        Self::Hash(fields.collect())
     }
 
     /// Whether this is a collection without elements, which Redis would delete.

@@ -23,13 +23,13 @@ pub(crate) struct Store<'a> {
 }
 
 impl<'a> Store<'a> {
-    pub(crate) fn new(keyspace: &'a mut Keyspace, now: Now, signals: &'a SignalTable) -> Self {
+    pub(crate) fn new(keyspace: &'a mut Keyspace, now: Now, signals: &'a SignalTable, has_timed_turns: bool) -> Self {
         Self {
             keyspace,
             now,
             signals,
             outbox: Vec::new(),
-            has_timed_turns: true,
+            has_timed_turns,
         }
     }
 

@@ -60,6 +60,17 @@ pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> R
     Ok(Acquired::granted(block.first, block.size))
 }
 
+/// Grants one token of a fenced mutex, which only Redisson's key records.
+pub(crate) fn grant_fenced(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> Result<Acquired, StepError> {
+    // A holder keeps the last token, because no other was granted during its hold.
+    if is_holder && let Some(token @ 1..) = peer_token(store, &step.target)? {
+        return Ok(Acquired::granted(token, 1));
+    }
+    let token = next_block(store, &step.target, 1)?.first;
+    store.put(step.target.peer_token_key(), Value::Text(token.to_string()), None);
+    Ok(Acquired::granted(token, 1))
+}
+
 /// Finds the next block: above every recorded token, and not below the server time. Writes nothing.
 pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> Result<TokenBlock, StepError> {
     let recorded = recorded(store, target)?.map(|record| record.last);
@@ -110,7 +121,7 @@ fn recorded(store: &mut Store<'_>, target: &Target) -> Result<Option<TokenRecord
 }
 
 /// The token in Redisson's key, if that exists.
-pub(crate) fn peer_token(store: &mut Store<'_>, target: &Target) -> Result<Option<u64>, StepError> {
+fn peer_token(store: &mut Store<'_>, target: &Target) -> Result<Option<u64>, StepError> {
     read(store, target.peer_token_key(), parse_token)
 }
 

@@ -6,7 +6,7 @@ use super::{
     KINDS, LARGEST_BLOCK, LONGEST_LEASE, Move, Moves, NAMES, Owner, QUEUE_NAMES, RWLOCK_KINDS, RWLOCK_NAMES, Step,
     overlap,
 };
-use crate::backend::recipes::calls_of;
+use crate::backend::recipes::samples;
 use crate::base::kind::ObjectKind;
 use crate::engine::{
     Acquire, Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cooldown, InFlightRequests, Inspect, LATCH, Operation,
@@ -196,10 +196,10 @@ impl Moves {
     /// One of an object's sample operations, on the name that all objects share.
     fn sample(&mut self) -> Step {
         let specs: Vec<_> = all_specs()
-            .filter(|spec| !calls_of(spec).operations().is_empty())
+            .filter(|spec| !samples::operations(spec).is_empty())
             .collect();
         let spec = specs[self.random.usize(0..specs.len())];
-        let operations = calls_of(spec).operations();
+        let operations = samples::operations(spec);
         let action = operations[self.random.usize(0..operations.len())];
         let idempotency_key = Owner::from_text(&format!("mark:{}", self.random.u64(0..1_000)));
         let target = Arc::new(Target::new(spec, self.shared.clone()));
