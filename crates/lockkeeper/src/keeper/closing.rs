@@ -51,7 +51,7 @@ impl Keeper {
     /// Releases all holds, waits for confirmation, and rejects further calls.
     ///
     /// Waiting calls fail with [`Error::Closed`](crate::Error::Closed). Live guards become lost with
-    /// [`LossReason::KeeperClosed`]. If the server does not reply, this waits for up to ten seconds, even if only a
+    /// [`LossReason::KeeperClosed`](crate::LossReason::KeeperClosed). If the server does not reply, this waits for up to ten seconds, even if only a
     /// queue entry is left to remove. Use [`close_within`](Self::close_within) for another limit.
     ///
     /// On etcd and ZooKeeper, the keeper then ends its session. Cooldowns, latches and the totals of semaphores stay.

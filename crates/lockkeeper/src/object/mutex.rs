@@ -233,7 +233,7 @@ impl Mutex {
 /// use lockkeeper::{Keeper, Unlocked};
 ///
 /// let guard = Keeper::embedded().mutex("order:1001").lock().await?;
-/// assert_eq!(guard.state(), HoldState::Held);
+/// assert_eq!(guard.state(), lockkeeper::HoldState::Held);
 /// assert_eq!(guard.unlock().await?, Unlocked::Freed);
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();

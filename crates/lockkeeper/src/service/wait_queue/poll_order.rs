@@ -18,11 +18,14 @@ const FIRST_POLL_DELAY: Duration = Duration::from_millis(50);
 /// Redisson's spin lock.
 const CALLERS_PER_FREE_LOCK: u32 = 32;
 
+/// The stamp of a waiter's enqueuing, and the number of its caller.
+type PollKey = (u64, Option<u64>);
+
 /// The subscribed waiters of one process for one fair mutex.
 #[derive(Debug, Default)]
 pub(super) struct PollOrder {
-    /// Their private queues, by the stamp of their enqueuing and their serial number.
-    waiters: Mutex<BTreeMap<(u64, Option<u64>), Arc<WaitQueue>>>,
+    /// Their private queues.
+    waiters: Mutex<BTreeMap<PollKey, Arc<WaitQueue>>>,
     callers: AtomicU32,
 }
 
@@ -36,7 +39,7 @@ impl PollOrder {
 /// One waiter's position in the [`PollOrder`]. Dropping the first makes the next waiter poll.
 pub(super) struct PollPosition {
     shared: Arc<WaitQueue>,
-    key: (u64, Option<u64>),
+    key: PollKey,
     /// How soon after the drop the next waiter polls.
     pub(super) next_poll: Duration,
 }

@@ -102,7 +102,7 @@ impl Run {
         wait_until("every job to be served", self.recovery, async || {
             let mut jobs = self.callers.grants().zip(&before);
             let stuck = jobs.find(|((_, grants), before)| *grants < **before + count);
-            stuck.map_or(Ok(()), |((job, _), _)| Err(job.clone()))
+            stuck.map_or(Ok(()), |((job, _), _)| Err(format!("{job:?}")))
         })
         .await;
     }

@@ -53,7 +53,7 @@ async fn run(bed: Bed) {
     }
     let faults = [Restart, Freeze, Reset, Delay, Outage, RestartMinority];
     run.repeat(&faults, Duration::ZERO, async |run, fault| {
-        inject(run, &bed, fault).await
+        inject(run, &bed, fault).await;
     })
     .await;
     run.is_served(1).await;

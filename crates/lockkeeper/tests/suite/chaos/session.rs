@@ -85,7 +85,7 @@ async fn run(store: Store, faults: &[Fault]) {
     });
     keepers.iter().for_each(|keeper| run.add(keeper, 1));
     run.repeat(faults, Duration::ZERO, async |run, fault| {
-        inject(run, &ensemble, fault).await
+        inject(run, &ensemble, fault).await;
     })
     .await;
     run.check(Promise::Exclusion).await;

@@ -178,7 +178,7 @@ async fn lose_each_reply(procedures: &[Procedure], routes: &[(String, Network)],
         assert!(replies >= 2);
         // On Redis, a keeper's first multi mutex begins with over a hundred equal probes. A few stand for all.
         let is_probed = matches!(routes[0].1, Network::Redis(_)) && replies > 100;
-        let is_tried = |lost: &u64| !is_probed || *lost <= 8 || lost % 32 == 0 || lost + 24 > replies;
+        let is_tried = |lost: &u64| !is_probed || *lost <= 8 || lost.is_multiple_of(32) || lost + 24 > replies;
         runs.extend((1..=replies).filter(is_tried).map(|lost| (lost, procedure)));
     }
     join_all(routes.iter().enumerate().map(async |(index, route)| {

@@ -204,6 +204,9 @@ async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
         site.relay.release();
         sent
     });
-    // Each request has the name twice.
-    assert!(sent < CALLERS / 3 * 800, "{sent} bytes are ahead of the next heartbeat");
+    // The requests of each caller have the name three times.
+    assert!(
+        sent < CALLERS / 3 * 1_200,
+        "{sent} bytes are ahead of the next heartbeat"
+    );
 }

@@ -210,7 +210,7 @@ async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
     match layout {
         Layout::Plain => {
             bed.ask::<()>(cmd("SET").arg(&["batch:9", "somebody", "PX", "60000"]))
-                .await
+                .await;
         }
         _ => bed.ask::<()>(cmd("HSET").arg(&["batch:9", "somebody", "1"])).await,
     }
@@ -332,7 +332,7 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
     match layout {
         Layout::Plain => {
             bed.ask::<()>(cmd("SET").arg(&["stepped", "dead", "PX", "3600000"]))
-                .await
+                .await;
         }
         _ => {
             bed.ask::<()>(cmd("HSET").arg(&["stepped", "dead", "1"])).await;

@@ -13,12 +13,9 @@ async fn cuttable() -> ReplicatedGroup {
 
 /// A keeper on node 0 that requires `replicas` confirmations.
 async fn confirmed_by(group: &ReplicatedGroup, replicas: u32) -> Keeper {
-    Keeper::connect(&format!(
-        "{}?replicas={replicas}&response-limit=1s",
-        group.nodes()[0].url()
-    ))
-    .await
-    .unwrap()
+    Keeper::connect(&format!("{}?replicas={replicas}", group.nodes()[0].url()))
+        .await
+        .unwrap()
 }
 
 fn is_unconfirmed(error: &Error, expected: (u32, u32)) -> bool {
