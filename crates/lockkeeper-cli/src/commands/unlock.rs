@@ -21,7 +21,13 @@ pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
         let found = inspect(keeper, &arguments.name).await?;
         let freed = match advice_for(&found) {
             Some(_) => None,
-            None => Some(keeper.force_unlock(&found.name).await?),
+            None => Some(match (keeper.force_unlock(&found.name).await, &*found.holders) {
+                // A hand-written lock may have no expiry, and then looks like data.
+                (Err(lockkeeper::Error::WrongKind { .. }), [holder]) => {
+                    keeper.force_unlock_holder(&found.name, &holder.owner).await?
+                }
+                (freed, _) => freed?,
+            }),
         };
         Ok((found, freed))
     }));

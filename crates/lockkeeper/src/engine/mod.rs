@@ -8,7 +8,7 @@ mod failure;
 mod inspection;
 mod listing;
 mod locking;
-mod object;
+pub(crate) mod object;
 mod operation;
 mod process;
 mod proof;
@@ -38,8 +38,8 @@ pub(crate) use locking::{
 pub use object::Layout;
 pub(crate) use object::{
     BARRIER, COUNTING_SEMAPHORE, ELECTION, FAIR_MUTEX, FENCED_MUTEX, JOB_LOCK, LATCH, MULTI_MUTEX, MUTEX, ObjectSpec,
-    OwnerIds, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, SEMAPHORE, ServerQueue, Support, Target, WRITER, all_specs,
-    job_lock_in, mutex_in,
+    OwnerIds, PLAIN_JOB_LOCK, PLAIN_MUTEX, READER, SEMAPHORE, Support, Target, WRITER, all_specs, job_lock_in,
+    mutex_in,
 };
 pub(crate) use operation::{
     Action, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED,

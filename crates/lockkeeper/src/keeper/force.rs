@@ -24,9 +24,9 @@ impl Keeper {
     /// Ends all holds of the object `name`, and wakes its waiters.
     ///
     /// Returns whether it was held. This works for every kind of object [with holders](ObjectKind::has_holders), and
-    /// also ends the cooldown of a job lock. On Redis, one call releases at most 10,000 permits. There, any string that
-    /// is not a number and any expiring hash of counts look like a mutex, and are deleted. So
-    /// [`inspect`](Self::inspect) a name that you are not sure of.
+    /// also ends the cooldown of a job lock. On Redis, one call releases at most 10,000 permits. A value that may be
+    /// application data is refused, such as an arbitrary string without an expiry. If it is a hand-written lock, pass it
+    /// to [`force_unlock_holder`](Self::force_unlock_holder).
     ///
     /// A holder [notices later](crate::guide::observing#releasing-by-force), at its deadline at the latest. Until then
     /// two holders may be active, and only the [fencing token](crate::Token) distinguishes them. This method is meant
@@ -85,8 +85,14 @@ impl Keeper {
     fn end_all_holds(&self, name: Name) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move {
             let found = self.read_name(&name).await?;
-            if let Some(found) = found.kind.filter(|kind| !kind.has_holders()) {
-                // The mutex's step would delete any hash that expires.
+            let other_kind = match found.kind {
+                Some(ObjectKind::Mutex) if found.may_be_data => Some(ObjectKind::Other(match found.layout {
+                    Some(Layout::Plain) => "string",
+                    _ => "hash",
+                })),
+                kind => kind.filter(|kind| !kind.has_holders()),
+            };
+            if let Some(found) = other_kind {
                 let (name, wanted) = (name.to_string(), ObjectKind::Mutex);
                 return Err(Error::WrongKind { name, wanted, found });
             }

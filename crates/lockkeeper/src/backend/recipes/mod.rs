@@ -70,7 +70,7 @@ static OBJECTS: &[ObjectRow] = &[
     row(&BARRIER, &barrier::BarrierSteps),
 ];
 
-const fn row(spec: &'static ObjectSpec, object: &'static (impl Steps + Calls)) -> ObjectRow {
+const fn row<T: Steps + Calls>(spec: &'static ObjectSpec, object: &'static T) -> ObjectRow {
     (spec, object, object)
 }
 

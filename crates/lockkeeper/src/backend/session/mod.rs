@@ -52,10 +52,11 @@ use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
 use crate::base::task;
 use crate::engine::diagnosis::Diagnosis;
+use crate::engine::object::ServerQueue;
 use crate::engine::{
     Acquire, Acquired, Answer, Cause, Channel, Cursor, Engine, Lane, Layout, Listing, ProcessFuture, ProcessList,
-    ProcessRequest, Release, Released, Renew, Renewed, Reply, ServerQueue, SignalTable, Step, StepError, StepFuture,
-    Subscription, Support, Target, Topic,
+    ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalTable, Step, StepError, StepFuture, Subscription,
+    Support, Target, Topic,
 };
 use crate::error::Error;
 
