@@ -4,16 +4,12 @@
 
 use std::pin::{Pin, pin};
 
-use futures_util::future::BoxFuture;
 use tokio::runtime::Runtime;
-use tokio::task::JoinHandle;
-
-/// The type of every task that the program spawns.
-pub(crate) type Task = BoxFuture<'static, ()>;
 
 /// Spawns a task on the current runtime.
-pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-    tokio::spawn::<Task>(Box::pin(task))
+#[cfg(feature = "console")]
+pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> tokio::task::JoinHandle<()> {
+    tokio::spawn::<futures_util::future::BoxFuture<'static, ()>>(Box::pin(task))
 }
 
 /// Runs a future to completion on `runtime`, and blocks the calling thread meanwhile.
