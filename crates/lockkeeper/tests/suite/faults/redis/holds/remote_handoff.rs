@@ -243,8 +243,9 @@ async fn a_stale_handoff_message_is_ignored() {
     let slow = bed.proxy().on(Matcher::subscribers()).hold_replies();
     guard.unlock().await.unwrap();
     // An operator frees the lock, and another client acquires it at once.
+    let peer = "0a1b2c3d-0000-4000-8000-000000000000:7";
     let mut taking = redis::pipe();
-    taking.atomic().del(NAME).hset(NAME, "0a1b:7", 1).pexpire(NAME, 60_000);
+    taking.atomic().del(NAME).hset(NAME, peer, 1).pexpire(NAME, 60_000);
     let () = taking.query_async(&mut bed.server().connection().await).await.unwrap();
     bed.proxy().clear_log();
     wait_until("two attempts, of which one was answered", SOON, async || {
