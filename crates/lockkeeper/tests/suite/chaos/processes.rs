@@ -199,6 +199,7 @@ async fn nothing_left(server: &RedisServer) {
     .await;
     for key in ours().await {
         let left: i64 = server.query(cmd("PTTL").arg(&key)).await;
-        assert!((1..=660_000).contains(&left), "{key} lives for {left} ms");
+        // A yield record may expire after the listing, which gives -2.
+        assert!(left != -1 && left <= 660_000, "{key} lives for {left} ms");
     }
 }

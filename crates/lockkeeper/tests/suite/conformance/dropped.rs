@@ -227,7 +227,7 @@ async fn nothing_stays_taken_on_redis() {
     for key in server.keys().await {
         let ttl: i64 = server.query(cmd("PTTL").arg(&key)).await;
         let stays = ["permits", "counter", "given"].contains(&&*key) || key.starts_with("redisson_lock_token");
-        assert!(ttl >= 0 || stays, "{key} stays for ever");
+        assert!(ttl != -1 || stays, "{key} stays for ever");
         assert!(ttl < 0 || !key.starts_with("{"), "{key} is left");
     }
 }
