@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use lockkeeper_testkit::RedisServer;
+
 use crate::contender::Contender;
-use crate::delay::delayed;
 use crate::figure::{Figure, Figures};
 use crate::line::Line;
-use crate::server::{Server, Store};
+use crate::server::{Deployment, Server};
 use crate::shared_core::SharedCore;
 use crate::worker::Worker;
 
@@ -44,12 +45,11 @@ impl Arena {
     }
 
     /// Lets the JVMs compile the code for these lines. ZooKeeper is one too, and sees other requests from each library.
-    pub(crate) async fn warm_up_jvms(&mut self, lines: &[&Line], length: Duration) {
+    pub(crate) async fn warm_up_jvms(&mut self, deployment: Deployment, lines: &[&Line], length: Duration) {
         let mut turns = Vec::new();
         for contender in Vec::from_iter(self.workers.keys().copied()) {
-            if contender.needs_jvm() || self.server.store() == Store::ZooKeeper {
-                self.connect(contender, 1, &self.server.url(self.server.address()))
-                    .await;
+            if contender.needs_jvm() || deployment.needs_jvm() {
+                self.connect(contender, 1, &self.server.url(None)).await;
                 turns.extend(
                     lines
                         .iter()
@@ -70,12 +70,10 @@ impl Arena {
         contenders.retain(|&contender| line.admits(contender));
         let _shared_core = line.shares_core.then(|| {
             let workers = self.workers.values().flatten().map(Worker::pid);
-            SharedCore::confine(workers.chain(self.server.pid()).collect())
+            let masters = self.server.masters().into_iter().map(RedisServer::pid);
+            SharedCore::confine(workers.chain(masters).collect())
         });
-        let address = self.server.address();
-        let url = self
-            .server
-            .url(line.delay.map_or(address, |delay| delayed(address, delay)));
+        let (url, length) = (self.server.url(line.delay), self.pace.turn * line.turns);
         for &contender in &contenders {
             self.connect(contender, line.processes, &url).await;
             // The first pairs open connections and load scripts.
@@ -85,7 +83,7 @@ impl Arena {
         for first in 0..usize::from(self.pace.rounds) {
             let mut round = Round::new();
             for &contender in contenders.iter().cycle().skip(first).take(contenders.len()) {
-                round.insert(contender, self.turn(contender, line, self.pace.turn).await);
+                round.insert(contender, self.turn(contender, line, length).await);
             }
             rounds.push(round);
         }
@@ -118,7 +116,7 @@ impl Arena {
         }
         let mut figures = self.server.totals().await;
         for (figure, total) in &mut figures {
-            *total = (*total - before[figure]) / pairs;
+            *total = (*total - before[figure]).max(0.0) / pairs;
         }
         figures.extend([(Figure::Rate, rate), (Figure::LongestWait, longest_wait / 1e6)]);
         // Keys from this turn would slow the next contender down.

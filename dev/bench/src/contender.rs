@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 
 use crate::load::Object;
-use crate::server::Store;
+use crate::server::Deployment;
 
 /// A lock library with its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -27,10 +27,10 @@ pub(crate) enum Contender {
 }
 
 impl Contender {
-    /// The contenders on a store, in the order of its table's columns.
-    pub(crate) const fn on(store: Store) -> &'static [Self] {
-        match store {
-            Store::Redis => &[
+    /// The contenders on a deployment, in the order of its table's columns.
+    pub(crate) const fn on(deployment: Deployment) -> &'static [Self] {
+        match deployment {
+            Deployment::Redis => &[
                 Self::Lockkeeper,
                 Self::Plain,
                 Self::Rslock,
@@ -38,8 +38,9 @@ impl Contender {
                 Self::Redsync,
                 Self::Rueidislock,
             ],
-            Store::Etcd => &[Self::Lockkeeper, Self::EtcdGo],
-            Store::ZooKeeper => &[Self::Lockkeeper, Self::Curator],
+            Deployment::Cluster | Deployment::ChecksSlots => &[Self::Lockkeeper, Self::Plain, Self::Rslock],
+            Deployment::Etcd | Deployment::EtcdThree => &[Self::Lockkeeper, Self::EtcdGo],
+            Deployment::ZooKeeper | Deployment::ZooKeeperThree => &[Self::Lockkeeper, Self::Curator],
         }
     }
 
@@ -80,6 +81,7 @@ impl Contender {
         match object {
             Object::Mutex => true,
             Object::FairMutex => matches!(self, Self::Lockkeeper | Self::Redisson),
+            Object::Semaphore => matches!(self, Self::Lockkeeper | Self::Redisson | Self::Curator),
         }
     }
 }

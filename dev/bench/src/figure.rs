@@ -9,7 +9,9 @@ pub(crate) enum Figure {
     LongestWait,
     /// The processor time of the server's process.
     ServerTime,
-    /// The memory that keys occupy after the last unlock.
+    /// The keys or nodes that remain after the last unlock.
+    KeysLeft,
+    /// What the server still stores after the last unlock.
     BytesLeft,
     Requests,
     /// The writes that the server commits to its log.
@@ -25,6 +27,7 @@ impl Figure {
             Self::Rate => "pairs/s",
             Self::LongestWait => "longest wait, ms",
             Self::ServerTime => "server, µs",
+            Self::KeysLeft => "keys left",
             Self::BytesLeft => "bytes left",
             Self::Requests => "requests",
             Self::Writes => "writes",

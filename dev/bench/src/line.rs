@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use crate::contender::Contender;
-use crate::figure::Figure::{self, BytesLeft, LongestWait, Rate, Requests, ServerTime, Writes};
+use crate::figure::Figure::{self, BytesLeft, KeysLeft, LongestWait, Rate, Requests, ServerTime, Writes};
 use crate::load::{Load, Names, Object, Section};
-use crate::server::Store;
+use crate::server::Deployment::{self, ChecksSlots, Cluster, Etcd, EtcdThree, Redis, ZooKeeper, ZooKeeperThree};
 
 /// One workload, and what its rows in the tables show.
 #[derive(Debug)]
@@ -13,10 +13,12 @@ pub(crate) struct Line {
     /// The name for `--only`.
     pub(crate) name: &'static str,
     pub(crate) title: &'static str,
-    pub(crate) stores: &'static [Store],
+    pub(crate) deployments: &'static [Deployment],
     /// What each process runs.
     pub(crate) load: Load,
     pub(crate) processes: usize,
+    /// The length of a contender's turn, as a multiple of the usual one.
+    pub(crate) turns: u32,
     /// Whether the clients and the server share one core.
     pub(crate) shares_core: bool,
     /// The time added to each round trip.
@@ -25,19 +27,24 @@ pub(crate) struct Line {
     pub(crate) figures: &'static [Figure],
 }
 
-const EVERY_STORE: &[Store] = &[Store::Redis, Store::Etcd, Store::ZooKeeper];
+const SINGLE_SERVERS: &[Deployment] = &[Redis, Etcd, ZooKeeper];
+const ROUND_TRIP: Option<Duration> = Some(Duration::from_micros(500));
 
 /// The values that most lines share.
 const USUAL: Line = Line {
     name: "",
     title: "",
-    stores: &[Store::Redis],
+    deployments: &[Redis],
     load: Load::new(1, Names::One, Section::Empty),
     processes: 1,
+    turns: 1,
     shares_core: false,
     delay: None,
     figures: &[Rate, LongestWait],
 };
+
+const NEW_NAMES: Load = Load::new(64, Names::Fresh, Section::Empty);
+const ONE_NAME: Load = Load::new(32, Names::One, Section::Yield);
 
 pub(crate) const LINES: &[Line] = &[
     Line {
@@ -48,23 +55,16 @@ pub(crate) const LINES: &[Line] = &[
         ..USUAL
     },
     Line {
-        name: "network",
-        title: "one task, 0.5 ms away",
-        delay: Some(Duration::from_micros(500)),
-        figures: &[Rate],
-        ..USUAL
-    },
-    Line {
         name: "one-task",
         title: "one task",
-        stores: &[Store::Etcd, Store::ZooKeeper],
+        deployments: &[Etcd, EtcdThree, ZooKeeper, ZooKeeperThree],
         figures: &[Rate, Requests],
         ..USUAL
     },
     Line {
         name: "many-names",
         title: "64 tasks on 64 names",
-        stores: EVERY_STORE,
+        deployments: &[Redis, Cluster, ChecksSlots, Etcd, ZooKeeper],
         load: Load::new(64, Names::PerTask, Section::Empty),
         figures: &[Rate, ServerTime, Writes],
         ..USUAL
@@ -72,15 +72,16 @@ pub(crate) const LINES: &[Line] = &[
     Line {
         name: "new-names",
         title: "64 tasks, always new names",
-        load: Load::new(64, Names::Fresh, Section::Empty),
-        figures: &[Rate, ServerTime, BytesLeft],
+        deployments: &[Redis, Cluster, ChecksSlots, Etcd, EtcdThree, ZooKeeper, ZooKeeperThree],
+        load: NEW_NAMES,
+        figures: &[Rate, ServerTime, Writes, KeysLeft, BytesLeft],
         ..USUAL
     },
     Line {
         name: "one-name",
         title: "32 tasks on one name",
-        stores: EVERY_STORE,
-        load: Load::new(32, Names::One, Section::Yield),
+        deployments: &[Redis, Etcd, EtcdThree, ZooKeeper, ZooKeeperThree],
+        load: ONE_NAME,
         figures: &[Rate, LongestWait, Requests],
         ..USUAL
     },
@@ -93,7 +94,8 @@ pub(crate) const LINES: &[Line] = &[
     Line {
         name: "four-processes",
         title: "4 processes × 8 tasks on one name",
-        load: Load::new(8, Names::One, Section::Yield),
+        deployments: &[Redis, Etcd],
+        load: Load { tasks: 8, ..ONE_NAME },
         processes: 4,
         ..USUAL
     },
@@ -102,9 +104,47 @@ pub(crate) const LINES: &[Line] = &[
         title: "fair mutex, 32 tasks",
         load: Load {
             object: Object::FairMutex,
-            ..Load::new(32, Names::One, Section::Yield)
+            ..ONE_NAME
         },
         figures: &[Rate, ServerTime],
+        ..USUAL
+    },
+    Line {
+        name: "semaphore",
+        title: "256 tasks, 128 permits held for 20 ms",
+        deployments: SINGLE_SERVERS,
+        load: Load {
+            object: Object::Semaphore,
+            ..Load::new(256, Names::One, Section::Sleep)
+        },
+        // The permits that are held at the end do not count, which would cost a short turn 5%.
+        turns: 2,
+        figures: &[Rate, ServerTime, Requests],
+        ..USUAL
+    },
+    Line {
+        name: "far-one-task",
+        title: "0.5 ms away: one task",
+        deployments: SINGLE_SERVERS,
+        delay: ROUND_TRIP,
+        figures: &[Rate],
+        ..USUAL
+    },
+    Line {
+        name: "far-new-names",
+        title: "0.5 ms away: 64 tasks, always new names",
+        deployments: SINGLE_SERVERS,
+        load: NEW_NAMES,
+        delay: ROUND_TRIP,
+        figures: &[Rate],
+        ..USUAL
+    },
+    Line {
+        name: "far-one-name",
+        title: "0.5 ms away: 32 tasks on one name",
+        deployments: SINGLE_SERVERS,
+        load: ONE_NAME,
+        delay: ROUND_TRIP,
         ..USUAL
     },
 ];

@@ -1,8 +1,15 @@
 //! What the tasks of one process do: they lock and unlock in a loop.
 
 use std::fmt;
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+
+/// The size of a semaphore. The Java worker has the same number.
+pub(crate) const PERMITS: u32 = 128;
+
+/// The length of [`Section::Sleep`]. The Java worker has the same number.
+pub(crate) const SLEEP: Duration = Duration::from_millis(20);
 
 /// The parameters of a load. It displays as the words of a worker's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
@@ -20,6 +27,8 @@ pub(crate) struct Load {
 pub(crate) enum Object {
     Mutex,
     FairMutex,
+    /// A semaphore with [`PERMITS`] leased permits.
+    Semaphore,
 }
 
 /// Which names the tasks lock.
@@ -43,6 +52,8 @@ pub(crate) enum Section {
     Yield,
     /// Reads and writes a counter on the Redis server.
     TwoRoundTrips,
+    /// Sleeps for [`SLEEP`].
+    Sleep,
 }
 
 impl Load {

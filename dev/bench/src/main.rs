@@ -17,22 +17,22 @@ mod worker;
 
 use std::time::Duration;
 
-use clap::Parser;
 use clap::builder::PossibleValuesParser;
+use clap::{Parser, ValueEnum};
 
 use self::arena::{Arena, Pace};
 use self::contender::Contender;
 use self::line::{LINES, Line};
-use self::server::{Server, Store};
+use self::server::{Deployment, Server};
 use self::table::Table;
 
 /// Compares Lockkeeper with other lock libraries, and prints the results as Markdown.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
-    /// Use only these stores.
-    #[arg(long, value_delimiter = ',', default_value = "redis,etcd,zookeeper")]
-    stores: Vec<Store>,
+    /// Use only these deployments.
+    #[arg(long, value_delimiter = ',')]
+    stores: Vec<Deployment>,
 
     /// Run only these workloads.
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(LINES.iter().map(|line| line.name)))]
@@ -66,33 +66,35 @@ fn main() {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime can be made");
-    for &store in &arguments.stores {
-        runtime.block_on(compare_on(store, &arguments));
+    for &deployment in Deployment::value_variants() {
+        if arguments.stores.is_empty() || arguments.stores.contains(&deployment) {
+            runtime.block_on(compare_on(deployment, &arguments));
+        }
     }
 }
 
-/// Runs the selected workloads on one store, and prints its table.
-async fn compare_on(store: Store, arguments: &Arguments) {
+/// Runs the selected workloads on one deployment, and prints its table.
+async fn compare_on(deployment: Deployment, arguments: &Arguments) {
     let is_selected = |line: &Line| arguments.only.is_empty() || arguments.only.iter().any(|name| name == line.name);
     let mut lines: Vec<_> = LINES.iter().collect();
-    lines.retain(|line| line.stores.contains(&store) && is_selected(line));
+    lines.retain(|line| line.deployments.contains(&deployment) && is_selected(line));
     if lines.is_empty() {
         return;
     }
-    let mut contenders = Contender::on(store).to_vec();
+    let mut contenders = Contender::on(deployment).to_vec();
     contenders.retain(|contender| arguments.contenders.is_empty() || arguments.contenders.contains(contender));
-    contenders.retain(|&contender| worker::build(contender));
+    contenders.retain(|&contender| lines.iter().any(|line| line.admits(contender)) && worker::build(contender));
 
-    let server = Server::start(store).await;
+    let server = Server::start(deployment).await;
     let mut table = Table::new(&server.title().await, &contenders);
     let pace = Pace {
         rounds: arguments.rounds,
         turn: arguments.turn,
     };
     let mut arena = Arena::new(server, contenders, pace);
-    arena.warm_up_jvms(&lines, arguments.jvm_warm_up).await;
+    arena.warm_up_jvms(deployment, &lines, arguments.jvm_warm_up).await;
     for line in lines {
-        eprintln!("{store:?}: {}", line.title);
+        eprintln!("{deployment:?}: {}", line.title);
         table.add(line, &arena.measure(line).await);
     }
     println!("{table}");

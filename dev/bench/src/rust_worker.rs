@@ -1,11 +1,12 @@
 //! The [worker](crate::worker) for Lockkeeper and rslock. Any error panics, because it would invalidate the measurement.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use lockkeeper::{Keeper, Layout, Mutex};
+use crc::{CRC_16_XMODEM, Crc};
+use lockkeeper::{Keeper, Layout, Mutex, Semaphore};
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
 use redis::{AsyncCommands, IntoConnectionInfo};
@@ -14,7 +15,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::{JoinSet, yield_now};
 
 use crate::contender::Contender;
-use crate::load::{Load, Names, Object, Section};
+use crate::load::{Load, Names, Object, PERMITS, SLEEP, Section};
 
 /// The lease of rslock's locks. Equals Lockkeeper's default.
 const LEASE: Duration = Duration::from_secs(30);
@@ -72,12 +73,14 @@ fn runtime() -> Runtime {
 enum Client {
     Lockkeeper(Keeper),
     Plain(Keeper),
-    Rslock(LockManager),
+    /// A manager for each master.
+    Rslock(Vec<LockManager>),
 }
 
 #[derive(Debug)]
 enum Lock {
-    Lockkeeper(Mutex),
+    Mutex(Mutex),
+    Semaphore(Semaphore),
     Rslock(LockManager, String),
 }
 
@@ -87,30 +90,52 @@ impl Client {
         match contender {
             Contender::Lockkeeper => Self::Lockkeeper(keeper().await),
             Contender::Plain => Self::Plain(keeper().await),
-            Contender::Rslock => Self::Rslock(LockManager::new(vec![url])),
+            Contender::Rslock => {
+                let (_, hosts) = url.split_once("://").expect("a URL");
+                let manager = |host| LockManager::new(vec![format!("redis://{host}")]);
+                Self::Rslock(hosts.split(',').map(manager).collect())
+            }
             _ => panic!("{} is not written in Rust", contender.title()),
         }
     }
 
     fn lock(&self, object: Object, name: String) -> Lock {
         match (self, object) {
-            (Self::Lockkeeper(keeper), Object::Mutex) => Lock::Lockkeeper(keeper.mutex(&name)),
-            (Self::Lockkeeper(keeper), Object::FairMutex) => Lock::Lockkeeper(keeper.fair_mutex(&name)),
-            (Self::Plain(keeper), Object::Mutex) => Lock::Lockkeeper(keeper.mutex(&name).layout(Layout::Plain)),
-            (Self::Rslock(manager), Object::Mutex) => Lock::Rslock(manager.clone(), name),
+            (Self::Lockkeeper(keeper), Object::Mutex) => Lock::Mutex(keeper.mutex(&name)),
+            (Self::Lockkeeper(keeper), Object::FairMutex) => Lock::Mutex(keeper.fair_mutex(&name)),
+            (Self::Lockkeeper(keeper), Object::Semaphore) => Lock::Semaphore(keeper.semaphore(&name).permits(PERMITS)),
+            (Self::Plain(keeper), Object::Mutex) => Lock::Mutex(keeper.mutex(&name).layout(Layout::Plain)),
+            (Self::Rslock(managers), Object::Mutex) => {
+                Lock::Rslock(managers[shard(&name, managers.len())].clone(), name)
+            }
             _ => panic!("{self:?} has no {object:?}"),
         }
     }
+}
+
+/// The master of a name, where the masters have equal ranges of slots.
+///
+/// rslock's own support for clusters would add features to the `redis` crate in every build of the workspace.
+fn shard(name: &str, masters: usize) -> usize {
+    const SLOTS: usize = 16_384;
+    static CHECKSUM: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+    let slot = usize::from(CHECKSUM.checksum(name.as_bytes())) % SLOTS;
+    (slot / (SLOTS / masters)).min(masters - 1)
 }
 
 impl Lock {
     /// Acquires the lock, runs `section`, and releases the lock.
     async fn hold_during(&self, section: impl Future<Output = ()>) {
         match self {
-            Self::Lockkeeper(mutex) => {
+            Self::Mutex(mutex) => {
                 let guard = mutex.lock().await.expect("the lock is granted");
                 section.await;
                 guard.unlock().await.expect("the lock is released");
+            }
+            Self::Semaphore(semaphore) => {
+                let permit = semaphore.acquire().await.expect("a permit is granted");
+                section.await;
+                permit.unlock().await.expect("the permit is released");
             }
             Self::Rslock(manager, name) => {
                 let guard = manager.acquire(name.as_bytes(), LEASE).await;
@@ -130,22 +155,22 @@ struct Shared {
     /// The connection for the round trips inside the lock.
     data: Option<MultiplexedConnection>,
     is_over: AtomicBool,
-    /// Whether a task holds the name, if all use the same.
-    is_held: AtomicBool,
+    /// The tasks that hold the name, if all use the same.
+    holders: AtomicU32,
 }
 
 /// Runs a load, and returns the numbers of the reply.
 async fn run(client: &Client, url: &str, name: &str, length: Duration, load: Load) -> String {
     let data = match load.section {
         Section::TwoRoundTrips => Some(data_connection(url).await.expect("the server answers")),
-        Section::Empty | Section::Yield => None,
+        Section::Empty | Section::Yield | Section::Sleep => None,
     };
     let shared = Arc::new(Shared {
         client: client.clone(),
         load,
         data,
         is_over: AtomicBool::new(false),
-        is_held: AtomicBool::new(false),
+        holders: AtomicU32::new(0),
     });
     let (start, mut tasks) = (Instant::now(), JoinSet::new());
     for number in 0..load.tasks {
@@ -169,6 +194,8 @@ async fn task(shared: Arc<Shared>, name: String) -> (u64, Duration) {
     let (load, mut data, counter) = (shared.load, shared.data.clone(), format!("{name}:counter"));
     let mut lock = shared.client.lock(load.object, name.clone());
     let (mut pairs, mut longest_wait) = (0, Duration::ZERO);
+    let is_shared = load.names == Names::One;
+    let most_holders = if load.object == Object::Semaphore { PERMITS } else { 1 };
     loop {
         if load.names == Names::Fresh {
             lock = shared.client.lock(load.object, format!("{name}:{pairs}"));
@@ -176,18 +203,21 @@ async fn task(shared: Arc<Shared>, name: String) -> (u64, Duration) {
         let requested = Instant::now();
         lock.hold_during(async {
             longest_wait = longest_wait.max(requested.elapsed());
-            let is_shared = load.names == Names::One;
-            assert!(
-                !(is_shared && shared.is_held.swap(true, Ordering::AcqRel)),
-                "two holders"
-            );
+            if is_shared {
+                assert!(
+                    shared.holders.fetch_add(1, Ordering::AcqRel) < most_holders,
+                    "too many holders"
+                );
+            }
             if let Some(data) = &mut data {
                 increment(data, &counter).await.expect("the server answers");
             } else if load.section == Section::Yield {
                 yield_now().await;
+            } else if load.section == Section::Sleep {
+                tokio::time::sleep(SLEEP).await;
             }
             if is_shared {
-                shared.is_held.store(false, Ordering::Release);
+                shared.holders.fetch_sub(1, Ordering::AcqRel);
             }
         })
         .await;

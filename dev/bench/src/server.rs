@@ -1,126 +1,181 @@
-//! Starts the server of a store, and reads what the clients cost it.
+//! Starts the servers of a deployment, and reads what the clients cost them.
 
 use std::net::SocketAddr;
 use std::process::Command;
+use std::time::Duration;
 
 use clap::ValueEnum;
-use lockkeeper_testkit::ensemble::{self, etcd_version};
-use lockkeeper_testkit::{Ensemble, RedisServer};
+use lockkeeper_testkit::ensemble::etcd_version;
+use lockkeeper_testkit::{Ensemble, RedisCluster, RedisServer, ServerBuilder, Store};
 
+use crate::delay::delayed;
 use crate::figure::{Figure, Figures};
 
 const INSTALLER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/stores");
 
+/// A store and the arrangement of its servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[value(rename_all = "lower")]
-pub(crate) enum Store {
+pub(crate) enum Deployment {
+    /// One Redis server.
     Redis,
+    /// A Redis cluster of three masters.
+    Cluster,
+    /// One address that refuses a script with keys of different slots, as rented Redis often does.
+    ChecksSlots,
+    /// One etcd server.
     Etcd,
+    /// Three etcd members.
+    #[value(name = "etcd-3")]
+    EtcdThree,
+    /// One ZooKeeper server.
+    #[value(name = "zookeeper")]
     ZooKeeper,
+    /// Three ZooKeeper members.
+    #[value(name = "zookeeper-3")]
+    ZooKeeperThree,
 }
 
-/// A single server. etcd and ZooKeeper sync each write to the disk.
+impl Deployment {
+    pub(crate) const fn needs_jvm(self) -> bool {
+        matches!(self, Self::ZooKeeper | Self::ZooKeeperThree)
+    }
+}
+
+/// The running servers of a deployment.
 #[derive(Debug)]
 pub(crate) enum Server {
     Redis(RedisServer),
-    Etcd(Ensemble),
-    ZooKeeper(Ensemble),
+    Cluster(RedisCluster),
+    /// Servers that sync each write to the disk, and the member that all clients use. Of several, that is a follower.
+    Ensemble(Ensemble, usize),
 }
 
 impl Server {
-    pub(crate) async fn start(store: Store) -> Self {
-        let ensemble = async |store| {
-            // A failure may concern only the other store. Otherwise the start of the server reports it.
-            let _ = Command::new(INSTALLER).stdout(std::io::stderr()).status();
-            Ensemble::builder(store).durable().start().await
-        };
-        match store {
-            Store::Redis => Self::Redis(RedisServer::start()),
-            Store::Etcd => Self::Etcd(ensemble(ensemble::Store::Etcd).await),
-            Store::ZooKeeper => Self::ZooKeeper(ensemble(ensemble::Store::ZooKeeper).await),
+    pub(crate) async fn start(deployment: Deployment) -> Self {
+        // The default of Redis. A node that gets no core for a second must not count as failed.
+        let patient = |node: ServerBuilder| node.config("cluster-node-timeout", "15000");
+        match deployment {
+            Deployment::Redis => Self::Redis(RedisServer::start()),
+            Deployment::Cluster => Self::Cluster(RedisCluster::start_with(3, false, patient).await),
+            Deployment::ChecksSlots => Self::Cluster(RedisCluster::start(1, false).await),
+            Deployment::Etcd => Self::start_ensemble(Store::Etcd, 1).await,
+            Deployment::EtcdThree => Self::start_ensemble(Store::Etcd, 3).await,
+            Deployment::ZooKeeper => Self::start_ensemble(Store::ZooKeeper, 1).await,
+            Deployment::ZooKeeperThree => Self::start_ensemble(Store::ZooKeeper, 3).await,
         }
     }
 
-    pub(crate) const fn store(&self) -> Store {
-        match self {
-            Self::Redis(_) => Store::Redis,
-            Self::Etcd(_) => Store::Etcd,
-            Self::ZooKeeper(_) => Store::ZooKeeper,
+    async fn start_ensemble(store: Store, members: usize) -> Self {
+        // A failure may concern only the other store. Otherwise the start of the server reports it.
+        let _ = Command::new(INSTALLER).stdout(std::io::stderr()).status();
+        let mut builder = Ensemble::builder(store).members(members).durable();
+        if store == Store::ZooKeeper {
+            // The server would otherwise delete one contender's empty parents in the turn of another.
+            builder = builder.option("-Dznode.container.checkIntervalMs", i32::MAX);
         }
+        let ensemble = builder.start().await;
+        let member = (ensemble.leader().await + 1) % members;
+        Self::Ensemble(ensemble, member)
     }
 
-    /// The server's name and version.
+    /// The store's name and version, and the arrangement of its servers.
     pub(crate) async fn title(&self) -> String {
-        match self {
-            Self::Redis(server) => server.version().to_string(),
-            Self::Etcd(_) => format!("etcd {}", etcd_version().map(|part| part.to_string()).join(".")),
-            Self::ZooKeeper(ensemble) => format!("ZooKeeper {}", field(&ensemble.ask(0, "srvr").await, "version: ")),
+        let Self::Ensemble(ensemble, member) = self else {
+            let masters = self.masters();
+            let arrangement = match (self, masters.len()) {
+                (Self::Redis(_), _) => "one server",
+                (_, 1) => "one address that checks slots",
+                _ => "cluster of three masters",
+            };
+            return format!("{}, {arrangement}", masters[0].version());
+        };
+        let name = match ensemble.store() {
+            Store::Etcd => format!("etcd {}", etcd_version().map(|part| part.to_string()).join(".")),
+            Store::ZooKeeper => format!("ZooKeeper {}", field(&ensemble.ask(*member, "srvr").await, "version: ")),
+        };
+        let is_single = ensemble.addresses().len() == 1;
+        format!("{name}, {}", if is_single { "one server" } else { "three members" })
+    }
+
+    /// The URL for clients. A cluster redirects its clients, so it takes no `delay`.
+    pub(crate) fn url(&self, delay: Option<Duration>) -> String {
+        let reach = |address: SocketAddr| delay.map_or(address, |delay| delayed(address, delay));
+        match (self, &self.masters()[..]) {
+            (Self::Ensemble(ensemble, member), _) => ensemble.url_of(&[reach(ensemble.address(*member))]) + "/bench",
+            (Self::Cluster(cluster), [_, _, ..]) => cluster.url(),
+            (_, masters) => format!("redis://{}", reach(masters[0].address())),
         }
     }
 
-    pub(crate) fn address(&self) -> SocketAddr {
+    /// The Redis servers, if there are any.
+    pub(crate) fn masters(&self) -> Vec<&RedisServer> {
         match self {
-            Self::Redis(server) => server.address(),
-            Self::Etcd(ensemble) | Self::ZooKeeper(ensemble) => ensemble.address(0),
+            Self::Redis(server) => vec![server],
+            Self::Cluster(cluster) => cluster.nodes().collect(),
+            Self::Ensemble(..) => Vec::new(),
         }
     }
 
-    /// The URL for the server's own address, or for that of a relay.
-    pub(crate) fn url(&self, address: SocketAddr) -> String {
-        match self {
-            Self::Redis(_) => format!("redis://{address}"),
-            Self::Etcd(ensemble) | Self::ZooKeeper(ensemble) => ensemble.url_of(&[address]) + "/bench",
-        }
-    }
-
-    /// The process id of a Redis server.
-    pub(crate) fn pid(&self) -> Option<u32> {
-        let Self::Redis(server) = self else { return None };
-        Some(server.pid())
-    }
-
-    /// The costs that the server has counted since its start.
+    /// What the servers have counted since their start, and what they store now.
     pub(crate) async fn totals(&self) -> Figures {
         match self {
-            Self::Redis(server) => {
-                let info: String = server.query(redis::cmd("INFO").arg("cpu")).await;
-                let seconds = number(&info, "used_cpu_sys:") + number(&info, "used_cpu_user:");
-                [(Figure::ServerTime, seconds * 1e6)].into()
-            }
-            Self::Etcd(ensemble) => {
-                let metrics = ensemble.ask(0, "GET /metrics HTTP/1.0\r\n\r\n").await;
-                let sum = |name: &str| -> f64 {
-                    let lines = metrics.lines().filter(|line| line.starts_with(name));
-                    lines
-                        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
-                        .sum()
-                };
-                let requests = sum("grpc_server_msg_received_total");
-                let writes = sum("etcd_server_proposals_committed_total");
-                [(Figure::Requests, requests), (Figure::Writes, writes)].into()
-            }
-            Self::ZooKeeper(ensemble) => {
-                let status = ensemble.ask(0, "srvr").await;
-                // A single server has the epoch 0, so the id of its last transaction is their number.
-                let writes = u32::from_str_radix(field(&status, "Zxid: 0x"), 16).expect("a transaction id");
-                let requests = number(&status, "Received: ");
-                [(Figure::Requests, requests), (Figure::Writes, writes.into())].into()
+            Self::Ensemble(ensemble, member) if ensemble.store() == Store::Etcd => etcd_totals(ensemble, *member).await,
+            Self::Ensemble(ensemble, member) => zookeeper_totals(ensemble, *member).await,
+            Self::Redis(_) | Self::Cluster(_) => {
+                let (mut seconds, mut keys) = (0.0, 0.0);
+                for master in self.masters() {
+                    let info: String = master.query(redis::cmd("INFO").arg("cpu")).await;
+                    seconds += number(&info, "used_cpu_sys:") + number(&info, "used_cpu_user:");
+                    keys += master.query::<f64>(&redis::cmd("DBSIZE")).await;
+                }
+                [(Figure::ServerTime, seconds * 1e6), (Figure::KeysLeft, keys)].into()
             }
         }
     }
 
-    /// Deletes all keys of a Redis server, and returns the bytes that they occupied.
+    /// Deletes all keys on Redis, and returns the bytes that they occupied.
     pub(crate) async fn flush(&self) -> Option<f64> {
-        let Self::Redis(server) = self else { return None };
-        let (mut commands, mut connection) = (redis::pipe(), server.connection().await);
-        commands.atomic().cmd("DBSIZE").cmd("INFO").arg("memory");
-        commands.cmd("FLUSHALL").arg("SYNC").ignore().cmd("INFO").arg("memory");
-        let replies = commands.query_async(&mut connection).await;
-        let (keys, before, after): (u64, String, String) = replies.expect("the server answers");
-        // The flush also frees a few hundred bytes that belong to no key.
-        let bytes = number(&before, "used_memory:") - number(&after, "used_memory:");
-        Some(if keys == 0 { 0.0 } else { bytes.max(0.0) })
+        let mut total = None;
+        for master in self.masters() {
+            let (mut commands, mut connection) = (redis::pipe(), master.connection().await);
+            commands.atomic().cmd("DBSIZE").cmd("INFO").arg("memory");
+            commands.cmd("FLUSHALL").arg("SYNC").ignore().cmd("INFO").arg("memory");
+            let replies = commands.query_async(&mut connection).await;
+            let (keys, before, after): (u64, String, String) = replies.expect("the server answers");
+            // The flush also frees a few hundred bytes that belong to no key.
+            let bytes = number(&before, "used_memory:") - number(&after, "used_memory:");
+            *total.get_or_insert(0.0) += if keys == 0 { 0.0 } else { bytes.max(0.0) };
+        }
+        total
     }
+}
+
+async fn etcd_totals(ensemble: &Ensemble, member: usize) -> Figures {
+    let metrics = ensemble.ask(member, "GET /metrics HTTP/1.0\r\n\r\n").await;
+    let sum = |name: &str| -> f64 {
+        let lines = metrics.lines().filter(|line| line.starts_with(name));
+        lines
+            .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+            .sum()
+    };
+    Figures::from([
+        (Figure::Requests, sum("grpc_server_msg_received_total")),
+        (Figure::Writes, sum("etcd_server_proposals_committed_total")),
+        (Figure::KeysLeft, sum("etcd_debugging_mvcc_keys_total")),
+        (Figure::BytesLeft, sum("etcd_mvcc_db_total_size_in_use_in_bytes")),
+    ])
+}
+
+async fn zookeeper_totals(ensemble: &Ensemble, member: usize) -> Figures {
+    let status = ensemble.ask(member, "srvr").await + &ensemble.ask(member, "mntr").await;
+    // The lower half of a transaction's id counts the transactions since the last election.
+    let id = u64::from_str_radix(field(&status, "Zxid: 0x"), 16).expect("a transaction id");
+    Figures::from([
+        (Figure::Requests, number(&status, "Received: ")),
+        (Figure::Writes, (id % (1 << 32)) as f64),
+        (Figure::KeysLeft, number(&status, "Node count: ")),
+        (Figure::BytesLeft, number(&status, "zk_approximate_data_size\t")),
+    ])
 }
 
 /// The text after `label`, up to the next dash or the end of the line.

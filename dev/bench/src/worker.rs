@@ -1,7 +1,7 @@
 //! Drives a process that runs loads with one contender.
 //!
 //! The workers in Go and Java are in `dev/bench/peers`, and this program is its own worker for Rust. A worker reads one
-//! request per line, and replies with a line that starts with `ok`. Any error ends it, and so do two holders at once.
+//! request per line, and replies with a line that starts with `ok`. Any error ends it, and so does a holder too many.
 //!
 //! - `connect URL` replaces the client by a new one. Leases and sessions last 30 s.
 //! - `load NAME MILLISECONDS OBJECT TASKS NAMES SECTION` runs a [`Load`] on `NAME`, or on names that start with it. The

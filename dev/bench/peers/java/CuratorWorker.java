@@ -2,9 +2,10 @@ import java.net.URI;
 import org.apache.curator.framework.CuratorFramework;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
+import org.apache.curator.framework.recipes.locks.InterProcessSemaphoreV2;
 import org.apache.curator.retry.ExponentialBackoffRetry;
 
-/** The worker for Curator's mutex. */
+/** The worker for Curator's mutex and semaphore. */
 public final class CuratorWorker extends Worker {
     private CuratorFramework client;
     private String root;
@@ -27,6 +28,9 @@ public final class CuratorWorker extends Worker {
 
     @Override
     Lock lock(String object, String name) {
+        if (object.equals("Semaphore")) {
+            return new InterProcessSemaphoreV2(client, root + "/" + name, PERMITS)::acquire;
+        }
         InterProcessMutex mutex = new InterProcessMutex(client, root + "/" + name);
         return () -> {
             mutex.acquire();

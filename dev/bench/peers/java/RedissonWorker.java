@@ -3,10 +3,11 @@ import java.util.concurrent.TimeUnit;
 import org.redisson.Redisson;
 import org.redisson.api.RAtomicLong;
 import org.redisson.api.RLock;
+import org.redisson.api.RPermitExpirableSemaphore;
 import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 
-/** The worker for Redisson's lock and fair lock. */
+/** The worker for Redisson's lock, fair lock and semaphore. */
 public final class RedissonWorker extends Worker {
     private RedissonClient client;
 
@@ -27,6 +28,14 @@ public final class RedissonWorker extends Worker {
 
     @Override
     Lock lock(String object, String name) {
+        if (object.equals("Semaphore")) {
+            RPermitExpirableSemaphore semaphore = client.getPermitExpirableSemaphore(name);
+            semaphore.trySetPermits(PERMITS);
+            return () -> {
+                String permit = semaphore.acquire(LEASE_MS, TimeUnit.MILLISECONDS);
+                return () -> semaphore.release(permit);
+            };
+        }
         RLock lock = object.equals("FairMutex") ? client.getFairLock(name) : client.getLock(name);
         return () -> {
             lock.lock();

@@ -7,11 +7,13 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
-import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
 
 /** Runs the benchmark's loads, one thread per task. dev/bench/src/worker.rs describes the protocol. */
 abstract class Worker {
     static final int LEASE_MS = 30_000;
+    static final int PERMITS = 128;
+    private static final int SLEEP_MS = 20;
 
     interface Lock {
         /** Returns what releases the lock. */
@@ -23,7 +25,7 @@ abstract class Worker {
     private record TaskResult(long pairsInTime, long longestWait) {}
 
     private final ExecutorService threads = Executors.newCachedThreadPool();
-    private final AtomicBoolean isHeld = new AtomicBoolean();
+    private final AtomicInteger holders = new AtomicInteger();
     private volatile boolean isOver;
 
     /** Replaces the client. */
@@ -86,6 +88,8 @@ abstract class Worker {
     private TaskResult task(Load load, String name) throws Exception {
         boolean isShared = load.names().equals("One");
         boolean isFresh = load.names().equals("Fresh");
+        boolean sleeps = load.section().equals("Sleep");
+        int mostHolders = load.object().equals("Semaphore") ? PERMITS : 1;
         String counter = load.section().equals("TwoRoundTrips") ? name + ":counter" : null;
         Lock kept = lock(load.object(), name);
         long longestWait = 0;
@@ -94,14 +98,16 @@ abstract class Worker {
             long requested = System.nanoTime();
             AutoCloseable held = lock.acquire();
             longestWait = Math.max(longestWait, System.nanoTime() - requested);
-            if (isShared && isHeld.getAndSet(true)) {
-                throw new IllegalStateException("two holders");
+            if (isShared && holders.incrementAndGet() > mostHolders) {
+                throw new IllegalStateException("too many holders");
             }
             if (counter != null) {
                 increment(counter);
+            } else if (sleeps) {
+                Thread.sleep(SLEEP_MS);
             }
             if (isShared) {
-                isHeld.set(false);
+                holders.decrementAndGet();
             }
             held.close();
             if (isOver) {
