@@ -25,7 +25,7 @@ pub struct ServerArguments {
     /// The server's address.
     #[arg(
         long,
-        help = "The server's URL: redis[s]://[user@]host[:port][/database][?tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host, quorum://host,host,host, etcd[s]://[user@]host,host,host[/prefix] or zookeeper[s]://[user@]host,host,host[/root]",
+        help = "The server's URL: redis[s]://[user@]host[:port][/database][?prefix=TEXT&tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host, quorum://host,host,host, etcd[s]://[user@]host,host,host[/path] or zookeeper[s]://[user@]host,host,host[/path]",
         env = URL_VARIABLE,
         hide_env_values = true,
         value_name = "URL",

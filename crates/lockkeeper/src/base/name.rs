@@ -5,72 +5,152 @@ use std::sync::Arc;
 
 use crate::error::Error;
 
-/// The longest name accepted, in bytes.
+/// The longest name accepted, in bytes. Its prefix counts too.
 pub(crate) const MAX_NAME_BYTES: usize = 512;
 
-/// A validated object name.
-///
-/// Helper keys contain the name in braces (Redisson's rule), so a cluster puts them in the name's slot. A name whose
-/// own braces would break this is rejected on every deployment, because the service may later move to a cluster.
-#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Name(Arc<str>);
+const MAX_PREFIX_BYTES: usize = 128;
 
-impl Name {
+/// The start of the clock keys, from which fencing tokens come. No object may overwrite one.
+pub(crate) const CLOCK_KEY_START: &str = "lockkeeper_clock:";
+
+/// What a keeper puts before each name on the server. It is empty by default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Prefix(String);
+
+impl Prefix {
+    /// Accepts only text that matches itself in the patterns of `SCAN` and of an ACL rule.
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
-        if text.is_empty() {
-            return Err(Error::invalid("name", "it is empty"));
+        Error::check_length("prefix", text, MAX_PREFIX_BYTES)?;
+        if text.contains(|letter: char| letter.is_control() || letter.is_whitespace() || "*?[]\\".contains(letter)) {
+            let why = "it must not contain spaces, control characters or any of *?[]\\";
+            return Err(Error::invalid("prefix", why));
         }
-        Error::check_length("name", text, MAX_NAME_BYTES)?;
-        if !braces_keep_one_slot(text) {
-            return Err(Error::invalid(
-                "name",
-                "its braces are not a valid hash tag, so a cluster would put its helper keys in another slot; omit \
-                 them, or write one non-empty pair as in {orders}:42",
-            ));
-        }
-        Ok(Self(text.into()))
-    }
-
-    /// A display name for a set of names. It is unique to the set, and never used as a key.
-    pub(crate) fn joined(names: &[Self]) -> Self {
-        let text = |name: &Self| name.as_str().replace('\\', "\\\\").replace(',', "\\,");
-        Self(names.iter().map(text).collect::<Vec<_>>().join(", ").into())
+        check_key("prefix", text)?;
+        Ok(Self(text.to_owned()))
     }
 
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
-    pub(crate) const fn text(&self) -> &Arc<str> {
-        &self.0
+    /// Validates a name, and puts it under this prefix.
+    ///
+    /// The braces of each part are valid by themselves, so the first hash tag of the whole is valid too.
+    pub(crate) fn name(&self, text: &str) -> Result<Name, Error> {
+        if self.0.is_empty() {
+            return Name::new(text);
+        }
+        check_name(text)?;
+        let name = Name::from_parts(&self.0, text);
+        let length = name.stored.len();
+        if length > MAX_NAME_BYTES {
+            let why = format!("with its prefix it has {length} bytes, and at most {MAX_NAME_BYTES} are allowed");
+            return Err(Error::invalid("name", why));
+        }
+        check_key("name", &name.stored)?;
+        Ok(name)
+    }
+}
+
+/// A validated object name, with the prefix of its keeper.
+///
+/// Helper keys contain the name in braces (Redisson's rule), so a cluster puts them in the name's slot. A name whose
+/// own braces would break this is rejected on every deployment, because the service may later move to a cluster.
+#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct Name {
+    stored: Arc<str>,
+    prefix_bytes: usize,
+}
+
+impl Name {
+    /// A name without a prefix. A user's name comes from [`Prefix::name`].
+    pub(crate) fn new(text: &str) -> Result<Self, Error> {
+        check_name(text)?;
+        Ok(Self {
+            stored: text.into(),
+            prefix_bytes: 0,
+        })
     }
 
-    /// `prefix:{name}`, or `prefix:name` if the name has its own hash tag.
-    pub(crate) fn prefixed(&self, prefix: &str) -> String {
+    fn from_parts(prefix: &str, text: &str) -> Self {
+        Self {
+            stored: [prefix, text].concat().into(),
+            prefix_bytes: prefix.len(),
+        }
+    }
+
+    /// A display name for a set of names with one prefix. It is unique to the set, and never used as a key.
+    pub(crate) fn joined(names: &[Self]) -> Self {
+        let text = |name: &Self| name.as_str().replace('\\', "\\\\").replace(',', "\\,");
+        let list = names.iter().map(text).collect::<Vec<_>>().join(", ");
+        Self::from_parts(names.first().map_or("", Self::prefix), &list)
+    }
+
+    /// The name as its user knows it, without the prefix.
+    pub(crate) fn as_str(&self) -> &str {
+        &self.stored[self.prefix_bytes..]
+    }
+
+    /// The prefix, which may be empty.
+    pub(crate) fn prefix(&self) -> &str {
+        &self.stored[..self.prefix_bytes]
+    }
+
+    /// The name as the server knows it, with the prefix. All keys, channels and slots follow from it.
+    pub(crate) fn stored(&self) -> &str {
+        &self.stored
+    }
+
+    /// `start:{stored}`, or `start:stored` if the stored name has its own hash tag.
+    pub(crate) fn prefixed(&self, start: &str) -> String {
         // Each new handle builds several keys, and `format!` would take four times as long.
-        let mut key = String::with_capacity(prefix.len() + self.0.len() + 3);
-        key.push_str(prefix);
+        let mut key = String::with_capacity(start.len() + self.stored.len() + 3);
+        key.push_str(start);
         key.push(':');
         if self.has_tag() {
-            key.push_str(&self.0);
+            key.push_str(&self.stored);
         } else {
-            key.extend(["{", &self.0, "}"]);
+            key.extend(["{", &self.stored, "}"]);
         }
         key
     }
 
-    /// `{name}:suffix`, or `name:suffix` if the name has its own hash tag.
+    /// `{stored}:suffix`, or `stored:suffix` if the stored name has its own hash tag.
     pub(crate) fn suffixed(&self, suffix: &str) -> String {
         if self.has_tag() {
-            format!("{}:{suffix}", self.0)
+            format!("{}:{suffix}", self.stored)
         } else {
-            format!("{{{}}}:{suffix}", self.0)
+            format!("{{{}}}:{suffix}", self.stored)
         }
     }
 
     fn has_tag(&self) -> bool {
-        self.0.contains('{')
+        self.stored.contains('{')
     }
+}
+
+fn check_name(text: &str) -> Result<(), Error> {
+    if text.is_empty() {
+        return Err(Error::invalid("name", "it is empty"));
+    }
+    Error::check_length("name", text, MAX_NAME_BYTES)?;
+    check_key("name", text)
+}
+
+/// Checks that an object's key may start with `text`. `what` names the text in an error.
+fn check_key(what: &'static str, text: &str) -> Result<(), Error> {
+    if text.starts_with(CLOCK_KEY_START) {
+        let why = format!("keys that start with {CLOCK_KEY_START} are reserved for fencing tokens");
+        return Err(Error::invalid(what, why));
+    }
+    if !braces_keep_one_slot(text) {
+        return Err(Error::invalid(
+            what,
+            "its braces are not a valid hash tag, so a cluster would put its helper keys in another slot; omit them, \
+             or write one non-empty pair as in {orders}:42",
+        ));
+    }
+    Ok(())
 }
 
 /// Whether the name and its helper keys share a slot. That requires a valid hash tag or no braces at all.
@@ -84,7 +164,7 @@ fn braces_keep_one_slot(text: &str) -> bool {
 /// Escapes control characters, so that an untrusted name cannot forge a log line.
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for character in self.0.chars() {
+        for character in self.as_str().chars() {
             if character.is_control() {
                 write!(f, "{}", character.escape_default())?;
             } else {
@@ -141,6 +221,50 @@ mod tests {
     }
 
     #[test]
+    fn a_prefix_is_in_the_keys_and_not_in_the_messages() {
+        let shop = Prefix::new("shop:").unwrap();
+        let name = shop.name("order:1").unwrap();
+        assert_eq!((name.prefix(), name.as_str()), ("shop:", "order:1"));
+        assert_eq!(name.stored(), "shop:order:1");
+        assert_eq!(name.prefixed("x"), "x:{shop:order:1}");
+        assert_eq!(name.suffixed("x"), "{shop:order:1}:x");
+        assert_eq!(format!("{name} {name:?}"), "order:1 \"order:1\"");
+        let tagged = shop.name("{orders}:42").unwrap();
+        assert_eq!(tagged.prefixed("x"), "x:shop:{orders}:42");
+        let both = Name::joined(&[name, tagged]);
+        assert_eq!((both.prefix(), both.as_str()), ("shop:", "order:1, {orders}:42"));
+    }
+
+    #[test]
+    fn invalid_prefixes_are_refused() {
+        for bad in ["{shop", "shop}", "{}", "}{a}"] {
+            assert_invalid(Prefix::new(bad), "prefix: its braces");
+        }
+        for bad in ["a*", "a?", "[a", "a]", "a\\", "a b", "a\n", "a\0"] {
+            assert_invalid(Prefix::new(bad), "prefix: it must not contain");
+        }
+        assert_invalid(Prefix::new(&"x".repeat(129)), "prefix: it has 129 bytes");
+        assert!(Prefix::new(&"x".repeat(128)).is_ok());
+    }
+
+    #[test]
+    fn a_name_must_be_valid_with_and_without_its_prefix() {
+        let shop = Prefix::new("{shop}:").unwrap();
+        assert_invalid(shop.name(""), "name: it is empty");
+        assert_invalid(shop.name("a}b"), "name: its braces");
+        assert_invalid(shop.name(&"x".repeat(506)), "name: with its prefix it has 513 bytes");
+        assert!(shop.name(&"x".repeat(505)).is_ok());
+    }
+
+    #[test]
+    fn the_clock_keys_are_reserved() {
+        assert_invalid(Name::new("lockkeeper_clock:a"), "name: keys that start with");
+        assert_invalid(Prefix::new("lockkeeper_clock:"), "prefix: keys that start with");
+        let split = Prefix::new("lockkeeper_").unwrap().name("clock:a");
+        assert_invalid(split, "name: keys that start with");
+    }
+
+    #[test]
     fn control_characters_cannot_forge_a_log_line() {
         let name = Name::new("a\r\nERROR x\0").unwrap();
         assert_eq!(name.to_string(), "a\\r\\nERROR x\\u{0}");
@@ -148,10 +272,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_accepted_name_keeps_its_keys_in_one_slot(text in "[a-c{}:é\\r ]{1,12}") {
-            if let Ok(name) = Name::new(&text) {
+        fn every_accepted_name_keeps_its_keys_in_one_slot(prefix in "[a{}é]{0,4}", text in "[a-c{}:é\\r ]{1,12}") {
+            if let Ok(name) = Prefix::new(&prefix).unwrap_or_default().name(&text) {
                 let key = name.prefixed("lockkeeper_token");
-                prop_assert_eq!(slot_text(name.as_str()), slot_text(&key));
+                prop_assert_eq!(slot_text(name.stored()), slot_text(&key));
             }
         }
 

@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 
-use super::name::MAX_NAME_BYTES;
+use super::name::{MAX_NAME_BYTES, Prefix};
 
 /// A Redis glob pattern: `*`, `?`, `[abc]`, `[^a-z]`, and backslash escapes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +16,11 @@ impl Pattern {
         // Each byte of a name may be escaped.
         Error::check_length("name", text, 2 * MAX_NAME_BYTES)?;
         Ok(Self(text.to_owned()))
+    }
+
+    /// The pattern for the same names as they are stored. A prefix has no special characters to escape.
+    pub(crate) fn under(&self, prefix: &Prefix) -> Self {
+        Self([prefix.as_str(), &self.0].concat())
     }
 
     pub(crate) fn as_str(&self) -> &str {

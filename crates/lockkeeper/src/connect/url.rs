@@ -131,6 +131,11 @@ impl UrlParameters {
                 // URLs that are shared with the `redis` crate have it. Lockkeeper always uses RESP3.
                 continue;
             }
+            if name == "prefix" && !known.contains(&"prefix") {
+                return Err(invalid(
+                    "prefix is only for Redis; on this store the URL's path keeps names apart, as in host/shop",
+                ));
+            }
             let name = *known.iter().find(|known| **known == name).ok_or_else(unknown)?;
             if parameters.get(name).is_some() {
                 return Err(invalid(format!("{name} is given twice")));

@@ -27,8 +27,9 @@ impl KeeperBuilder {
     /// The first diagnosis covers the whole deployment and has the [trials](Diagnosis::trials). One for each master or
     /// member follows, if there are several. This takes a few seconds. Must be called on a tokio runtime.
     ///
-    /// The trials add a random suffix to `name`, so pass a name that the user may use. They remove all that they have
-    /// stored, and they neither start a quarantine nor wait for one. Without a name there are no trials.
+    /// The trials add a random suffix to `name`, so pass a name that the user may use. The URL's `prefix` applies to it.
+    /// They remove all that they have stored, and they neither start a quarantine nor wait for one. Without a name
+    /// there are no trials.
     ///
     /// # Errors
     /// [`Error::Invalid`], and those of [`connect`](Self::connect). If the URL names several servers, an unreachable
@@ -61,7 +62,8 @@ fn diagnose<'a>(
         };
         let marker = format!("doctor-{}", ProcessId::random());
         let prefix = format!("{}:{marker}:", Name::new(name)?.as_str());
-        Name::new(&(prefix.clone() + &"x".repeat(MAX_SUFFIX_BYTES)))?;
+        let longest = prefix.clone() + &"x".repeat(MAX_SUFFIX_BYTES);
+        KeeperBuilder::prefix_in(url)?.name(&longest)?;
         let mut diagnoses = builder.clone().check_settings(url).await?;
         let trials = tokio::spawn(try_all(builder, url.to_owned(), prefix, marker).boxed()).await;
         let whole = &mut diagnoses[0];

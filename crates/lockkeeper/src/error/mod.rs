@@ -202,9 +202,9 @@ pub enum Error {
     /// ```
     #[error("invalid {what}: {detail}")]
     Invalid {
-        /// What is invalid: `name`, `lease`, `layout`, `candidate`, `number of parties`, `semaphore argument` or
-        /// `configuration`. It is `call` for a call that cannot succeed where it was made, such as one that would
-        /// deadlock.
+        /// What is invalid: `name`, `prefix`, `lease`, `layout`, `candidate`, `number of parties`,
+        /// `semaphore argument` or `configuration`. It is `call` for a call that cannot succeed where it was made, such
+        /// as one that would deadlock.
         what: &'static str,
         /// What is wrong, and what to do. It never contains a password.
         detail: String,

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use super::manual_clock::ManualClock;
 use super::{Keeper, KeeperBuilder};
 use crate::base::clock::{Clock, SystemClock};
+use crate::base::name::Prefix;
 use crate::base::process::ProcessId;
 use crate::connect::url::{invalid, missing_feature, store_of};
 use crate::engine::Engine;
@@ -45,6 +46,15 @@ impl KeeperBuilder {
         let core = Core::new(self.process, engine, executor, self.settings);
         core.executor.spawn(Arc::clone(&core.renewal).drive());
         Keeper::new(core, None, self.flush)
+    }
+
+    /// The prefix that a keeper for `url` would have.
+    pub(crate) fn prefix_in(url: &str) -> Result<Prefix, Error> {
+        Ok(match store_of(url)? {
+            #[cfg(feature = "redis")]
+            "redis" => crate::backend::redis::Deployment::from_url(url)?.prefix(),
+            _ => Prefix::default(),
+        })
     }
 
     /// Checks which guarantee the deployment gives, and what weakens it. The first diagnosis covers all of it.

@@ -50,7 +50,7 @@ impl Keeper {
     /// # drop(stuck); Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub async fn force_unlock(&self, name: impl AsRef<str>) -> Result<bool, Error> {
-        self.end_all_holds(Name::new(name.as_ref())?).await
+        self.end_all_holds(self.core.name(name.as_ref())?).await
     }
 
     /// Ends one hold of the object `name`, but only if `owner` still has it.
@@ -79,7 +79,7 @@ impl Keeper {
     /// # drop((stuck, next)); Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub async fn force_unlock_holder(&self, name: impl AsRef<str>, owner: &str) -> Result<bool, Error> {
-        self.end_hold_of(Name::new(name.as_ref())?, owner).await
+        self.end_hold_of(self.core.name(name.as_ref())?, owner).await
     }
 
     fn end_all_holds(&self, name: Name) -> BoxFuture<'_, Result<bool, Error>> {

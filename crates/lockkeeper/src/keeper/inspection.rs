@@ -27,7 +27,7 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub async fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
-        let name = Name::new(name.as_ref())?;
+        let name = self.core.name(name.as_ref())?;
         self.inspect_name(name).await
     }
 

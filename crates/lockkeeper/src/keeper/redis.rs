@@ -14,6 +14,8 @@ use crate::error::Error;
 impl Keeper {
     /// Returns the API for optimistic updates of keys on this keeper's server.
     ///
+    /// These keys are the application's own, so the URL's `prefix` does not apply to them.
+    ///
     /// Returns `None` on a cluster, a quorum, etcd, ZooKeeper or the embedded engine.
     #[must_use]
     pub fn optimistic(&self) -> Option<Updates> {
@@ -85,6 +87,7 @@ impl KeeperBuilder {
     pub(super) fn build_on_redis(mut self, deployment: Deployment) -> Result<Keeper, Error> {
         let (executor, clock) = self.start()?;
         let mut deployment = self.redis_deployment(deployment)?;
+        self.settings.prefix = deployment.prefix();
         let limits = deployment.nodes().iter().map(|node| node.options.response_limit);
         let (response_limit, runtime) = (limits.max().unwrap_or_default(), executor.handle().clone());
         let mut optimistic = None;

@@ -18,6 +18,7 @@ const MAX_CONCURRENT_INSPECTIONS: usize = 16;
 #[derive(Debug)]
 pub struct Scan {
     keeper: Keeper,
+    /// Matches stored names, so it starts with the keeper's prefix.
     pattern: Pattern,
     /// `None` after the last page.
     cursor: Option<Cursor>,
@@ -32,6 +33,9 @@ impl Keeper {
     /// Patterns look like `order:*`, `h[ae]llo` or `*`. The scan uses `SCAN` in small steps, never `KEYS`, and changes
     /// nothing. It works on every deployment, covering all masters of a cluster and all nodes of a quorum (a minority
     /// may be down). Each name is returned once, in no particular order.
+    ///
+    /// A keeper with a [prefix](crate::guide::choosing#lock-names) lists only the names under it. Neither the pattern
+    /// nor the results contain the prefix.
     ///
     /// # What it promises
     /// An object that exists throughout the scan is returned. An object that is created or removed meanwhile may be
@@ -76,7 +80,7 @@ impl Keeper {
     /// # drop(guard); Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn scan(&self, pattern: impl AsRef<str>) -> Result<Scan, Error> {
-        let pattern = Pattern::new(pattern.as_ref())?;
+        let pattern = Pattern::new(pattern.as_ref())?.under(&self.core.settings.prefix);
         Ok(Scan {
             keeper: self.clone(),
             pattern,
@@ -138,7 +142,8 @@ impl Scan {
             self.cursor = next;
             for name in names {
                 if self.pattern.matches(&name)
-                    && let Ok(name) = Name::new(&name)
+                    && let Some(name) = name.strip_prefix(core.settings.prefix.as_str())
+                    && let Ok(name) = core.name(name)
                     && self.seen.insert(name.clone())
                 {
                     self.names.push_back(name);

@@ -6,7 +6,6 @@ use futures_util::future::BoxFuture;
 
 use super::options::QueueRef;
 use crate::base::lease::Lease;
-use crate::base::name::Name;
 use crate::engine::{Action, BARRIER, BarrierAction, BarrierSeat, BarrierState, Outcome};
 use crate::error::Error;
 use crate::keeper::Keeper;
@@ -87,7 +86,8 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn barrier(&self, name: impl AsRef<str>, parties: u32) -> Barrier {
-        let name = Name::new(name.as_ref()).and_then(|name| check_parties(parties).map(|()| name));
+        let name = self.core.name(name.as_ref());
+        let name = name.and_then(|name| check_parties(parties).map(|()| name));
         Barrier {
             queue: QueueRef(name.map(|name| self.core.queue(&BARRIER, name))),
             parties,

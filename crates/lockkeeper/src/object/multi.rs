@@ -69,7 +69,7 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn multi_mutex(&self, names: impl IntoIterator<Item: AsRef<str>>) -> MultiMutex {
-        let names = checked(names);
+        let names = checked(self, names);
         MultiMutex {
             options: Options::default(),
             queue: QueueRef(names.map(|names| self.core.queue_of_all(names))),
@@ -132,8 +132,8 @@ impl MultiMutex {
 }
 
 /// Validates, sorts and deduplicates the names.
-fn checked(names: impl IntoIterator<Item: AsRef<str>>) -> Result<BTreeSet<Name>, Error> {
-    let names = names.into_iter().map(|name| Name::new(name.as_ref()));
+fn checked(keeper: &Keeper, names: impl IntoIterator<Item: AsRef<str>>) -> Result<BTreeSet<Name>, Error> {
+    let names = names.into_iter().map(|name| keeper.core.name(name.as_ref()));
     let names: BTreeSet<Name> = names.collect::<Result<_, _>>()?;
     let detail = match names.len() {
         0 => "a multi mutex needs at least one name".to_owned(),

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use crate::base::lease::Lease;
-use crate::base::name::Name;
 use crate::engine::{Action, ObjectSpec, Outcome};
 use crate::error::Error;
 use crate::keeper::Keeper;
@@ -123,7 +122,7 @@ pub(crate) struct QueueRef(pub(super) Result<Arc<WaitQueue>, Error>);
 
 impl QueueRef {
     pub(super) fn new(keeper: &Keeper, spec: &'static ObjectSpec, name: &str) -> Self {
-        let name = Name::new(name);
+        let name = keeper.core.name(name);
         Self(name.map(|name| keeper.core.queue(spec, name)))
     }
 

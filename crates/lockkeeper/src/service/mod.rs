@@ -38,6 +38,7 @@ use self::renewal::Renewal;
 use self::wait_queue::QueueRegistry;
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
+use crate::base::name::{Name, Prefix};
 use crate::base::owner::OwnerSource;
 use crate::base::process::ProcessId;
 use crate::engine::{Engine, Target};
@@ -112,6 +113,7 @@ impl Timebase for RealTime {
 /// The time limits and options of a keeper.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
+    pub(crate) prefix: Prefix,
     /// How long one request may take before its outcome counts as unknown.
     pub(crate) response_limit: Duration,
     /// How long a call without its own time limit retries an unreachable server.
@@ -165,6 +167,7 @@ impl Default for HandoffBudget {
 impl Default for Settings {
     fn default() -> Self {
         Self {
+            prefix: Prefix::default(),
             response_limit: Duration::from_secs(2),
             unreachable_after: Duration::from_secs(10),
             handoff: HandoffBudget::default(),
@@ -257,6 +260,11 @@ impl Core {
             task.await;
             drop(running);
         }))
+    }
+
+    /// Validates a user's name, and gives it this keeper's prefix.
+    pub(crate) fn name(&self, text: &str) -> Result<Name, Error> {
+        self.settings.prefix.name(text)
     }
 
     pub(crate) fn check_open(&self) -> Result<(), Error> {

@@ -7,7 +7,7 @@ use crate::base::name::Name;
 use crate::engine::{Holder, Inspection, MUTEX, Target};
 
 pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
-    let content = match store.get(name.as_str()).map(|entry| &entry.value) {
+    let content = match store.get(name.stored()).map(|entry| &entry.value) {
         None => KeyContent::Nothing,
         Some(Value::Text(text)) => KeyContent::Text(text.clone()),
         Some(Value::Hash(fields)) => KeyContent::Fields(fields.clone()),

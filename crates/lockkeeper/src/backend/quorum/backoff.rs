@@ -5,7 +5,7 @@
 //! random, to keep clients out of step, and grows, so that a long wait costs few requests.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::base::clock::Moment;
@@ -25,7 +25,7 @@ const MIN_SWEEP_SIZE: usize = 1_024;
 
 /// The recent refusals of each name.
 #[derive(Default)]
-pub(super) struct ContentionBackoff(Mutex<HashMap<Arc<str>, RefusalStreak>>);
+pub(super) struct ContentionBackoff(Mutex<HashMap<Name, RefusalStreak>>);
 
 #[derive(Default)]
 struct RefusalStreak {
@@ -44,7 +44,7 @@ impl ContentionBackoff {
         if names.len() >= MIN_SWEEP_SIZE {
             names.retain(|_, streak| is_recent(streak));
         }
-        let streak = names.entry(Arc::clone(name.text())).or_default();
+        let streak = names.entry(name.clone()).or_default();
         if !is_recent(streak) {
             *streak = RefusalStreak::default();
         }
@@ -58,7 +58,7 @@ impl ContentionBackoff {
 
     /// Forgets the refusals of a name after a grant.
     pub(super) fn reset(&self, name: &Name) {
-        lock(&self.0).remove(name.as_str());
+        lock(&self.0).remove(name);
     }
 }
 

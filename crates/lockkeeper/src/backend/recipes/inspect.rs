@@ -22,7 +22,7 @@ pub(crate) fn inspect(name: &Name, stored: StoredKeys) -> Inspection {
     let mut found = match &stored.content {
         KeyContent::Nothing => waited_for(stored),
         KeyContent::Other(kind) => ObjectKind::Other(kind).into(),
-        KeyContent::Text(text) if is_unlock_latch(name.as_str(), text) => ObjectKind::Other(UNLOCK_LATCH).into(),
+        KeyContent::Text(text) if is_unlock_latch(name.stored(), text) => ObjectKind::Other(UNLOCK_LATCH).into(),
         KeyContent::Text(text) => match number(text, &stored) {
             Some(found) => found,
             None => lock(Layout::Plain, vec![Holder::new(text.clone(), stored.time_left)], stored),

@@ -55,7 +55,7 @@ fn channel(spec: &ObjectSpec, name: &Name) -> String {
         ObjectKind::Election => "lockkeeper_election",
         ObjectKind::Barrier => "lockkeeper_barrier_channel",
         // Redisson adds braces even if the name has some.
-        ObjectKind::Latch => return format!("redisson_countdownlatch__channel__{{{}}}", name.as_str()),
+        ObjectKind::Latch => return format!("redisson_countdownlatch__channel__{{{}}}", name.stored()),
         _ => "redisson_lock__channel",
     })
 }
@@ -76,9 +76,9 @@ impl Target {
         quiet
     }
 
-    /// The main key, which is the name.
+    /// The main key, which is the name with its prefix.
     pub(in crate::backend) fn key(&self) -> &str {
-        self.name.as_str()
+        self.name.stored()
     }
 
     /// The signal channel.

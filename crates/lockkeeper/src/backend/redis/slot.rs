@@ -26,13 +26,13 @@ pub(super) fn slot_of_step(step: &Step) -> Option<u16> {
         Step::ForceRelease(ForceRelease(target)) => slot_of_target(target),
         Step::Operate(step) => slot_of_target(&step.target),
         Step::Renew(entries) => common_slot(entries.iter().map(|entry| slot_of_target(&entry.target))),
-        Step::Inspect(Inspect(name)) => Some(slot_of(name.as_str())),
+        Step::Inspect(Inspect(name)) => Some(slot_of(name.stored())),
     }
 }
 
 /// The slot of a target, or `None` if its names are in different slots.
 pub(super) fn slot_of_target(target: &Target) -> Option<u16> {
-    common_slot(target.parts().iter().map(|part| Some(slot_of(part.name.as_str()))))
+    common_slot(target.parts().iter().map(|part| Some(slot_of(part.name.stored()))))
 }
 
 fn common_slot(mut slots: impl Iterator<Item = Option<u16>>) -> Option<u16> {

@@ -97,7 +97,7 @@ fn split(whole: &Arc<Target>) -> Vec<SlotPart> {
 }
 
 fn split_by_slot(whole: &Arc<Target>) -> Vec<SlotPart> {
-    let slots = whole.parts().iter().map(|member| slot_of(member.name.as_str()));
+    let slots = whole.parts().iter().map(|member| slot_of(member.name.stored()));
     let part = |(slot, members)| SlotPart::of(whole, slot, members);
     indices_by_slot(slots).into_iter().map(part).collect()
 }

@@ -169,7 +169,7 @@ impl Engine for ClusterEngine {
     fn support(&self, target: &Target) -> Support {
         Support {
             hands_off_remotely: self.shards.template.hands_off(),
-            renewal_group: slot_of_target(target).unwrap_or_else(|| SLOTS + slot_of(target.name_of(0).as_str())),
+            renewal_group: slot_of_target(target).unwrap_or_else(|| SLOTS + slot_of(target.name_of(0).stored())),
             ..Support::of(target.spec)
         }
     }

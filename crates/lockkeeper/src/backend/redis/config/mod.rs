@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use redis::{ConnectionAddr, ConnectionInfo, ProtocolVersion, RedisConnectionInfo};
 
+use crate::base::name::Prefix;
 use crate::base::process::ProcessId;
 use crate::connect::url::{Login, is_loopback};
 use crate::connect::{ConnectOptions, authority};
@@ -36,6 +37,11 @@ impl Deployment {
             Self::One(node) => std::slice::from_mut(node),
             Self::Cluster(nodes) | Self::Quorum(QuorumConfig { nodes, .. }) => nodes,
         }
+    }
+
+    /// What the keeper puts before each name.
+    pub(crate) fn prefix(&mut self) -> Prefix {
+        self.nodes()[0].prefix.clone()
     }
 }
 
@@ -68,6 +74,8 @@ pub(crate) struct RedisConfig {
     /// The address, which is a placeholder if there are sentinels. The driver's login in it is not used.
     pub(super) info: ConnectionInfo,
     pub(super) database: i64,
+    /// The same for all nodes of a deployment.
+    prefix: Prefix,
     sentinels: Option<SentinelConfig>,
     pub(crate) options: ConnectOptions,
     /// The keeper that uses this configuration.

@@ -140,6 +140,9 @@ fn invalid_urls_are_rejected_without_being_quoted() {
         ("quorum://one,two,one", "twice"),
         ("quorum://one,,two", "server address"),
         ("quorum:", "odd number"),
+        ("quorum:redis://a?prefix=x redis://b?prefix=x redis://c", "same prefix"),
+        ("etcd://one?prefix=hunter2", "the URL's path"),
+        ("zookeeper://one?prefix=hunter2", "the URL's path"),
         ("quorum:user7:hunter2@a b c", "not a URL"),
         ("quorum:redis+sentinel://one/m redis://two redis://three", "Sentinel"),
         ("quorum:redis+cluster://one redis://two redis://three", "one server"),
@@ -183,6 +186,17 @@ fn replicas_are_read_from_every_form_of_url() {
         assert!(nodes(url).iter().all(|node| node.replicas == 0), "{url}");
         let confirmed = nodes(&format!("{url}?replicas=2"));
         assert!(confirmed.iter().all(|node| node.replicas == 2), "{url}");
+    }
+}
+
+#[test]
+fn a_prefix_is_read_and_checked_in_every_form_of_url() {
+    for url in EVERY_FORM {
+        for (query, prefix) in [("", ""), ("?prefix=", ""), ("?prefix=%7Bshop%7D:", "{shop}:")] {
+            let mut deployment = Deployment::from_url(&format!("{url}{query}")).unwrap();
+            assert_eq!(deployment.prefix().as_str(), prefix, "{url}");
+        }
+        lockkeeper_testkit::assert_invalid(Keeper::connect_lazy(&format!("{url}?prefix={{shop:")), "prefix: its");
     }
 }
 

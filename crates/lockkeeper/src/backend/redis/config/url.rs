@@ -6,13 +6,14 @@ use std::time::Duration;
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
 
 use super::{Deployment, QuorumConfig, RedisConfig, SentinelConfig};
+use crate::base::name::Prefix;
 use crate::base::process::ProcessId;
 use crate::connect::ConnectOptions;
 use crate::connect::url::{Login, ServerUrl, UrlParameters, decode, invalid, quorum_urls, unknown_scheme};
 use crate::error::Error;
 
 /// The parameters beside the common ones, in the order of the documentation.
-pub(super) const PARAMETERS: [&str; 5] = ["replicas", "quarantine", "durable", "sentinel-login", "db"];
+pub(super) const PARAMETERS: [&str; 6] = ["prefix", "replicas", "quarantine", "durable", "sentinel-login", "db"];
 
 const DEFAULT_PORT: u16 = 6379;
 
@@ -77,7 +78,7 @@ impl Deployment {
             user: settings.username().map(str::to_owned),
             password: settings.password().map(str::to_owned),
         };
-        let parameters = UrlParameters::parse(parameters, &["replicas", "quarantine"])?;
+        let parameters = UrlParameters::parse(parameters, &["prefix", "replicas", "quarantine"])?;
         let is_tls_setting = |name: &&str| name.starts_with("tls-") && parameters.get(name).is_some();
         if let ConnectionAddr::TcpTls {
             tls_params: Some(_), ..
@@ -128,6 +129,7 @@ impl RedisConfig {
         Ok(Self {
             info: info.set_tcp_settings(tcp),
             database: database.into(),
+            prefix: Prefix::new(parameters.get("prefix").unwrap_or_default())?,
             sentinels: None,
             options,
             process: ProcessId::default(),
@@ -229,6 +231,9 @@ fn quorum(mut nodes: Vec<RedisConfig>) -> Result<Deployment, Error> {
     }
     if has_duplicates(&Vec::from_iter(nodes.iter().map(RedisConfig::server))) {
         return Err(invalid("a quorum must not name the same node twice"));
+    }
+    if nodes.iter().any(|node| node.prefix != nodes[0].prefix) {
+        return Err(invalid("each URL of a quorum must have the same prefix"));
     }
     // The quorum engine enforces the quarantine itself, by the uptime of each node.
     let quarantine = nodes.iter_mut().filter_map(|node| node.quarantine.take()).max();

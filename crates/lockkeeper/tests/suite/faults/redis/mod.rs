@@ -7,6 +7,7 @@ mod holds;
 mod listing;
 mod managed;
 mod objects;
+mod prefix;
 mod processes;
 mod quorum;
 mod security;
