@@ -2,11 +2,14 @@
 //!
 //! This is a separate binary with one test, because it installs the global log subscriber.
 
+#[path = "suite/fixture/events.rs"]
+mod events;
+
 use std::io::Write;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lockkeeper::{Credentials, Keeper, Lease};
+use lockkeeper::{Credentials, Keeper};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -36,31 +39,6 @@ impl<'a> MakeWriter<'a> for Lines {
     fn make_writer(&'a self) -> Self {
         self.clone()
     }
-}
-
-/// Produces a lock, a busy try, a timeout, a local hand-off, a loss and a cancelled call.
-async fn exercise_the_library(keeper: &Keeper, owners: &mut Vec<String>) {
-    let mutex = keeper.mutex("seen\nFORGED");
-    let guard = mutex.lock().await.unwrap();
-    owners.push(guard.owner().to_owned());
-    drop(mutex.try_lock().await.unwrap_err());
-    drop(mutex.clone().wait(Duration::from_millis(20)).lock().await.unwrap_err());
-    let mut wait = Box::pin(mutex.lock());
-    std::future::poll_fn(|cx| std::task::Poll::Ready(wait.as_mut().poll(cx).is_pending())).await;
-    drop(wait);
-    tokio::join!(async { drop(mutex.lock().await.unwrap()) }, async {
-        guard.unlock().await.unwrap();
-        owners.push(mutex.lock().await.unwrap().owner().to_owned());
-    });
-    let short = keeper
-        .mutex("short")
-        .lease(Lease::fixed(Duration::from_millis(60)))
-        .lock()
-        .await
-        .unwrap();
-    owners.push(short.owner().to_owned());
-    short.lost().await;
-    drop(format!("{short:?} {keeper:?} {mutex:?} {:?}", short.handle()));
 }
 
 /// A fair mutex has a channel for each waiter, named after its owner id. The server refuses the subscription.
@@ -122,7 +100,7 @@ fn owner_ids_and_control_characters_never_reach_a_log() {
     let mut owners = Vec::new();
     tracing::subscriber::set_global_default(subscriber).unwrap();
     in_a_runtime(async || {
-        exercise_the_library(&Keeper::embedded(), &mut owners).await;
+        events::exercise_the_library(&Keeper::embedded(), &mut owners).await;
         a_refused_subscription(&lines, &mut owners).await;
         connecting_lazily(&lines).await;
     });

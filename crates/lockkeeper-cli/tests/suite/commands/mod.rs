@@ -7,4 +7,5 @@ mod messages;
 mod orphans;
 mod running;
 mod several;
+mod showing;
 mod stage;

@@ -3,11 +3,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::poll_immediate;
-use lockkeeper::{Barrier, BarrierRound, Error, Keeper, ObjectKind};
+use lockkeeper::{Barrier, BarrierRound, Error, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::Instant;
 
 use super::{Stage, on_both_engines, on_every_topology};
 use crate::fixture::{ALL_ROUNDS, soon, spawn, until};
@@ -20,36 +18,25 @@ on_both_engines!(
     rounds_follow_each_other_and_rise,
     a_barrier_of_one_never_waits,
     the_last_arrival_runs_the_action_before_the_barrier_opens,
-    an_action_that_fails_breaks_the_barrier,
-    an_action_that_panics_breaks_the_barrier,
-    an_action_is_cancelled_when_its_round_is_broken,
     an_arrival_during_the_action_joins_the_next_round,
-    a_wait_that_times_out_breaks_the_barrier_for_all,
-    a_dropped_wait_breaks_the_barrier_for_all,
-    a_broken_barrier_stays_so_until_it_is_reset,
-    a_reset_breaks_the_round_and_starts_a_new_one,
-    a_reset_of_an_idle_barrier_breaks_nothing,
     a_waiting_participant_outlives_its_lease,
     a_zero_limit_is_one_attempt,
     another_number_of_participants_is_reported,
     a_name_of_another_kind_is_reported,
     other_kinds_refuse_the_name_of_a_barrier,
-    closing_the_keeper_breaks_the_round_at_once,
     bad_arguments_are_refused_before_anything_is_sent,
 );
-on_every_topology!(
-    participants_of_all_processes_meet,
-    a_dropped_wait_breaks_the_barrier_for_all
-);
+
+on_every_topology!(participants_of_all_processes_meet);
 
 type Waiting = JoinHandle<Result<BarrierRound, Error>>;
 
-fn coming(barrier: &Barrier) -> Waiting {
+pub(super) fn coming(barrier: &Barrier) -> Waiting {
     let barrier = barrier.clone();
     spawn(async move { barrier.wait().await })
 }
 
-async fn becomes(barrier: &Barrier, waiting: u32) {
+pub(super) async fn becomes(barrier: &Barrier, waiting: u32) {
     until(&format!("{waiting} parties"), async || {
         let found = barrier.waiting().await.unwrap();
         if found == waiting { Ok(()) } else { Err(found) }
@@ -58,12 +45,12 @@ async fn becomes(barrier: &Barrier, waiting: u32) {
 }
 
 /// The numbers of parties and of waiting participants, and 1 if the barrier is broken.
-async fn counts(stage: &Stage, name: &str) -> [i64; 3] {
+pub(super) async fn counts(stage: &Stage, name: &str) -> [i64; 3] {
     let found = stage.keeper().await.inspect(name).await.unwrap();
     ["parties", "waiting", "broken"].map(|count| found.counts[count])
 }
 
-fn is_broken<T: std::fmt::Debug>(outcome: &Result<T, Error>, name: &str) {
+pub(super) fn is_broken<T: std::fmt::Debug>(outcome: &Result<T, Error>, name: &str) {
     match outcome {
         Err(Error::BarrierBroken { name: reported }) => assert_eq!(reported, name),
         other => panic!("{other:?}"),
@@ -71,7 +58,7 @@ fn is_broken<T: std::fmt::Debug>(outcome: &Result<T, Error>, name: &str) {
 }
 
 /// Handles to one barrier from `processes` separate keepers.
-async fn seen_by(stage: &Stage, processes: usize, name: &str, parties: u32) -> Vec<Barrier> {
+pub(super) async fn seen_by(stage: &Stage, processes: usize, name: &str, parties: u32) -> Vec<Barrier> {
     let mut barriers = Vec::new();
     for _ in 0..processes {
         barriers.push(stage.keeper().await.barrier(name, parties));
@@ -198,48 +185,6 @@ async fn the_last_arrival_runs_the_action_before_the_barrier_opens(stage: Stage)
     }
 }
 
-async fn an_action_that_fails_breaks_the_barrier(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "fails", 2).await;
-    let waiting = coming(&barriers[0]);
-    becomes(&barriers[0], 1).await;
-    let failed = soon("the action", barriers[1].wait_with(async || Err("no paper"))).await;
-    assert_eq!(failed, Ok(Err("no paper")));
-    is_broken(&soon("the other", waiting).await.unwrap(), "fails");
-    assert_eq!(barriers[0].is_broken().await, Ok(true));
-}
-
-async fn an_action_that_panics_breaks_the_barrier(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "panics", 2).await;
-    let waiting = coming(&barriers[0]);
-    becomes(&barriers[0], 1).await;
-    let barrier = barriers[1].clone();
-    let panicking = spawn(async move {
-        let action = async || -> Result<(), Error> { panic!("an action of a test") };
-        barrier.wait_with(action).await
-    });
-    assert!(soon("the panic", panicking).await.unwrap_err().is_panic());
-    is_broken(&soon("the other", waiting).await.unwrap(), "panics");
-}
-
-async fn an_action_is_cancelled_when_its_round_is_broken(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "cancelled", 2).await;
-    let waiting = coming(&barriers[0]);
-    becomes(&barriers[0], 1).await;
-    let (begun, begins) = tokio::sync::oneshot::channel();
-    let barrier = barriers[1].clone();
-    let acting = spawn(async move {
-        let action = async || -> Result<(), Error> {
-            begun.send(()).unwrap();
-            std::future::pending().await
-        };
-        barrier.wait_with(action).await
-    });
-    soon("the action", begins).await.unwrap();
-    assert!(!waiting.is_finished());
-    waiting.abort();
-    is_broken(&soon("the cancelled action", acting).await.unwrap(), "cancelled");
-}
-
 async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
     let barriers = seen_by(&stage, 3, "full", 2).await;
     let waiting = coming(&barriers[0]);
@@ -269,117 +214,6 @@ async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
     let next = soon("the next round", barriers[0].wait()).await.unwrap();
     assert!(next.round > acted.round);
     assert_eq!(soon("the early one", early).await.unwrap().unwrap().round, next.round);
-}
-
-async fn a_wait_that_times_out_breaks_the_barrier_for_all(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "timed", 3).await;
-    let waiting = coming(&barriers[0]);
-    becomes(&barriers[0], 1).await;
-    let limit = stage.ms(150);
-    let began = Instant::now();
-    match soon("a timed wait", barriers[1].clone().limit(limit).wait()).await {
-        Err(Error::TimedOut { name, waited, .. }) => assert!(name == "timed" && waited >= limit, "{waited:?}"),
-        other => panic!("{other:?}"),
-    }
-    assert!(began.elapsed() >= limit);
-    is_broken(&soon("the other", waiting).await.unwrap(), "timed");
-    is_broken(&soon("one that comes later", barriers[0].wait()).await, "timed");
-}
-
-async fn a_dropped_wait_breaks_the_barrier_for_all(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "dropped", 3).await;
-    let (stays, goes) = (coming(&barriers[0]), coming(&barriers[1]));
-    becomes(&barriers[0], 2).await;
-    goes.abort();
-    is_broken(&soon("the one that stays", stays).await.unwrap(), "dropped");
-    assert_eq!(barriers[0].is_broken().await, Ok(true));
-    assert_eq!(barriers[0].waiting().await, Ok(0));
-}
-
-/// On one thread, a dropped participant that kept polling would block its own leave request.
-#[tokio::test]
-async fn a_dropped_participant_leaves_at_once() {
-    let keeper = Keeper::embedded();
-    for round in 0..200 {
-        let barrier = keeper.barrier(format!("gone:{round}"), 2);
-        {
-            let mut waiting = std::pin::pin!(barrier.wait());
-            while barrier.waiting().await != Ok(1) {
-                assert!(poll_immediate(waiting.as_mut()).await.is_none());
-                tokio::task::yield_now().await;
-            }
-        }
-        for _ in 0..10 {
-            tokio::task::yield_now().await;
-        }
-        assert_eq!(barrier.is_broken().await, Ok(true), "round {round}");
-    }
-}
-
-/// Embedded only. On Redis the keeper's thread continues the heartbeat until the process dies; see
-/// `faults::redis::processes::barrier`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
-    let keeper = Keeper::embedded();
-    let barrier = keeper.barrier("deaf", 3);
-    let waiting = coming(&barrier);
-    becomes(&barrier, 1).await;
-    let gone = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .unwrap();
-    let peer = {
-        let _inside = gone.enter();
-        keeper.embedded_peer().unwrap()
-    };
-    let lease = Duration::from_millis(400);
-    gone.spawn(async move { peer.barrier("deaf", 3).lease(lease).wait().await });
-    becomes(&barrier, 2).await;
-    gone.shutdown_background();
-    is_broken(&soon("the end of its lease", waiting).await.unwrap(), "deaf");
-}
-
-async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "broken", 2).await;
-    assert!(barriers[0].clone().limit(stage.ms(50)).wait().await.is_err());
-    for _ in 0..3 {
-        is_broken(&soon("a refusal", barriers[1].wait()).await, "broken");
-    }
-    barriers[1].reset().await.unwrap();
-    assert_eq!(barriers[0].is_broken().await, Ok(false));
-    let waiting = coming(&barriers[0]);
-    let met = soon("the other", barriers[1].wait()).await.unwrap();
-    assert_eq!(soon("the first", waiting).await.unwrap().unwrap().round, met.round);
-}
-
-async fn a_reset_breaks_the_round_and_starts_a_new_one(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "reset", 3).await;
-    let waiting = [coming(&barriers[0]), coming(&barriers[1])];
-    becomes(&barriers[0], 2).await;
-    barriers[1].reset().await.unwrap();
-    for waiting in waiting {
-        is_broken(&soon("those who waited", waiting).await.unwrap(), "reset");
-    }
-    assert_eq!(counts(&stage, "reset").await, [3, 0, 0]);
-    let waiting = [coming(&barriers[0]), coming(&barriers[1])];
-    soon("the third", barriers[0].wait()).await.unwrap();
-    for waiting in waiting {
-        soon("the others", waiting).await.unwrap().unwrap();
-    }
-}
-
-async fn a_reset_of_an_idle_barrier_breaks_nothing(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "idle", 2).await;
-    barriers[0].reset().await.unwrap();
-    let waiting = coming(&barriers[0]);
-    let first = soon("a round", barriers[1].wait()).await.unwrap();
-    soon("a round", waiting).await.unwrap().unwrap();
-    barriers[0].reset().await.unwrap();
-    let waiting = coming(&barriers[0]);
-    let second = soon("a round", barriers[1].wait()).await.unwrap();
-    soon("a round", waiting).await.unwrap().unwrap();
-    assert!(second.round > first.round);
 }
 
 async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
@@ -478,23 +312,6 @@ async fn other_kinds_refuse_the_name_of_a_barrier(stage: Stage) {
         }
     }
     assert_eq!(barrier.is_broken().await, Ok(false), "nothing was changed");
-}
-
-async fn closing_the_keeper_breaks_the_round_at_once(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let stays = coming(&second.barrier("closing", 3));
-    let barrier = first.barrier("closing", 3);
-    let goes = coming(&barrier);
-    becomes(&barrier, 2).await;
-    soon("the close", first.close()).await;
-    assert_eq!(soon("the one that goes", goes).await.unwrap(), Err(Error::Closed));
-    assert_eq!(
-        second.barrier("closing", 3).is_broken().await,
-        Ok(true),
-        "before `close` returned"
-    );
-    is_broken(&soon("the one that stays", stays).await.unwrap(), "closing");
-    assert_eq!(barrier.wait().await, Err(Error::Closed));
 }
 
 async fn bad_arguments_are_refused_before_anything_is_sent(stage: Stage) {

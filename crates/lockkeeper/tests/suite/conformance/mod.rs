@@ -3,6 +3,7 @@
 //! On the embedded engine the cases run in virtual time, so they measure and wait by tokio's clock.
 
 mod barrier;
+mod barrier_breaking;
 mod blocking;
 pub(crate) mod capability;
 mod case;
@@ -18,15 +19,18 @@ mod forced;
 mod job_lock;
 mod latch;
 pub(crate) mod multi;
+mod multi_leases;
 mod mutex;
 mod numbers;
 mod order;
 mod ownership;
 mod rwlock;
+mod rwlock_conversion;
 mod rwlock_fairness;
 mod rwlock_reentry;
 mod scan;
 mod semaphore;
+mod semaphore_counts;
 mod thousands;
 mod waiting;
 

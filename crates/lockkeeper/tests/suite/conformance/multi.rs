@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, Token, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Lease, ObjectKind, Token, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use tokio::task::JoinSet;
 
@@ -20,33 +20,28 @@ on_both_engines!(
     tokens_of_each_name_rise_across_holders,
     a_zero_wait_is_one_full_attempt,
     a_wait_that_ends_or_is_dropped_holds_nothing,
-    a_dropped_guard_frees_all,
-    a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all,
-    extending_lengthens_all,
-    one_name_lost_is_the_loss_of_all,
-    a_release_reports_missing_names_and_frees_the_others,
     a_name_of_another_kind_is_reported_by_its_name,
     run_gives_the_tokens_and_frees,
-    closing_frees_all,
     names_are_checked_before_anything_is_sent,
 );
+
 on_every_topology!(quorum:
     all_names_are_locked_and_freed,
     a_waiter_is_woken_by_whichever_name_frees_last
 );
 
-const NAMES: [&str; 3] = ["a", "b", "c"];
+pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
 
-async fn is_free(keeper: &Keeper, name: &str) -> bool {
+pub(super) async fn is_free(keeper: &Keeper, name: &str) -> bool {
     !keeper.inspect(name).await.unwrap().is_held()
 }
 
-async fn becomes_free(keeper: &Keeper, name: &str) {
+pub(super) async fn becomes_free(keeper: &Keeper, name: &str) {
     until(&format!("{name} to be free"), async || is_free(keeper, name).await).await;
 }
 
 /// Starts a waiter for the multi mutex and returns after its first refusal.
-async fn waiting(
+pub(super) async fn waiting(
     keeper: &Keeper,
     names: &'static [&'static str],
 ) -> tokio::task::JoinHandle<Result<lockkeeper::MultiMutexGuard, Error>> {
@@ -301,97 +296,6 @@ async fn a_wait_that_ends_or_is_dropped_holds_nothing(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
-async fn a_dropped_guard_frees_all(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
-    drop(first.multi_mutex(NAMES).lock().await.unwrap());
-    let guard = soon("the dropped locks", second.multi_mutex(NAMES).lock())
-        .await
-        .unwrap();
-    guard.unlock().await.unwrap();
-}
-
-async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = stage.ms(1_000);
-    let renewed = first
-        .multi_mutex(["a", "b"])
-        .lease(Lease::renewed(lease))
-        .lock()
-        .await
-        .unwrap();
-    let fixed = first
-        .multi_mutex(["c", "d"])
-        .lease(Lease::fixed(lease))
-        .lock()
-        .await
-        .unwrap();
-    assert_eq!(
-        soon("the end of the fixed lease", fixed.lost()).await,
-        LossReason::DeadlinePassed
-    );
-    for name in ["c", "d"] {
-        becomes_free(&second, name).await;
-    }
-    tokio::time::sleep(lease * 2).await;
-    assert_eq!(renewed.state(), HoldState::Held);
-    assert!(!is_free(&second, "a").await && !is_free(&second, "b").await);
-    assert_eq!(renewed.unlock().await, Ok(Unlocked::Freed));
-    assert!(matches!(
-        fixed.unlock().await,
-        Err(Error::Lost(LossReason::DeadlinePassed))
-    ));
-}
-
-async fn extending_lengthens_all(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let mutex = keeper.multi_mutex(NAMES).lease(Lease::fixed(Duration::from_secs(2)));
-    let guard = mutex.lock().await.unwrap();
-    guard.extend(Duration::from_secs(60)).await.unwrap();
-    assert!(guard.remaining() > Duration::from_secs(50));
-    for name in NAMES {
-        let found = keeper.inspect(name).await.unwrap();
-        stage.check_ttl(found.holders[0].time_left, Duration::from_secs(50)..);
-    }
-    guard.unlock().await.unwrap();
-}
-
-async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let lease = Lease::renewed(stage.ms(900));
-    let guard = first.multi_mutex(NAMES).lease(lease).lock().await.unwrap();
-    assert!(second.force_unlock("b").await.unwrap());
-    assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
-    assert!(matches!(
-        guard.unlock().await,
-        Err(Error::Lost(LossReason::GoneOnServer))
-    ));
-    for name in NAMES {
-        becomes_free(&second, name).await;
-    }
-}
-
-async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
-    for missing in NAMES {
-        let guard = first.multi_mutex(NAMES).lock().await.unwrap();
-        assert!(second.force_unlock(missing).await.unwrap());
-        let others = second.mutex(missing).lock().await.unwrap();
-        let error = guard.unlock().await.unwrap_err();
-        stage.check_gone(&error);
-        for name in NAMES {
-            if error != Error::Lost(LossReason::GoneOnServer) && name != missing {
-                becomes_free(&second, name).await;
-            }
-            assert_eq!(
-                is_free(&second, name).await,
-                name != missing,
-                "{name} without {missing}"
-            );
-        }
-        assert_eq!(others.unlock().await, Ok(Unlocked::Freed));
-    }
-}
-
 async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (_other, kind): (Box<dyn Send>, _) = if stage.has_sessions() {
@@ -433,22 +337,6 @@ async fn run_gives_the_tokens_and_frees(stage: Stage) {
     assert!(x.is_some() && y.is_some() && z.is_none());
     assert_eq!(token, 0, "there is no one token for all");
     assert!(is_free(&keeper, "x").await && is_free(&keeper, "y").await);
-}
-
-async fn closing_frees_all(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let guard = first.multi_mutex(NAMES).lock().await.unwrap();
-    let waiter = waiting(&first, &["c", "d"]).await;
-    let report = first.close().await;
-    assert_eq!(
-        (report.freed, report.unconfirmed),
-        (vec!["a, b, c".to_owned()], Vec::new())
-    );
-    assert!(matches!(soon("the waiter", waiter).await.unwrap(), Err(Error::Closed)));
-    assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
-    for name in ["a", "b", "c", "d"] {
-        assert!(is_free(&second, name).await);
-    }
 }
 
 async fn names_are_checked_before_anything_is_sent(stage: Stage) {

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, ObjectKind, RwLock, Unlocked};
+use lockkeeper::{Error, Keeper, Lease, ObjectKind, RwLock, Unlocked};
 use tokio::time::Instant;
 
 use super::{Stage, on_both_engines, on_every_topology};
@@ -15,13 +15,7 @@ on_both_engines!(
     a_dead_reader_costs_its_own_lease,
     a_dead_writer_costs_its_lease,
     every_hold_is_renewed,
-    a_writer_becomes_a_reader_and_nobody_writes_in_between,
-    a_reader_that_was_a_writer_is_renewed,
-    the_only_reader_becomes_the_writer,
-    two_readers_cannot_both_become_writers,
     tokens_rise_from_writer_to_writer,
-    a_lost_hold_is_not_converted,
-    a_converted_hold_keeps_its_max_hold,
     other_kinds_are_refused_and_kept,
     readers_and_writers_are_freed_by_force,
     an_extended_read_hold_keeps_writers_out_for_longer,
@@ -29,18 +23,18 @@ on_both_engines!(
     dropping_guards_frees,
     many_processes_read_and_write_at_random,
 );
+
 on_every_topology!(
     readers_are_together_and_writers_alone,
     tokens_rise_from_writer_to_writer,
-    a_writer_becomes_a_reader_and_nobody_writes_in_between
 );
 
 /// The same lock seen by two processes.
-async fn two(stage: &Stage, name: &str) -> (RwLock, RwLock) {
+pub(super) async fn two(stage: &Stage, name: &str) -> (RwLock, RwLock) {
     (stage.keeper().await.rwlock(name), stage.keeper().await.rwlock(name))
 }
 
-fn is_busy<T>(result: &Result<T, Error>) -> bool {
+pub(super) fn is_busy<T>(result: &Result<T, Error>) -> bool {
     matches!(result, Err(Error::Busy { .. }))
 }
 
@@ -145,7 +139,7 @@ async fn a_dead_writer_costs_its_lease(stage: Stage) {
     }
 }
 
-async fn read(lock: RwLock) -> lockkeeper::RwLockReadGuard {
+pub(super) async fn read(lock: RwLock) -> lockkeeper::RwLockReadGuard {
     lock.read().await.unwrap()
 }
 
@@ -173,98 +167,13 @@ async fn every_hold_is_renewed(stage: Stage) {
     assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
 }
 
-async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
-    let (first, second) = two(&stage, "down").await;
-    let writer = first.write().await.unwrap();
-    let writing = spawn({
-        let second = second.clone();
-        async move { second.write().await }
-    });
-    waits(&stage.keeper().await, "down", 1).await;
-    let reader = writer.downgrade().await.unwrap();
-    assert_eq!(reader.state(), HoldState::Held);
-    assert!(is_busy(&first.try_write().await), "it reads");
-    assert!(is_busy(&first.try_read().await), "a writer waits");
-    reader.unlock().await.unwrap();
-    let writer = soon("the writer behind", writing).await.unwrap().unwrap();
-
-    // Readers who wait are woken.
-    let readers = [spawn(read(first.clone())), spawn(read(second.clone()))];
-    let reader = writer.downgrade().await.unwrap();
-    for other in readers {
-        soon("a reader beside it", other).await.unwrap().unlock().await.unwrap();
-    }
-    assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
-    second.try_write().await.unwrap().unlock().await.unwrap();
-}
-
 /// Waits until `writers` writers are registered as waiting.
-async fn waits(keeper: &Keeper, name: &str, writers: usize) {
+pub(super) async fn waits(keeper: &Keeper, name: &str, writers: usize) {
     until("writers that wait", async || {
         let waiting = keeper.inspect(name).await.unwrap().waiting.len();
         if waiting == writers { Ok(()) } else { Err(waiting) }
     })
     .await;
-}
-
-/// A downgraded hold is renewed as a read hold. From redisson/redisson#4217.
-async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
-    let (first, second) = two(&stage, "down").await;
-    let writer = first.lease(Lease::renewed(stage.ms(400))).write().await.unwrap();
-    let reader = writer.downgrade().await.unwrap();
-    let started = Instant::now();
-    while started.elapsed() < stage.ms(1400) {
-        assert!(is_busy(&second.try_write().await));
-        assert_ne!(reader.remaining(), Duration::ZERO);
-        tokio::time::sleep(ms(50)).await;
-    }
-    assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
-    second.try_write().await.unwrap().unlock().await.unwrap();
-}
-
-/// A sole reader need not wait for itself. From redisson/redisson#4796.
-async fn the_only_reader_becomes_the_writer(stage: Stage) {
-    let (first, second) = two(&stage, "up").await;
-    let reader = first.lease(Lease::renewed(stage.ms(400))).read().await.unwrap();
-    let view = reader.handle();
-    let writer = reader.try_upgrade().await.unwrap();
-    assert!(writer.token().get() > 0);
-    assert!(matches!(view.state(), HoldState::Lost(_)), "the read hold is given up");
-    let started = Instant::now();
-    while started.elapsed() < stage.ms(1000) {
-        assert!(is_busy(&second.try_read().await));
-        assert_ne!(writer.remaining(), Duration::ZERO);
-        tokio::time::sleep(ms(50)).await;
-    }
-    let reader = writer.downgrade().await.unwrap();
-    let writer = reader.try_upgrade().await.unwrap();
-    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
-    second.try_write().await.unwrap().unlock().await.unwrap();
-}
-
-/// From redisson/redisson#4796.
-async fn two_readers_cannot_both_become_writers(stage: Stage) {
-    let (first, second) = two(&stage, "up").await;
-    let lease = Lease::renewed(stage.ms(400));
-    let one = first.lease(lease).read().await.unwrap();
-    let another = second.clone().lease(lease).read().await.unwrap();
-    let (one, another) = soon("both to be refused", async {
-        tokio::join!(one.try_upgrade(), another.try_upgrade())
-    })
-    .await;
-    let (Err((one, error)), Err((another, other_error))) = (one, another) else {
-        panic!("two readers beside each other");
-    };
-    for error in [error, other_error] {
-        assert!(matches!(error, Error::Busy { .. }), "{error:?}");
-        assert!(error.is_contention());
-    }
-    // Both still read, and are renewed.
-    tokio::time::sleep(stage.ms(700)).await;
-    assert!(is_busy(&second.try_write().await));
-    assert_eq!(another.unlock().await, Ok(Unlocked::Freed));
-    let writer = one.try_upgrade().await.unwrap();
-    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
 }
 
 async fn tokens_rise_from_writer_to_writer(stage: Stage) {
@@ -285,34 +194,6 @@ async fn tokens_rise_from_writer_to_writer(stage: Stage) {
     // etcd and ZooKeeper store nothing for a free name.
     let stored = last.filter(|_| !stage.has_sessions());
     assert_eq!(stage.keeper().await.inspect("tokens").await.unwrap().token, stored);
-}
-
-async fn a_lost_hold_is_not_converted(stage: Stage) {
-    let (first, second) = two(&stage, "lost").await;
-    let operator = stage.keeper().await;
-    let lease = Lease::fixed(Duration::from_secs(20));
-    let reader = first.clone().lease(lease).read().await.unwrap();
-    assert_eq!(operator.force_unlock("lost").await, Ok(true));
-    let writer = second.write().await.unwrap();
-    let (reader, error) = reader.try_upgrade().await.unwrap_err();
-    assert_eq!(error, Error::Lost(LossReason::GoneOnServer));
-    assert_eq!(reader.state(), HoldState::Lost(LossReason::GoneOnServer));
-    drop(reader);
-    assert_eq!(operator.force_unlock("lost").await, Ok(true));
-    let other = first.read().await.unwrap();
-    stage.check_gone(&writer.downgrade().await.unwrap_err());
-    assert_eq!(other.unlock().await, Ok(Unlocked::Freed));
-}
-
-async fn a_converted_hold_keeps_its_max_hold(stage: Stage) {
-    let (first, _) = two(&stage, "longest").await;
-    let longest = stage.ms(700);
-    let reader = first.max_hold(longest).read().await.unwrap();
-    let writer = reader.try_upgrade().await.unwrap();
-    let reader = writer.downgrade().await.unwrap();
-    assert!(reader.remaining() <= longest);
-    let reason = soon("its longest time", reader.lost()).await;
-    assert_eq!(reason, LossReason::MaxHoldReached);
 }
 
 /// A mutex and a read-write lock refuse each other's key and leave it unchanged. From redisson/redisson#4023.

@@ -2,35 +2,11 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Keeper, Lease};
+use lockkeeper::Keeper;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
+use crate::fixture::events::exercise_the_library;
 use crate::fixture::spawn;
-
-/// Produces a lock, a busy try, a timeout, a local hand-off, a loss and a cancelled call.
-async fn exercise_the_library(keeper: &Keeper, owners: &mut Vec<String>) {
-    let mutex = keeper.mutex("seen\nFORGED");
-    let guard = mutex.lock().await.unwrap();
-    owners.push(guard.owner().to_owned());
-    drop(mutex.try_lock().await.unwrap_err());
-    drop(mutex.clone().wait(Duration::from_millis(20)).lock().await.unwrap_err());
-    let mut wait = Box::pin(mutex.lock());
-    std::future::poll_fn(|cx| std::task::Poll::Ready(wait.as_mut().poll(cx).is_pending())).await;
-    drop(wait);
-    tokio::join!(async { drop(mutex.lock().await.unwrap()) }, async {
-        guard.unlock().await.unwrap();
-        owners.push(mutex.lock().await.unwrap().owner().to_owned());
-    });
-    let short = keeper
-        .mutex("short")
-        .lease(Lease::fixed(Duration::from_millis(60)))
-        .lock()
-        .await
-        .unwrap();
-    owners.push(short.owner().to_owned());
-    short.lost().await;
-    drop(format!("{short:?} {keeper:?} {mutex:?} {:?}", short.handle()));
-}
 
 fn in_a_runtime<T>(work: impl AsyncFnOnce() -> T) -> T {
     tokio::runtime::Builder::new_current_thread()

@@ -1,17 +1,15 @@
-//! Locks on a real cluster: sharding, slot migration and failover.
+//! Locks on a real cluster: each name lives on its own shard.
 
+mod failover;
 mod multi;
 
 use std::collections::HashSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::{Error, HoldState, Keeper, LatchEnd, Lease, Refusal, Unlocked};
 use lockkeeper_testkit::{RedisCluster, RedisServer, real_time, wait_until};
 use redis::cmd;
-use tokio::task::JoinSet;
 
 /// The time limit for a hung test. It allows for a failover of several seconds.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
@@ -237,158 +235,6 @@ pub(crate) async fn listened(cluster: &RedisCluster, prefix: &str, name: &str) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slot_that_moves_takes_its_locks_along() {
-    let cluster = RedisCluster::start(3, false).await;
-    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
-    let slot = cluster.slot("{moving}").await;
-    let index = cluster.first_master_of(slot);
-    let (from, to) = (cluster.master(index), cluster.master((index + 1) % 3));
-    let held = first.mutex("{moving}:held").lock().await.unwrap();
-    let waiting = tokio::spawn({
-        let mutex = second.mutex("{moving}:held");
-        async move { mutex.lock().await }
-    });
-    cluster.begin_move(slot, from, to).await;
-    // During a migration, multi-key requests fail if some keys are missing. So a new lock waits until it ends.
-    let new = tokio::spawn({
-        let mutex = first.mutex("{moving}:new");
-        async move { mutex.lock().await }
-    });
-    let error = second.mutex("{moving}:tried").try_lock().await.unwrap_err();
-    assert!(!error.is_contention() && error.is_retryable(), "{error:?}");
-    assert_eq!(held.state(), HoldState::Held);
-    cluster.end_move(slot, from, to).await;
-    let new = soon("a new lock", new).await.unwrap().unwrap();
-    assert!(exists(to, "{moving}:held").await && exists(to, "{moving}:new").await);
-    soon("a renewal on the new master", held.extend(Duration::from_secs(60)))
-        .await
-        .unwrap();
-    assert_eq!(soon("the unlock", new.unlock()).await, Ok(Unlocked::Freed));
-    assert_eq!(soon("the unlock", held.unlock()).await, Ok(Unlocked::Freed));
-    let guard = soon("the waiter", waiting).await.unwrap().unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_orderly_failover_keeps_held_locks() {
-    let cluster = RedisCluster::start(3, true).await;
-    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
-    let name = name_on(&cluster, 0).await;
-    let lease = Lease::renewed(Duration::from_secs(4));
-    let held = first.mutex(&name).lease(lease).lock().await.unwrap();
-    let waiting = tokio::spawn({
-        let mutex = second.mutex(&name);
-        async move { mutex.lock().await }
-    });
-    cluster.fail_over(0).await;
-    // Longer than the lease: it is renewed on the new master.
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(held.state(), HoldState::Held);
-    assert!(exists(cluster.replica(0), &name).await);
-    assert_eq!(soon("the unlock", held.unlock()).await, Ok(Unlocked::Freed));
-    let guard = soon("the waiter", waiting).await.unwrap().unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_master_that_dies_is_replaced_and_the_others_continue() {
-    let cluster = RedisCluster::start(3, true).await;
-    let keeper = keeper(&cluster).await;
-    let (name, other) = (name_on(&cluster, 0).await, name_on(&cluster, 1).await);
-    keeper.mutex(&name).lock().await.unwrap().unlock().await.unwrap();
-    cluster.master(0).kill();
-    let guard = keeper.mutex(&other).lock().await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    let started = Instant::now();
-    let wait = Duration::from_millis(300);
-    let error = keeper.mutex(&name).wait(wait).lock().await.unwrap_err();
-    assert!(!error.is_contention(), "{error:?}");
-    assert!(started.elapsed() < wait + Duration::from_secs(2));
-    cluster.takes_over(0).await;
-    let guard = soon("the lock on the new master", async {
-        loop {
-            match keeper.mutex(&name).wait(SOON).lock().await {
-                Ok(guard) => return guard,
-                Err(error) => assert!(error.is_retryable(), "{error:?}"),
-            }
-        }
-    })
-    .await;
-    assert!(exists(cluster.replica(0), &name).await);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-}
-
-/// When a whole shard is down, its locks fail with the reason and all other locks keep working.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shard_that_is_down_fails_alone() {
-    let cluster = RedisCluster::start(3, false).await;
-    let keeper = keeper(&cluster).await;
-    let names = [
-        name_on(&cluster, 0).await,
-        name_on(&cluster, 1).await,
-        name_on(&cluster, 2).await,
-    ];
-    let held = keeper
-        .mutex(&names[0])
-        .lease(Lease::renewed(Duration::from_secs(2)))
-        .lock()
-        .await
-        .unwrap();
-    let safe = keeper
-        .mutex(&names[1])
-        .lease(Lease::renewed(Duration::from_secs(2)))
-        .lock()
-        .await
-        .unwrap();
-    cluster.master(0).kill();
-    let error = keeper
-        .mutex(format!("{{{}}}:2", names[0]))
-        .wait(Duration::from_millis(500))
-        .lock()
-        .await
-        .unwrap_err();
-    assert!(!error.is_contention() && error.is_retryable(), "{error:?}");
-    soon("the loss", held.lost()).await;
-    assert_eq!(safe.state(), HoldState::Held, "renewed beside the shard that is down");
-    let guard = keeper.mutex(&names[2]).lock().await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    assert_eq!(safe.unlock().await, Ok(Unlocked::Freed));
-}
-
-/// A shard that does not answer must not hold up the renewals of others, however many there are.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {
-    let cluster = RedisCluster::start(3, false).await;
-    let keeper = keeper(&cluster).await;
-    let lease = Lease::renewed(Duration::from_secs(6));
-    let (mut frozen, mut healthy) = (Vec::new(), Vec::new());
-    for name in names_in_slots_of_their_own(&cluster, 300).await {
-        let guard = keeper.mutex(&name).lease(lease).lock().await.unwrap();
-        match cluster.first_master_of(cluster.slot(&name).await) {
-            0 => frozen.push(guard),
-            _ => healthy.push(guard),
-        }
-    }
-    cluster.master(0).freeze();
-    // Each healthy hold is renewed several times during this wait.
-    wait_until("the end of all holds on the frozen shard", SOON, async || {
-        let doubtful = healthy.iter().filter(|guard| guard.state() != HoldState::Held).count();
-        assert_eq!(doubtful, 0, "of {} on the other shards", healthy.len());
-        let left = frozen
-            .iter()
-            .filter(|guard| !matches!(guard.state(), HoldState::Lost(_)))
-            .count();
-        if left == 0 { Ok(()) } else { Err(left) }
-    })
-    .await;
-    assert!(frozen.len() > 30 && healthy.len() > 60);
-    for guard in healthy {
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    }
-    cluster.master(0).thaw();
-}
-
 /// Each slot needs a request of its own, and none of them waits for the answer to another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
@@ -425,41 +271,6 @@ async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
         if others == 0 { Ok(()) } else { Err(others) }
     })
     .await;
-}
-
-/// After a failover, the replicated queue is still served and holds do not overlap.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_queued_waiter_is_served_after_an_orderly_failover() {
-    let cluster = RedisCluster::start(3, true).await;
-    let name = name_on(&cluster, 0).await;
-    let guard = keeper(&cluster).await.mutex(&name).lock().await.unwrap();
-    let holders = Arc::new(AtomicUsize::new(0));
-    let mut waiting = JoinSet::new();
-    for count in 1..=4 {
-        let keeper = keeper(&cluster).await;
-        let (mutex, holders) = (keeper.mutex(&name), Arc::clone(&holders));
-        waiting.spawn(async move {
-            let guard = mutex.lock().await.unwrap();
-            let before = holders.fetch_add(1, Ordering::SeqCst);
-            // Hold long enough to detect an overlap.
-            real_time::sleep(Duration::from_millis(100)).await;
-            holders.fetch_sub(1, Ordering::SeqCst);
-            guard.unlock().await.unwrap();
-            drop(keeper);
-            before
-        });
-        wait_until("a queue entry", SOON, async || {
-            let queue = format!("lockkeeper_queue:{{{name}}}");
-            let positions: usize = cluster.master(0).query(cmd("ZCARD").arg(queue)).await;
-            if positions == count { Ok(()) } else { Err(positions) }
-        })
-        .await;
-    }
-    cluster.fail_over(0).await;
-    guard.unlock().await.unwrap();
-    while let Some(before) = soon("the next waiter", waiting.join_next()).await {
-        assert_eq!(before.unwrap(), 0, "two had the lock");
-    }
 }
 
 /// Returns `count` names in distinct slots.

@@ -9,5 +9,6 @@ mod local_handoff;
 mod ownership;
 mod remote_handoff;
 mod renewal;
+mod renewal_batches;
 mod stalled;
 mod wake_ups;

@@ -19,7 +19,6 @@ on_quorums! {
     a_release_of_an_expired_hold_reports_it_at_once,
     a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it,
     inspection_reports_what_a_majority_has_and_what_each_node_has,
-    unsupported_objects_are_refused_before_anything_is_sent,
     closing_the_keeper_frees_all_nodes,
     a_wait_of_zero_is_one_full_attempt,
     another_kind_of_key_on_a_majority_is_reported,
@@ -299,46 +298,6 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(bed: Bed)
     assert_eq!(found.nodes[1].1, None);
 }
 
-async fn unsupported_objects_are_refused_before_anything_is_sent(bed: Bed) {
-    let keeper = bed.behind_proxy().await;
-    let sent = keeper.round_trips();
-    for mutex in [keeper.fair_mutex("a"), keeper.fenced_mutex("a")] {
-        let error = mutex.lock().await.unwrap_err();
-        assert!(matches!(error, Error::Unsupported { .. }), "{error:?}");
-        assert_eq!(error.effect(), Effect::None);
-        assert!(matches!(mutex.try_lock().await, Err(Error::Unsupported { .. })));
-    }
-    let error = keeper.fair_mutex("a").lock().await.unwrap_err().to_string();
-    assert!(error.contains("queue would have to be the same"), "{error}");
-    let latch = keeper.latch("a");
-    assert!(matches!(latch.try_set_count(3).await, Err(Error::Unsupported { .. })));
-    assert!(matches!(latch.count().await, Err(Error::Unsupported { .. })));
-    fn refused<T: std::fmt::Debug>(outcome: Result<T, Error>, why: &str) {
-        let error = outcome.unwrap_err();
-        assert!(matches!(error, Error::Unsupported { .. }), "{error:?}");
-        assert!(error.to_string().contains(why), "{error}");
-    }
-    refused(keeper.semaphore("a").try_acquire().await, "more than its permits");
-    refused(
-        keeper.counting_semaphore("a").try_acquire(1).await,
-        "more than its permits",
-    );
-    refused(keeper.rwlock("a").try_read().await, "turns of its readers");
-    refused(keeper.rwlock("a").try_write().await, "turns of its readers");
-    refused(keeper.election("a").try_campaign().await, "numbered alike");
-    refused(keeper.latch("a").count().await, "old count");
-    refused(keeper.barrier("a", 2).waiting().await, "old round");
-    refused(keeper.barrier("a", 2).wait().await, "old round");
-    assert_eq!(keeper.round_trips(), sent);
-    assert!(
-        bed.servers[0]
-            .keys()
-            .await
-            .iter()
-            .all(|key| !key.contains('a') || key.contains("warm"))
-    );
-}
-
 async fn closing_the_keeper_frees_all_nodes(bed: Bed) {
     let keeper = bed.behind_proxy().await;
     let guard = bed.mutex(&keeper, "a").lock().await.unwrap();
@@ -376,97 +335,6 @@ async fn another_kind_of_key_on_a_majority_is_reported(bed: Bed) {
     let guard = soon("a majority", bed.mutex(&keeper, "a").lock()).await.unwrap();
     guard.unlock().await.unwrap();
     bed.everywhere("a", 1).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_make_no_majority_are_refused() {
-    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
-    let node = |index: usize| bed.proxies[index].url();
-    for (nodes, fault) in [
-        (vec![], "odd number"),
-        (vec![node(0)], "odd number"),
-        (vec![node(0), node(1)], "odd number"),
-        (vec![node(0), node(1), node(1)], "the same node twice"),
-    ] {
-        let refused = Keeper::connect(&format!("quorum:{}", nodes.join(" "))).await;
-        lockkeeper_testkit::assert_invalid(refused, fault);
-    }
-    let durable = [0, 1, 2].map(|index| node(index) + "?durable=true");
-    let keeper = Keeper::connect(&format!("quorum:{}", durable.join(" "))).await.unwrap();
-    keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
-}
-
-/// One server with two addresses must not form a majority. The duplicate may be found long after connecting.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_by_two_addresses_has_one_vote() {
-    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
-    let nodes = [
-        bed.servers[0].url(),
-        bed.servers[1].url(),
-        bed.proxies[1].url() + "?quarantine=1ms",
-    ];
-    bed.proxies[1].refuse_connections();
-    let keeper = Keeper::connect(&format!("quorum:{}", nodes.join(" "))).await.unwrap();
-    // Nodes count as soon as they are older than the longest lease.
-    let mutex = keeper.mutex("a").lease(Lease::fixed(ms(1_500)));
-    mutex.lock().await.unwrap().unlock().await.unwrap();
-    bed.proxies[1].accept_connections();
-    bed.servers[0].kill();
-    wait_until("the second address to be met", SOON, async || {
-        let error = mutex.try_lock().await.unwrap_err();
-        let Error::NoQuorum { nodes, .. } = &error else {
-            panic!("{error:?}")
-        };
-        match &nodes[2].1 {
-            NodeOutcome::Refused(_, reported) if reported.contains("same server") => Ok(()),
-            _ => Err(error.to_string()),
-        }
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn credentials_and_the_database_apply_to_all_nodes() {
-    let servers: Vec<_> = (0..3)
-        .map(|_| {
-            lockkeeper_testkit::RedisServer::builder()
-                .password("canary-hunter2")
-                .start()
-        })
-        .collect();
-    let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
-    let url = |password: &str| format!("quorum://:{password}@{}/3?durable=true", hosts.join(","));
-    let keeper = Keeper::connect(&url("canary-hunter2")).await.unwrap();
-    let _guard = keeper.mutex("a").lock().await.unwrap();
-    wait_until("records in database 3", SOON, async || {
-        let mut count = 0;
-        for server in &servers {
-            let info: String = server.query(cmd("INFO").arg("keyspace")).await;
-            // The lock, its token record and the process record.
-            count += usize::from(info.contains("db3:keys=3"));
-        }
-        count == 3
-    })
-    .await;
-    let error = Keeper::connect(&url("canary-wrong")).await.unwrap_err();
-    let shown = format!("{error} {error:?}");
-    assert!(!shown.contains("canary"), "{shown}");
-    let Error::NoQuorum { nodes, .. } = error else {
-        panic!("{error:?}")
-    };
-    let denied = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(lockkeeper::Refusal::Permission, _));
-    assert!(nodes.iter().filter(|node| denied(&node.1)).count() >= 2, "{nodes:?}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connecting_needs_a_majority_and_no_more() {
-    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
-    bed.servers[1].kill();
-    let keeper = Keeper::connect(&bed.url()).await.unwrap();
-    let guard = soon("a majority", keeper.mutex("a").lock()).await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    bed.servers[2].kill();
-    assert_unreachable(&soon("an answer", Keeper::connect(&bed.url())).await.unwrap_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

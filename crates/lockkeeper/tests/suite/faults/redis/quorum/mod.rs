@@ -7,6 +7,7 @@ mod minority;
 mod multi;
 mod peers;
 mod restarts;
+mod setup;
 
 /// Runs each named case on three nodes in Redisson's layout, and on five in the plain one.
 macro_rules! on_quorums {

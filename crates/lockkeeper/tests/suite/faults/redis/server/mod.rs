@@ -3,11 +3,14 @@
 mod closing;
 mod corrupt_data;
 mod data;
+mod dropped_calls;
 mod input;
 mod outages;
+mod pauses;
 mod refusals;
 mod scripts;
 mod short_waits;
+mod signal_connection;
 mod signals;
 mod silent_connections;
 mod unknown_outcomes;

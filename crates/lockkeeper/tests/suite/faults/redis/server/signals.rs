@@ -1,13 +1,10 @@
-//! Wake-up signals that are early, late or lost, and half-open signal connections.
+//! Wake-up signals that are early, late or lost.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Error, Keeper, Layout, Lease, MutexGuard, Polling};
-use lockkeeper_testkit::proxy::Request;
+use lockkeeper::{Error, Keeper, Layout, Lease, Polling};
 use lockkeeper_testkit::{Matcher, RedisServer, wait_until};
 use redis::cmd;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::fixture::bed::{locking, taking_a_turn, traffic};
@@ -19,15 +16,11 @@ in_both_layouts!(
     a_failed_subscription_does_not_poison_the_name,
     many_contended_names_share_one_connection,
     a_waiter_that_gave_up_leaves_nothing,
-    a_silent_signal_connection_is_found_out,
-    a_signal_connection_closed_by_its_output_limit_is_replaced,
-    a_reset_signal_connection_is_replaced,
-    subscribers_killed_again_and_again_lose_no_wake_up,
     polling_makes_no_signal_traffic,
     an_idle_keeper_forgets_its_names,
 );
 
-const MOMENT: Duration = Duration::from_millis(900);
+pub(super) const MOMENT: Duration = Duration::from_millis(900);
 
 /// The release overtakes the subscription. The waiter must retry once subscribed, or it would wait for a
 /// signal that it has missed. From redisson/redisson#1763.
@@ -250,162 +243,6 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
         assert!(checks <= 8, "{checks} attempts in 400 ms");
     }
     guard.unlock().await.unwrap();
-}
-
-/// A holder and a subscribed waiter, whose signal connection the test then breaks.
-struct Listening {
-    guard: MutexGuard,
-    waiter: Keeper,
-    waiting: JoinHandle<Result<(MutexGuard, Instant), Error>>,
-    /// The proxy's number of the signal connection.
-    connection: u64,
-}
-
-impl Listening {
-    async fn on(bed: &Bed, name: &str) -> Self {
-        let holder = bed.direct().await;
-        let waiter = bed.behind_proxy_beating(Duration::from_millis(250)).await;
-        let guard = bed.mutex(&holder, name).lock().await.unwrap();
-        let waiting = locking(&bed.mutex(&waiter, name).wait(Duration::from_secs(60)));
-        bed.somebody_listens(name).await;
-        let log = bed.proxy().log();
-        let connection = log
-            .iter()
-            .find(|request| request.command == "SUBSCRIBE")
-            .unwrap()
-            .connection;
-        Self {
-            guard,
-            waiter,
-            waiting,
-            connection,
-        }
-    }
-
-    /// Waits until a new connection has resubscribed, while the lock is still held.
-    async fn is_replaced(&self, bed: &Bed) {
-        wait_until("another subscription", SOON, async || {
-            let log = bed.proxy().log();
-            let subscribe = |request: &&Arc<Request>| request.command == "SUBSCRIBE";
-            log.iter()
-                .filter(subscribe)
-                .any(|request| request.connection > self.connection)
-        })
-        .await;
-        self.bury(bed);
-    }
-
-    /// Closes the server's side of the black-holed connection, which still has the subscription.
-    fn bury(&self, bed: &Bed) {
-        bed.proxy().reset(&Matcher::any().on_connection(self.connection));
-    }
-
-    /// Asserts that a release wakes the waiter promptly, and that the next wait has a working subscription.
-    async fn recovers(self, bed: &Bed, name: &str) {
-        let connection = self.connection;
-        self.guard.unlock().await.unwrap();
-        let freed = Instant::now();
-        let (guard, got) = soon("the freed lock", self.waiting).await.unwrap().unwrap();
-        assert!(got - freed < Duration::from_secs(2), "{:?}", got - freed);
-        guard.unlock().await.unwrap();
-        bed.proxy().reset(&Matcher::any().on_connection(connection));
-        let other = bed.direct().await;
-        let guard = bed.mutex(&other, name).lock().await.unwrap();
-        let waiting = locking(&bed.mutex(&self.waiter, name));
-        bed.somebody_listens(name).await;
-        guard.unlock().await.unwrap();
-        let freed = Instant::now();
-        let (guard, got) = soon("the lock after its signal", waiting).await.unwrap().unwrap();
-        assert!(got - freed < MOMENT, "{:?}", got - freed);
-        guard.unlock().await.unwrap();
-        bed.nothing_is_left_of(name).await;
-    }
-}
-
-/// The connection delivers neither messages nor errors. Only the heartbeat detects that. From redis-rs/redis-rs#404.
-async fn a_silent_signal_connection_is_found_out(layout: Layout) {
-    let bed = Bed::new(layout);
-    let listening = Listening::on(&bed, "silent").await;
-    let hole = bed
-        .proxy()
-        .on(Matcher::any().on_connection(listening.connection))
-        .black_hole();
-    hole.fired().await;
-    listening.is_replaced(&bed).await;
-    listening.recovers(&bed, "silent").await;
-}
-
-/// The release message itself is lost in the black hole. From redis-rs/redis-rs#404.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_release_during_a_black_hole_is_found_within_two_probes() {
-    let bed = Bed::new(Layout::Redisson);
-    let listening = Listening::on(&bed, "dark").await;
-    let hole = bed
-        .proxy()
-        .on(Matcher::any().on_connection(listening.connection))
-        .black_hole();
-    hole.fired().await;
-    listening.recovers(&bed, "dark").await;
-}
-
-/// The server closes a subscriber whose output is larger than its limit. From redis-rs/redis-rs#404.
-async fn a_signal_connection_closed_by_its_output_limit_is_replaced(layout: Layout) {
-    let bed = Bed::new(layout);
-    let listening = Listening::on(&bed, "output").await;
-    let limit = "pubsub 1024 1024 1";
-    let () = bed
-        .ask(cmd("CONFIG").arg("SET").arg("client-output-buffer-limit").arg(limit))
-        .await;
-    let channel = bed.server().pubsub_channels().await.remove(0);
-    let reported: u64 = bed.ask(cmd("PUBLISH").arg(channel).arg("x".repeat(4 << 20))).await;
-    assert_eq!(reported, 1);
-    listening.is_replaced(&bed).await;
-    listening.recovers(&bed, "output").await;
-}
-
-/// From redis-rs/redis-rs#404.
-async fn a_reset_signal_connection_is_replaced(layout: Layout) {
-    let bed = Bed::new(layout);
-    let listening = Listening::on(&bed, "reset").await;
-    assert_eq!(bed.proxy().reset(&Matcher::subscribers()), 1);
-    listening.is_replaced(&bed).await;
-    listening.recovers(&bed, "reset").await;
-}
-
-/// Subscriptions that are cut all the time cost speed at most.
-async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keepers = [bed.direct().await, bed.direct().await];
-    let work = async {
-        let mut tasks = tokio::task::JoinSet::new();
-        for task in 0..8 {
-            let mutex = bed.mutex(&keepers[task % 2], "killed").wait(SOON);
-            tasks.spawn(async move {
-                for _ in 0..15 {
-                    let guard = mutex.lock().await.expect("only slower");
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                    guard.unlock().await.expect("only slower");
-                }
-            });
-        }
-        while let Some(done) = tasks.join_next().await {
-            done.unwrap();
-        }
-    };
-    tokio::pin!(work);
-    let mut killed = 0;
-    let started = Instant::now();
-    loop {
-        tokio::select! {
-            () = &mut work => break,
-            () = tokio::time::sleep(Duration::from_millis(100)) => {
-                killed += bed.ask::<u64>(cmd("CLIENT").arg("KILL").arg("TYPE").arg("pubsub")).await;
-            }
-        }
-        assert!(started.elapsed() < SOON, "a wake-up was lost");
-    }
-    assert!(killed > 0, "nobody was killed: nothing was tried");
-    bed.nothing_is_left_of("killed").await;
 }
 
 /// A polling waiter does not subscribe. From redisson/redisson#3349.

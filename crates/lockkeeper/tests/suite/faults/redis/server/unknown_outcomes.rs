@@ -1,10 +1,8 @@
 //! Requests with an unknown outcome: lost, slow and repeated replies, cancelled callers and frozen servers.
 
-use std::pin::Pin;
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use lockkeeper::{Effect, HoldState, Keeper, Layout, Lease, Mutex, Unlocked};
+use lockkeeper::{Effect, HoldState, Keeper, Layout, Lease, Unlocked};
 use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 
 use crate::fixture::bed::{Traffic, locking, token_key, traffic};
@@ -24,7 +22,6 @@ in_both_layouts!(
     a_lost_release_is_repeated,
     a_repeated_request_has_one_effect,
     a_cut_request_has_one_effect,
-    dropped_calls_never_mix_replies_up,
     a_reply_slower_than_the_drivers_default_is_awaited,
     a_renewal_without_answer_is_repeated_and_never_takes_again,
 );
@@ -291,95 +288,6 @@ async fn a_cut_request_has_one_effect(layout: Layout) {
         })
         .await;
     }
-}
-
-/// Polls `future` at most `polls` times, and drops it if it is still pending.
-async fn polled<F: Future + Unpin>(mut future: F, polls: u32) -> Option<F::Output> {
-    for _ in 0..polls {
-        let seen = std::future::poll_fn(|cx| {
-            Poll::Ready(match Pin::new(&mut future).poll(cx) {
-                Poll::Ready(output) => Some(output),
-                Poll::Pending => None,
-            })
-        })
-        .await;
-        if seen.is_some() {
-            return seen;
-        }
-        tokio::task::yield_now().await;
-    }
-    None
-}
-
-/// Dropped calls must not shift replies to other callers. Each reply is checked for data unique to its request.
-async fn dropped_calls_never_mix_replies_up(layout: Layout) {
-    const TASKS: u64 = 8;
-    const ROUNDS: u32 = 60;
-    let seed = seed_of_this_run();
-    eprintln!("seed {seed}");
-    let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy().await;
-    let mut tasks = tokio::task::JoinSet::new();
-    for task in 0..TASKS {
-        let keeper = keeper.clone();
-        let mut draw = Draw(seed ^ (task + 1));
-        tasks.spawn(async move {
-            let mut compared = 0;
-            for round in 0..ROUNDS {
-                let name = format!("mixed{task}-{round}");
-                let mutex: Mutex = keeper.mutex(&name).layout(layout);
-                drop(polled(Box::pin(mutex.try_lock()), draw.below(6)).await);
-                drop(polled(Box::pin(keeper.inspect(&name)), draw.below(6)).await);
-                // A dropped attempt may hold it for as long as its clean-up takes.
-                let guard = mutex.lock().await.unwrap();
-                let seen = keeper.inspect(&name).await.unwrap();
-                assert_eq!(seen.holders[0].owner, guard.owner(), "{name}: somebody else's answer");
-                // If a block of tokens was reserved, the record holds the block's last token.
-                assert!(seen.token >= Some(guard.token()), "{name}: an old answer");
-                compared += 1;
-                if draw.below(2) == 0 {
-                    drop(polled(Box::pin(guard.unlock()), draw.below(4)).await);
-                } else {
-                    guard.unlock().await.unwrap();
-                }
-            }
-            compared
-        });
-    }
-    let mut compared = 0;
-    while let Some(done) = soon("all rounds", tasks.join_next()).await {
-        compared += done.unwrap();
-    }
-    assert_eq!(compared, TASKS * u64::from(ROUNDS));
-    let report = soon("all clean-up", keeper.close()).await;
-    assert!(report.unconfirmed.is_empty(), "{report:?}");
-    wait_until("all locks free", SOON, async || {
-        let keys = bed.server().keys().await;
-        let left: Vec<_> = keys.into_iter().filter(|key| key.starts_with("mixed")).collect();
-        if left.is_empty() { Ok(()) } else { Err(left) }
-    })
-    .await;
-    bed.every_key_ends().await;
-}
-
-/// A small seeded random number generator.
-struct Draw(u64);
-
-impl Draw {
-    fn below(&mut self, limit: u32) -> u32 {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        u32::try_from(self.0 >> 33).unwrap_or_default() % limit
-    }
-}
-
-fn seed_of_this_run() -> u64 {
-    std::env::var("LOCKKEEPER_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-        .unwrap_or_else(lockkeeper_testkit::boot_time_ns)
 }
 
 /// The driver's default timeout of 500 ms does not apply. A uniformly slow connection is not replaced.

@@ -1,0 +1,168 @@
+//! `show` and `unlock` for the objects other than locks.
+
+use lockkeeper_testkit::RedisServer;
+
+use super::kinds::try_run;
+use super::stage::{Background, code, run, show, until};
+
+#[test]
+fn show_lists_the_participants_of_a_barrier() {
+    let server = RedisServer::start();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let waiting = runtime.spawn({
+        let url = server.url();
+        async move {
+            let keeper = lockkeeper::Keeper::connect(&url).await.unwrap();
+            keeper.barrier("step", 2).wait().await
+        }
+    });
+    until("a waiting participant", || {
+        show(&server, "step")["counts"]["waiting"] == 1
+    });
+    let found = show(&server, "step");
+    assert_eq!((&found["kind"], &found["state"]), (&"barrier".into(), &"set".into()));
+    let waiters = found["waiters"].as_array().unwrap();
+    assert!(
+        waiters.len() == 1 && waiters[0]["ttl_ms"].as_u64() > Some(10_000),
+        "{found}"
+    );
+    // A barrier cannot be force-unlocked.
+    assert_eq!(code(&run(&server, &["unlock", "--force", "step"])), 1);
+    waiting.abort();
+    until("a broken barrier", || show(&server, "step")["counts"]["broken"] == 1);
+    assert!(show(&server, "step")["waiters"].is_null());
+}
+
+#[test]
+fn show_reports_objects_without_holders() {
+    let server = RedisServer::start();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let keeper = lockkeeper::Keeper::connect(&server.url()).await.unwrap();
+        keeper.latch("latch").try_set_count(3).await.unwrap();
+        keeper
+            .counting_semaphore("counting semaphore")
+            .try_set_permits(4)
+            .await
+            .unwrap();
+        keeper.barrier("barrier", 5).reset().await.unwrap();
+        let _: () = server.query(redis::cmd("RPUSH").arg("list").arg("x")).await;
+    });
+    for (kind, state, count) in [
+        ("latch", "set", Some(("count", 3))),
+        ("counting semaphore", "set", Some(("available", 4))),
+        ("barrier", "set", Some(("parties", 5))),
+        ("list", "set", None),
+    ] {
+        let found = show(&server, kind);
+        assert_eq!(
+            (&found["kind"], &found["state"]),
+            (&kind.into(), &state.into()),
+            "{found}"
+        );
+        if let Some((word, number)) = count {
+            assert_eq!(found["counts"][word], number, "{found}");
+        }
+        let output = run(&server, &["show", kind]);
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(text.contains(&format!("kind    {kind}")), "{text}");
+    }
+    assert_eq!(show(&server, "nothing")["state"], "free");
+}
+
+#[test]
+fn force_unlock_releases_permits_and_refuses_objects_without_holders() {
+    let server = RedisServer::start();
+    let permit = ["--as", "permit", "--permits", "2"];
+    let holders = [(); 2].map(|()| Background::start(&server, &permit, "workers").started());
+    let output = run(&server, &["unlock", "--force", "--json", "workers"]);
+    assert_eq!(code(&output), 0, "{output:?}");
+    let printed: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(
+        (&printed["freed"], printed["holders"].as_array().unwrap().len()),
+        (&true.into(), 2)
+    );
+    assert_eq!(show(&server, "workers")["counts"]["available"], 2);
+    assert_eq!(try_run(&server, &permit, "workers"), 0);
+    drop(holders);
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let keeper = lockkeeper::Keeper::connect(&server.url()).await.unwrap();
+        keeper.counting_semaphore("plain").try_set_permits(1).await.unwrap();
+        keeper.latch("latch").try_set_count(1).await.unwrap();
+        let _: () = server.query(redis::cmd("SET").arg("number").arg("5")).await;
+    });
+    for (name, way) in [
+        ("plain", "add_permits"),
+        ("latch", "count_down"),
+        ("number", "add_permits"),
+    ] {
+        let before = show(&server, name);
+        let output = run(&server, &["unlock", "--force", name]);
+        assert_eq!(code(&output), 1, "{output:?}");
+        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(text.contains(way), "{text}");
+        assert_eq!(show(&server, name), before);
+    }
+}
+
+/// Redisson 3.52.0 leaves a key behind for up to 20 seconds after each unlock, so there can be thousands.
+#[test]
+fn show_skips_the_unlock_latches_of_redisson() {
+    let server = RedisServer::start();
+    let kinds = ["mutex", "fair", "read", "write", "permit"];
+    let latch = |name: &str, number: usize| match name.contains('{') {
+        true => format!("redisson_unlock_latch:{name}:{number:032x}"),
+        false => format!("redisson_unlock_latch:{{{name}}}:{number:032x}"),
+    };
+    let names: Vec<String> = kinds
+        .iter()
+        .flat_map(|kind| [(*kind).to_owned(), format!("{{{kind}}}:2")])
+        .collect();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let mut all = redis::pipe();
+        for name in names.iter().map(String::as_str).chain(["free"]) {
+            for number in 0..1_000 {
+                let is_last = usize::from(number % 3 > 0);
+                all.cmd("SET")
+                    .arg(latch(name, number))
+                    .arg(is_last)
+                    .arg("PX")
+                    .arg(600_000)
+                    .ignore();
+            }
+        }
+        let _: () = all.query_async(&mut server.connection().await).await.unwrap();
+    });
+    assert_eq!(show(&server, "free")["state"], "free");
+    for name in &names {
+        let kind = kinds.iter().find(|kind| name.contains(**kind)).unwrap();
+        let options: &[&str] = match *kind {
+            "permit" => &["--as", "permit", "--permits", "2"],
+            _ => &["--as", kind],
+        };
+        let holder = Background::start(&server, options, name).started();
+        let found = show(&server, name);
+        assert_eq!(found["state"], "held", "{found}");
+        assert_eq!(found["holders"].as_array().unwrap().len(), 1, "{found}");
+        assert!(found["waiters"].is_null(), "{found}");
+        holder.finish_command();
+        assert_eq!(holder.ended().0.code(), Some(0));
+        assert_eq!(show(&server, name)["state"], "free");
+    }
+    // Inspecting such a key by its name reports its kind and no holders.
+    for number in [0, 1] {
+        let found = show(&server, &latch("mutex", number));
+        assert_eq!(
+            (&found["kind"], &found["state"]),
+            (&"redisson_unlock_latch".into(), &"set".into())
+        );
+        assert!(found["holders"].as_array().unwrap().is_empty(), "{found}");
+        assert_eq!(code(&run(&server, &["unlock", "--force", &latch("mutex", number)])), 1);
+    }
+    let left = runtime.block_on(server.keys());
+    let latches = left.iter().filter(|key| key.starts_with("redisson_unlock_latch:"));
+    assert_eq!(latches.count(), (names.len() + 1) * 1_000, "none was touched");
+}

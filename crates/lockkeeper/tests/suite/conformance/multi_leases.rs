@@ -1,0 +1,125 @@
+//! The lease of a multi mutex covers all its names, and so does a loss.
+
+use std::time::Duration;
+
+use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
+
+use super::multi::{NAMES, becomes_free, is_free, waiting};
+use super::{Stage, on_both_engines};
+use crate::fixture::soon;
+
+on_both_engines!(
+    a_dropped_guard_frees_all,
+    a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all,
+    extending_lengthens_all,
+    one_name_lost_is_the_loss_of_all,
+    a_release_reports_missing_names_and_frees_the_others,
+    closing_frees_all,
+);
+
+async fn a_dropped_guard_frees_all(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    drop(first.multi_mutex(NAMES).lock().await.unwrap());
+    let guard = soon("the dropped locks", second.multi_mutex(NAMES).lock())
+        .await
+        .unwrap();
+    guard.unlock().await.unwrap();
+}
+
+async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let lease = stage.ms(1_000);
+    let renewed = first
+        .multi_mutex(["a", "b"])
+        .lease(Lease::renewed(lease))
+        .lock()
+        .await
+        .unwrap();
+    let fixed = first
+        .multi_mutex(["c", "d"])
+        .lease(Lease::fixed(lease))
+        .lock()
+        .await
+        .unwrap();
+    assert_eq!(
+        soon("the end of the fixed lease", fixed.lost()).await,
+        LossReason::DeadlinePassed
+    );
+    for name in ["c", "d"] {
+        becomes_free(&second, name).await;
+    }
+    tokio::time::sleep(lease * 2).await;
+    assert_eq!(renewed.state(), HoldState::Held);
+    assert!(!is_free(&second, "a").await && !is_free(&second, "b").await);
+    assert_eq!(renewed.unlock().await, Ok(Unlocked::Freed));
+    assert!(matches!(
+        fixed.unlock().await,
+        Err(Error::Lost(LossReason::DeadlinePassed))
+    ));
+}
+
+async fn extending_lengthens_all(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let mutex = keeper.multi_mutex(NAMES).lease(Lease::fixed(Duration::from_secs(2)));
+    let guard = mutex.lock().await.unwrap();
+    guard.extend(Duration::from_secs(60)).await.unwrap();
+    assert!(guard.remaining() > Duration::from_secs(50));
+    for name in NAMES {
+        let found = keeper.inspect(name).await.unwrap();
+        stage.check_ttl(found.holders[0].time_left, Duration::from_secs(50)..);
+    }
+    guard.unlock().await.unwrap();
+}
+
+async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let lease = Lease::renewed(stage.ms(900));
+    let guard = first.multi_mutex(NAMES).lease(lease).lock().await.unwrap();
+    assert!(second.force_unlock("b").await.unwrap());
+    assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
+    assert!(matches!(
+        guard.unlock().await,
+        Err(Error::Lost(LossReason::GoneOnServer))
+    ));
+    for name in NAMES {
+        becomes_free(&second, name).await;
+    }
+}
+
+async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    for missing in NAMES {
+        let guard = first.multi_mutex(NAMES).lock().await.unwrap();
+        assert!(second.force_unlock(missing).await.unwrap());
+        let others = second.mutex(missing).lock().await.unwrap();
+        let error = guard.unlock().await.unwrap_err();
+        stage.check_gone(&error);
+        for name in NAMES {
+            if error != Error::Lost(LossReason::GoneOnServer) && name != missing {
+                becomes_free(&second, name).await;
+            }
+            assert_eq!(
+                is_free(&second, name).await,
+                name != missing,
+                "{name} without {missing}"
+            );
+        }
+        assert_eq!(others.unlock().await, Ok(Unlocked::Freed));
+    }
+}
+
+async fn closing_frees_all(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let guard = first.multi_mutex(NAMES).lock().await.unwrap();
+    let waiter = waiting(&first, &["c", "d"]).await;
+    let report = first.close().await;
+    assert_eq!(
+        (report.freed, report.unconfirmed),
+        (vec!["a, b, c".to_owned()], Vec::new())
+    );
+    assert!(matches!(soon("the waiter", waiter).await.unwrap(), Err(Error::Closed)));
+    assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
+    for name in ["a", "b", "c", "d"] {
+        assert!(is_free(&second, name).await);
+    }
+}

@@ -1,0 +1,236 @@
+//! Setting, changing and removing the permits of a semaphore.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use lockkeeper::{Error, Lease, LossReason, ObjectKind, Unlocked};
+use lockkeeper_testkit::assert_invalid;
+
+use super::semaphore::{counts, counts_become, with_permits};
+use super::{Stage, on_both_engines};
+use crate::fixture::{soon, spawn};
+
+on_both_engines!(
+    #![needs(OtherObjects)]
+    without_permits_there_are_none,
+    permits_are_set_once_and_changed_any_time,
+    lowering_below_the_held_count_makes_availability_negative,
+    ids_are_redissons_and_counts_agree,
+    invalid_numbers_are_refused_before_anything_is_sent,
+    draining_takes_what_is_available,
+    a_removed_semaphore_costs_its_holders_their_permits,
+    a_semaphore_with_a_ttl_leaves_nothing,
+    a_name_of_another_kind_is_refused,
+    inspection_reports_permits_and_holders,
+);
+
+async fn without_permits_there_are_none(stage: Stage) {
+    let semaphore = stage.keeper().await.semaphore("unset");
+    assert_eq!(counts(&semaphore).await, (0, 0, 0));
+    assert!(matches!(
+        semaphore.try_acquire().await,
+        Err(Error::Busy { time_left: None, .. })
+    ));
+    let waited = semaphore.clone().wait(Duration::from_millis(100)).acquire().await;
+    assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
+    // A waiter continues once permits are set.
+    let waiting = spawn({
+        let semaphore = semaphore.clone();
+        async move { semaphore.acquire().await }
+    });
+    tokio::task::yield_now().await;
+    stage
+        .keeper()
+        .await
+        .semaphore("unset")
+        .try_set_permits(1)
+        .await
+        .unwrap();
+    drop(soon("the first permit", waiting).await.unwrap().unwrap());
+}
+
+async fn permits_are_set_once_and_changed_any_time(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let semaphore = with_permits(&keeper, "set", 10).await;
+    assert_eq!(semaphore.try_set_permits(15).await, Ok(false));
+    for (more, wanted) in [(5, 15), (-10, 5), (-10, -5), (15, 10)] {
+        semaphore.add_permits(more).await.unwrap();
+        assert_eq!(counts(&semaphore).await, (wanted, 0, wanted));
+    }
+    for wanted in [20, 20, 3] {
+        semaphore.set_permits(wanted).await.unwrap();
+        assert_eq!(counts(&semaphore).await, (wanted.into(), 0, wanted.into()));
+    }
+    let other = keeper.semaphore("set by set");
+    other.set_permits(2).await.unwrap();
+    assert_eq!(counts(&other).await, (2, 0, 2));
+    let third = keeper.semaphore("set by add");
+    third.add_permits(2).await.unwrap();
+    assert_eq!(counts(&third).await, (2, 0, 2));
+}
+
+async fn lowering_below_the_held_count_makes_availability_negative(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let semaphore = with_permits(&keeper, "lowered", 5).await;
+    let permit = semaphore.acquire_many(3).await.unwrap();
+    assert_eq!(counts(&semaphore).await, (2, 3, 5));
+    semaphore.set_permits(1).await.unwrap();
+    assert_eq!(counts(&semaphore).await, (-2, 3, 1));
+    assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
+    semaphore.set_permits(4).await.unwrap();
+    assert_eq!(counts(&semaphore).await, (1, 3, 4));
+    assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(counts(&semaphore).await, (4, 0, 4));
+}
+
+async fn ids_are_redissons_and_counts_agree(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let (here, there) = (with_permits(&first, "ids", 10).await, second.semaphore("ids"));
+    let (one, six) = (here.acquire().await.unwrap(), there.acquire_many(6).await.unwrap());
+    assert_eq!((one.num_permits(), six.num_permits()), (1, 6));
+    let ids: BTreeSet<_> = one.ids().chain(six.ids()).collect();
+    assert_eq!(ids.len(), 7, "every permit has an id of its own");
+    for id in ids {
+        assert!(
+            id.len() == 32 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')),
+            "{id}"
+        );
+    }
+    assert_eq!(counts(&here).await, (3, 7, 10));
+    assert_eq!(six.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(one.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(counts(&there).await, (10, 0, 10));
+}
+
+async fn invalid_numbers_are_refused_before_anything_is_sent(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let semaphore = keeper.semaphore("numbers");
+    let before = keeper.round_trips();
+    assert_invalid(semaphore.acquire_many(0).await, "at least one permit");
+    assert_invalid(
+        semaphore.try_acquire_many(1001).await,
+        "1001 permits are too many, at most 1000",
+    );
+    assert_invalid(semaphore.try_set_permits(u32::MAX).await, "permits are too many");
+    for ttl in [Duration::ZERO, Duration::from_micros(900), Duration::MAX] {
+        assert_invalid(semaphore.try_set_permits_for(1, ttl).await, "the time to live");
+    }
+    assert!(matches!(
+        semaphore.clone().lease(Lease::fixed(Duration::ZERO)).acquire().await,
+        Err(Error::Invalid { what: "lease", .. })
+    ));
+    assert!(matches!(
+        keeper.semaphore("a}b").acquire().await,
+        Err(Error::Invalid { what: "name", .. })
+    ));
+    assert_eq!(keeper.round_trips(), before);
+    assert_eq!(semaphore.try_set_permits(i32::MAX.cast_unsigned()).await, Ok(true));
+    let most = semaphore.acquire_many(1000).await.unwrap();
+    assert_eq!(semaphore.acquired_permits().await, Ok(1000));
+    assert_eq!(most.unlock().await, Ok(Unlocked::Freed));
+}
+
+async fn draining_takes_what_is_available(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let semaphore = keeper.semaphore("drained");
+    assert_eq!(semaphore.drain_permits().await, Ok(0));
+    semaphore.try_set_permits(10).await.unwrap();
+    let permit = semaphore.acquire_many(3).await.unwrap();
+    assert_eq!(semaphore.drain_permits().await, Ok(7));
+    assert_eq!(semaphore.drain_permits().await, Ok(0));
+    assert_eq!(counts(&semaphore).await, (0, 3, 3));
+    assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(counts(&semaphore).await, (3, 0, 3));
+    semaphore.add_permits(-5).await.unwrap();
+    assert_eq!(
+        semaphore.drain_permits().await,
+        Ok(0),
+        "less than none is left as it is"
+    );
+    assert_eq!(counts(&semaphore).await, (-2, 0, -2));
+}
+
+async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let semaphore = with_permits(&keeper, "removed", 3).await;
+    let lease = Lease::renewed(stage.ms(600));
+    let renewed = semaphore.clone().lease(lease).acquire().await.unwrap();
+    let held = semaphore.acquire().await.unwrap();
+    assert_eq!(semaphore.remove().await, Ok(true));
+    assert_eq!(semaphore.remove().await, Ok(false));
+    assert_eq!(soon("the loss", renewed.lost()).await, LossReason::GoneOnServer);
+    stage.check_gone(&held.unlock().await.unwrap_err());
+    drop(renewed);
+    // Releasing permits does not recreate a removed semaphore.
+    assert_eq!(counts(&semaphore).await, (0, 0, 0));
+    assert_eq!(semaphore.try_set_permits(2).await, Ok(true));
+    assert_eq!(counts(&semaphore).await, (2, 0, 2));
+}
+
+async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let semaphore = keeper.semaphore("brief");
+    let ttl = stage.ms(400);
+    assert_eq!(semaphore.try_set_permits_for(2, ttl).await, Ok(true));
+    assert_eq!(semaphore.try_set_permits_for(2, ttl).await, Ok(false));
+    let permit = semaphore.acquire().await.unwrap();
+    assert_eq!(counts(&semaphore).await, (1, 1, 2));
+    counts_become(&semaphore, (0, 0, 0)).await;
+    stage.check_gone(&permit.unlock().await.unwrap_err());
+    assert_eq!(keeper.inspect("brief").await.unwrap().kind, None);
+}
+
+/// From redisson/redisson#4023.
+async fn a_name_of_another_kind_is_refused(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let guard = keeper.mutex("other").lock().await.unwrap();
+    let semaphore = keeper.semaphore("other");
+    for refused in [
+        semaphore.acquire().await.map(drop),
+        semaphore.try_acquire().await.map(drop),
+        semaphore.try_set_permits(1).await.map(drop),
+        semaphore.set_permits(1).await,
+        semaphore.add_permits(1).await,
+        semaphore.drain_permits().await.map(drop),
+        semaphore.total_permits().await.map(drop),
+        semaphore.remove().await.map(drop),
+    ] {
+        assert!(
+            matches!(&refused, Err(Error::WrongKind { wanted: ObjectKind::Semaphore, found, .. }) if *found == stage.kind_of_mutex()),
+            "{refused:?}"
+        );
+    }
+    guard.unlock().await.expect("the lock is as it was");
+    let semaphore = with_permits(&keeper, "other", 2).await;
+    let permit = semaphore.acquire().await.unwrap();
+    for refused in [
+        keeper.mutex("other").try_lock().await.map(drop),
+        keeper.counting_semaphore("other").try_acquire(1).await,
+        keeper.counting_semaphore("other").release(1).await,
+    ] {
+        let is_unsupported = stage.has_sessions() && matches!(refused, Err(Error::Unsupported { .. }));
+        assert!(
+            is_unsupported || matches!(refused, Err(Error::WrongKind { .. })),
+            "{refused:?}"
+        );
+    }
+    assert_eq!(counts(&semaphore).await, (1, 1, 2));
+    assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+}
+
+async fn inspection_reports_permits_and_holders(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let semaphore = with_permits(&keeper, "told", 5).await;
+    let found = keeper.inspect("told").await.unwrap();
+    assert_eq!((found.kind, found.is_held()), (Some(ObjectKind::Semaphore), false));
+    let permit = semaphore.acquire_many(2).await.unwrap();
+    let found = keeper.inspect("told").await.unwrap();
+    assert_eq!(found.kind, Some(ObjectKind::Semaphore));
+    assert_eq!((found.counts["available"], found.counts["acquired"]), (3, 2));
+    let holders: BTreeSet<_> = found.holders.iter().map(|holder| holder.owner.as_str()).collect();
+    assert_eq!(holders, permit.ids().collect());
+    for holder in &found.holders {
+        stage.check_ttl(holder.time_left, Duration::from_secs(20)..=Duration::from_secs(30));
+    }
+    drop(permit);
+}
