@@ -18,7 +18,7 @@ pub(crate) struct Acquire {
     /// For a job lock, the milliseconds for which the grant reserves the name, however the hold ends. Only a release
     /// without a [`Cooldown`] ends that period early.
     pub(crate) period: u64,
-    /// How many tokens to reserve for local hand-offs; at least 1.
+    /// How many tokens to reserve for local hand-offs; at least 1. A grant may have fewer.
     pub(crate) block: u32,
     /// How many permits a counting semaphore grants. Leased permits are counted by the ids in `owner`.
     pub(crate) permits: u32,
@@ -164,13 +164,16 @@ pub(crate) enum Acquired {
     Granted { first_token: u64, block: u32 },
     /// All members were granted, each with a token of its own, in their order.
     GrantedAll { tokens: Box<[u64]> },
-    /// Granted for as long as the session lasts, with one token for each name.
+    /// Granted for as long as the session lasts, with the first token of a block for each name.
     #[cfg_attr(
         not(any(feature = "etcd", feature = "zookeeper")),
         expect(dead_code, reason = "no engine has sessions")
     )]
     InSession {
         tokens: Box<[u64]>,
+        block: u32,
+        /// When the lease began. The engine enforces it in this process, and restarts it with each reply.
+        since: Moment,
         session: Arc<SessionProof>,
         removal: Arc<RemovalNotice>,
     },

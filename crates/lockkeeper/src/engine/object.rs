@@ -218,8 +218,6 @@ impl fmt::Display for ObjectSpec {
 pub(crate) struct Support {
     /// Why the engine cannot store the object, and what to use instead.
     pub(crate) refusal: Option<&'static str>,
-    /// Whether a hold may pass from one local caller to the next without a request. That needs a block of tokens.
-    pub(crate) hands_off_locally: bool,
     pub(crate) server_queue: ServerQueue,
     /// Whether a release may grant the object to a waiter in that queue, and tell it in a [`Notice`](super::Notice).
     ///
@@ -234,7 +232,6 @@ impl Support {
     pub(crate) fn of(spec: &ObjectSpec) -> Self {
         Self {
             refusal: None,
-            hands_off_locally: spec.local_callers == LocalCallers::HandOff,
             server_queue: spec.server_queue,
             hands_off_remotely: true,
             renewal_group: 0,
@@ -275,7 +272,7 @@ impl Target {
 
     /// Whether a hold may pass from one local caller to the next without a request.
     pub(crate) fn hands_off_locally(&self) -> bool {
-        self.support.hands_off_locally
+        self.spec.local_callers == LocalCallers::HandOff
     }
 
     /// Whether a release hands the lock to the next process in the server's queue.

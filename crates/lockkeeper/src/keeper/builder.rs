@@ -55,10 +55,8 @@ impl KeeperBuilder {
     /// 4000. A larger budget is faster on a contended name, but less fair. `time` is capped at one second, because more
     /// would only starve other processes.
     ///
-    /// While no other client waits, `time` starts again without a release, for up to 20 ms after the grant. The
-    /// [guide](crate::guide::choosing#contention-and-fairness) lists the conditions.
-    ///
-    /// One grant allows at most one hand-off per microsecond of `time`, so about 1500 by default.
+    /// One grant allows at most one hand-off per microsecond of `time`, so about 1500 by default. On etcd and ZooKeeper,
+    /// it serves at most 64 callers.
     pub fn handoff_budget(mut self, time: Duration, handoffs: u32) -> Self {
         self.settings.handoff = HandoffBudget {
             count: handoffs,
@@ -69,7 +67,7 @@ impl KeeperBuilder {
 
     /// Enables or disables local hand-off. It is enabled by default.
     ///
-    /// Without it, every unlock releases the lock on the server. That is always so on etcd and ZooKeeper.
+    /// Without it, every unlock releases the lock on the server.
     pub fn local_handoff(mut self, on: bool) -> Self {
         self.settings.handoff = if on {
             HandoffBudget::default()

@@ -28,7 +28,7 @@ use crate::service::waiting::SPINNING;
 /// therefore send the guard's [token](MutexGuard::token) with each write, and the resource must check it. After a
 /// **failover** to a replica that had not received the grant, the lock can be granted twice.
 ///
-/// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. There is no local hand-off.
+/// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

@@ -195,7 +195,8 @@ impl Attempt {
 
     /// Whether this attempt and its queue entry can be reused for `request`.
     pub(super) fn suits(&self, request: &Request, block: u32) -> bool {
-        self.spec == request.spec && self.step.block >= block
+        // A replacement would go to the end of such a queue, which costs more than one hold without hand-offs.
+        self.spec == request.spec && (self.step.block >= block || self.step.target.keeps_entries())
     }
 
     /// Sends the request, and retries transient failures up to `until`.
@@ -225,6 +226,8 @@ impl Attempt {
             },
             Acquired::InSession {
                 tokens,
+                block,
+                since,
                 session,
                 removal,
             } => {
@@ -235,9 +238,8 @@ impl Attempt {
                         return AttemptOutcome::Failed(StepError::none(Cause::Lease(Box::new(error))));
                     }
                 };
-                let mut grant = self.grant(answer.sent, 0, 1);
-                // The engine restarts the lease with each reply, so earlier requests do not count.
-                grant.since = answer.sent;
+                let mut grant = self.grant(since, 0, block);
+                grant.since = since;
                 grant.session = Some((session, terms));
                 grant.removal = Some(removal);
                 match target.spec.member {

@@ -29,14 +29,18 @@ mod go {
     cases!(mutex, Go, "mutex":
         exclusive::{attempts_fail_only_while_the_other_side_holds},
         mutexes::{a_killed_peer_frees_the_lock, a_forced_unlock_wakes_the_next_peer, other_mutexes_exclude_the_peer,
-            a_cooldown_excludes_the_peer, names_map_to_the_peers_paths});
+            a_cooldown_excludes_the_peer, names_map_to_the_peers_paths,
+            a_waiting_peer_follows_the_current_run_of_local_handoffs,
+            a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer});
     cases!(election, Go, "election": elections::{both_sides_name_the_same_leader, a_new_proclamation_keeps_the_leader});
 }
 
 mod etcdctl {
     cases!(lock, Etcdctl, "mutex":
         mutexes::{a_killed_peer_frees_the_lock, a_forced_unlock_wakes_the_next_peer, other_mutexes_exclude_the_peer,
-            a_cooldown_excludes_the_peer, names_map_to_the_peers_paths});
+            a_cooldown_excludes_the_peer, names_map_to_the_peers_paths,
+            a_waiting_peer_follows_the_current_run_of_local_handoffs,
+            a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer});
     cases!(elect, Etcdctl, "election": elections::{both_sides_name_the_same_leader});
 }
 
@@ -44,7 +48,9 @@ mod curator {
     cases!(mutex, Curator, "mutex":
         exclusive::{attempts_fail_only_while_the_other_side_holds},
         mutexes::{a_killed_peer_frees_the_lock, a_forced_unlock_wakes_the_next_peer, other_mutexes_exclude_the_peer,
-            a_cooldown_excludes_the_peer, names_map_to_the_peers_paths});
+            a_cooldown_excludes_the_peer, names_map_to_the_peers_paths,
+            a_waiting_peer_follows_the_current_run_of_local_handoffs,
+            a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer});
     cases!(read_write_lock, Curator, "write":
         exclusive::{attempts_fail_only_while_the_other_side_holds},
         shared::{readers_share_but_do_not_overtake_a_writer, our_downgrade_admits_only_readers,

@@ -1,12 +1,17 @@
 //! Cases for the peers' mutexes.
 
+use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
-use lockkeeper::ObjectKind;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use lockkeeper::{Error, LossReason, ObjectKind, Unlocked};
 use lockkeeper_interop::consensus::Library;
+use lockkeeper_testkit::wait_until;
+use tokio::task::yield_now;
 
 use crate::stage::Side::{Ours, Theirs};
-use crate::stage::{Stage, keep_waiting, served_in_order};
+use crate::stage::{SOON, Stage, TOKENS_PER_NUMBER, keep_waiting, served_in_order, soon};
 
 pub(crate) async fn a_killed_peer_frees_the_lock(stage: Stage) {
     let peer = stage.start_peer(Duration::from_secs(4));
@@ -15,7 +20,7 @@ pub(crate) async fn a_killed_peer_frees_the_lock(stage: Stage) {
     stage.has_waiters(1).await;
     let ours = stage.enqueue(Ours, 2).await;
     peer.kill();
-    assert!(ours.granted().await.token > Some(token));
+    assert!(ours.granted().await.token > Some(token * TOKENS_PER_NUMBER));
 }
 
 pub(crate) async fn a_forced_unlock_wakes_the_next_peer(stage: Stage) {
@@ -26,6 +31,59 @@ pub(crate) async fn a_forced_unlock_wakes_the_next_peer(stage: Stage) {
     assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Mutex), 1));
     assert!(keeper.force_unlock(stage.name).await.unwrap());
     served_in_order(next.granted().await, vec![last]).await;
+}
+
+pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(stage: Stage) {
+    let mutex = stage.keeper().await.mutex(stage.name);
+    let (tokens, handoffs, is_over) = (RefCell::new(Vec::new()), Cell::new(0), Cell::new(false));
+    let ours = async |_| {
+        while !is_over.get() {
+            let guard = mutex.lock().await.unwrap();
+            tokens.borrow_mut().push(guard.token().get());
+            yield_now().await;
+            let is_local = guard.unlock().await.unwrap() == Unlocked::HandedOff;
+            handoffs.set(handoffs.get() + u32::from(is_local));
+        }
+    };
+    let theirs = async {
+        for _ in 0..3 {
+            let before = handoffs.get();
+            wait_until("local hand-offs", SOON, async || handoffs.get() > before + 64).await;
+            let held = stage.acquire(Theirs, 0).await;
+            tokens.borrow_mut().extend(held.token);
+            held.release().await;
+        }
+        // Once the peer is in the queue and the budget has ended, none of our callers overtakes it.
+        let guard = mutex.lock().await.unwrap();
+        let (waiter, served) = (stage.enqueue(Theirs, 1).await, tokens.borrow().len());
+        keep_waiting([&waiter]).await;
+        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        let held = waiter.granted().await;
+        assert_eq!(tokens.borrow().len(), served);
+        held.release().await;
+        is_over.set(true);
+    };
+    tokio::join!(join_all((0..8).map(ours)), theirs);
+    assert!(tokens.borrow().is_sorted_by(|a, b| a < b), "{tokens:?}");
+}
+
+pub(crate) async fn a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let mutex = keeper.mutex(stage.name);
+    let direct = mutex.lock().await.unwrap();
+    let (mut first, mut second) = (Box::pin(mutex.lock()), Box::pin(mutex.lock()));
+    assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());
+    direct.unlock().await.unwrap();
+    let first = soon(first).await.unwrap();
+    let waiter = stage.enqueue(Theirs, 1).await;
+    assert!(keeper.force_unlock(stage.name).await.unwrap());
+    let theirs = waiter.granted().await;
+    assert!(theirs.token >= Some(first.token().get() + TOKENS_PER_NUMBER));
+    assert_eq!(first.unlock().await, Err(Error::Lost(LossReason::GoneOnServer)));
+    stage.has_waiters(1).await;
+    let token = theirs.token;
+    theirs.release().await;
+    assert!(Some(soon(second).await.unwrap().token().get()) > token);
 }
 
 pub(crate) async fn other_mutexes_exclude_the_peer(stage: Stage) {

@@ -14,6 +14,9 @@ use tokio::time::{sleep, timeout};
 /// Far below the session timeouts and a waiter's own retry, so a grant within it proves a wake-up.
 pub(crate) const SOON: Duration = Duration::from_secs(15);
 
+/// The factor that makes a peer's token comparable with Lockkeeper's.
+pub(crate) const TOKENS_PER_NUMBER: u64 = 64;
+
 /// How long a waiter is watched for a grant that must not come.
 const WRONG_GRANT_WINDOW: Duration = Duration::from_millis(100);
 
@@ -148,7 +151,7 @@ impl Stage {
                 .ask(self.request("acquire"))
                 .await;
             Held {
-                token: token.parse().ok(),
+                token: token.parse().ok().map(|number: u64| number * TOKENS_PER_NUMBER),
                 release: Box::pin(async move { drop(self.ask(caller, "release").await) }),
             }
         }))

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use super::SessionEngine;
 use super::reservation::Reservation;
-use super::snapshot::{Entry, Snapshot};
+use super::snapshot::{Entry, Snapshot, TokenBlock};
 use super::store::{Committed, NameChange, Session, SessionFuture, WatchEvent};
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
@@ -53,8 +53,8 @@ pub(super) enum Standing {
     Idle,
     /// With `is_next`, the removal of the watched entry grants the lock.
     Waiting { busy: Busy, is_next: bool },
-    /// Holding, with one token for each name.
-    Holding(Box<[u64]>),
+    /// Holding, with a block of tokens for each name.
+    Holding(Box<[TokenBlock]>),
 }
 
 pub(super) struct Contender {
@@ -183,10 +183,14 @@ impl Contender {
         Ok(match &self.standing {
             Standing::Idle => Acquired::Busy(Busy::until(None)),
             Standing::Waiting { busy, .. } => Acquired::Busy(*busy),
-            Standing::Holding(tokens) => {
-                self.expires = self.engine.now().plus(Duration::from_millis(self.step.lease));
+            Standing::Holding(blocks) => {
+                let since = self.engine.now();
+                self.expires = since.plus(Duration::from_millis(self.step.lease));
                 Acquired::InSession {
-                    tokens: tokens.clone(),
+                    tokens: blocks.iter().map(|block| block.first).collect(),
+                    // A fixed lease is long enough for hand-offs only if the step has asked for them.
+                    block: blocks.iter().map(|block| block.size).fold(self.step.block, Ord::min),
+                    since,
                     session: Arc::clone(self.session.proof()),
                     removal: Arc::clone(&self.removal),
                 }
@@ -255,7 +259,8 @@ impl Contender {
         let has_one_name = self.step.target.members.is_empty();
         match event {
             Ok(WatchEvent::FirstRemoved { revision, none_ahead }) if is_next || (has_one_name && none_ahead) => {
-                let tokens = self.entries.iter().map(|entry| entry.token.unwrap_or(revision));
+                let at_grant = self.session.tokens_at(revision);
+                let tokens = self.entries.iter().map(|entry| entry.token.unwrap_or(at_grant));
                 self.set_standing(Standing::Holding(tokens.collect()));
             }
             // If this fails, the waiter's own request reports why.

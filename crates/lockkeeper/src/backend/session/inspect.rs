@@ -95,7 +95,7 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
                 ..entry.to_holder()
             });
             if matches!(entry.role, Role::Mutex | Role::Job | Role::Candidate) {
-                found.token = entry.token.map(Token::new);
+                found.token = entry.token.map(|block| Token::new(block.first));
             }
             if entry.role == Role::Candidate {
                 found.candidate = Some(entry.text.clone().unwrap_or_default());

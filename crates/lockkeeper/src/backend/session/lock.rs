@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::contender::{Contender, Standing};
 use super::record;
-use super::snapshot::{Entry, Role, Snapshot};
+use super::snapshot::{Entry, Role, Snapshot, TokenBlock};
 use super::store::{NameChange, NewEntry};
 use crate::base::lease::whole_milliseconds;
 use crate::base::owner::Owner;
@@ -166,10 +166,10 @@ impl Contender {
     /// The grant that `snapshots` confirm. There is one entry for each of them.
     fn holding(&self, snapshots: &[Snapshot]) -> Standing {
         let token = |(entry, snapshot): (&Entry, &Snapshot)| match entry.role {
-            Role::Reader => 0,
+            Role::Reader => TokenBlock::NONE,
             // An upgrade overtakes waiting writers, so a token that was fixed earlier could be lower than the last.
-            Role::Writer => snapshot.revision,
-            _ => entry.token.unwrap_or(snapshot.revision),
+            Role::Writer => self.session.tokens_at(snapshot.revision),
+            _ => entry.token.unwrap_or_else(|| self.session.tokens_at(snapshot.revision)),
         };
         Standing::Holding(self.entries.iter().zip(snapshots).map(token).collect())
     }

@@ -317,8 +317,6 @@ impl Engine for SessionEngine {
         };
         Support {
             refusal,
-            // A grant has only one token.
-            hands_off_locally: false,
             server_queue: ServerQueue::Session,
             hands_off_remotely: false,
             renewal_group: 0,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::contender::{Contender, Standing};
 use super::draft::{DraftOutcome, RecordDraft};
 use super::record::{self, RecordFields};
-use super::snapshot::{Entry, Role, Snapshot, malformed};
+use super::snapshot::{Entry, Role, Snapshot, TokenBlock, malformed};
 use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, NewEntry};
 use crate::backend::recipes::semaphore::permits::OUT_OF_RANGE;
 use crate::backend::recipes::store::signed;
@@ -70,7 +70,7 @@ impl Contender {
             };
 
             if needed <= total && missing == 0 {
-                return Ok(Standing::Holding([0].into()));
+                return Ok(Standing::Holding([TokenBlock::NONE].into()));
             } else if needed <= total {
                 change = declaration(&snapshot, stored.as_ref(), total);
                 // The ids are added in order, so the search starts behind those that exist.

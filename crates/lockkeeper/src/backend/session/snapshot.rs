@@ -42,16 +42,37 @@ pub(crate) struct Entry {
     pub(crate) role: Role,
     /// The position in the queue. An upgrade, a downgrade and a cooldown share that of an older entry.
     pub(crate) position: i64,
-    /// The fencing token, if it was fixed when the entry was added. Otherwise the token is the revision at the grant.
+    /// The fencing tokens, if they were fixed when the entry was added. Otherwise the revision at the grant decides.
     ///
-    /// Only the commit that adds the entry and an inspection report it reliably.
-    pub(crate) token: Option<u64>,
+    /// Only the commit that adds the entry and an inspection report them reliably.
+    pub(crate) token: Option<TokenBlock>,
     /// The stored text. Only an inspection reports it reliably.
     pub(crate) text: Option<String>,
     /// The lease or session, as the store's own tools print it. Only an inspection reports it reliably.
     pub(crate) session: Option<String>,
     /// The time until the entry expires. It is always known for a cooldown, and zero only if that has surely ended.
     pub(crate) time_left: Option<Duration>,
+}
+
+/// Consecutive fencing tokens that belong to one grant. Each local hand-off takes the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TokenBlock {
+    pub(crate) first: u64,
+    pub(crate) size: u32,
+}
+
+impl TokenBlock {
+    /// The grant of a read hold or of permits, which have no token.
+    pub(super) const NONE: Self = Self { first: 0, size: 1 };
+
+    /// The block of a transaction, on a store that numbers them. Its size is part of the stored formats.
+    pub(super) const fn of_transaction(number: u64) -> Self {
+        const SIZE: u32 = 64;
+        Self {
+            first: number.saturating_mul(SIZE as u64),
+            size: SIZE,
+        }
+    }
 }
 
 /// What an entry stands for.

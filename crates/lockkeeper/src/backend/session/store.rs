@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::snapshot::{Entry, Role, Snapshot};
+use super::snapshot::{Entry, Role, Snapshot, TokenBlock};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::diagnosis::Findings;
@@ -103,6 +103,9 @@ pub(crate) trait Session: NameAccess {
 
     /// Whether this session added the entry.
     fn has_added(&self, entry: &Entry) -> bool;
+
+    /// The tokens of a grant at this revision. They exceed all tokens of the name's earlier grants.
+    fn tokens_at(&self, revision: u64) -> TokenBlock;
 
     /// Lists the entries that end with this session, each with its name. The list may lag, and lack optional fields.
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>>;

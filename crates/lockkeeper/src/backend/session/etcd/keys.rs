@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use super::messages::KeyValue;
 use crate::backend::session::path::{escape, unescape};
-use crate::backend::session::snapshot::{Entry, ObjectRecord, Role};
+use crate::backend::session::snapshot::{Entry, ObjectRecord, Role, TokenBlock};
 use crate::backend::session::store::NewEntry;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -170,7 +170,7 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
         is_foreign: own.is_none(),
         role,
         position: position.unwrap_or(stored.create_revision),
-        token: (role == Role::Candidate).then_some(stored.create_revision.cast_unsigned()),
+        token: (role == Role::Candidate).then_some(TokenBlock::of_transaction(stored.create_revision.cast_unsigned())),
         text: Some(text).filter(|text| !text.is_empty()),
         session: None,
         time_left,

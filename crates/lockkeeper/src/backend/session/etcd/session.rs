@@ -14,7 +14,7 @@ use super::lease::SessionLease;
 use super::messages::{Compare, RangeRequest, RequestOp, TimeToLiveRequest, TxnRequest};
 use super::{EtcdCluster, keys, status};
 use crate::backend::recipes::store::signed;
-use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
+use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot, TokenBlock};
 use crate::backend::session::store::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::base::name::Name;
 use crate::base::task;
@@ -128,6 +128,10 @@ impl Session for EtcdSession {
 
     fn has_added(&self, entry: &Entry) -> bool {
         keys::lease_of(&entry.key) == Some(self.id)
+    }
+
+    fn tokens_at(&self, revision: u64) -> TokenBlock {
+        TokenBlock::of_transaction(revision)
     }
 
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {

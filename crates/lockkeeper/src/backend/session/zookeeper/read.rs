@@ -12,7 +12,7 @@ use super::node::{APPLICANTS, LAST_NUMBER, PERMITS, RECORD};
 use super::tree::{NodeTree, or_slash};
 use crate::backend::session::path::unescape;
 use crate::backend::session::record::unix_time;
-use crate::backend::session::snapshot::{Entry, ObjectRecord, Role, Snapshot, excerpt};
+use crate::backend::session::snapshot::{Entry, ObjectRecord, Role, Snapshot, TokenBlock, excerpt};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 
@@ -208,7 +208,7 @@ impl NodeTree {
             if entry.position == LAST_NUMBER {
                 entry.position = LAST_NUMBER.saturating_add(stat.czxid);
             }
-            entry.token = Some(stat.czxid.cast_unsigned());
+            entry.token = Some(TokenBlock::of_transaction(stat.czxid.cast_unsigned()));
             entry.session = (stat.ephemeral_owner != 0).then(|| format!("session {:#x}", stat.ephemeral_owner));
             entry.text = Some(text.into_owned());
         }

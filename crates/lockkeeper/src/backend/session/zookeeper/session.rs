@@ -15,7 +15,7 @@ use super::error::DriverResult;
 use super::members::{SessionIdentity, ZooKeeperEnsemble};
 use super::read::folders_of;
 use super::tree::NodeTree;
-use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
+use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot, TokenBlock};
 use crate::backend::session::store::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
 use crate::base::lock;
 use crate::base::name::Name;
@@ -132,6 +132,10 @@ impl Session for ZooKeeperSession {
 
     fn has_added(&self, entry: &Entry) -> bool {
         self.tree.has_added(entry)
+    }
+
+    fn tokens_at(&self, revision: u64) -> TokenBlock {
+        TokenBlock::of_transaction(revision)
     }
 
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {

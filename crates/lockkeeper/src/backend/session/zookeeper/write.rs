@@ -18,7 +18,7 @@ use super::node::{self, RECORD, STAMP, parent_of};
 use super::read::read_nodes;
 use super::size::path_bytes;
 use super::tree::NodeTree;
-use crate::backend::session::snapshot::{Entry, Role, Snapshot};
+use crate::backend::session::snapshot::{Entry, Role, Snapshot, TokenBlock};
 use crate::backend::session::store::{Committed, NameChange, NewEntry};
 use crate::base::lease::whole_milliseconds;
 use crate::error::Effect;
@@ -298,6 +298,6 @@ fn ephemeral_bytes(writes: &NodeWrites<'_>) -> usize {
 }
 
 /// The token of a new node. Older servers do not report it in the reply to a transaction.
-fn token_of(stat: &Stat) -> Option<u64> {
-    (!stat.is_invalid()).then_some(stat.czxid.cast_unsigned())
+fn token_of(stat: &Stat) -> Option<TokenBlock> {
+    (!stat.is_invalid()).then_some(TokenBlock::of_transaction(stat.czxid.cast_unsigned()))
 }

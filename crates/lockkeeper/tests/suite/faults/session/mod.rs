@@ -3,6 +3,7 @@
 mod crowds;
 mod etcd;
 mod footprint;
+mod local_handoff;
 pub(crate) mod members;
 mod moving;
 mod multi;

@@ -31,12 +31,12 @@ async fn try_lock_and_a_multi_mutex_are_one_transaction() {
         .await
         .unwrap();
     assert_eq!(transactions().await - before, 4);
-    // Tokens are revisions, so the refused calls wrote nothing.
-    assert!(all.tokens().all(|(_, token)| token.get() == first.token().get() + 1));
+    // Each revision has 64 tokens, so the refused calls wrote nothing.
+    assert!(all.tokens().all(|(_, token)| token.get() == first.token().get() + 64));
     assert_eq!(stored_keys(&server, "n").len(), 100);
     all.unlock().await.unwrap();
     assert_eq!(
-        first.token().get() + 3,
+        first.token().get() + 3 * 64,
         holder.mutex("n99").try_lock().await.unwrap().token().get()
     );
 }

@@ -67,8 +67,8 @@ async fn waiters_survive_a_compaction_and_leave_no_watch() {
 
     relay.hold();
     a.unlock().await.unwrap();
-    let revision = holder.mutex("c").lock().await.unwrap().token();
-    etcdctl(&server, &format!("compaction --physical {}", revision.get()));
+    let revision = holder.mutex("c").lock().await.unwrap().token().get() / 64;
+    etcdctl(&server, &format!("compaction --physical {revision}"));
     relay.cut();
     relay.release();
     drop(for_a.await.unwrap().unwrap());
