@@ -94,7 +94,7 @@ async fn several_processes_share_one_register() {
         .map(|_| {
             let mut command = std::process::Command::new(std::env::current_exe().unwrap());
             command
-                .args(["--exact", "worker_that_writes", "--ignored", "--nocapture"])
+                .args(["--exact", "register::worker_that_writes", "--ignored", "--nocapture"])
                 .env("REGISTER_ADDRESS", server.address().to_string());
             Process::from_command(command).unwrap()
         })

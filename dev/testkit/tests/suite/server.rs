@@ -228,7 +228,7 @@ fn worker_with_a_server() {
 
 #[tokio::test]
 async fn a_killed_test_leaves_no_server_and_no_folder() {
-    let arguments = ["--exact", "worker_with_a_server", "--ignored", "--nocapture"];
+    let arguments = ["--exact", "server::worker_with_a_server", "--ignored", "--nocapture"];
     let mut worker = Process::start(std::env::current_exe().unwrap(), arguments).unwrap();
     let line = worker.line_starting_with("server ", SOON).await.unwrap();
     let (pid, folder) = line.split_once(' ').unwrap();

@@ -135,7 +135,7 @@ async fn a_history_survives_the_kill_of_its_process() {
     let file = folder.path().join("victim");
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
     command
-        .args(["--exact", "worker_that_records", "--ignored", "--nocapture"])
+        .args(["--exact", "history::worker_that_records", "--ignored", "--nocapture"])
         .env("HISTORY_FILE", &file);
     let mut worker = Process::from_command(command).unwrap();
     worker.line_starting_with("recorded", SOON).await.unwrap();

@@ -1,0 +1,12 @@
+//! The tests of the test kit. They are one program, so that it is linked once and its tests run side by side.
+
+mod cluster;
+mod history;
+mod history_random;
+mod process;
+mod proxy_basics;
+mod proxy_faults;
+mod register;
+mod replicated;
+mod server;
+mod wait;
