@@ -1,6 +1,6 @@
 //! The syntax of all URLs: `scheme://user:password@host:port,host/path?name=value&name=value`.
 //!
-//! Error messages never quote the input. Any part of a mistyped URL may be a password.
+//! Error messages quote only a scheme or the name of a parameter. Any other part of a mistyped URL may be a password.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -49,11 +49,14 @@ impl<'a> ServerUrl<'a> {
         }
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        // Without valid hosts before it, the `?` may be inside a password.
+        let mut hosts = authority.split(',').filter_map(|host| host.rsplit('@').next());
+        let is_query = hosts.all(|host| host.is_empty() || host_and_port(host, 1).is_some());
         Ok(Self {
             scheme,
             authority,
             path,
-            parameters: UrlParameters::parse(query, own_parameters)?,
+            parameters: UrlParameters::parse(query, own_parameters, is_query)?,
         })
     }
 
@@ -122,9 +125,10 @@ pub(crate) struct UrlParameters(Vec<(&'static str, String)>);
 
 impl UrlParameters {
     /// Rejects a name that is repeated, or neither common nor one of `own`.
-    pub(crate) fn parse(query: &str, own: &[&'static str]) -> Result<Self, Error> {
+    ///
+    /// The error quotes an unknown name only if `may_quote` is set, and the name cannot be the rest of a password.
+    pub(crate) fn parse(query: &str, own: &[&'static str], may_quote: bool) -> Result<Self, Error> {
         let known = [&COMMON_PARAMETERS, own].concat();
-        let unknown = || invalid(format!("unknown parameter; the known ones are {}", known.join(", ")));
         let mut parameters = Self(Vec::new());
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             if name == "protocol" {
@@ -136,7 +140,15 @@ impl UrlParameters {
                     "prefix is only for Redis; on this store the URL's path keeps names apart, as in host/shop",
                 ));
             }
-            let name = *known.iter().find(|known| **known == name).ok_or_else(unknown)?;
+            let Some(&name) = known.iter().find(|known| **known == name) else {
+                let is_name = !value.is_empty() && name.chars().all(|c| c.is_ascii_alphabetic() || "-_".contains(c));
+                let follows_login = query.contains('@') || parameters.get("sentinel-login").is_some();
+                let quoted = (may_quote && is_name && !follows_login).then(|| format!(" \"{name}\""));
+                let (quoted, known) = (quoted.unwrap_or_default(), known.join(", "));
+                return Err(invalid(format!(
+                    "unknown parameter{quoted}; the known ones are {known}"
+                )));
+            };
             if parameters.get(name).is_some() {
                 return Err(invalid(format!("{name} is given twice")));
             }

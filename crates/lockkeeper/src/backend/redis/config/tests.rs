@@ -151,6 +151,23 @@ fn invalid_urls_are_rejected_without_being_quoted() {
     }
 }
 
+#[test]
+fn an_unknown_parameter_is_named_unless_it_may_be_part_of_a_password() {
+    assert_refused(
+        "redis://user7:hunter2@host?durable=true&time_out=hunter2",
+        "\"time_out\"",
+    );
+    for url in [
+        "redis://u:p?secret=x@host",
+        "redis://u:p?secret=x&y=z@host",
+        "redis://u:p?secret=x",
+        "redis://host?secret",
+        "redis+sentinel://one/m?sentinel-login=:p&secret=x",
+    ] {
+        assert_refused(url, "unknown parameter; ");
+    }
+}
+
 const EVERY_FORM: [&str; 5] = [
     "redis://host:1",
     "unix:///r.sock",
