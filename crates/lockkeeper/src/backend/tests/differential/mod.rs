@@ -85,11 +85,12 @@ async fn both_engines_answer_alike() {
         tallies.push(tally);
         tally = Tally::sum(tallies);
         println!("{tally}");
-        if !tally.was_disturbed(steps) {
+        let is_undisturbed = !tally.was_disturbed(steps);
+        if is_undisturbed {
             tally.assert_it_was_exact(steps);
-            break;
         }
-        if tally.too_rare(steps).is_empty() {
+        // A short round may also miss a rare reply by chance.
+        if (is_undisturbed && steps >= STEPS) || tally.too_rare(steps).is_empty() {
             break;
         }
     }
