@@ -145,7 +145,14 @@ impl ZooKeeperEnsemble {
     }
 
     async fn probe(&self, member: HostAddress, limit: Duration) -> Result<(HostAddress, Duration), StepError> {
-        let ask = async { probe::shortest_timeout(&mut member.open(self.config.options.tls.as_ref()).await?).await };
+        let ask = async {
+            loop {
+                let mut stream = member.open(self.config.options.tls.as_ref()).await?;
+                if let Some(shortest) = probe::shortest_timeout(&mut stream).await? {
+                    return Ok(shortest);
+                }
+            }
+        };
         let shortest = timeout(limit, ask).await;
         let shortest = shortest
             .unwrap_or_else(|_| Err(io::Error::other(no_reply("session", limit))))

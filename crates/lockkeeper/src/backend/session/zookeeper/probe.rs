@@ -21,11 +21,20 @@ const REQUEST_BYTES: u32 = 4 + 8 + 4 + 8 + (4 + PASSWORD_BYTES) + 1;
 /// The reply has the same fields except the zxid.
 const REPLY_BYTES: u32 = REQUEST_BYTES - 8;
 
+/// The length of an error reply: request number, last zxid and error code.
+const ERROR_BYTES: u32 = 4 + 8 + 4;
+
+const SESSION_EXPIRED: i32 = -112;
+
 /// The length, the request number and the operation code of `closeSession`.
 const CLOSE_SESSION: [i32; 3] = [8, 1, -11];
 
 /// Returns the shortest session timeout that the member grants.
-pub(super) async fn shortest_timeout(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<Duration> {
+///
+/// Returns `None` if the member was so busy that this session expired before it was confirmed.
+pub(super) async fn shortest_timeout(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> io::Result<Option<Duration>> {
     let timeout_ms = 1;
     let mut request = [REQUEST_BYTES, 0, 0, 0, timeout_ms, 0, 0, PASSWORD_BYTES]
         .map(u32::to_be_bytes)
@@ -34,12 +43,19 @@ pub(super) async fn shortest_timeout(stream: &mut (impl AsyncRead + AsyncWrite +
     stream.write_all(&request).await?;
     stream.flush().await?;
 
-    if stream.read_u32().await? != REPLY_BYTES {
+    let (length, mut reply) = (stream.read_u32().await?, [0; REPLY_BYTES as usize]);
+    if length == ERROR_BYTES {
+        let error = &mut reply[..ERROR_BYTES as usize];
+        stream.read_exact(error).await?;
+        if error.ends_with(&SESSION_EXPIRED.to_be_bytes()) {
+            return Ok(None);
+        }
+    }
+    if length != REPLY_BYTES {
         return Err(io::Error::other(
             "the reply is not ZooKeeper's; check the port, and use zookeepers:// for TLS",
         ));
     }
-    let mut reply = [0; REPLY_BYTES as usize];
     stream.read_exact(&mut reply).await?;
     let granted_ms = (&reply[4..]).read_u32().await?;
     if granted_ms == 0 {
@@ -50,14 +66,15 @@ pub(super) async fn shortest_timeout(stream: &mut (impl AsyncRead + AsyncWrite +
     stream.flush().await?;
     // The server would log a warning if the client closed first.
     drop(stream.read(&mut reply).await);
-    Ok(Duration::from_millis(granted_ms.into()))
+    Ok(Some(Duration::from_millis(granted_ms.into())))
 }
 
 /// Explains why a probe failed.
 pub(super) fn describe(error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
-            "the server closed the connection (it has no quorum, has reached maxClientCnxns, or needs other TLS settings)"
+            "the server closed the connection (it has no quorum, is overloaded, has reached maxClientCnxns, or needs \
+             other TLS settings)"
                 .to_owned()
         }
         _ => error.to_string(),
