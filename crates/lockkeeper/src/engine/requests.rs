@@ -1,6 +1,6 @@
 //! Tracks unanswered requests, to decide when the release of an owner id is final.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex};
 
 use super::{Cause, StepError};
@@ -23,7 +23,7 @@ pub(crate) struct InFlightRequests {
     to_undo: AtomicBool,
     /// Some request had an effect on the server, or may have.
     touched: AtomicBool,
-    /// A release was sent, so a further grant could be undone by a late copy of it.
+    /// The owner id is being released, so it must not be granted again.
     is_retired: AtomicBool,
 }
 
@@ -49,13 +49,25 @@ impl InFlightRequests {
 
     /// Like [`sending`](Self::sending), for a request that the store refuses after the stamp `last`.
     pub(crate) fn sending_until(&self, now: Moment, last: u64) -> InFlightRequest<'_> {
-        self.in_flight.fetch_add(1, Ordering::AcqRel);
         self.first_sent.fetch_min(now.as_nanos(), Ordering::AcqRel);
         self.last_stamp.fetch_max(last, Ordering::AcqRel);
+        self.in_flight.fetch_add(1, Ordering::SeqCst);
         InFlightRequest {
             requests: self,
             answered: false,
         }
+    }
+
+    /// Like [`sending_until`](Self::sending_until), for an acquire. Refuses it if the owner id is retired.
+    ///
+    /// Another thread may retire the id at the same time. Either that thread finds this request, or this call fails.
+    pub(crate) fn acquiring(&self, now: Moment, last: u64) -> Result<InFlightRequest<'_>, StepError> {
+        let request = self.sending_until(now, last);
+        if self.is_retired.load(Ordering::SeqCst) {
+            request.refused(Effect::None);
+            return Err(StepError::none(Cause::Revoked));
+        }
+        Ok(request)
     }
 
     /// Resets [`first_sent`](Self::first_sent) if all requests were answered. Call it only if none was granted.
@@ -78,13 +90,12 @@ impl InFlightRequests {
         self.to_undo.store(true, Ordering::Release);
     }
 
-    /// Records that a partial grant is being released. That release may run late, so the owner id must not ask again.
+    /// Stops all further acquires of the owner id, before its release.
+    ///
+    /// That release could end a later grant if it runs late, and would miss one if it runs early.
     pub(crate) fn retire(&self) {
-        self.is_retired.store(true, Ordering::Release);
-    }
-
-    pub(crate) fn is_retired(&self) -> bool {
-        self.is_retired.load(Ordering::Acquire)
+        self.is_retired.store(true, Ordering::SeqCst);
+        fence(Ordering::SeqCst);
     }
 
     /// Whether the server has, or may still make, a grant that was not reported to the caller.

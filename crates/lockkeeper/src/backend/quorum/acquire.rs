@@ -32,10 +32,10 @@ struct FirstRound {
 
 pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquired, StepError> {
     let quorum = &call.quorum;
+    let in_flight = step.requests.acquiring(call.sent, u64::MAX)?;
     quorum.note_lease(step.lease);
     let state = quorum.owners.track(&step.owner, &step.requests, quorum.nodes.len());
     state.refused.store(false, Ordering::Release);
-    let in_flight = step.requests.sending(call.sent);
 
     let result = match first_round(call, step, &state).await {
         Ok(FirstRound { grants, .. }) if grants.len() >= quorum.majority => {

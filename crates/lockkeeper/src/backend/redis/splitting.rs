@@ -113,10 +113,6 @@ fn indices_by_slot(slots: impl Iterator<Item = u16>) -> BTreeMap<u16, Vec<usize>
 
 /// Acquires all names or none.
 async fn acquire(call: SplitCall<'_>, step: &Acquire, limit: Duration) -> Result<Answer, StepError> {
-    if step.requests.is_retired() {
-        // Its parts would be refused too, but their rollback would wait for a silent shard again.
-        return Err(StepError::none(Cause::Revoked));
-    }
     let mut parts = split(&step.target);
     // A quarter of the time is reserved for the rollback, in case a shard never replies.
     let until = call.until - limit / 4;
@@ -125,7 +121,7 @@ async fn acquire(call: SplitCall<'_>, step: &Acquire, limit: Duration) -> Result
     let may_hold_more = step.requests.is_open();
     let sent = call.now();
     // This stays unanswered if the future is dropped or the rollback fails, so the owner id is then revoked.
-    let in_flight = step.requests.sending_until(sent, 0);
+    let in_flight = step.requests.acquiring(sent, 0)?;
     let mut tokens = vec![0; step.target.members.len()];
     let mut server_time = u64::MAX;
     for index in 0..parts.len() {

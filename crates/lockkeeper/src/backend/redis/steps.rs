@@ -30,9 +30,6 @@ impl Window {
 }
 
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
-    if step.requests.is_retired() {
-        return Err(StepError::none(Cause::Revoked));
-    }
     check_one_server(connection, &step.target).await?;
     let sent = connection.server.now();
     let quarantine = connection.quarantine.as_ref();
@@ -41,7 +38,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     }
     let window = Window::of(connection, sent, until);
     let call = calls_of(step.target.spec).acquire(step, window)?;
-    let request = step.requests.sending_until(sent, window.use_by);
+    let request = step.requests.acquiring(sent, window.use_by)?;
     // `WAIT` comes last, because it blocks the commands behind it.
     let follow_ups = || {
         let record = quarantine.map(|_| Quarantine::read()).into_iter();

@@ -110,6 +110,8 @@ impl Revocation {
     }
 
     pub(super) fn start(mut self) {
+        // Outside tokio, a cancelled acquire may still be on its way to the keeper's thread.
+        self.requests.retire();
         if self.requests.are_void() {
             // No request had an effect, so there is nothing to undo. The server may not even be reachable.
             return self.report(Some(Released::NotThere));

@@ -146,7 +146,7 @@ impl<'a> BatchCandidate<'a> {
         let sent = server.now();
         let window = Window::of(self.connection, sent, until);
         let request = match step {
-            Step::Acquire(step) => Some(step.requests.sending_until(sent, window.use_by)),
+            Step::Acquire(step) => Some(step.requests.acquiring(sent, window.use_by)?),
             _ => None,
         };
         let (result, receiver) = oneshot::channel();

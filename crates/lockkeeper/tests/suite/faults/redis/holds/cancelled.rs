@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use lockkeeper::{Keeper, Layout, Lease, Mutex};
 use lockkeeper_testkit::proxy::Request;
 use lockkeeper_testkit::{Matcher, wait_until};
@@ -16,6 +17,7 @@ in_both_layouts!(
     a_call_dropped_before_its_held_reply_leaves_nothing,
     a_call_dropped_before_its_held_request_leaves_nothing,
     a_waiter_dropped_as_it_is_granted_leaves_nothing,
+    a_call_dropped_outside_tokio_is_not_sent_later,
     many_calls_dropped_at_random_leave_nothing,
 );
 
@@ -304,4 +306,22 @@ async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
         }
     }
     wait_until("an empty server", SOON, async || bed.lock_keys().await.is_empty()).await;
+}
+
+/// Outside tokio, a request is sent by the keeper's thread, which may still wait for a connection when the call ends.
+async fn a_call_dropped_outside_tokio_is_not_sent_later(layout: Layout) {
+    let bed = Bed::new(layout);
+    let handshake = bed.proxy().on(Matcher::command("HELLO")).hold_requests();
+    let keeper = Keeper::connect_lazy(&format!("{}?connect-limit=30s", bed.url())).unwrap();
+    // Enough names for a batch.
+    let mutexes: Vec<_> = (0..20).map(|n| bed.mutex(&keeper, &format!("dropped:{n}"))).collect();
+    let cancelling = move || mutexes.iter().all(|mutex| mutex.lock().now_or_never().is_none());
+    assert!(std::thread::spawn(cancelling).join().unwrap());
+    handshake.release();
+    handshake.remove();
+    let later = bed.mutex(&keeper, "later");
+    let later = std::thread::spawn(move || drop(later.blocking_lock().unwrap()));
+    wait_until("a later call", SOON, async || later.is_finished()).await;
+    later.join().unwrap();
+    bed.nothing_left().await;
 }
