@@ -50,6 +50,7 @@ pub(super) async fn with_deadline<T>(deadline: Option<Instant>, work: impl Futur
 pub(super) fn no_reply(doing: &'static str, effect: Effect) -> Error {
     Error::Unreachable {
         doing,
+        name: None,
         detail: "timed out waiting for the reply".to_owned(),
         effect,
     }

@@ -65,9 +65,9 @@ impl<'a> HostSearch<'a> {
             Ok(Some(found)) => Ok(found),
             _ => {
                 let cause = summary(errors.into_values().flatten().collect());
-                Err(StepError::none(
-                    cause.unwrap_or(Cause::NoReply("connection", self.limit)),
-                ))
+                let hosts: Vec<_> = self.hosts.iter().map(|(host, port)| authority(host, *port)).collect();
+                let silence = Cause::no_reply("connection", hosts.join(","), self.limit);
+                Err(StepError::none(cause.unwrap_or(silence)))
             }
         }
     }

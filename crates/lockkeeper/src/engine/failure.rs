@@ -1,5 +1,6 @@
 //! Why a step failed, and the public error that reports it.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use super::Target;
@@ -28,11 +29,11 @@ pub(crate) enum Cause {
     /// No connection, or a broken one.
     Unreachable(String),
     /// A timeout: what the client waited for, and how long the server has been silent. The server may only be slow.
-    NoReply(&'static str, Duration),
+    NoReply(String, Duration),
     /// The request arrived after its use-by time. The reply corrected the engine's estimate of the server's clock, so
     /// the step can be retried immediately.
     Late,
-    /// A release of the owner id has been sent, so the engine did not send this acquire. A new owner id may succeed.
+    /// The owner id is being released, so the engine did not send this acquire. A new owner id may succeed.
     Revoked,
     /// TLS failed, usually because one side rejected the other's certificate.
     Tls(TlsFault, String),
@@ -52,6 +53,13 @@ pub(crate) enum Cause {
     NotHeld,
     /// Too few nodes of a quorum gave a usable reply.
     NoQuorum(NoQuorum),
+}
+
+impl Cause {
+    /// A timeout while waiting for `missing`, such as an answer or a connection, from the `server` at this address.
+    pub(crate) fn no_reply(missing: &str, server: impl Display, silence: Duration) -> Self {
+        Self::NoReply(format!("{missing} from {server}"), silence)
+    }
 }
 
 /// The result from each node of a quorum, and how many had to agree.
@@ -155,18 +163,27 @@ impl StepError {
                 wanted,
                 found,
             },
-            _ => self.into_nameless_error(doing),
+            _ => self.into_public(doing, Some(name.to_string())),
         }
     }
 
     /// Like [`into_error`](Self::into_error), for a request that concerns no name.
     pub(crate) fn into_nameless_error(self, doing: &'static str) -> Error {
+        self.into_public(doing, None)
+    }
+
+    fn into_public(self, doing: &'static str, name: Option<String>) -> Error {
         let effect = self.effect;
-        let unreachable = |detail| Error::Unreachable { doing, detail, effect };
+        let unreachable = |detail| Error::Unreachable {
+            doing,
+            name: name.clone(),
+            detail,
+            effect,
+        };
         match self.cause {
             Cause::Unreachable(detail) => unreachable(detail),
             Cause::WrongKind(found) | Cause::WrongMember(_, found) => unreachable(found.to_string()),
-            Cause::NoReply(missing, silence) => unreachable(no_reply(missing, silence)),
+            Cause::NoReply(missing, silence) => unreachable(no_reply(&missing, silence)),
             Cause::Late => unreachable("too slow: every request arrived after its use-by time".to_owned()),
             Cause::Revoked => unreachable("the attempt was rolled back after a part of it was granted".to_owned()),
             Cause::Tls(fault, detail) => Error::Tls {
@@ -180,6 +197,7 @@ impl StepError {
             },
             Cause::NoQuorum(NoQuorum { needed, nodes }) => Error::NoQuorum {
                 doing,
+                name,
                 needed,
                 nodes,
                 effect,

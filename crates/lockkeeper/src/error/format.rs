@@ -19,6 +19,11 @@ pub(super) fn holder_suffix(held_by: Option<&str>) -> String {
         .unwrap_or_default()
 }
 
+/// A space and the name in quotes, if there is a name.
+pub(super) fn quoted(name: Option<&str>) -> String {
+    name.map(|name| format!(" \"{name}\"")).unwrap_or_default()
+}
+
 /// The kind's name with its indefinite article: "an election", "a mutex".
 pub(super) fn with_article(kind: ObjectKind) -> String {
     let noun = kind.name();

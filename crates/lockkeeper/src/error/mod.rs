@@ -9,7 +9,7 @@ mod tls;
 use std::time::Duration;
 
 pub(crate) use format::rounded;
-use format::{holder_suffix, with_article};
+use format::{holder_suffix, quoted, with_article};
 pub use loss::LossReason;
 pub use node::NodeOutcome;
 pub(crate) use node::may_find_a_quorum;
@@ -72,10 +72,12 @@ pub enum Error {
     /// The connection failed, or the server did not reply in time.
     ///
     /// This says nothing about who holds the lock.
-    #[error("the server could not be reached while {doing}: {detail}")]
+    #[error("the server could not be reached{} while {doing}: {detail}", quoted(name.as_deref()))]
     Unreachable {
         /// The operation that failed.
         doing: &'static str,
+        /// The object's name, with control characters escaped. `None` if the operation concerns no single object.
+        name: Option<String>,
         /// What went wrong, without credentials.
         detail: String,
         /// Whether the request may have run. Any lock that it acquired is released in the background.
@@ -109,10 +111,17 @@ pub enum Error {
     ///
     /// Use [`is_unreachable`](Self::is_unreachable) or `nodes` to find out whether the nodes were unreachable or
     /// refused the request.
-    #[error("no quorum while {doing}: fewer than {needed} of {} nodes agreed ({})", nodes.len(), joined(nodes))]
+    #[error(
+        "no quorum{} while {doing}: fewer than {needed} of {} nodes agreed ({})",
+        quoted(name.as_deref()),
+        nodes.len(),
+        joined(nodes)
+    )]
     NoQuorum {
         /// The operation that failed.
         doing: &'static str,
+        /// The object's name, with control characters escaped. `None` if the operation concerns no single object.
+        name: Option<String>,
         /// The number of nodes that form a majority.
         needed: usize,
         /// The host and port of each node, with its outcome.

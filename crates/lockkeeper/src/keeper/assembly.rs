@@ -85,6 +85,7 @@ impl Keeper {
 fn keeper_thread() -> Result<Executor, Error> {
     Executor::thread().map_err(|error| Error::Unreachable {
         doing: "starting the keeper's thread",
+        name: None,
         detail: error.to_string(),
         effect: crate::error::Effect::None,
     })

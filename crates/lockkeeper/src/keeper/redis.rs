@@ -90,6 +90,8 @@ impl KeeperBuilder {
         self.settings.prefix = deployment.prefix();
         let limits = deployment.nodes().iter().map(|node| node.options.response_limit);
         let (response_limit, runtime) = (limits.max().unwrap_or_default(), executor.handle().clone());
+        let servers: Vec<_> = deployment.nodes().iter().map(|node| node.server()).collect();
+        self.settings.servers = servers.join(",");
         let mut optimistic = None;
         let engine: Arc<dyn Engine> = match deployment {
             Deployment::One(config) => {

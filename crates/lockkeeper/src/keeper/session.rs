@@ -39,6 +39,7 @@ impl KeeperBuilder {
         }
         let (executor, clock) = self.start()?;
         let ensemble = Arc::new(new_ensemble(&config, Arc::clone(&clock))?);
+        self.settings.servers = config.servers();
         let recorded_process = self.settings.records_process.then_some(self.process);
         let engine = SessionEngine::new(ensemble, &config, recorded_process, clock, executor.handle().clone());
         Ok(self.assemble(engine, executor, config.options.response_limit))

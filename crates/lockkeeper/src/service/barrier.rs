@@ -105,7 +105,10 @@ impl BarrierParticipant {
                 waited,
                 held_by: None,
             }),
-            None => Err(StepError::possible(Cause::NoReply("answer", waited)).into_error("waiting", target)),
+            None => Err(
+                StepError::possible(Cause::no_reply("answer", &core.settings.servers, waited))
+                    .into_error("waiting", target),
+            ),
         }
     }
 

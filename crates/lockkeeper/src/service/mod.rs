@@ -113,6 +113,8 @@ impl Timebase for RealTime {
 /// The time limits and options of a keeper.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
+    /// The addresses in the URL, for errors that no single connection reports.
+    pub(crate) servers: String,
     pub(crate) prefix: Prefix,
     /// How long one request may take before its outcome counts as unknown.
     pub(crate) response_limit: Duration,
@@ -168,6 +170,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             prefix: Prefix::default(),
+            servers: "the embedded engine".to_owned(),
             response_limit: Duration::from_secs(2),
             unreachable_after: Duration::from_secs(10),
             handoff: HandoffBudget::default(),

@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn a_briefly_missing_reply_does_not_hide_a_refusal() {
         let (settings, now) = (Settings::default(), Moment::from_nanos(1));
-        let silent_for = |millis| StepError::possible(Cause::NoReply("answer", Duration::from_millis(millis)));
+        let silent_for = |millis| StepError::possible(Cause::no_reply("answer", "host", Duration::from_millis(millis)));
         let refused = StepError::none(Cause::Refused(Refusal::NotReady, "LOADING".to_owned()));
         let after = |known: Option<&FailureStreak>, error: &StepError| {
             FailureStreak::after(&settings, known.cloned(), error.clone(), now, now)

@@ -272,7 +272,7 @@ impl Engine for FaultyConnection {
             });
             let Ok(Ok(reply)) = tokio::time::timeout(limit, answered).await else {
                 sleep(limit.saturating_sub(Moment::of(&**self.clock()).since(sent))).await;
-                return Err(StepError::possible(Cause::NoReply("answer", limit)));
+                return Err(StepError::possible(Cause::no_reply("answer", "host", limit)));
             };
             for record in in_flight {
                 match &reply {

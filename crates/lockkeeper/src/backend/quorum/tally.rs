@@ -49,7 +49,7 @@ impl<'a> NodeTally<'a> {
         self.outcomes[node] = match &error.cause {
             Cause::Unreachable(detail) => NodeOutcome::Unreachable(detail.clone()),
             Cause::NoReply(_, silence) if *silence < NO_REPLY_AFTER => NodeOutcome::Pending,
-            Cause::NoReply(missing, silence) => NodeOutcome::Unreachable(no_reply(missing, *silence)),
+            Cause::NoReply(_, silence) => NodeOutcome::Unreachable(no_reply("answer", *silence)),
             Cause::Late | Cause::Revoked => NodeOutcome::Unreachable("too slow".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
             Cause::WrongKind(found) | Cause::WrongMember(_, found) => {

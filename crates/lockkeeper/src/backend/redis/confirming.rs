@@ -64,7 +64,7 @@ impl ConfirmingPool {
             Ok(self.wrap(connection, slot))
         };
         let missing = "free connection on which replicas could confirm";
-        let timed_out = |_| StepError::none(Cause::NoReply(missing, began.elapsed()));
+        let timed_out = |_| StepError::none(Cause::NoReply(missing.to_owned(), began.elapsed()));
         timeout_at(until, checkout).await.map_err(timed_out)?
     }
 

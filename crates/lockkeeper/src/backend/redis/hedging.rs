@@ -67,7 +67,11 @@ pub(super) async fn perform(
     }
     // Measured up to the limit rather than now, because a busy client notices the timeout late.
     let silence = reconnecting.server.silence(hedge.until - sent);
-    Err(StepError::possible(Cause::NoReply("answer", silence)))
+    Err(StepError::possible(Cause::no_reply(
+        "answer",
+        reconnecting.server.config.server(),
+        silence,
+    )))
 }
 
 /// A step, and where it gets its connections from.

@@ -180,7 +180,7 @@ impl RedisEngine {
             Ok(Sharding::ByProxy | Sharding::BySlot) if config.quarantine.is_some() => "a quarantine",
             Ok(Sharding::ByProxy) => "confirmation by replicas",
             Ok(_) => return Ok(()),
-            Err(_) => return Err(StepError::none(Cause::NoReply("answer", limit))),
+            Err(_) => return Err(StepError::none(Cause::no_reply("answer", config.server(), limit))),
         };
         let detail = format!(
             "{setting} needs a single server, but {} spreads its keys over several servers or slots; connect without it",

@@ -154,7 +154,11 @@ impl ReconnectingConnection {
             // The error of the last attempt is more useful than a timeout.
             Err(match &self.read().failed {
                 Some((.., error)) => error.clone(),
-                None => StepError::none(Cause::NoReply("connection", self.server.silence(began.elapsed()))),
+                None => StepError::none(Cause::no_reply(
+                    "connection",
+                    self.server.config.server(),
+                    self.server.silence(began.elapsed()),
+                )),
             })
         })
     }

@@ -134,9 +134,15 @@ impl SessionEngine {
     }
 
     /// Waits for a reply, at most for `limit`. The caller needs no runtime.
-    fn within<'a, T: 'a>(&self, limit: Duration, reply: SessionFuture<'a, T>) -> SessionFuture<'a, T> {
+    fn within<'a, T: 'a>(&'a self, limit: Duration, reply: SessionFuture<'a, T>) -> SessionFuture<'a, T> {
         let _context = self.runtime.enter();
-        let no_reply = move |_| Err(StepError::possible(Cause::NoReply("answer", limit)));
+        let no_reply = move |_| {
+            Err(StepError::possible(Cause::no_reply(
+                "answer",
+                self.config.servers(),
+                limit,
+            )))
+        };
         timeout(limit, reply).unwrap_or_else(no_reply).boxed()
     }
 

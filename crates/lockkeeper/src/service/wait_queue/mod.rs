@@ -147,7 +147,11 @@ impl WaitQueue {
             if waits && !is_long_silence(settings, silence) {
                 return Ok(None);
             }
-            let cause = Cause::NoReply("reply to a release", silence.max(deadline.since(sent)));
+            let cause = Cause::no_reply(
+                "reply to a release",
+                &settings.servers,
+                silence.max(deadline.since(sent)),
+            );
             return Err(StepError::none(cause).into_error("acquiring", &self.target));
         }
         let reply = match attempt.run(core, Lane::Foreground, until).await {

@@ -41,7 +41,8 @@ impl Connection {
             }
             Ok(connection)
         };
-        let timed_out = move |_| StepError::not_sent(no_reply("connection", limit));
+        let timed_out =
+            move |_| StepError::not_sent(format!("{}: {}", server.config.server(), no_reply("connection", limit)));
         Box::pin(async move {
             let config = server.config.with_current_credentials().await?;
             timeout(limit, opening(config)).await.map_err(timed_out)?

@@ -122,12 +122,24 @@ impl Connection {
 
     /// Sends one command and waits for its reply until `until`. Dropping the future is safe for the connection.
     pub(super) fn request<'a>(&'a self, command: &'a Cmd, until: Instant) -> ReplyFuture<'a, Value> {
-        Box::pin(async move { Ok(within(until, self.send(command, Vec::new())).await?.0) })
+        Box::pin(async move { Ok(self.within(until, self.send(command, Vec::new())).await?.0) })
     }
 
     /// Sends a pipeline and waits for all replies until `until`. Error replies are returned as values.
     pub(super) fn request_all<'a>(&'a self, commands: &'a Pipeline, until: Instant) -> ReplyFuture<'a, Vec<Value>> {
-        Box::pin(within(until, self.send_all(commands)))
+        Box::pin(self.within(until, self.send_all(commands)))
+    }
+
+    /// Stops waiting for a reply at `until`.
+    async fn within<T>(
+        &self,
+        until: Instant,
+        reply: impl Future<Output = Result<T, StepError>>,
+    ) -> Result<T, StepError> {
+        let began = Instant::now();
+        let timed_out =
+            |_| StepError::possible(Cause::no_reply("answer", self.server.config.server(), began.elapsed()));
+        timeout_at(until, reply).await.map_err(timed_out)?
     }
 
     /// Returns once the server replies to a ping, even with an error. Never returns if the connection is broken.
@@ -202,13 +214,6 @@ impl Connection {
         }
         reply.map_err(|error| broken(&self.server.config, &error))
     }
-}
-
-/// Stops waiting for a reply at `until`.
-async fn within<T>(until: Instant, reply: impl Future<Output = Result<T, StepError>>) -> Result<T, StepError> {
-    let began = Instant::now();
-    let timed_out = |_| StepError::possible(Cause::NoReply("answer", began.elapsed()));
-    timeout_at(until, reply).await.map_err(timed_out)?
 }
 
 fn is_script_missing(error: &StepError) -> bool {

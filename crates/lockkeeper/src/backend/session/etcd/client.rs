@@ -106,7 +106,7 @@ impl EtcdClient {
             result = requests => result,
             cause = connection.retired() => Err(StepError::possible(cause)),
             () = leader_changed => return Err(StepError::possible(Cause::Unreachable("the leader changed".to_owned()))),
-            () = sleep(limit) => Err(StepError::possible(Cause::NoReply("answer", limit))),
+            () = sleep(limit) => Err(StepError::possible(Cause::no_reply("answer", &connection.address, limit))),
         };
         if let Err(error) = &result
             && is_member_fault(error)
@@ -158,7 +158,7 @@ impl EtcdClient {
             let new = self.connect(Some(&old.address), token.clone()).await?;
             // After a stall of the whole cluster, both connections respond at about the same time.
             sleep(self.hedge_delay / 2).await;
-            old.retire(Cause::NoReply("answer", started.elapsed()));
+            old.retire(Cause::no_reply("answer", &old.address, started.elapsed()));
             Ok(new)
         };
         let probed = tokio::select! {

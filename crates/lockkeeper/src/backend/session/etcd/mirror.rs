@@ -163,7 +163,7 @@ impl KeyMirror {
             }
             // The requests that load the keys have limits of their own.
             if timeout(limit, progress).await.is_err() && !matches!(lock(&self.state).phase, MirrorPhase::Loading(_)) {
-                self.end(StepError::none(Cause::NoReply("watch event", limit)));
+                self.end(StepError::none(Cause::NoReply("watch event".to_owned(), limit)));
             }
         }
     }

@@ -246,7 +246,13 @@ impl ZooKeeperConnection {
                 }
                 // Replies arrive in order, so the member is still working on earlier requests.
                 Err(_) if lock(&self.traffic).last_reply > since => since = lock(&self.traffic).last_reply,
-                Err(_) => break Err(StepError::possible(Cause::NoReply("answer", limit))),
+                Err(_) => {
+                    break Err(StepError::possible(Cause::no_reply(
+                        "answer",
+                        &self.terms.address,
+                        limit,
+                    )));
+                }
             }
         };
         match &result {

@@ -84,7 +84,7 @@ impl ZooKeeperEnsemble {
             }
         };
         let connected = timeout(limit, starting).await;
-        let connected = connected.map_err(|_| StepError::none(Cause::NoReply("session", limit)))?;
+        let connected = connected.map_err(|_| StepError::none(Cause::no_reply("session", address, limit)))?;
         let (client, driver) = connected
             .map_err(|error| self.stream_error(address, &error))?
             .and_then(|started| match resumed {

@@ -146,7 +146,8 @@ impl QueueState {
             None if self.target.spec.has_one_hold() && self.releasing > 0 => self.releasing_since,
             None => self.first_direct.or(self.attempt_sent)?,
         });
-        is_long_silence(settings, silent_for).then(|| StepError::possible(Cause::NoReply("answer", silent_for)))
+        is_long_silence(settings, silent_for)
+            .then(|| StepError::possible(Cause::no_reply("answer", &settings.servers, silent_for)))
     }
 
     // The entry in the server's queue.

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use super::QueueState;
 use crate::base::clock::Moment;
-use crate::engine::{Channel, NO_REPLY_AFTER, Seen, Topic, no_reply};
-use crate::error::{Effect, Error};
+use crate::engine::{Cause, Channel, NO_REPLY_AFTER, Seen, StepError, Topic};
 use crate::service::attempt::Attempt;
 use crate::service::hold::Hold;
 use crate::service::wait_queue::waiter::LocalWaiter;
@@ -150,11 +149,8 @@ impl QueueState {
             if now < until {
                 return Some(DispatcherPause::until(until));
             }
-            let error = Error::Unreachable {
-                doing: "waiting",
-                detail: no_reply("reply to a release", now.since(self.releasing_since)),
-                effect: Effect::None,
-            };
+            let cause = Cause::no_reply("reply to a release", &settings.servers, now.since(self.releasing_since));
+            let error = StepError::none(cause).into_error("waiting", &self.target);
             self.fail_unlimited(&error, self.releasing_since, settings, now);
             return Some(DispatcherPause::until(next_check));
         }

@@ -252,7 +252,7 @@ impl Model {
         if event == Event::Refuse {
             state.refused(&waiter, Busy::until(None), seen, settings, now);
         } else {
-            let error = StepError::possible(Cause::NoReply("answer", Duration::from_millis(1)));
+            let error = StepError::possible(Cause::no_reply("answer", "host", Duration::from_millis(1)));
             state.failed(&waiter.request, error, now, settings, now);
         }
     }

@@ -229,7 +229,7 @@ fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
 #[test]
 fn an_outage_counts_from_the_arrival_of_each_waiter() {
     let mut bench = Bench::new(&MUTEX);
-    let silent = || StepError::possible(Cause::NoReply("answer", Duration::from_secs(2)));
+    let silent = || StepError::possible(Cause::no_reply("answer", "host", Duration::from_secs(2)));
     let old = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
     let fail = |bench: &mut Bench, waiter: &Arc<LocalWaiter>| {
         let (began, settings) = (bench.now(), bench.settings.clone());

@@ -16,6 +16,7 @@ super::on_both_stores!(
     an_unanswered_request_does_not_shorten_a_later_grant,
     #[ignore = "waits for a long time limit"]
     a_silent_server_is_no_busy_lock,
+    an_outage_is_reported_with_the_address_and_the_name,
     a_waiter_that_is_no_longer_polled_leaves_the_queue,
     a_waiting_mutex_respects_the_cooldown_of_a_job,
     a_forced_unlock_needs_the_right_name,
@@ -112,6 +113,14 @@ async fn a_silent_server_is_no_busy_lock(store: Store) {
     relay.hold();
     let result = waiter.await.unwrap();
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+}
+
+async fn an_outage_is_reported_with_the_address_and_the_name(store: Store) {
+    let (_, keeper, relay) = direct_and_relayed(store, "5m").await;
+    relay.hold();
+    let waited = keeper.mutex("a").wait(Duration::from_millis(600)).lock().await;
+    let (message, address) = (waited.unwrap_err().to_string(), relay.address().to_string());
+    assert!(message.contains(&address) && message.contains("\"a\""), "{message}");
 }
 
 async fn a_waiter_that_is_no_longer_polled_leaves_the_queue(store: Store) {

@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use lockkeeper::{Error, Keeper, Layout};
 use lockkeeper_testkit::Matcher;
 
@@ -52,4 +53,20 @@ async fn a_wait_without_time_for_an_answer_is_no_outage() {
         assert_unreachable(&soon(what, call).await.unwrap_err());
     }
     bed.server().thaw();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_outage_is_reported_with_the_address_and_the_name() {
+    let bed = Bed::new(Layout::Redisson);
+    let (keeper, address) = (bed.behind_proxy().await, bed.proxy().address().to_string());
+    bed.server().freeze();
+    let (names, calls): (Vec<_>, Vec<_>) = calls(&keeper, Duration::from_millis(600)).into_iter().unzip();
+    for (what, ended) in names.into_iter().zip(soon("the calls", join_all(calls)).await) {
+        let message = ended.unwrap_err().to_string();
+        assert!(message.contains(&address), "{what}: {message}");
+        assert!(what != "mutex" || message.contains("\"a\""), "{message}");
+    }
+    let connecting = Keeper::connect(&format!("{}?connect-limit=100ms", bed.url())).await;
+    let message = connecting.unwrap_err().to_string();
+    assert!(message.contains(&address), "{message}");
 }
