@@ -10,8 +10,8 @@ pub(crate) const MAX_NAME_BYTES: usize = 512;
 
 const MAX_PREFIX_BYTES: usize = 128;
 
-/// The start of the clock keys, from which fencing tokens come. No object may overwrite one.
-pub(crate) const CLOCK_KEY_START: &str = "lockkeeper_clock:";
+/// The starts of the helper keys that the steps of other names overwrite.
+const RESERVED: [&str; 3] = ["lockkeeper_clock:", "lockkeeper_token:", "lockkeeper_yield:"];
 
 /// What a keeper puts before each name on the server. It is empty by default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -139,8 +139,8 @@ fn check_name(text: &str) -> Result<(), Error> {
 
 /// Checks that an object's key may start with `text`. `what` names the text in an error.
 fn check_key(what: &'static str, text: &str) -> Result<(), Error> {
-    if text.starts_with(CLOCK_KEY_START) {
-        let why = format!("keys that start with {CLOCK_KEY_START} are reserved for fencing tokens");
+    if let Some(start) = RESERVED.iter().find(|start| text.starts_with(*start)) {
+        let why = format!("keys that start with {start} are reserved for Lockkeeper's own records");
         return Err(Error::invalid(what, why));
     }
     if !braces_keep_one_slot(text) {

@@ -153,8 +153,6 @@ pub(crate) struct Renew {
     pub(crate) lease: u64,
     /// The longest TTL ever requested for this hold. A longer TTL comes from a clock step, and is cut to this.
     pub(crate) longest: u64,
-    /// Whether to refresh the TTL of the token record too.
-    pub(crate) refresh_token: bool,
     pub(crate) requests: Arc<InFlightRequests>,
 }
 

@@ -32,10 +32,8 @@ pub(crate) enum Action {
     AwaitLatch { since: u64 },
     /// Deletes a latch whatever its count. Returns 1 if it existed, else 0.
     RemoveLatch,
-    /// Raises the last recorded token to `floor` and returns it, for a hold that several servers granted.
-    ///
-    /// `lease` is in milliseconds. The idempotency key is the owner id.
-    RaiseToken { floor: u64, lease: u64 },
+    /// Adopts and returns the token of a hold that several servers granted. The idempotency key is the owner id.
+    RaiseToken(u64),
     /// An operation on a barrier.
     Barrier(BarrierAction),
     /// Creates a semaphore unless it exists, with an optional TTL in milliseconds. Returns 1 if it did, else 0.
@@ -57,7 +55,7 @@ impl Action {
     pub(crate) const fn is_change(self) -> bool {
         match self {
             Self::Count | Self::AwaitLatch { .. } | Self::CountPermits => false,
-            Self::RaiseToken { .. } => false,
+            Self::RaiseToken(_) => false,
             // A participant's seat already makes its steps idempotent.
             Self::Barrier(action) => matches!(action, BarrierAction::Reset { .. }),
             _ => true,

@@ -54,7 +54,7 @@ impl Keeper {
     /// [`LossReason::KeeperClosed`](crate::LossReason::KeeperClosed). If the server does not reply, this waits for up to ten seconds, even if only a
     /// queue entry is left to remove. Use [`close_within`](Self::close_within) for another limit.
     ///
-    /// On etcd and ZooKeeper, the keeper then ends its session. Cooldowns, latches and the totals of semaphores stay.
+    /// The keeper then removes its process record, or ends its session. Cooldowns, latches and semaphores stay.
     ///
     /// The loss cancels carried work. To let it finish, call [`wait_for_carried`](Self::wait_for_carried) first.
     ///
@@ -97,7 +97,7 @@ impl Keeper {
             let deadline = core.clock_now().plus(limit);
             core.mark_closed();
             let mut closing = ClosingQueue::close_all(core);
-            let session_closed = core.engine.close().map(|closed| {
+            let left = core.leave_server().map(|closed| {
                 let (shared, mut closing) = (Arc::clone(core), closing.clone());
                 // This task outlasts the call. The releases go first, because they may have periods to revoke.
                 task::run_on(core.executor.handle(), async move {
@@ -107,7 +107,7 @@ impl Keeper {
             });
             let closed = async {
                 settled(core, &mut closing).await;
-                OptionFuture::from(session_closed).await
+                OptionFuture::from(left).await
             };
             let timed_out = core.timeout_at(deadline, closed).await.is_none();
             // A name can have several queues, and is freed only if none of them is unconfirmed.

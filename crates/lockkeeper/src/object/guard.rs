@@ -23,7 +23,7 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
         let terms = Lease::fixed(duration).terms(hold.spec().terms.margin)?;
         inner.check()?;
         core.own_record.cover(terms.milliseconds);
-        let renewal = || hold.renew_step(terms.milliseconds, true);
+        let renewal = || hold.renew_step(terms.milliseconds);
         let until = hold.deadline();
         let answer = tokio::select! {
             answer = ask_until(core, Lane::Foreground, &hold.target().name, until, renewal) => answer,

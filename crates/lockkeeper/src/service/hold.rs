@@ -58,8 +58,6 @@ pub(crate) struct Hold {
     pub(super) is_converting: AtomicBool,
     /// The time under which the hold was last put on the renewal schedule.
     pub(super) renewal_due: AtomicMoment,
-    /// When the expiry of the token record was last refreshed.
-    pub(super) token_refreshed: AtomicMoment,
     pub(super) renewals: RenewalRecord,
     pub(super) meters: Arc<Meters>,
     /// Detects a forked child, which inherits the memory, but not the lock.
@@ -82,11 +80,10 @@ impl Hold {
         let is_renewed = spec.terms.lease.is_renewed();
         let is_provisional = is_renewed && grant.trusted < spec.terms.trusted();
         let max_deadline = spec.max_hold.map_or(Moment::MAX, |span| since.plus(span));
-        let (doubtful_from, token_refreshed) = if is_provisional {
-            // After a remote hand-off the token record is short-lived too.
-            (since.plus(grant.trusted / 2), Moment::from_nanos(0))
+        let doubtful_from = if is_provisional {
+            since.plus(grant.trusted / 2)
         } else {
-            (renewal_overdue(spec, since), since)
+            renewal_overdue(spec, since)
         };
         Self {
             serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
@@ -95,7 +92,6 @@ impl Hold {
             is_picked_up: AtomicBool::new(true),
             is_converting: AtomicBool::new(false),
             renewal_due: AtomicMoment::default(),
-            token_refreshed: AtomicMoment::new(token_refreshed),
             renewals: RenewalRecord::default(),
             meters,
             fork: forkguard::new(),
@@ -270,14 +266,13 @@ impl Hold {
     }
 
     /// Builds the step that renews this hold for `lease_ms`, and records that lease as requested.
-    pub(crate) fn renew_step(&self, lease_ms: u64, refresh_token: bool) -> Renew {
+    pub(crate) fn renew_step(&self, lease_ms: u64) -> Renew {
         self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel);
         Renew {
             target: Arc::clone(self.target()),
             owner: self.owner().clone(),
             lease: lease_ms,
             longest: self.longest_lease_ms(),
-            refresh_token,
             requests: Arc::clone(&self.grant.attempt.step.requests),
         }
     }

@@ -58,7 +58,7 @@ pub(crate) struct Core {
     pub(crate) executor: Executor,
     pub(crate) queues: QueueRegistry,
     pub(crate) renewal: Arc<Renewal>,
-    /// The background tasks that are revoking an owner id, leaving a barrier or closing the session.
+    /// The background tasks that are revoking an owner id, leaving a barrier or leaving the server.
     pub(crate) revocations: Arc<TaskCount>,
     /// The heartbeat tasks of barrier participants. They leave their barriers when the keeper closes.
     pub(crate) barrier_waits: Arc<TaskCount>,
@@ -302,9 +302,9 @@ impl Core {
 }
 
 impl Drop for Core {
-    /// Guards and revocations keep the core alive, so no hold relies on the session any more.
+    /// Guards and revocations keep the core alive, so nothing is held any more.
     fn drop(&mut self) {
-        if let Some(closed) = self.engine.close() {
+        if let Some(closed) = self.leave_server() {
             let running = self.revocations.begin();
             self.executor.stop_after(async move {
                 closed.await;

@@ -3,11 +3,11 @@
 //! All of this is best effort. A failed request leaves a holder undescribed, and never fails a call.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::{Notify, oneshot};
 
 use super::{Core, lock};
@@ -43,6 +43,8 @@ const MAX_RECORD_READS: usize = 256;
 pub(crate) struct OwnRecord {
     longest_lease_ms: AtomicU64,
     changed: Notify,
+    /// Whether the server may have the record.
+    exists: AtomicBool,
 }
 
 impl OwnRecord {
@@ -76,6 +78,7 @@ impl Core {
             return;
         }
         let (engine, record) = (Arc::clone(&self.engine), Arc::clone(&self.own_record));
+        record.exists.store(true, Ordering::Release);
         let (closed, limit) = (Arc::clone(&self.closed), self.settings.response_limit);
         let (first_write, written) = oneshot::channel::<()>();
         let mut first_write = Some(first_write);
@@ -95,6 +98,21 @@ impl Core {
         // The keeper's runtime has timers even if the caller's has none.
         let waiting = async move { tokio::time::timeout(NO_REPLY_AFTER, written).await };
         let _ = task::run_on(self.executor.handle(), waiting).await;
+    }
+
+    /// Ends what the server keeps for this keeper, which is its session or its record. Nothing may be held any more.
+    ///
+    /// Returns `None` if there is no such thing. The future must run on the keeper's runtime.
+    pub(crate) fn leave_server(&self) -> Option<BoxFuture<'static, ()>> {
+        let (engine, has_record) = (
+            Arc::clone(&self.engine),
+            self.own_record.exists.swap(false, Ordering::AcqRel),
+        );
+        self.engine.close().or_else(|| {
+            // Expiring the record needs no further permission. A silent server is not worth waiting for.
+            let request = ProcessRequest::Record(Duration::from_millis(1));
+            has_record.then(|| Box::pin(async move { drop(engine.processes(request, NO_REPLY_AFTER).await) }) as _)
+        })
     }
 
     /// Describes the processes of holders by their records.

@@ -20,9 +20,6 @@ const MAX_BATCH_SIZE: usize = 1_000;
 /// How early any hold may be renewed in order to join a batch. A long lease allows more; see [`batch_window`].
 const BATCH_WINDOW: Duration = Duration::from_millis(20);
 
-/// How often a renewal also refreshes the token record, which expires after ten minutes.
-const TOKEN_REFRESH_INTERVAL: Duration = Duration::from_secs(200);
-
 /// The engine's reply to a batch, with one result per hold.
 type BatchAnswer = Result<Answer<Vec<Result<Renewed, StepError>>>, StepError>;
 
@@ -289,13 +286,9 @@ fn batch_window(hold: &Hold) -> Duration {
 fn steps(batch: &[Arc<Hold>], now: Moment) -> Vec<Renew> {
     let step = |hold: &Arc<Hold>| {
         hold.renewals.sending(now);
-        let refresh_token = now.since(hold.token_refreshed.get()) >= TOKEN_REFRESH_INTERVAL;
-        if refresh_token {
-            hold.token_refreshed.set(now);
-        }
         // A renewal never shortens a lease, so 1 ms confirms a fixed lease without changing it.
         let lease_ms = hold.spec().terms.milliseconds;
-        hold.renew_step(if hold.is_renewed() { lease_ms } else { 1 }, refresh_token)
+        hold.renew_step(if hold.is_renewed() { lease_ms } else { 1 })
     };
     batch.iter().map(step).collect()
 }

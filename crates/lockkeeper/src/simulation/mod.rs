@@ -1,4 +1,4 @@
-//! Simulates complete clients on one server, in virtual time, with network faults and crashes.
+//! Simulates complete clients on one server, in virtual time, with network faults, crashes and clock steps.
 //!
 //! The clients run the shipped code for queues, renewal and revocation. The server is the embedded engine, which
 //! specifies every script. Only the [`network`] is simulated, and each run plans its faults in advance.
@@ -74,6 +74,18 @@ fn local_handoffs_survive_every_single_fault() {
     survives_every_single_fault(&scenario);
 }
 
+#[test]
+fn local_handoffs_survive_a_crash_or_partition_before_a_clock_step() {
+    let mut scenario = Scenario::new(&MUTEX);
+    (scenario.has_bursts, scenario.settings.handoff.time) = (true, Duration::from_millis(8));
+    let pairs = (0..24).flat_map(|first| (1..4).map(move |next| (first, first + next)));
+    let plans = |(first, step)| {
+        [Fault::Crash, Fault::Partition, Fault::ClockBack]
+            .map(|fault| Plan::from([(first, fault), (step, Fault::ClockBack)]))
+    };
+    survives(&scenario, pairs.flat_map(plans));
+}
+
 /// The worst case for a deadline: a slow reply to a renewal, followed by a partition.
 fn partitions_after_slow_replies() -> impl Iterator<Item = Plan> {
     let pairs = (0..110).flat_map(|slow| (1..4).map(move |next| (slow, slow + next)));
@@ -118,7 +130,7 @@ fn waiting_for_signals_alone_is_found() {
 
 #[test]
 fn a_server_that_forgets_its_tokens_is_found() {
-    let mut scenario = Scenario::new(&FENCED_MUTEX);
-    scenario.network.repeats_tokens = true;
+    let mut scenario = Scenario::new(&MUTEX);
+    scenario.network.forgets_tokens = true;
     assert!(is_found(&scenario, Violation::TokenFell));
 }

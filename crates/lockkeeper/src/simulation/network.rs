@@ -11,6 +11,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
 use crate::backend::embedded::EmbeddedEngine;
+use crate::backend::recipes::keys::CLOCK_KEY;
 use crate::base::clock::{Clock, Moment};
 use crate::base::name::Name;
 use crate::base::pattern::Pattern;
@@ -36,10 +37,12 @@ pub(super) enum Fault {
     Partition,
     /// The client's process dies.
     Crash,
+    /// The server's clock steps back before the request arrives, by one of [`CLOCK_STEPS`].
+    ClockBack,
 }
 
 impl Fault {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::Lost,
         Self::ReplyLost,
         Self::ReplySlow,
@@ -47,6 +50,7 @@ impl Fault {
         Self::Twice,
         Self::Partition,
         Self::Crash,
+        Self::ClockBack,
     ];
 }
 
@@ -92,8 +96,8 @@ pub(super) struct Network {
     pub(super) counts_from_the_answer: bool,
     /// Refusals omit the holder's remaining time.
     pub(super) omits_time_left: bool,
-    /// The server forgets its tokens.
-    pub(super) repeats_tokens: bool,
+    /// The server takes its tokens from its clock alone.
+    pub(super) forgets_tokens: bool,
 }
 
 /// The state that all connections of a run share.
@@ -194,6 +198,13 @@ impl SimulatedProcess {
         !self.is_dead() && now.as_nanos() >= self.partitioned_until.load(Ordering::SeqCst)
     }
 }
+
+/// Steps that end inside the last block of tokens, before it, and before the whole run.
+pub(super) const CLOCK_STEPS: [Duration; 3] = [
+    Duration::from_micros(1_999),
+    Duration::from_millis(9),
+    Duration::from_secs(4),
+];
 
 /// How long a partition lasts.
 const PARTITION_TIME: Duration = Duration::from_secs(5);
@@ -333,6 +344,10 @@ impl TravellingRequest {
             _ => ONE_WAY_LATENCY,
         })
         .await;
+        if self.fault == Some(Fault::ClockBack) {
+            self.server
+                .step_back(CLOCK_STEPS[self.traffic.sent() % CLOCK_STEPS.len()]);
+        }
         let mut reply = self.run(step.clone());
         match self.fault {
             Some(Fault::ReplyLost | Fault::Late) => return None,
@@ -354,11 +369,10 @@ impl TravellingRequest {
     }
 
     fn distort(&self, acquired: &mut Acquired) {
-        let network = self.traffic.network;
-        match acquired {
-            Acquired::Busy(busy) if network.omits_time_left => (busy.time_left, busy.retry_after) = (None, None),
-            Acquired::Granted { first_token, .. } if network.repeats_tokens => *first_token = 1,
-            _ => {}
+        if let Acquired::Busy(busy) = acquired
+            && self.traffic.network.omits_time_left
+        {
+            (busy.time_left, busy.retry_after) = (None, None);
         }
     }
 
@@ -371,6 +385,9 @@ impl TravellingRequest {
         if has_use_by && !self.traffic.network.runs_late_requests && self.traffic.server_time(self.now()) > self.use_by
         {
             return Err(StepError::none(Cause::Late));
+        }
+        if self.traffic.network.forgets_tokens {
+            self.server.remove_key(CLOCK_KEY);
         }
         self.server.perform_now(detached(step))
     }

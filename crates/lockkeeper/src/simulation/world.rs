@@ -7,7 +7,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::network::{FaultyConnection, Network, Plan, Traffic};
+use super::network::{CLOCK_STEPS, FaultyConnection, Network, Plan, Traffic};
 use crate::backend::embedded::EmbeddedEngine;
 use crate::base::clock::Moment;
 use crate::base::lease::Lease;
@@ -110,7 +110,8 @@ impl Scenario {
         }
         traffic.ends().await;
         if plan.has_crash() {
-            sleep(LEASE * 2).await;
+            // A permit expires by the server's clock.
+            sleep(LEASE * 2 + CLOCK_STEPS[2] * u32::try_from(plan.len()).unwrap()).await;
         }
         if is_held(&server, &name) {
             return Err(Violation::Leaked);

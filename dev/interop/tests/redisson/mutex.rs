@@ -75,13 +75,43 @@ async fn re_entry_counts_agree() {
     let scope = lockkeeper::Scope::new();
     let guard = scope.lock(&mutex).await.unwrap();
     let again = scope.lock(&mutex).await.unwrap();
-    let stored: Vec<(String, u64)> = stage().server.query(cmd("HGETALL").arg("mutex-5")).await;
-    assert_eq!(stored, [(guard.owner().to_owned(), 1)]);
+    let holds: u64 = stage()
+        .server
+        .query(cmd("HGET").arg("mutex-5").arg(guard.owner()))
+        .await;
+    assert_eq!(holds, 1);
     assert_eq!(guard.unlock().await, Ok(Unlocked::StillHeld));
     assert!(!other.ask::<bool>("mutex tryLock mutex-5").await);
     assert_eq!(again.unlock().await, Ok(Unlocked::Freed));
     assert!(other.ask::<bool>("mutex tryLock mutex-5").await);
     other.tell("mutex unlock mutex-5").await;
+}
+
+/// Redisson has no second field in a lock's hash.
+#[tokio::test]
+async fn the_grant_record_does_not_disturb_java() {
+    let (java, keeper) = (stage().thread("mutex-record"), stage().keeper().await);
+    let fields = async || stage().server.query::<u64>(cmd("HLEN").arg("mutex-record")).await;
+    let mutex = keeper.mutex("mutex-record").lease(Lease::fixed(LONG));
+    let guard = mutex.lock().await.unwrap();
+    assert_eq!(fields().await, 2);
+    assert!(java.ask::<bool>("mutex isLocked mutex-record").await);
+    assert_eq!(java.ask::<u64>("mutex getHoldCount mutex-record").await, 0);
+    for kind in ["mutex", "fair"] {
+        assert!(!java.ask::<bool>(format!("{kind} tryLock mutex-record")).await);
+    }
+
+    // A forced unlock removes both fields, and the late release of the former holder leaves Java's hold alone.
+    assert!(java.ask::<bool>("mutex forceUnlock mutex-record").await);
+    assert!(java.ask::<bool>("mutex tryLock mutex-record").await);
+    assert!(guard.unlock().await.is_err());
+    assert_eq!(fields().await, 1);
+    java.tell("mutex unlock mutex-record").await;
+
+    // Redisson's readers enter any hash without a mode. On release, they loop up to each number in it.
+    let _guard = mutex.lock().await.unwrap();
+    assert!(java.ask::<bool>("read tryLock mutex-record").await);
+    java.tell("read unlock mutex-record").await;
 }
 
 #[tokio::test]

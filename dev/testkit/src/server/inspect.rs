@@ -194,14 +194,14 @@ impl RedisServer {
         channels
     }
 
-    /// The keys of database 0, sorted, without the process record that each keeper writes when it connects.
+    /// The keys of database 0, sorted, without the process records and the clock keys, which belong to no name.
     ///
     /// # Panics
     ///
     /// As [`query`](Self::query).
     pub async fn keys(&self) -> Vec<String> {
         let mut keys: Vec<String> = self.query(cmd("KEYS").arg("*")).await;
-        keys.retain(|key| !key.starts_with("lockkeeper_process:"));
+        keys.retain(|key| !key.starts_with("lockkeeper_process:") && !key.starts_with("lockkeeper_clock:"));
         keys.sort();
         keys
     }

@@ -93,7 +93,16 @@ async fn huge_strings_are_truncated_before_they_are_sent() {
     }
     execute(
         &server,
-        &["HSET", "leader", "mode", "election", "term", "1", JAVA, &long],
+        &[
+            "HSET",
+            "leader",
+            "mode",
+            "election",
+            &format!("{JAVA}:token"),
+            "1 1 1",
+            JAVA,
+            &long,
+        ],
     )
     .await;
     let console = Console::start(&server, &[]).await;

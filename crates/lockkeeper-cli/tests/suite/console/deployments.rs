@@ -20,7 +20,8 @@ async fn lock(keeper: &Keeper, name: &str) -> MutexGuard {
 
 /// Reads the owner id directly from a server.
 async fn owner(server: &RedisServer, name: &str) -> String {
-    let owners: Vec<String> = server.query(cmd("HKEYS").arg(name)).await;
+    let mut owners: Vec<String> = server.query(cmd("HKEYS").arg(name)).await;
+    owners.retain(|field| !field.ends_with(":token"));
     let [owner] = &owners[..] else {
         panic!("one holder of {name}: {owners:?}")
     };

@@ -1,8 +1,8 @@
 //! Reads everything that is stored for a name, as `inspect.lua` does. It changes nothing.
 
 use crate::backend::recipes;
-use crate::backend::recipes::store::{Store, Value, token};
-use crate::backend::recipes::stored::{KeyContent, StoredKeys};
+use crate::backend::recipes::store::{Store, Value};
+use crate::backend::recipes::stored::{GrantRecord, KeyContent, StoredKeys, parse_token};
 use crate::base::name::Name;
 use crate::engine::{Holder, Inspection, MUTEX, Target};
 
@@ -17,7 +17,8 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
     let target = Target::new(&MUTEX, name.clone());
     let stored = StoredKeys {
         time_left: store.ttl(target.key()),
-        token: token::last_known(store, &target),
+        grant: store.text(target.token_key()).and_then(|text| GrantRecord::parse(text)),
+        peer_token: store.text(target.peer_token_key()).and_then(|text| parse_token(text)),
         server_time: store.now.server_time,
         number_kind: recipes::kind_on_record(store, &target),
         permits: recipes::leased_permits(store, &target),

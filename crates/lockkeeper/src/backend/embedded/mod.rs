@@ -39,7 +39,7 @@ pub(crate) struct EmbeddedEngine {
     clock: Arc<dyn Clock>,
     /// The clock's reading at creation. `epoch` is the server time then, in microseconds since 1970.
     origin: Moment,
-    epoch: u64,
+    epoch: AtomicU64,
     state: Mutex<EmbeddedState>,
     timeline: Timeline,
     signals: Arc<SignalTable>,
@@ -72,7 +72,7 @@ impl EmbeddedEngine {
         Self {
             clock,
             origin,
-            epoch,
+            epoch: AtomicU64::new(epoch),
             state: Mutex::new(EmbeddedState {
                 keyspace: Keyspace::default(),
                 reached: origin,
@@ -163,7 +163,7 @@ impl EmbeddedEngine {
 
     fn server_time(&self, at: Moment) -> u64 {
         let elapsed = u64::try_from(at.since(self.origin).as_micros()).unwrap_or(u64::MAX);
-        self.epoch.saturating_add(elapsed)
+        self.epoch.load(Ordering::Relaxed).saturating_add(elapsed)
     }
 }
 

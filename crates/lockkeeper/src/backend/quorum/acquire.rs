@@ -155,7 +155,7 @@ pub(super) async fn acquire_on_node(
     Ok(answer.reply)
 }
 
-/// Raises the token records of a majority to the tokens of the hold. Returns one token per name.
+/// Makes a majority adopt the tokens of the hold. Returns one token per name.
 async fn write_back_tokens(
     call: &QuorumCall,
     step: &Acquire,
@@ -171,8 +171,7 @@ async fn write_back_tokens(
     // A repeated request keeps the tokens of its first grant.
     let tokens = state.tokens.get().cloned();
     let tokens = tokens.unwrap_or_else(|| (0..parts.len()).map(highest).collect());
-    let lease = step.lease;
-    let raise = |(part, &floor)| Operation::new(part, Action::RaiseToken { floor, lease }, &step.owner);
+    let raise = |(part, &token)| Operation::new(part, Action::RaiseToken(token), &step.owner);
 
     let mut broadcast = Broadcast::new();
     let mut tally = NodeTally::new(&call.quorum);

@@ -2,7 +2,6 @@
 
 use redis::{Cmd, Value};
 
-use crate::backend::recipes::keys::record_ttl;
 use crate::backend::recipes::script::{Script, ScriptArg, ScriptCall};
 use crate::engine::{Acquire, Action, Layout, ObjectSpec, Operation, Outcome, Release, Renew, StepError, Target};
 
@@ -89,13 +88,9 @@ pub(super) fn grant_call(
     keys: &[&str],
     argument: &dyn ScriptArg,
 ) -> ScriptCall {
-    let (target, ttl, block) = (&step.target, record_ttl(step.lease), step.block.max(1));
-    let common = [target.key(), target.token_key(), target.peer_token_key()];
-    script.call_joined(
-        &common,
-        keys,
-        &[&step.owner, &(step.ttl(), ttl, block), &window, argument],
-    )
+    let (target, block) = (&step.target, step.block.max(1));
+    let common = [target.key(), target.clock_key(), target.peer_token_key()];
+    script.call_joined(&common, keys, &[&step.owner, &(step.ttl(), block), &window, argument])
 }
 
 /// Calls a script that uses `number.lua`. Its own `keys` follow the counter, the leased permits and the kind record.
@@ -122,12 +117,11 @@ pub(super) fn renewal_call(
     script.call(keys, &[&window, &lease, &longest.max(lease), arguments, &owners])
 }
 
-/// Renews locks and their token records. The parts whose record is refreshed must come first in the batch.
+/// Renews locks, and the keys of their grant records.
 pub(super) fn renew_locks_call(script: &'static Script, batch: &[RenewalPart<'_>], window: Window) -> ScriptCall {
     let spec = batch[0].target.spec;
     let mode = (spec.layout == Layout::Redisson).then(|| spec.mode());
     let mut keys: Vec<_> = batch.iter().map(|part| part.target.key()).collect();
-    let refreshed = batch.iter().filter(|part| part.entry.refresh_token);
-    keys.extend(refreshed.map(|part| part.target.token_key()));
-    renewal_call(script, batch, window, &keys, &(record_ttl(batch[0].entry.lease), mode))
+    keys.extend(batch.iter().filter_map(|part| part.target.grant_key()));
+    renewal_call(script, batch, window, &keys, &mode)
 }

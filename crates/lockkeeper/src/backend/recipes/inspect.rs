@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::{barrier, election, rwlock};
 use crate::backend::recipes::stored::{
-    BARRIER_MODE, ELECTION_MODE, KeyContent, LeasedPermits, READ_MODE, StoredKeys, UNLOCK_LATCH, WRITE_MODE,
-    is_cooldown_marker, is_data, is_unlock_latch, parse_counter,
+    BARRIER_MODE, ELECTION_MODE, GrantRecord, KeyContent, LeasedPermits, READ_MODE, StoredKeys, UNLOCK_LATCH,
+    WRITE_MODE, grant_field, is_cooldown_marker, is_data, is_unlock_latch, parse_counter,
 };
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
@@ -14,11 +14,10 @@ use crate::base::owner::{has_owner_shape, may_be_plain, process_of};
 use crate::base::token::Token;
 use crate::engine::{Holder, Inspection, Layout, all_specs};
 
-/// A token that is further ahead of the server time does not date its grant.
-const MAX_AGE_ERROR_MICROS: u64 = 1_000_000;
-
-pub(crate) fn inspect(name: &Name, stored: StoredKeys) -> Inspection {
-    let (token, grant_age) = (stored.token.map(Token::new), grant_age(&stored));
+pub(crate) fn inspect(name: &Name, mut stored: StoredKeys) -> Inspection {
+    let grant = take_grant(&mut stored.content).or(stored.grant);
+    let token = grant.map(GrantRecord::last).max(stored.peer_token).map(Token::new);
+    let age = grant.and_then(|grant| stored.server_time.checked_sub(grant.since));
     let mut found = match &stored.content {
         KeyContent::Nothing => waited_for(stored),
         KeyContent::Other(kind) => ObjectKind::Other(kind).into(),
@@ -31,7 +30,7 @@ pub(crate) fn inspect(name: &Name, stored: StoredKeys) -> Inspection {
             let found = match fields.get("mode").map(String::as_str) {
                 None => holders(fields, stored.time_left).map(|holders| lock(Layout::Redisson, holders, stored)),
                 Some(READ_MODE | WRITE_MODE) => rwlock::inspect(fields, &stored),
-                Some(ELECTION_MODE) => election::inspect(fields, &stored),
+                Some(ELECTION_MODE) => election::inspect(fields, &stored, grant),
                 Some(BARRIER_MODE) => barrier::inspect(fields, &stored),
                 // Another program may have such a field too.
                 Some(_) => None,
@@ -39,11 +38,11 @@ pub(crate) fn inspect(name: &Name, stored: StoredKeys) -> Inspection {
             found.unwrap_or_else(|| ObjectKind::Other("hash").into())
         }
     };
-    // Only Lockkeeper's exclusive grants take their token from the clock. Other holders leave an older one.
+    // Only Lockkeeper's exclusive grants have a record. Beside another holder, it is left from an earlier one.
     let is_shared = matches!(found.kind, Some(ObjectKind::RwLock | ObjectKind::Semaphore));
     for holder in &mut found.holders {
         if (holder.writes || !is_shared) && process_of(&holder.owner).is_some() {
-            holder.held_for = grant_age;
+            holder.held_for = age.map(Duration::from_micros);
         }
     }
     Inspection {
@@ -66,12 +65,14 @@ pub(crate) fn may_be_data(found: &Inspection) -> bool {
     }
 }
 
-/// The time since the last token was granted. A token is the server time of its grant, or slightly more.
-fn grant_age(stored: &StoredKeys) -> Option<Duration> {
-    let token = stored
-        .token
-        .filter(|token| *token <= stored.server_time + MAX_AGE_ERROR_MICROS)?;
-    Some(Duration::from_micros(stored.server_time.saturating_sub(token)))
+/// Removes the grant record from the fields of a hash, and returns it.
+fn take_grant(content: &mut KeyContent) -> Option<GrantRecord> {
+    let KeyContent::Fields(fields) = content else {
+        return None;
+    };
+    let mut candidates = fields.keys().map(|owner| grant_field(owner));
+    let field = candidates.find(|field| fields.contains_key(field))?;
+    GrantRecord::parse(&fields.remove(&field)?)
 }
 
 /// Inspects a name whose key does not exist. It may still have waiters.
@@ -90,7 +91,7 @@ fn waited_for(stored: StoredKeys) -> Inspection {
 
 /// The holders in a hash, with their hold counts; `None` if the hash is not a lock.
 fn holders(fields: &BTreeMap<String, String>, time_left: Option<u64>) -> Option<Vec<Holder>> {
-    if time_left.is_none() && is_data(fields.values().map(String::as_str)) {
+    if time_left.is_none() && is_data(fields) {
         return None;
     }
     let holder = |(owner, holds): (&String, &String)| {

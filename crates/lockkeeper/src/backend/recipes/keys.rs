@@ -15,18 +15,16 @@ const HELPER_PREFIXES: [&str; 3] = [
     "redisson_unlock_latch:",
 ];
 
-/// How long a token record outlives the lease, in milliseconds. This covers a server clock that steps back.
-pub(crate) const RECORD_EXTRA_TTL: u64 = 10 * 60 * 1000;
-
-/// The TTL of the token record for a lease, in milliseconds.
-pub(crate) fn record_ttl(lease: u64) -> u64 {
-    lease.saturating_add(RECORD_EXTRA_TTL)
-}
+/// The start of the clock key wherever one script may use keys of different slots. The keeper's prefix follows.
+///
+/// Elsewhere, the connection replaces the hash tag by one in the slot of the name.
+pub(crate) const CLOCK_KEY: &str = "lockkeeper_clock:{aaaa}:";
 
 /// The keys that each step of a mutex needs. They are formatted once for each target.
 struct ObjectKeys {
     channel: String,
-    token: String,
+    clock: String,
+    grant: String,
     peer_token: String,
     queue: String,
     fair_queue: String,
@@ -37,7 +35,8 @@ impl ObjectKeys {
     fn new(spec: &ObjectSpec, name: &Name) -> Self {
         Self {
             channel: channel(spec, name),
-            token: name.prefixed("lockkeeper_token"),
+            clock: [CLOCK_KEY, name.prefix()].concat(),
+            grant: name.prefixed("lockkeeper_token"),
             peer_token: name.prefixed("redisson_lock_token"),
             queue: name.prefixed("lockkeeper_queue"),
             fair_queue: name.prefixed("redisson_lock_queue"),
@@ -86,9 +85,21 @@ impl Target {
         &self.keys().channel
     }
 
-    /// Our record of the last token and of the current owner's block.
+    /// The clock key, from which the tokens of all names with this prefix come.
+    pub(in crate::backend) fn clock_key(&self) -> &str {
+        &self.keys().clock
+    }
+
+    /// The key of the grant record of a plain mutex or a writer.
     pub(in crate::backend) fn token_key(&self) -> &str {
-        &self.keys().token
+        &self.keys().grant
+    }
+
+    /// The key of the holder's grant record, if the lock's own key has no room for it.
+    ///
+    /// A plain mutex is a string, and Redisson counts the fields of a read-write lock.
+    pub(in crate::backend) fn grant_key(&self) -> Option<&str> {
+        (self.spec.layout == Layout::Plain || self.spec.kind == ObjectKind::RwLock).then(|| self.token_key())
     }
 
     /// Redisson's token key: a floor for our tokens, raised if it exists. Only the fenced mutex creates it.

@@ -1,24 +1,23 @@
 -- renew: renews a batch of mutexes, write locks or leaderships. It never acquires a lost lock again.
 --
 -- KEYS[1..n]      the locks
--- KEYS[n+1..n+m]  the token records of the first m locks, which are refreshed too
+-- KEYS[n+1..2n]   their grant records, only for write locks
 --
 -- ARGV[1]         use-by: the server time in microseconds after which this request has no effect
 -- ARGV[2]         response limit in microseconds: a use-by more than twice this far ahead is refused
 -- ARGV[3]         lease in milliseconds: the new TTL; a longer one is kept
 -- ARGV[4]         the longest lease ever requested for these holds: a longer TTL is cut to it
--- ARGV[5]         TTL of the token records in milliseconds; a longer one is kept
--- ARGV[6]         the `mode` field of these locks, empty for a mutex. A lock with another mode is lost, because
+-- ARGV[5]         the `mode` field of these locks, empty for a mutex. A lock with another mode is lost, because
 --                 Redisson's readers and writers can enter the hash of a mutex
--- ARGV[7..n+6]    the owner ids
+-- ARGV[6..n+5]    the owner ids
 --
 -- Reply           {0, server time, i, j, ..}  renewed, except for the lost holds i, j, ..
 --                 {2, server time}            the use-by has passed or is too far ahead
 --
--- Cost            3 commands per lock (4 if the longest lease differs from this one) and 2 per refreshed record, each
+-- Cost            3 commands per lock (4 if the longest lease differs from this one) and 2 per grant record, each
 --                 O(1). Only PEXPIRE and PEXPIREAT write, so it works when the server is out of memory.
-local mode = ARGV[6]
-return renew_locks(7, function(key, owner)
+local mode = ARGV[5]
+return renew_locks(6, function(key, owner)
   -- Another client may have written a mode of any size, so its length is checked first.
   local length = pcall('HSTRLEN', key, 'mode')
   local has_field = length == #mode and call('HEXISTS', key, owner) == 1

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use redis::{Arg, Cmd};
+use redis::Cmd;
 
 use crate::backend::recipes::calls::{RenewalPart, Window};
 use crate::backend::recipes::calls_of;
-use crate::backend::recipes::script::Script;
+use crate::backend::recipes::script::{Script, keys_of};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Action, BarrierAction, Cooldown, ForceRelease, InFlightRequests, Inspect, Layout, MULTI_MUTEX, ObjectSpec,
+    Acquire, Action, BarrierAction, Cooldown, ForceRelease, InFlightRequests, Inspect, MULTI_MUTEX, ObjectSpec,
     Operation, Release, Renew, SEMAPHORE, Step, Target, Waiting,
 };
 
@@ -56,9 +56,7 @@ pub(crate) fn owner(spec: &ObjectSpec) -> Owner {
 /// One sample of each operation of an object, ordered so that the later ones find state to work on.
 pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
     match spec.kind {
-        ObjectKind::Mutex | ObjectKind::JobLock if spec.layout == Layout::Redisson => {
-            vec![Action::RaiseToken { floor: 7, lease: 5_000 }]
-        }
+        ObjectKind::Mutex | ObjectKind::JobLock => vec![Action::RaiseToken(7)],
         ObjectKind::Latch => vec![
             Action::SetCount(3),
             Action::Count,
@@ -122,7 +120,6 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
                 owner: owner.clone(),
                 lease: LEASE,
                 longest: LEASE,
-                refresh_token: false,
                 requests: Arc::new(InFlightRequests::new()),
             }]));
         }
@@ -186,22 +183,7 @@ pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
 /// All keys that the scripts of an object are sent.
 pub(crate) fn keys(target: &Arc<Target>) -> Vec<String> {
     let steps = steps(target, &owner(target.spec));
-    let keys = steps
-        .iter()
-        .filter_map(call_of)
-        .flat_map(|(_, command)| keys_of(&command));
-    keys.collect()
-}
-
-/// The keys in a call of a script.
-pub(crate) fn keys_of(command: &Cmd) -> Vec<String> {
-    let words: Vec<String> = command
-        .args_iter()
-        .map(|word| match word {
-            Arg::Simple(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-            _ => panic!("a word of another kind"),
-        })
-        .collect();
-    let count: usize = words[2].parse().unwrap();
-    words[3..3 + count].to_vec()
+    let calls: Vec<_> = steps.iter().filter_map(call_of).collect();
+    let keys = calls.iter().flat_map(|(_, command)| keys_of(command));
+    keys.map(str::to_owned).collect()
 }

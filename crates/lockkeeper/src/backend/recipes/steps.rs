@@ -56,8 +56,6 @@ pub(crate) fn renew_lock(store: &mut Store<'_>, target: &Target, entry: &Renew) 
         return Renewed::Gone;
     }
     store.clamp_ttl(target.key(), entry.lease, entry.longest);
-    if entry.refresh_token {
-        token::refresh(store, target, entry.lease);
-    }
+    token::extend_record(store, target, entry.lease);
     Renewed::Held
 }

@@ -1,6 +1,7 @@
 //! The values that the objects store, and the rules that recognise them.
 
 use std::collections::{BTreeMap, HashMap};
+use std::fmt;
 
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
@@ -48,10 +49,60 @@ pub(crate) fn is_unlock_latch(name: &str, text: &str) -> bool {
     matches!(text, "0" | "1") && rest.is_some_and(|rest| rest.starts_with(':'))
 }
 
-/// Whether a hash without expiry is application data. A mutex has exactly one field, with a hold count.
-pub(crate) fn is_data<'a>(mut values: impl Iterator<Item = &'a str>) -> bool {
-    let is_count = |text: &str| !text.starts_with('0') && is_digits(text);
-    !values.next().is_some_and(is_count) || values.next().is_some()
+/// Follows the owner id in the name of the field that has its grant record.
+pub(crate) const GRANT_SUFFIX: &str = ":token";
+
+/// The field of a lock's hash that has the grant record of this owner.
+pub(crate) fn grant_field(owner: &str) -> String {
+    [owner, GRANT_SUFFIX].concat()
+}
+
+/// The tokens of a hold and its start, stored as "first size since" for as long as the hold lasts.
+///
+/// The text is never a number, because Redisson's read-write lock would loop up to that if it entered the hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct GrantRecord {
+    pub(crate) first: u64,
+    pub(crate) size: u32,
+    /// The server time of the grant in microseconds.
+    pub(crate) since: u64,
+}
+
+impl GrantRecord {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let [first, size, since] = *text.split(' ').map(parse_token).collect::<Option<Vec<_>>>()? else {
+            return None;
+        };
+        let size = size.try_into().ok().filter(|size| *size > 0)?;
+        Some(Self { first, size, since }).filter(|record| record.last() < NUMBER_LIMIT)
+    }
+
+    /// The last token of the block.
+    pub(crate) fn last(self) -> u64 {
+        self.first + u64::from(self.size) - 1
+    }
+}
+
+impl fmt::Display for GrantRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.first, self.size, self.since)
+    }
+}
+
+pub(crate) fn parse_token(text: &str) -> Option<u64> {
+    let is_valid = |token: &u64| is_digits(text) && *token < NUMBER_LIMIT;
+    text.parse().ok().filter(is_valid)
+}
+
+/// Whether a hash without expiry is application data. A mutex has one owner id with a hold count, and at most its grant
+/// record besides.
+pub(crate) fn is_data(fields: &BTreeMap<String, String>) -> bool {
+    // The owner id sorts before the field of its record.
+    let is_lock = |(owner, holds): (&String, &String)| {
+        let own_fields = 1 + usize::from(fields.contains_key(&grant_field(owner)));
+        !holds.starts_with('0') && is_digits(holds) && fields.len() == own_fields
+    };
+    !fields.first_key_value().is_some_and(is_lock)
 }
 
 /// Whether a string looks like the counter of a semaphore or latch.
@@ -130,8 +181,10 @@ pub(crate) struct StoredKeys {
     pub(crate) content: KeyContent,
     /// The key's time to live in milliseconds.
     pub(crate) time_left: Option<u64>,
-    /// The last token on record.
-    pub(crate) token: Option<u64>,
+    /// The grant record that has a key of its own.
+    pub(crate) grant: Option<GrantRecord>,
+    /// Redisson's token.
+    pub(crate) peer_token: Option<u64>,
     /// When the keys were read, in microseconds.
     pub(crate) server_time: u64,
     /// The kind that Lockkeeper recorded for an integer key.

@@ -2,7 +2,7 @@
 -- inspect: reads everything that is stored for a name, whatever kind of object it is. It changes nothing.
 --
 -- KEYS[1]   the name
--- KEYS[2]   our token record: "token", or "last first size"
+-- KEYS[2]   the grant record: "first size since", unless it is in the hash
 -- KEYS[3]   Redisson's token
 -- KEYS[4]   the fair queue: a list of owner ids, head first
 -- KEYS[5]   the timeouts of the fair waiters, in milliseconds of server time
@@ -15,7 +15,7 @@
 --
 -- ARGV[1]   maximum number of hash fields, waiters and permits to list
 --
--- Reply     {0, server time, type, PTTL, token record or '', Redisson's token or '', content, fair queue, writers, read
+-- Reply     {0, server time, type, PTTL, grant record or '', Redisson's token or '', content, fair queue, writers, read
 --           holds, kind record or '', held, expired, permits, participants, queue}
 --           content: the start of a string; the fields and values of a hash that is small enough for a lock; else ''
 --           fair queue: pairs of a waiter and its timeout or ''

@@ -8,7 +8,7 @@ use super::connection::Connection;
 use super::reply::{Status, any_text, text, time_left};
 use super::steps::run;
 use crate::backend::recipes::script::{Script, ScriptCall};
-use crate::backend::recipes::stored::{KeyContent, LeasedPermits, NEVER, NUMBER_LIMIT, StoredKeys};
+use crate::backend::recipes::stored::{GrantRecord, KeyContent, LeasedPermits, NEVER, StoredKeys, parse_token};
 use crate::backend::recipes::{self};
 use crate::base::name::Name;
 use crate::engine::{Answer, Holder, MUTEX, QueueEntry, Reply, StepError, Target};
@@ -76,7 +76,8 @@ fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     let (held, ended) = (*held, *ended);
     Some(StoredKeys {
         time_left: time_left(left),
-        token: last_token(record).max(last_token(peer)),
+        grant: text(record).and_then(GrantRecord::parse),
+        peer_token: text(peer).and_then(parse_token),
         server_time,
         number_kind: Some(any_text(number_kind)).filter(|kind| !kind.is_empty()),
         permits: (held >= 0).then_some(LeasedPermits { held, ended, holders }),
@@ -145,15 +146,4 @@ fn hex(id: &Value) -> String {
         Value::BulkString(id) => id.iter().map(|byte| format!("{byte:02x}")).collect(),
         other => any_text(other),
     }
-}
-
-/// Parses the last token of our record or of Redisson's key; `None` if it is missing or invalid.
-fn last_token(value: &Value) -> Option<u64> {
-    let number = text(value)?.split(' ').next()?;
-    let is_plain = number.bytes().all(|byte| byte.is_ascii_digit());
-    is_plain
-        .then_some(number)?
-        .parse()
-        .ok()
-        .filter(|token| *token < NUMBER_LIMIT)
 }

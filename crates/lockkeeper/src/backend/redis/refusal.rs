@@ -40,7 +40,7 @@ const CODES: [(&str, Refusal); 21] = [
 ];
 
 /// Phrases that identify errors without a code of their own.
-const PHRASES: [(&str, Refusal); 10] = [
+const PHRASES: [(&str, Refusal); 14] = [
     ("max number of clients reached", Refusal::TooManyClients),
     (
         "max number of clients + cluster connections reached",
@@ -55,6 +55,11 @@ const PHRASES: [(&str, Refusal); 10] = [
     ("unsupported command", Refusal::Unsupported),
     ("Unknown Redis command called from", Refusal::Unsupported),
     ("command is not allowed from script", Refusal::Unsupported),
+    // Proxies that check slots use words of their own.
+    ("same slot", Refusal::CrossSlot),
+    ("same hash slot", Refusal::CrossSlot),
+    ("same shard", Refusal::CrossSlot),
+    ("same node", Refusal::CrossSlot),
 ];
 
 /// Returns the class of an error, and whether the server may have written something before it.

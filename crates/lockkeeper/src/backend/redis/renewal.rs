@@ -75,14 +75,14 @@ fn batch_key<'a>(part: &RenewalPart<'a>, sharding: Sharding) -> impl Ord + use<'
     (sharding.group_of(part.target), script.name(), spec.mode(), leases)
 }
 
-/// Splits the entries into batches. In each, the parts whose token record is refreshed come first.
+/// Splits the entries into batches.
 pub(super) fn batches(entries: &[Renew], sharding: Sharding) -> Vec<Vec<RenewalPart<'_>>> {
     let mut parts: Vec<RenewalPart<'_>> = Vec::with_capacity(entries.len());
     for (index, entry) in entries.iter().enumerate() {
         let part = |target| RenewalPart { index, entry, target };
         parts.extend(entry.target.parts().iter().map(part));
     }
-    parts.sort_by_cached_key(|part| (batch_key(part, sharding), !part.entry.refresh_token));
+    parts.sort_by_cached_key(|part| batch_key(part, sharding));
     parts
         .chunk_by(|one, next| batch_key(one, sharding) == batch_key(next, sharding))
         .flat_map(|alike| alike.chunks(MAX_BATCH_LEN))

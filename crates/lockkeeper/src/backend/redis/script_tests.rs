@@ -16,7 +16,7 @@ use crate::backend::redis::loading::all;
 use crate::backend::redis::renewal::batches;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::{InFlightRequests, MULTI_MUTEX, ObjectSpec, READER, Renew, SEMAPHORE, Step, Target, all_specs};
+use crate::engine::{InFlightRequests, MULTI_MUTEX, ObjectSpec, Renew, Step, Target, all_specs};
 
 /// What the header of a script declares for `KEYS` or `ARGV`: numbers, and where a range begins.
 #[derive(Debug, Default, PartialEq)]
@@ -63,14 +63,13 @@ fn used(script: &Script, table: &str) -> BTreeSet<usize> {
         .collect()
 }
 
-fn holds(entries: usize, kind: &'static ObjectSpec, refresh: usize) -> Vec<Renew> {
+fn holds(entries: usize, kind: &'static ObjectSpec) -> Vec<Renew> {
     (0..entries)
-        .map(|number| Renew {
+        .map(|_| Renew {
             target: target(kind),
             owner: Owner::from_text("uuid:1"),
             lease: 1000,
             longest: 1000,
-            refresh_token: number < refresh,
             requests: Arc::new(InFlightRequests::new()),
         })
         .collect()
@@ -102,15 +101,16 @@ fn calls() -> Vec<SampleCall> {
             if let Some(kind) = BatchKind::of(&step) {
                 let (script, command) = kind.call(&[&step; 3], samples::WINDOW);
                 let keys = match script.name() {
-                    "plain_mutex/release_batch" => 9,
+                    "mutex/acquire_batch" => 10,
                     "mutex/release_batch" => 15,
+                    "plain_mutex/acquire_batch" => 13,
                     _ => 12,
                 };
                 calls.push((script, command, Some((keys, 3))));
             }
-            // The multi mutex sends five or three keys for each of the three names.
+            // The multi mutex sends four or three keys for each of the three names, and the clock key.
             let beyond = match &step {
-                Step::Acquire(_) if several => Some((15, 0)),
+                Step::Acquire(_) if several => Some((13, 0)),
                 Step::Release(_) if several => Some((9, 0)),
                 Step::Renew(_) => continue,
                 _ => None,
@@ -121,14 +121,9 @@ fn calls() -> Vec<SampleCall> {
             calls.push((script, command, beyond));
         }
         if spec.kind.has_holders() && !several {
-            let (script, command) =
-                calls_of(spec).renew(&batches(&holds(3, spec, 2), Sharding::None)[0], samples::WINDOW);
-            let beside = match spec {
-                // Each read hold has a key of its own, and none has a token.
-                spec if spec == &READER => 3,
-                spec if spec == &SEMAPHORE => 0,
-                _ => 2,
-            };
+            let (script, command) = calls_of(spec).renew(&batches(&holds(3, spec), Sharding::None)[0], samples::WINDOW);
+            // Each read hold has a key of its own, and so have some grant records.
+            let beside = 3 * usize::from(target.grant_key().is_some());
             calls.push((script, command, Some((3 + beside, 3))));
         }
     }

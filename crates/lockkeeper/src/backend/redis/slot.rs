@@ -1,5 +1,7 @@
 //! Maps keys and steps to the 16384 slots of a cluster.
 
+use std::sync::LazyLock;
+
 use crc::{CRC_16_XMODEM, Crc};
 
 use crate::engine::{ForceRelease, Inspect, Step, Target};
@@ -16,6 +18,26 @@ pub(super) fn slot_of(key: &str) -> u16 {
         .map(|(tag, _)| tag)
         .filter(|tag| !tag.is_empty());
     CHECKSUM.checksum(tag.unwrap_or(key).as_bytes()) % SLOTS
+}
+
+/// For each slot, the first word of four lower-case letters that hashes to it, in alphabetical order.
+static SLOT_TAGS: LazyLock<Vec<[u8; 4]>> = LazyLock::new(|| {
+    let mut tags = vec![[0; 4]; SLOTS.into()];
+    // The words that start with these letters reach all slots.
+    for first in (b'a'..=b'e').rev() {
+        for rest in (0..26_u16.pow(3)).rev() {
+            let letter = |place: u16| b'a' + (rest / place % 26) as u8;
+            let tag = [first, letter(26 * 26), letter(26), letter(1)];
+            tags[usize::from(CHECKSUM.checksum(&tag) % SLOTS)] = tag;
+        }
+    }
+    tags
+});
+
+/// The clock key of a prefix in the slot of `key`.
+pub(super) fn clock_key_beside(key: &str, prefix: &str) -> String {
+    let tag = String::from_utf8_lossy(&SLOT_TAGS[usize::from(slot_of(key))]);
+    format!("lockkeeper_clock:{{{tag}}}:{prefix}")
 }
 
 /// The slot of a step, or `None` if its names are in different slots.
@@ -42,7 +64,19 @@ fn common_slot(mut slots: impl Iterator<Item = Option<u16>>) -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
-    use super::slot_of;
+    use super::*;
+    use crate::backend::recipes::keys::CLOCK_KEY;
+
+    #[test]
+    fn each_slot_has_its_own_clock_key() {
+        for (slot, tag) in SLOT_TAGS.iter().enumerate() {
+            assert!(tag.iter().all(u8::is_ascii_lowercase));
+            let clock_key = clock_key_beside(str::from_utf8(tag).unwrap(), "{shop}:");
+            assert_eq!(usize::from(slot_of(&clock_key)), slot);
+        }
+        // A server that checks slots accepts the common key for the names of one slot, so it must be their own.
+        assert_eq!(clock_key_beside(CLOCK_KEY, ""), CLOCK_KEY);
+    }
 
     #[test]
     fn slots_are_those_of_the_server() {

@@ -186,7 +186,7 @@ async fn nothing_left(server: &RedisServer) {
     };
     wait_until("an empty server", SOON, async || {
         let mut keys = ours().await;
-        keys.retain(|key| !key.starts_with("lockkeeper_token:") && !key.starts_with("lockkeeper_yield:"));
+        keys.retain(|key| !key.starts_with("lockkeeper_yield:"));
         // A killed fair waiter may leave a wake-up record.
         keys.retain(|key| !key.contains(":woken:"));
         let left = (keys, server.pubsub_channels().await);

@@ -68,6 +68,20 @@ impl EmbeddedEngine {
         work(&mut state, now)
     }
 
+    /// Sets the server's clock back. Keys still expire when they would have.
+    pub(crate) fn step_back(&self, span: Duration) {
+        let span = u64::try_from(span.as_micros()).unwrap();
+        self.epoch.fetch_sub(span, Ordering::Relaxed);
+    }
+
+    /// The members of a sorted set with their scores.
+    pub(crate) fn scores(&self, key: &str) -> Option<BTreeMap<String, i64>> {
+        self.with_state(|state, now| match &state.keyspace.get(key, now)?.value {
+            Value::Scores(scores) => Some(scores.clone()),
+            _ => None,
+        })
+    }
+
     /// Brings every expiry forward by `span`.
     pub(crate) fn lapse(&self, span: Duration) {
         self.with_state(|state, now| state.keyspace.lapse(span, now));

@@ -83,7 +83,6 @@ impl Stage {
             owner: owner.clone(),
             lease,
             longest,
-            refresh_token: true,
             requests: Arc::new(InFlightRequests::new()),
         };
         self.reply(step).unwrap()

@@ -108,7 +108,6 @@ pub(super) fn renewal(target: &Arc<Target>, owner: &Owner, lease: u64, longest: 
         owner: owner.clone(),
         lease,
         longest,
-        refresh_token: false,
         requests: Arc::new(InFlightRequests::new()),
     }
 }
@@ -218,35 +217,59 @@ fn both_layouts_of_a_name_share_its_tokens() {
 }
 
 #[test]
-fn the_record_outlives_the_lease_by_ten_minutes() {
+fn a_grant_record_lasts_as_long_as_its_hold() {
     let stage = Stage::new();
-    let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
+    let (target, owner) = (target(Layout::Plain, "a"), stage.owner());
     stage.granted(&target, &owner, 5000, 1);
     let life = |stage: &Stage| stage.engine.ttls()[target.token_key()];
-    assert_eq!(life(&stage), Some(605_000));
+    assert_eq!(life(&stage), Some(5_000));
     stage.pass(1000);
-    let quiet = renewal(&target, &owner, 5000, 5000);
-    stage.renew(vec![quiet.clone()]);
-    assert_eq!(life(&stage), Some(604_000));
-    stage.renew(vec![Renew {
-        refresh_token: true,
-        ..quiet
-    }]);
-    assert_eq!(life(&stage), Some(605_000));
+    stage.renew(vec![renewal(&target, &owner, 5000, 5000)]);
+    assert_eq!(life(&stage), Some(5_000));
     stage.granted(&target, &owner, 7000, 1);
-    assert_eq!(life(&stage), Some(607_000), "a repeat refreshes it too");
+    assert_eq!(life(&stage), Some(7_000), "a repeat extends it too");
+    stage.release(&target, &owner).unwrap();
+    assert!(stage.engine.ttls().keys().eq([target.clock_key()]));
 }
 
 #[test]
 fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
     let stage = Stage::new();
-    let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
+    let (target, owner) = (target(Layout::Plain, "a"), stage.owner());
     let (first, _) = stage.granted(&target, &owner, 5000, 1);
     stage.engine.remove_key(target.token_key());
-    stage.pass(1);
     let (again, _) = stage.granted(&target, &owner, 5000, 1);
-    assert_eq!(again, first + 1000);
-    assert_eq!(stage.granted(&target, &owner, 5000, 1).0, again);
+    stage.release(&target, &owner).unwrap();
+    assert!(first < again && again < stage.granted(&target, &stage.owner(), 5000, 1).0);
+}
+
+/// The holder has crashed, so no step has followed its grant.
+#[test]
+fn tokens_rise_when_the_clock_steps_back_into_an_old_block() {
+    let stage = Stage::new();
+    let target = target(Layout::Redisson, "a");
+    let (first, size) = stage.granted(&target, &stage.owner(), 1000, 1500);
+    stage.pass(86_400_000);
+    stage.engine.step_back(Duration::from_millis(86_399_999));
+    assert_eq!(
+        stage.granted(&target, &stage.owner(), 1000, 1).0,
+        first + u64::from(size)
+    );
+}
+
+#[test]
+fn blocks_neither_outrun_the_clock_nor_pile_up() {
+    let stage = Stage::new();
+    let (hot, owner) = (target(Layout::Redisson, "hot"), stage.owner());
+    for round in 0..1000 {
+        for target in [&hot, &hot, &hot, &target(Layout::Redisson, &round.to_string())] {
+            let (first, size) = stage.granted(target, &owner, 1000, 1500);
+            stage.release(target, &owner).unwrap();
+            assert!(size >= 16 && first + u64::from(size) < EPOCH + round * 1000 + 1600);
+        }
+        stage.pass(1);
+    }
+    assert_eq!(stage.engine.scores(hot.clock_key()).unwrap().len(), 4);
 }
 
 #[test]
@@ -292,7 +315,7 @@ fn tokens_end_below_two_to_the_53rd_with_nothing_changed() {
         "18446744073709551616",
         "",
     ] {
-        stage.engine.remove_key(target.token_key());
+        stage.engine.remove_key(target.clock_key());
         put(no_token.to_owned());
         assert!(
             is_exhausted(&stage.acquire(&target, &owner, 1000, 1).unwrap_err()),

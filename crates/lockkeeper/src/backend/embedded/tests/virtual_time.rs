@@ -83,7 +83,6 @@ impl ScheduledWork for Renewing {
             owner: self.owner.clone(),
             lease,
             longest: lease,
-            refresh_token: true,
             requests: Arc::new(InFlightRequests::new()),
         };
         let answer = engine.perform_at(at, step).unwrap();

@@ -248,6 +248,12 @@ impl BarrierContext<'_, '_> {
 
     fn write(&mut self, barrier: &BarrierRecord, lease: u64) {
         self.store.update(self.target.key(), Value::Hash(barrier.fields()));
-        self.store.extend(self.target.key(), lease + BARRIER_IDLE_TTL);
+        if barrier.broken || self.waiting() > 0 {
+            self.store.extend(self.target.key(), lease + BARRIER_IDLE_TTL);
+        } else {
+            // Only the participants of the last round still need it, for their result.
+            self.store
+                .clamp_ttl(self.target.key(), IDEMPOTENCY_TTL, IDEMPOTENCY_TTL);
+        }
     }
 }

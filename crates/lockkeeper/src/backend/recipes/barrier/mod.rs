@@ -11,7 +11,7 @@ use crate::backend::recipes::stored::StoredKeys;
 use crate::base::kind::ObjectKind;
 use crate::engine::Inspection;
 
-/// How long a barrier outlives the leases of its participants, in milliseconds.
+/// How long a broken barrier lasts, or one whose participants have died, in milliseconds.
 pub(crate) const BARRIER_IDLE_TTL: u64 = 60 * 60 * 1000;
 
 /// How many broken rounds a barrier records. Every round before those counts as broken.

@@ -25,5 +25,4 @@ if barrier.acting ~= ARGV[1] then
   return waiting_reply(round, index)
 end
 start_next_round(barrier)
-extend(KEYS[1], '${BARRIER_IDLE_TTL}')
 return {0, now, ${OPENED}, round, index}

@@ -30,7 +30,7 @@ return idempotent(KEYS[4], function()
     call('HSET', KEYS[1], 'parties', ARGV[3])
   else
     create_barrier(ARGV[3])
+    call('PEXPIRE', KEYS[1], '${IDEMPOTENCY_TTL}')
   end
-  extend(KEYS[1], '${BARRIER_IDLE_TTL}')
   return 1
 end)

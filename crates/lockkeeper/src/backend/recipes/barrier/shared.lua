@@ -95,6 +95,7 @@ local function start_next_round(barrier)
   barrier.round = math.max(barrier.round + 1, now)
   call('HSET', KEYS[1], 'round', integer(barrier.round))
   call('HDEL', KEYS[1], 'broken', 'acting')
+  call('PEXPIRE', KEYS[1], '${IDEMPOTENCY_TTL}')
   dismiss()
 end
 

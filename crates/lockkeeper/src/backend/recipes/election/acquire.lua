@@ -1,17 +1,16 @@
 -- election/acquire: starts a term for an owner, or returns the time left of the current term.
 --
--- KEYS[1]  the election: a hash of `mode`, `term`, and the leader's owner id with the candidate's description
--- KEYS[2]  our token record: "token", or "last first size"
+-- KEYS[1]  the election: a hash of `mode`, the leader's owner id with the candidate's description, and its grant record
+-- KEYS[2]  the clock key: a sorted set of the last tokens
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the channel that announces the start and the end of each term
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
--- ARGV[3]  TTL of the token record in milliseconds
--- ARGV[4]  number of tokens to reserve
--- ARGV[5]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[7]  the candidate's description
+-- ARGV[3]  the most tokens to reserve
+-- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[6]  the candidate's description
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, PTTL}                 another owner leads
@@ -19,8 +18,8 @@
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     9 commands when a term starts, 7 when another owner leads, each O(1), and O(subscribers). All checks come
---          before the first write, which a server that is out of memory refuses.
+-- Cost     8 commands when a term starts, 7 when another owner leads, each O(log(blocks)), and O(subscribers). All
+--          checks come before the first write, which a server that is out of memory refuses.
 local function check(owner)
   local kind = kind_of(KEYS[1])
   if kind ~= 'hash ${ELECTION_MODE}' then
@@ -32,8 +31,8 @@ local function check(owner)
   return nil, true
 end
 
-return grant(check, function(owner, token)
-  call('HSET', KEYS[1], 'mode', '${ELECTION_MODE}', '${TERM}', token, owner, ARGV[7])
+return grant(check, function(owner, record)
+  call('HSET', KEYS[1], 'mode', '${ELECTION_MODE}', owner, ARGV[6], owner .. '${GRANT_SUFFIX}', record)
   call('PEXPIRE', KEYS[1], ARGV[2])
   publish(KEYS[4], '${TERM_STARTED}')
 end)

@@ -1,9 +1,9 @@
 //! The embedded steps of the election. The start and the end of each term are published, but an expiry is not.
 
-use super::{ElectionSteps, TERM, TERM_ENDED, TERM_STARTED};
+use super::{ElectionSteps, TERM_ENDED, TERM_STARTED};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
 use crate::backend::recipes::store::{Store, Value, token};
-use crate::backend::recipes::stored::ELECTION_MODE;
+use crate::backend::recipes::stored::{ELECTION_MODE, grant_field};
 use crate::engine::{Acquire, Acquired, Busy, Release, Released, StepError, Target};
 
 impl Steps for ElectionSteps {
@@ -14,19 +14,19 @@ impl Steps for ElectionSteps {
         if leader == HeldBy::Other {
             return Ok(Acquired::Busy(Busy::until(store.ttl(target.key()))));
         }
-        let granted = token::grant(store, step, leader == HeldBy::Caller)?;
-        if let (HeldBy::Nobody, Acquired::Granted { first_token, .. }) = (leader, &granted) {
+        let record = token::grant(store, step, leader == HeldBy::Caller)?;
+        if leader == HeldBy::Nobody {
             let candidate = step.candidate.as_deref().unwrap_or_default();
             let fields = [
                 ("mode", ELECTION_MODE),
-                (TERM, &first_token.to_string()),
+                (&grant_field(owner), &record.to_string()),
                 (owner, candidate),
             ];
             store.update(target.key(), Value::hash(&fields));
             store.publish(target.channel(), TERM_STARTED);
         }
         store.extend(target.key(), step.lease);
-        Ok(granted)
+        Ok(record.into())
     }
 
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {

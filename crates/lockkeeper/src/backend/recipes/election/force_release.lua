@@ -1,11 +1,11 @@
 -- election/force_release: ends the term regardless of its leader, and publishes that.
 --
--- KEYS[1]  the election: a hash of `mode`, `term`, and the leader's owner id with the candidate's description
+-- KEYS[1]  the election: a hash of `mode`, the leader's owner id with the candidate's description, and its grant record
 -- KEYS[2]  the channel that announces the start and the end of each term
 --
 -- Reply    {0, server time, receivers}  ended
 --          {1, server time}             there was no leader
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     7 commands, O(1) and O(subscribers). The token record stays, so terms keep rising.
+-- Cost     7 commands, O(1) and O(subscribers).
 return end_term(nil)

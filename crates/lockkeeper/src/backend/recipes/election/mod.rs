@@ -1,4 +1,4 @@
-//! The election: a hash in our own layout, with the term, the leader's owner id and its candidate's description.
+//! The election: a hash in our own layout, with the leader's owner id, its candidate's description and its grant record.
 
 mod embedded;
 #[cfg(feature = "redis")]
@@ -6,7 +6,7 @@ mod redis;
 
 use std::collections::BTreeMap;
 
-use crate::backend::recipes::stored::StoredKeys;
+use crate::backend::recipes::stored::{GrantRecord, StoredKeys};
 use crate::base::kind::ObjectKind;
 use crate::base::token::Token;
 use crate::engine::{Holder, Inspection};
@@ -15,17 +15,17 @@ use crate::engine::{Holder, Inspection};
 const TERM_ENDED: i64 = 0;
 const TERM_STARTED: i64 = 1;
 
-/// The field with the term.
-const TERM: &str = "term";
-
 pub(super) struct ElectionSteps;
 
 /// Reports the leader, with the term as the token.
-pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) -> Option<Inspection> {
-    let mut leaders = fields.iter().filter(|(field, _)| *field != "mode" && *field != TERM);
-    let (owner, candidate) = leaders.next()?;
+pub(super) fn inspect(
+    fields: &BTreeMap<String, String>,
+    stored: &StoredKeys,
+    grant: Option<GrantRecord>,
+) -> Option<Inspection> {
+    let (owner, candidate) = fields.iter().find(|(field, _)| *field != "mode")?;
     Some(Inspection {
-        token: Some(Token::new(fields.get(TERM)?.parse().ok()?)),
+        token: Some(Token::new(grant?.first)),
         holders: vec![Holder::new(owner.clone(), stored.time_left)],
         candidate: Some(candidate.clone()),
         ..ObjectKind::Election.into()

@@ -1,13 +1,13 @@
 //! The script calls of the election.
 
-use super::{ElectionSteps, TERM, TERM_ENDED, TERM_STARTED};
+use super::{ElectionSteps, TERM_ENDED, TERM_STARTED};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
 use crate::backend::recipes::library::library;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::stored::ELECTION_MODE;
 use crate::engine::{Acquire, Release, StepError, Target};
 
-scripts! { "election" with [library!("shared.lua", ELECTION_MODE, TERM, TERM_ENDED, TERM_STARTED)];
+scripts! { "election" with [library!("shared.lua", ELECTION_MODE, TERM_ENDED, TERM_STARTED)];
     ACQUIRE = "acquire";
     RELEASE = "release";
     FORCE_RELEASE = "force_release";

@@ -1,6 +1,6 @@
 -- election/release: ends the term if this owner leads, and publishes that.
 --
--- KEYS[1]  the election: a hash of `mode`, `term`, and the leader's owner id with the candidate's description
+-- KEYS[1]  the election: a hash of `mode`, the leader's owner id with the candidate's description, and its grant record
 -- KEYS[2]  the channel that announces the start and the end of each term
 --
 -- ARGV[1]  owner id

@@ -1,8 +1,8 @@
 --!df flags=allow-undeclared-keys
 -- fair_mutex/acquire: grants the fair mutex to the head of its queue, or enqueues the caller.
 --
--- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
--- KEYS[2]  our token record: "token", or "last first size"
+-- KEYS[1]  the lock: a hash of the owner id, whose value is 1, and its grant record
+-- KEYS[2]  the clock key: a sorted set of the last tokens
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the fair queue: a list of owner ids, head first
 -- KEYS[5]  the timeouts of the fair waiters, in milliseconds of server time
@@ -11,11 +11,10 @@
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
--- ARGV[3]  TTL of the token record in milliseconds
--- ARGV[4]  number of tokens to reserve
--- ARGV[5]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[7]  grace: how long a silent waiter keeps its position, in milliseconds. 0 if the caller does not wait; it then
+-- ARGV[3]  the most tokens to reserve
+-- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[6]  grace: how long a silent waiter keeps its position, in milliseconds. 0 if the caller does not wait; it then
 --          neither enqueues nor overtakes
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
@@ -27,7 +26,7 @@
 --
 -- Cost     about 20 commands, each O(log(waiters)). 1 more per Redisson waiter at the front, up to ${MAX_PEER_SCAN},
 --          and 6 per dead head, up to ${MAX_WAITERS_PER_STEP}. Callers beyond ${MAX_QUEUE_LEN} are not enqueued.
-local owner, grace = ARGV[1], ARGV[7] + 0
+local owner, grace = ARGV[1], ARGV[6] + 0
 local tail = pcall('LINDEX', KEYS[4], '-1')
 
 -- Enqueues the caller, or extends its timeout and that of the last waiter.
@@ -91,9 +90,8 @@ local function check()
   return {1, now, busy and busy[3] or hurry(head), ${FAIR_POLL_INTERVAL}}
 end
 
-return grant(check, function()
-  call('HSET', KEYS[1], owner, '1')
-  call('PEXPIRE', KEYS[1], ARGV[2])
+return grant(check, function(_, record)
+  write_hold(KEYS[1], owner, record, ARGV[2])
   call('ZREM', KEYS[5], owner)
   if call('LPOP', KEYS[4]) then
     extend_front(call('LINDEX', KEYS[4], '0'), true)

@@ -12,7 +12,6 @@
 //! no further hand-off. If it misses the deadline in that record, its waiters are removed as they reach the head. A
 //! dead process thus costs one grace, however many waiters it had. All times are milliseconds.
 
-use crate::backend::recipes::keys::RECORD_EXTRA_TTL;
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::backend::recipes::stored::is_digits;
@@ -51,8 +50,7 @@ pub(super) const FAIR_LUA: LuaLibrary = library!(
     MAX_PEER_SCAN,
     MAX_WAITERS_PER_STEP,
     MAX_QUEUE_LEN,
-    MAX_SUFFIX_LEN,
-    RECORD_EXTRA_TTL
+    MAX_SUFFIX_LEN
 );
 
 /// The process of one of our waiters. Our owner ids have a number of 19 digits, and Redisson's a thread id.

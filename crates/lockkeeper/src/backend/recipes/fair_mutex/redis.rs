@@ -28,7 +28,7 @@ impl Calls for FairMutexSteps {
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
         let (queue, timeouts) = (target.fair_queue_key(), target.timeout_key());
-        let common = [target.key(), target.token_key(), target.peer_token_key()];
+        let common = [target.key(), target.clock_key(), target.peer_token_key()];
         let keys = [
             queue,
             &timeouts,

@@ -2,8 +2,8 @@
 -- fair_mutex/release: releases this owner's hold, or removes it from the queue. The lock is handed off to the head of
 -- the queue without being free in between, or else the head is woken.
 --
--- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
--- KEYS[2]  our token record: "token", or "last first size"
+-- KEYS[1]  the lock: a hash of the owner id, whose value is 1, and its grant record
+-- KEYS[2]  the clock key: a sorted set of the last tokens
 -- KEYS[3]  Redisson's token, which exists if a fenced mutex uses the name
 -- KEYS[4]  the fair queue: a list of owner ids, head first
 -- KEYS[5]  the timeouts of the fair waiters, in milliseconds of server time
@@ -17,17 +17,17 @@
 --          {1, server time}             not held by this owner, which no longer waits
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     5 commands without waiters, 14 or 15 for a hand-off, each O(log(waiters)). A waiter that gives up is
+-- Cost     5 commands without waiters, about 16 for a hand-off, each O(log(waiters)). A waiter that gives up is
 --          searched for from the head. Redisson waiters and dead heads cost as in fair_mutex/acquire.
 local owner = ARGV[1]
-local removed = pcall('HDEL', KEYS[1], owner)
+local was_held, removed = end_hold(KEYS[1], owner)
 local process = process_of(owner)
 if process then
   pcall('UNLINK', key_woken(process))
 end
 -- `unpack` finds no elements in an error.
 local head, second = unpack(pcall('LRANGE', KEYS[4], '0', '1'))
-if removed == 1 and not head then
+if was_held and not head then
   return {0, now, publish(KEYS[6], '0')}
 end
 
@@ -43,9 +43,8 @@ local function hand_off()
   if subscribers[2] ~= 0 or subscribers[4] == 0 then
     return
   end
-  local failure, last = read_token(KEYS[2])
-  local first = math.max((last or 0) + 1, now)
-  if failure or first >= ${NUMBER_LIMIT} then
+  local failure, block = next_block(KEYS[1], KEYS[2], KEYS[3], 1)
+  if failure then
     return
   end
   if head_process ~= process and not pcall('SET', key_woken(head_process), '', 'NX', 'PX', '${WOKEN_TTL}') then
@@ -55,20 +54,17 @@ local function hand_off()
     return
   end
   call('LPOP', KEYS[4])
-  first = record_block(KEYS[2], nil, first, '1', integer(ttl + ${RECORD_EXTRA_TTL}))
-  call('HSET', KEYS[1], head, '1')
-  call('PEXPIRE', KEYS[1], ttl)
-  publish(key_channel, 'granted ' .. first .. ' 1 ' .. integer(now_ms + ttl) .. ' ' .. ttl .. ' ' .. head)
+  grant_remotely(block, head, ttl, key_channel)
   extend_front(second, true, ttl)
   return true
 end
 
-if removed == 1 and hand_off() then
+if was_held and hand_off() then
   return {0, now, 0}
 end
 
 local wrong_kind = check_queue()
-if removed ~= 1 then
+if not was_held then
   if is_failure(removed) then
     return removed
   end
@@ -82,7 +78,7 @@ if removed ~= 1 then
   end
 end
 if not wrong_kind then
-  extend_front(prune_queue(removed ~= 1 and head == owner))
+  extend_front(prune_queue(not was_held and head == owner))
 end
-local receivers = (removed == 1 or call('EXISTS', KEYS[1]) == 0) and signal(KEYS[6], KEYS[4], '0') or 0
-return removed == 1 and {0, now, receivers} or {1, now}
+local receivers = (was_held or call('EXISTS', KEYS[1]) == 0) and signal(KEYS[6], KEYS[4], '0') or 0
+return was_held and {0, now, receivers} or {1, now}

@@ -1,7 +1,7 @@
 //! The script calls of the fenced mutex.
 
 use super::FencedMutexSteps;
-use crate::backend::recipes::calls::{Calls, RENEW, Window};
+use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
 use crate::backend::recipes::mutex::{self, MUTEX_LUA, MutexSteps};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::engine::{Acquire, Release, StepError, Target};
@@ -16,9 +16,7 @@ impl Calls for FencedMutexSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let target = &*step.target;
-        let keys = [target.key(), target.token_key(), target.peer_token_key()];
-        Ok(ACQUIRE.call(&keys, &[&step.owner, &step.lease, &window]))
+        Ok(grant_call(&ACQUIRE, step, window, &[], &None::<&str>))
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {

@@ -7,10 +7,10 @@ mod embedded;
 mod redis;
 
 use crate::backend::recipes::library::{LuaLibrary, library};
-use crate::engine::{LATCH_GONE, LATCH_OPENED, LATCH_REMOVED};
+use crate::engine::{IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED};
 
 /// TTL of the end record in milliseconds. It is longer than the time between two polls of a waiter.
-const LATCH_END_TTL: u64 = 10 * 60 * 1000;
+const LATCH_END_TTL: u64 = IDEMPOTENCY_TTL;
 
 /// Redisson's waiters trust this message, so only the step that reaches zero may publish it.
 const OPEN_MESSAGE: i64 = 0;

@@ -26,19 +26,19 @@ impl Steps for MultiMutexSteps {
         // All tokens are found before the first write, so that an exhausted one changes nothing.
         let mut blocks = Vec::with_capacity(members.len());
         for (member, holder) in members.iter().zip(holders) {
-            let known = token::known_block(store, member)?.filter(|_| holder == HeldBy::Caller);
-            blocks.push((known, known.map_or_else(|| token::next_block(store, member, 1), Ok)?));
+            let known = token::known_grant(store, member, &step.owner).filter(|_| holder == HeldBy::Caller);
+            blocks.push(match known {
+                Some(record) => Ok(record),
+                None => Err(token::next_block(store, member, 1)?),
+            });
         }
-        for (member, (known, block)) in members.iter().zip(&blocks) {
-            match known {
-                Some(_) => token::refresh(store, member, step.lease),
-                None => token::record_block(store, member, step.lease, *block),
-            }
-            mutex::write_hold(store, member, &step.owner, step.lease);
-        }
-        Ok(Acquired::GrantedAll {
-            tokens: blocks.iter().map(|(_, block)| block.first).collect(),
-        })
+        let grant = |(member, block): (_, Result<_, _>)| {
+            let record = block.unwrap_or_else(|block| token::take_block(store, member, block));
+            mutex::write_hold(store, member, &step.owner, step.lease, record);
+            record.first
+        };
+        let tokens = members.iter().zip(blocks).map(grant).collect();
+        Ok(Acquired::GrantedAll { tokens })
     }
 
     /// Renews every member that this owner holds. If one is lost, the whole hold counts as lost.

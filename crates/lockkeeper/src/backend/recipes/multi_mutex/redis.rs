@@ -2,7 +2,6 @@
 
 use super::MultiMutexSteps;
 use crate::backend::recipes::calls::{Calls, RENEW, Window};
-use crate::backend::recipes::keys::record_ttl;
 use crate::backend::recipes::mutex::MUTEX_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::engine::{Acquire, Release, StepError, Target};
@@ -20,11 +19,11 @@ impl Calls for MultiMutexSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let members = &step.target.members;
         let mut keys: Vec<_> = members.iter().map(Target::key).collect();
-        keys.extend(members.iter().map(Target::token_key));
         keys.extend(members.iter().map(Target::peer_token_key));
         keys.extend(members.iter().map(Target::channel));
         keys.extend(members.iter().map(Target::fair_queue_key));
-        Ok(ACQUIRE.call(&keys, &[&step.owner, &step.lease, &record_ttl(step.lease), &window]))
+        keys.extend(members.first().map(Target::clock_key));
+        Ok(ACQUIRE.call(&keys, &[&step.owner, &step.lease, &window]))
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {

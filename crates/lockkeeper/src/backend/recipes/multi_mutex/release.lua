@@ -13,8 +13,8 @@
 local count = #KEYS / 3
 local missing, failure, receivers = false, nil, 0
 for i = 1, count do
-  local removed = pcall('HDEL', KEYS[i], ARGV[1])
-  if removed == 1 then
+  local was_held, removed = end_hold(KEYS[i], ARGV[1])
+  if was_held then
     receivers = receivers + signal(KEYS[count + i], KEYS[2 * count + i], '0')
   elseif is_failure(removed) then
     failure = removed

@@ -1,7 +1,7 @@
 -- mutex/cooldown: ends a hold and keeps the name reserved for a cooldown (Redisson's layout). It wakes waiters only if
 -- the cooldown has already expired.
 --
--- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
+-- KEYS[1]  the lock: a hash of the owner id, whose value is 1, and its grant record
 -- KEYS[2]  the signal channel
 -- KEYS[3]  the fair queue: a list of owner ids, head first
 --
@@ -28,12 +28,12 @@ if call('HEXISTS', KEYS[1], ARGV[1]) == 0 then
   return {1, now}
 end
 if left < 1 then
-  call('HDEL', KEYS[1], ARGV[1])
+  end_hold(KEYS[1], ARGV[1])
   return {0, now, signal(KEYS[2], KEYS[3], '0')}
 end
 call('PEXPIRE', KEYS[1], integer(left))
 call('HSET', KEYS[1], ARGV[2], '1')
-call('HDEL', KEYS[1], ARGV[1])
+end_hold(KEYS[1], ARGV[1])
 -- On some versions the first PEXPIRE deletes the key if its time passes within the command.
 call('PEXPIRE', KEYS[1], integer(left))
 return {0, now, 0, left}

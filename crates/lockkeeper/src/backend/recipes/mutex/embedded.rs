@@ -6,7 +6,7 @@ use crate::backend::recipes::message::Message;
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
 use crate::backend::recipes::store::{Store, signed, token};
 use crate::engine::{
-    Acquire, Acquired, Action, Busy, FENCED_MUTEX, Layout, Operation, Outcome, Release, Released, StepError, Target,
+    Acquire, Acquired, Action, Busy, Layout, Operation, Outcome, Release, Released, StepError, Target,
 };
 
 impl Steps for MutexSteps {
@@ -32,17 +32,12 @@ impl Steps for MutexSteps {
             }
             return Ok(Acquired::Busy(refusal));
         }
-        let grant = if target.spec == &FENCED_MUTEX {
-            token::grant_fenced
-        } else {
-            token::grant
-        };
-        let granted = grant(store, step, holder == HeldBy::Caller)?;
-        write_hold(store, target, &step.owner, step.ttl());
+        let record = token::grant(store, step, holder == HeldBy::Caller)?;
+        write_hold(store, target, &step.owner, step.ttl(), record);
         if let Some(entry) = entry.filter(|_| holder == HeldBy::Nobody) {
             store.remove_score(target.queue_key(), &entry);
         }
-        Ok(granted)
+        Ok(record.into())
     }
 
     /// Ends this owner's hold and removes its queue entry. The mutex is handed off to the queue, or becomes free.
@@ -71,22 +66,25 @@ impl Steps for MutexSteps {
         Ok(Released::Freed { receivers })
     }
 
-    /// The token record stays, so tokens keep rising.
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
         let is_held = held_by(store, target, "")? != HeldBy::Nobody;
         if is_held {
             busy(store, target)?;
             store.remove(target.key());
+            token::remove_record(store, target, "");
             signal(store, target, Message::Number(0));
         }
         Ok(is_held)
     }
 
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
-        let Action::RaiseToken { floor, lease } = step.action else {
+        let Action::RaiseToken(token) = step.action else {
             return Err(StepError::not_offered(&step.target));
         };
-        let last = token::raise(store, &step.target, floor, lease)?;
-        Ok(Outcome::Number(signed(last)))
+        let owner = &step.idempotency_key;
+        let holds =
+            step.target.grant_key().is_none() || held_by(store, &step.target, owner.as_str()) == Ok(HeldBy::Caller);
+        token::raise(store, &step.target, token, holds.then_some(owner))?;
+        Ok(Outcome::Number(signed(token)))
     }
 }

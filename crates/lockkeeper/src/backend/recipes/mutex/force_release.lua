@@ -1,6 +1,6 @@
 -- mutex/force_release: releases the mutex regardless of its owner, and wakes waiters (Redisson's layout).
 --
--- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
+-- KEYS[1]  the lock: a hash of the owner id, whose value is 1, and its grant record
 -- KEYS[2]  the signal channel
 -- KEYS[3]  the fair queue: a list of owner ids, head first
 --
@@ -8,8 +8,7 @@
 --          {1, server time}             the lock was free
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     7 commands, 4 more if the lock has no expiry, O(1) and O(subscribers). The token record stays, so tokens
---          keep rising.
+-- Cost     7 commands, 4 more if the lock has no expiry, O(1) and O(subscribers).
 local kind = kind_of(KEYS[1])
 if kind == 'none' then
   return {1, now}

@@ -16,19 +16,12 @@ end
 
 -- Grants the lock to a queue entry, and notifies its process. Returns false if there is no token.
 local function serve(entry, ttl, size, owner, key_process)
-  local failure, last = read_token(KEYS[4])
-  if failure then
-    return false
-  end
-  local failure, first, key_peer = next_block(KEYS[5], last, size)
+  local failure, block = next_block(KEYS[1], KEYS[4], KEYS[5], size + 0)
   if failure then
     return false
   end
   pcall('ZREM', KEYS[3], entry)
-  first = record_block(KEYS[4], key_peer, first, size, integer(ttl + ${RECORD_EXTRA_TTL}))
-  call('HSET', KEYS[1], owner, '1')
-  call('PEXPIRE', KEYS[1], ttl)
-  publish(key_process, 'granted ' .. first .. ' ' .. size .. ' ' .. integer(now_ms + ttl) .. ' ' .. ttl .. ' ' .. owner)
+  grant_remotely(block, owner, ttl, key_process)
   -- The new holder may never react, so the next waiter retries at the expiry. Its regular poll covers a longer TTL.
   if tonumber(ttl) < ${QUEUE_POLL_INTERVAL} then
     notify_head(ttl)

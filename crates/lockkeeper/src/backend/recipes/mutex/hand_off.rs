@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use super::key::write_hold;
 use super::yielding::{self, QUEUE_TTL};
-use crate::backend::recipes::keys::RECORD_EXTRA_TTL;
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::message::{Message, OUTSIDE_TURN, remote_grant};
 use crate::backend::recipes::store::token::{self, TokenBlock};
@@ -23,7 +22,6 @@ pub(super) const HANDOFF_LUA: LuaLibrary = library!(
     "hand_off.lua",
     QUEUE_POLL_INTERVAL,
     MAX_ENTRIES_PER_RELEASE,
-    RECORD_EXTRA_TTL,
     OUTSIDE_TURN
 );
 
@@ -93,8 +91,8 @@ pub(crate) fn grant_remotely(
     ttl: u64,
     block: TokenBlock,
 ) -> Notice {
-    token::record_block(store, target, ttl, block);
-    write_hold(store, target, owner, ttl);
+    let record = token::take_block(store, target, block);
+    write_hold(store, target, owner, ttl, record);
     let ends = store.now.server_time / 1_000 + ttl;
     let grant = remote_grant(block.first, block.size, ends, Duration::from_millis(ttl));
     Notice::Granted(owner.clone(), grant)

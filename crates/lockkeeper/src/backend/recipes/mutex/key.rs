@@ -4,8 +4,8 @@ use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::message::Message;
 use crate::backend::recipes::number;
 use crate::backend::recipes::steps::{HeldBy, held_by};
-use crate::backend::recipes::store::{Store, Value, wrong_kind};
-use crate::backend::recipes::stored::{cooldown_marker, is_data, is_number};
+use crate::backend::recipes::store::{Store, Value, token, wrong_kind};
+use crate::backend::recipes::stored::{GrantRecord, cooldown_marker, grant_field, is_data, is_number};
 use crate::base::owner::Owner;
 use crate::engine::{Busy, Cooldown, Layout, Release, Released, StepError, Target};
 
@@ -20,9 +20,7 @@ pub(crate) const MUTEX_LUA: LuaLibrary = library!("shared.lua", MAX_FAIR_WAKE_UP
 pub(crate) fn busy(store: &mut Store<'_>, target: &Target) -> Result<Busy, StepError> {
     let left = store.ttl(target.key());
     let other = match store.get(target.key()).map(|entry| &entry.value) {
-        Some(Value::Hash(fields)) if left.is_none() && is_data(fields.values().map(String::as_str)) => {
-            Some("hash".to_owned())
-        }
+        Some(Value::Hash(fields)) if left.is_none() && is_data(fields) => Some("hash".to_owned()),
         Some(Value::Text(text)) if is_number(text) => number::kind_on_record(store, target),
         _ => None,
     };
@@ -30,12 +28,15 @@ pub(crate) fn busy(store: &mut Store<'_>, target: &Target) -> Result<Busy, StepE
 }
 
 /// Writes a new hold, or extends the existing one. The caller has checked that no other owner holds the mutex.
-pub(crate) fn write_hold(store: &mut Store<'_>, target: &Target, owner: &Owner, lease: u64) {
+pub(crate) fn write_hold(store: &mut Store<'_>, target: &Target, owner: &Owner, lease: u64, record: GrantRecord) {
     if store.get(target.key()).is_some() {
         return store.extend(target.key(), lease);
     }
     let value = match target.spec.layout {
-        Layout::Redisson => Value::hash(&[(owner.as_str(), "1")]),
+        Layout::Redisson => Value::hash(&[
+            (owner.as_str(), "1"),
+            (&grant_field(owner.as_str()), &record.to_string()),
+        ]),
         Layout::Plain => Value::Text(owner.as_str().to_owned()),
     };
     store.put(target.key(), value, Some(lease));
@@ -44,8 +45,11 @@ pub(crate) fn write_hold(store: &mut Store<'_>, target: &Target, owner: &Owner, 
 /// Ends this owner's hold, and returns whether it had one. A hash stays if another client added a field.
 pub(crate) fn end_hold(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<bool, StepError> {
     let is_holder = held_by(store, target, owner.as_str())? == HeldBy::Caller;
-    if is_holder && !store.remove_field(target.key(), owner.as_str()) {
-        store.remove(target.key());
+    if is_holder {
+        token::remove_record(store, target, owner.as_str());
+        if !store.remove_field(target.key(), owner.as_str()) {
+            store.remove(target.key());
+        }
     }
     Ok(is_holder)
 }
@@ -73,6 +77,7 @@ pub(super) fn start_cooldown(store: &mut Store<'_>, step: &Release, cooldown: Co
         if left == 0 {
             return release_without_handoff(store, target, owner);
         }
+        token::remove_record(store, target, owner.as_str());
         if let Some(fields) = store.hash(target.key()) {
             fields.remove(owner.as_str());
             fields.insert(marker, "1".to_owned());

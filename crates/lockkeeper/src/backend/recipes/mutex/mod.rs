@@ -1,4 +1,4 @@
-//! The mutex in Redisson's layout: a hash with one field, the owner id. A job lock's key lasts for its period.
+//! The mutex in Redisson's layout: a hash of the owner id and its grant record. A job lock's key lasts for its period.
 
 mod embedded;
 mod hand_off;
@@ -10,7 +10,7 @@ mod yielding;
 pub(crate) use self::hand_off::{grant_remotely, queued};
 pub(crate) use self::key::{MUTEX_LUA, busy, end_hold, release_without_handoff, signal, write_hold};
 #[cfg(feature = "redis")]
-pub(crate) use self::redis::{ACQUIRE_BATCH, FORCE_RELEASE, RELEASE, RELEASE_BATCH, cooldown_call};
+pub(crate) use self::redis::{ACQUIRE_BATCH, FORCE_RELEASE, RELEASE, RELEASE_BATCH, cooldown_call, raise_call};
 pub(crate) use self::yielding::{YIELD_LUA, yield_terms};
 
 pub(super) struct MutexSteps;

@@ -1,36 +1,16 @@
--- mutex/raise_token: raises the last recorded token to a floor, for a hold that several servers granted.
+-- mutex/raise_token: adopts the token of a hold that several servers granted (Redisson's layout).
 --
--- KEYS[1]  our token record: "token", or "last first size"
--- KEYS[2]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
+-- KEYS[1]  the clock key: a sorted set of the last tokens
+-- KEYS[2]  the lock: a hash of the owner id, whose value is 1, and its grant record
 --
--- ARGV[1]  the floor
--- ARGV[2]  TTL of the token record in milliseconds; a longer one is kept
+-- ARGV[1]  the token
+-- ARGV[2]  owner id
 --
--- Reply    {0, server time, last token}  done
---          TOKENEXHAUSTED                a token key holds no valid token
+-- Reply    {0, server time, token}  done, also if this owner does not hold the lock here
+--          TOKENEXHAUSTED           the clock key is invalid
 --
--- Cost     5 commands, 6 if KEYS[2] is raised, each O(1). A late request is harmless, because tokens only rise.
-local floor = ARGV[1] + 0
-if floor < 1 or floor >= ${NUMBER_LIMIT} or ARGV[2] + 0 < 1 then
-  return redis.error_reply('ERR bad arguments')
-end
-local failure, last, first, size = read_token(KEYS[1])
-if failure then
-  return failure
-end
-local failure, peer = read_token(KEYS[2], true)
-if failure then
-  return failure
-end
-if not last then
-  call('SET', KEYS[1], ARGV[1] .. ' 0 0', 'PX', ARGV[2])
-elseif last < floor then
-  -- The holder keeps its block.
-  call('SET', KEYS[1], table.concat({ARGV[1], first or '0', size}, ' '), 'KEEPTTL')
-end
-extend(KEYS[1], ARGV[2])
-last = math.max(last or 0, floor)
-if peer and peer < last then
-  call('SET', KEYS[2], integer(last), 'KEEPTTL')
-end
-return {0, now, last}
+-- Cost     4 commands, each O(log(blocks)). A late request is harmless, because tokens only rise.
+local field = ARGV[2] .. '${GRANT_SUFFIX}'
+return raise_token(pcall('HGET', KEYS[2], field), function(record)
+  call('HSET', KEYS[2], field, record)
+end)

@@ -3,7 +3,6 @@
 use super::hand_off::HANDOFF_LUA;
 use super::{MUTEX_LUA, MutexSteps, YIELD_LUA, yield_terms};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
-use crate::backend::recipes::keys::record_ttl;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::stored::cooldown_marker;
 use crate::engine::{Acquire, Action, Cooldown, Operation, Release, StepError, Target};
@@ -42,7 +41,7 @@ impl Calls for MutexSteps {
             target.key(),
             target.channel(),
             target.queue_key(),
-            target.token_key(),
+            target.clock_key(),
             target.peer_token_key(),
             target.yield_key(),
             fair_queue,
@@ -56,12 +55,18 @@ impl Calls for MutexSteps {
     }
 
     fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
-        let Action::RaiseToken { floor, lease } = step.action else {
-            return Err(StepError::not_offered(&step.target));
-        };
-        let keys = [step.target.token_key(), step.target.peer_token_key()];
-        Ok(RAISE_TOKEN.call(&keys, &[&floor, &record_ttl(lease)]))
+        raise_call(&RAISE_TOKEN, step)
     }
+}
+
+/// Calls the script of either layout that adopts the token of a quorum.
+pub(crate) fn raise_call(script: &'static Script, step: &Operation) -> Result<ScriptCall, StepError> {
+    let (target, owner) = (&step.target, &step.idempotency_key);
+    let Action::RaiseToken(token) = step.action else {
+        return Err(StepError::not_offered(target));
+    };
+    let keys = [target.clock_key(), target.key()];
+    Ok(script.call_joined(&keys, target.grant_key().as_slice(), &[&token, owner]))
 }
 
 /// Calls the cooldown script of either layout.

@@ -1,10 +1,10 @@
 -- mutex/release: releases this owner's hold, and removes its queue entry (Redisson's layout). The lock is handed off to
 -- the head of the queue without being free in between, or else all waiters are woken.
 --
--- KEYS[1]  the lock: a hash with one field, the owner id, whose value is 1
+-- KEYS[1]  the lock: a hash of the owner id, whose value is 1, and its grant record
 -- KEYS[2]  the signal channel
 -- KEYS[3]  the queue; also the prefix of the process channels
--- KEYS[4]  our token record: "token", or "last first size"
+-- KEYS[4]  the clock key: a sorted set of the last tokens
 -- KEYS[5]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[6]  the yield record: "ends polled", in microseconds of server time
 -- KEYS[7]  the fair queue: a list of owner ids, head first
@@ -16,15 +16,14 @@
 --          {1, server time}             not held by this owner
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     4 commands without waiters, O(1) and O(subscribers); 14 for a hand-off, O(log(waiters)). Works when the
+-- Cost     4 commands without waiters, O(1) and O(subscribers); about 15 for a hand-off, O(log(waiters)). Works when the
 --          server is out of memory.
 local has_entry = ARGV[2] ~= ''
 if has_entry then
   pcall('ZREM', KEYS[3], ARGV[2])
 end
--- One command checks the type and the owner and releases the lock, because Redis deletes an empty hash.
-local removed = pcall('HDEL', KEYS[1], ARGV[1])
-if removed == 1 then
+local was_held, removed = end_hold(KEYS[1], ARGV[1])
+if was_held then
   -- A user who may not read these keys can still release.
   local waiters = pcall('EXISTS', KEYS[3], KEYS[6], KEYS[7])
   if waiters == 0 or type(waiters) == 'table' then

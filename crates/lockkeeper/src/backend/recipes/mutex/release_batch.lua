@@ -11,6 +11,6 @@
 --
 -- Cost            2 commands per mutex, 3 if any has waiters, O(1) and O(subscribers). Works when the server is out of
 --                 memory.
-return release_batch(3, function(key, owner)
-  return pcall('HDEL', key, owner) == 1
+return release_batch(3, function(_, key, owner)
+  return end_hold(key, owner)
 end)

@@ -1,9 +1,37 @@
 -- Functions for all mutexes in Redisson's layout.
 
--- Whether a hash without expiry is application data, for which a caller would wait forever. A mutex has exactly one
--- field, the owner id, with a hold count.
+-- Writes a hold with its grant record.
+local function write_hold(key, owner, record, ttl)
+  call('HSET', key, owner, '1', owner .. '${GRANT_SUFFIX}', record)
+  call('PEXPIRE', key, ttl)
+end
+
+-- Ends a hold, and returns whether it existed. Otherwise the second result may be the server's error. One command checks
+-- the type and the owner and releases the lock, because Redis deletes an empty hash.
+local function end_hold(key, owner)
+  local removed = pcall('HDEL', key, owner, owner .. '${GRANT_SUFFIX}')
+  return removed == 2 or removed == 1, removed
+end
+
+-- Whether a hash without expiry is application data, for which a caller would wait forever. A mutex has one owner id
+-- with a hold count, and at most its grant record besides.
 local function is_data(key)
-  return not is_small(key, 1, 4096) or not string.find(call('HVALS', key)[1], '^[1-9]%d*$')
+  if not is_small(key, 2, 4096) then
+    return true
+  end
+  local owner, other = unpack(call('HKEYS', key))
+  if other and #other < #owner then
+    owner, other = other, owner
+  end
+  return other and other ~= owner .. '${GRANT_SUFFIX}' or not string.find(call('HGET', key, owner), '^[1-9]%d*$')
+end
+
+-- Grants the released lock KEYS[1] to a waiter for `ttl` milliseconds, and sends it the message.
+local function grant_remotely(block, owner, ttl, key_channel)
+  local record = take_block(block)
+  write_hold(KEYS[1], owner, record, ttl)
+  local tokens = string.match(record, '^%d+ %d+ ')
+  publish(key_channel, 'granted ' .. tokens .. integer(now_ms + ttl) .. ' ' .. ttl .. ' ' .. owner)
 end
 
 -- Returns the reply that refuses an acquire of KEYS[1]; or nothing, and whether the owner is the holder.

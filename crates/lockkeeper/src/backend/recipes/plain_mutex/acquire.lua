@@ -1,19 +1,19 @@
 -- plain_mutex/acquire: acquires the mutex, or returns the time left of the current hold (plain layout).
 --
 -- KEYS[1]  the lock: a string, the owner id
--- KEYS[2]  our token record: "token", or "last first size"
+-- KEYS[2]  the clock key: a sorted set of the last tokens
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the kind record: which kind of semaphore or latch the counter belongs to
 -- KEYS[5]  the yield record: "ends polled", in microseconds of server time
+-- KEYS[6]  the grant record: "first size since"
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  TTL in milliseconds: the lease, or the period of a job lock if that is longer
--- ARGV[3]  TTL of the token record in milliseconds
--- ARGV[4]  number of tokens to reserve
--- ARGV[5]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[7]  1 if the caller is refused during a yield, else 0
--- ARGV[8]  how long a refused caller counts as polling, in milliseconds
+-- ARGV[3]  the most tokens to reserve
+-- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[6]  1 if the caller is refused during a yield, else 0
+-- ARGV[7]  how long a refused caller counts as polling, in milliseconds
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, left}                 held by another owner, or reserved for outside waiters, for `left`
@@ -22,8 +22,8 @@
 --          {3, server time, kind}                 a key holds another kind of object
 --          TOKENEXHAUSTED                         no token is left, or a token key is invalid
 --
--- Cost     9 commands when granted (11 if KEYS[3] exists), 3 to 8 when busy, each O(1). All checks come before the
---          first write, which a server that is out of memory refuses.
+-- Cost     8 to 13 commands when granted, 3 to 8 when busy, each O(log(blocks)). All checks come before the first
+--          write, which a server that is out of memory refuses.
 
 -- Returns the reply that refuses the request; or nothing, and whether the owner is the holder.
 local function check_plain(owner)
@@ -39,9 +39,10 @@ local function check_plain(owner)
 end
 
 local function check(owner)
-  return check_yield(KEYS[5], ARGV[7], ARGV[8], check_plain(owner))
+  return check_yield(KEYS[5], ARGV[6], ARGV[7], check_plain(owner))
 end
 
-return grant(check, function(owner)
+return grant(check, function(owner, record)
   call('SET', KEYS[1], owner, 'PX', ARGV[2])
-end)
+  call('SET', KEYS[6], record, 'PX', ARGV[2])
+end, KEYS[6])

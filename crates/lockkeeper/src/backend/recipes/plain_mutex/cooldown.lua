@@ -3,6 +3,7 @@
 --
 -- KEYS[1]  the lock: a string, the owner id
 -- KEYS[2]  the signal channel
+-- KEYS[3]  the grant record: "first size since"
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  the cooldown marker, which replaces the owner id
@@ -27,9 +28,9 @@ if holder ~= ARGV[1] then
   return {1, now}
 end
 if left < 1 then
-  call('DEL', KEYS[1])
+  call('DEL', KEYS[1], KEYS[3])
   return {0, now, publish(KEYS[2], '0')}
 end
-call('PEXPIRE', KEYS[1], integer(left))
+call('DEL', KEYS[3])
 call('SET', KEYS[1], ARGV[2], 'PX', integer(left))
 return {0, now, 0, left}

@@ -3,13 +3,13 @@
 -- KEYS[1]  the lock: a string, the owner id
 -- KEYS[2]  the signal channel
 -- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
+-- KEYS[4]  the grant record: "first size since"
 --
 -- Reply    {0, server time, receivers}  released
 --          {1, server time}             the lock was free
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     5 commands, 6 if the value is a number, O(1) and O(subscribers). The token record stays, so tokens keep
---          rising.
+-- Cost     5 commands, 6 if the value is a number, O(1) and O(subscribers).
 local kind = kind_of(KEYS[1])
 if kind == 'none' then
   return {1, now}
@@ -21,5 +21,5 @@ kind = string.find(get_string(KEYS[1]), '^%-?%d+$') and kind_on_record(KEYS[3])
 if kind then
   return {3, now, kind}
 end
-call('DEL', KEYS[1])
+call('DEL', KEYS[1], KEYS[4])
 return {0, now, publish(KEYS[2], '0')}

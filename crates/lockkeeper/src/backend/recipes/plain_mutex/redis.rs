@@ -2,7 +2,7 @@
 
 use super::PlainMutexSteps;
 use crate::backend::recipes::calls::{Calls, Window, grant_call};
-use crate::backend::recipes::mutex::{MutexSteps, YIELD_LUA, cooldown_call, yield_terms};
+use crate::backend::recipes::mutex::{YIELD_LUA, cooldown_call, raise_call, yield_terms};
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target};
@@ -15,6 +15,7 @@ scripts! { "plain_mutex" with [NUMBER_LUA, YIELD_LUA];
     RELEASE_BATCH = "release_batch";
     COOLDOWN = "cooldown";
     FORCE_RELEASE = "force_release";
+    RAISE_TOKEN = "raise_token";
 }
 
 impl Calls for PlainMutexSteps {
@@ -24,7 +25,7 @@ impl Calls for PlainMutexSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let kind_record = step.target.kind_record_key();
-        let keys = [&*kind_record, step.target.yield_key()];
+        let keys = [&*kind_record, step.target.yield_key(), step.target.token_key()];
         Ok(grant_call(&ACQUIRE, step, window, &keys, &yield_terms(step)))
     }
 
@@ -34,18 +35,26 @@ impl Calls for PlainMutexSteps {
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
-        let keys = [target.key(), target.channel()];
+        let (key, channel, record) = (target.key(), target.channel(), target.token_key());
         Ok(match step.cooldown {
-            Some(cooldown) => cooldown_call(&COOLDOWN, &keys, step, cooldown),
-            None => RELEASE.call_joined(&keys, &[target.yield_key()], &[&step.owner]),
+            Some(cooldown) => cooldown_call(&COOLDOWN, &[key, channel, record], step, cooldown),
+            None => RELEASE.call(&[key, channel, target.yield_key(), record], &[&step.owner]),
         })
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
-        Ok(FORCE_RELEASE.call(&[target.key(), target.channel(), &target.kind_record_key()], &[]))
+        Ok(FORCE_RELEASE.call(
+            &[
+                target.key(),
+                target.channel(),
+                &target.kind_record_key(),
+                target.token_key(),
+            ],
+            &[],
+        ))
     }
 
-    fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
-        MutexSteps.operate(step, window)
+    fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
+        raise_call(&RAISE_TOKEN, step)
     }
 }

@@ -3,6 +3,7 @@
 -- KEYS[1]  the lock: a string, the owner id
 -- KEYS[2]  the signal channel
 -- KEYS[3]  the yield record: "ends polled", in microseconds of server time
+-- KEYS[4]  the grant record: "first size since"
 --
 -- ARGV[1]  owner id
 --
@@ -13,7 +14,7 @@
 -- Cost     5 commands, 7 with waiters, O(1) and O(subscribers). Works when the server is out of memory.
 local holder = pcall('GETRANGE', KEYS[1], '0', '255')
 if holder == ARGV[1] then
-  call('DEL', KEYS[1])
+  call('DEL', KEYS[1], KEYS[4])
   if pcall('EXISTS', KEYS[3]) == 1 then
     start_yield(KEYS[3])
   end

@@ -3,6 +3,7 @@
 --
 -- KEYS[1..2n]     for each mutex: the lock and the signal channel
 -- KEYS[2n+1..3n]  the yield records
+-- KEYS[3n+1..4n]  the grant records
 --
 -- ARGV[1..n]      the owner ids
 --
@@ -11,6 +12,7 @@
 --
 -- Cost            3 commands per mutex, 4 if any has waiters, O(1) and O(subscribers). Works when the server is out of
 --                 memory.
-return release_batch(1, function(key, owner)
-  return pcall('GETRANGE', key, '0', '255') == owner and pcall('DEL', key) == 1
+local before_records = 3 * #ARGV
+return release_batch(1, function(i, key, owner)
+  return pcall('GETRANGE', key, '0', '255') == owner and type(pcall('DEL', key, KEYS[before_records + i])) == 'number'
 end)

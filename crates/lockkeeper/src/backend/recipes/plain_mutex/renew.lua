@@ -1,21 +1,20 @@
 -- plain_mutex/renew: renews a batch of mutexes (plain layout). It never acquires a lost lock again.
 --
 -- KEYS[1..n]      the locks
--- KEYS[n+1..n+m]  the token records of the first m locks, which are refreshed too
+-- KEYS[n+1..2n]   their grant records
 --
 -- ARGV[1]         use-by: the server time in microseconds after which this request has no effect
 -- ARGV[2]         response limit in microseconds: a use-by more than twice this far ahead is refused
 -- ARGV[3]         lease in milliseconds: the new TTL; a longer one is kept
 -- ARGV[4]         the longest lease ever requested for these holds: a longer TTL is cut to it
--- ARGV[5]         TTL of the token records in milliseconds; a longer one is kept
--- ARGV[6..n+5]    the owner ids
+-- ARGV[5..n+4]    the owner ids
 --
 -- Reply           {0, server time, i, j, ..}  renewed, except for the lost holds i, j, ..
 --                 {2, server time}            the use-by has passed or is too far ahead
 --
--- Cost            2 commands per lock (3 if the longest lease differs from this one) and 2 per refreshed record, each
---                 O(1). Only PEXPIRE and PEXPIREAT write, so it works when the server is out of memory.
-return renew_locks(6, function(key, owner)
+-- Cost            4 commands per lock (5 if the longest lease differs from this one), each O(1). Only PEXPIRE and
+--                 PEXPIREAT write, so it works when the server is out of memory.
+return renew_locks(5, function(key, owner)
   local holder = pcall('GETRANGE', key, '0', '255')
   return holder == owner, holder
 end)

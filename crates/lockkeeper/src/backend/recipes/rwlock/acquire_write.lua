@@ -3,19 +3,19 @@
 -- writer that will wait records a write intent, which blocks new readers.
 --
 -- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
--- KEYS[2]  our token record: "token", or "last first size"
+-- KEYS[2]  the clock key: a sorted set of the last tokens
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the prefix of the keys of all read holds
 -- KEYS[5]  the write intents: a sorted set of waiting writers, scored by expiry
 -- KEYS[6]  the reader priority: while this key exists, readers that have waited long come first
+-- KEYS[7]  the grant record: "first size since"
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
--- ARGV[3]  TTL of the token record in milliseconds
--- ARGV[4]  number of tokens to reserve
--- ARGV[5]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[7]  1 if a refused caller will wait, else 0
+-- ARGV[3]  the most tokens to reserve
+-- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[6]  1 if a refused caller will wait, else 0
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, left}                 held, or reserved for readers, for `left` milliseconds
@@ -46,7 +46,7 @@ local function check(owner)
       return nil
     end
   end
-  if ARGV[7] + 0 == 0 then
+  if ARGV[6] + 0 == 0 then
     return {1, now, left}
   end
   -- No intent is recorded if the key has another type or the server is out of memory.
@@ -57,9 +57,10 @@ local function check(owner)
   return {1, now, left, ${WRITER_POLL_INTERVAL}}
 end
 
-return grant(check, function(owner)
+return grant(check, function(owner, record)
   call('UNLINK', KEYS[1])
   call('HSET', KEYS[1], 'mode', 'write', owner, '1')
   call('PEXPIRE', KEYS[1], ARGV[2])
+  call('SET', KEYS[7], record, 'PX', ARGV[2])
   pcall('ZREM', KEYS[5], owner)
-end)
+end, KEYS[7])

@@ -4,6 +4,7 @@
 -- KEYS[2]  the key of the read hold, which expires with it
 -- KEYS[3]  the signal channel
 -- KEYS[4]  the reader priority: while this key exists, readers that have waited long come first
+-- KEYS[5]  the grant record: "first size since"
 --
 -- ARGV[1]  owner id of the new read hold
 -- ARGV[2]  lease in milliseconds; a longer TTL of the write hold is kept
@@ -16,7 +17,7 @@
 --          {3, server time, kind}  a key holds another kind of object
 --          {4, server time}        the write hold does not exist
 --
--- Cost     13 commands, O(1) and O(subscribers).
+-- Cost     14 commands, O(1) and O(subscribers).
 local lease = ARGV[2] + 0
 if lease < 1 then
   return redis.error_reply('ERR bad arguments')
@@ -35,6 +36,7 @@ if mode == 'write' and call('HEXISTS', KEYS[1], ARGV[3]) == 1 then
   local ttl = math.max(lease, call('PTTL', KEYS[1]))
   extend(KEYS[1], lease)
   call('SET', KEYS[2], '1', 'PX', ttl)
+  call('UNLINK', KEYS[5])
   limit_priority(KEYS[4])
   publish(KEYS[3], '${WAKE_ALL}')
   return {0, now}

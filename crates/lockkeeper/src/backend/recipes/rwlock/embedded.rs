@@ -19,7 +19,9 @@ impl Steps for RwLockSteps {
             (true, Some(from)) => downgrade(store, step, from, lock.ok_or_else(not_held)?),
             // A retry by the writer gets the same tokens.
             (false, _) if lock.is_some_and(|lock| lock.writes && lock.holds(&step.owner)) => {
-                token::grant(store, step, true).inspect(|_| store.extend(step.target.key(), step.lease))
+                let record = token::grant(store, step, true)?;
+                store.extend(step.target.key(), step.lease);
+                Ok(record.into())
             }
             (false, None) => write(store, step, lock),
             (false, Some(from)) => upgrade(store, step, from, lock.ok_or_else(not_held)?),
@@ -55,6 +57,7 @@ impl Steps for RwLockSteps {
         let held = read_lock(store, target)?.is_some_and(|lock| lock.writes == writes);
         if held {
             store.remove(target.key());
+            store.remove(target.token_key());
             store.publish(target.channel(), if writes { WAKE_ALL } else { WAKE_ONE });
         }
         Ok(held)
@@ -126,7 +129,7 @@ fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Re
     let granted = token::grant(store, step, false)?;
     store.put(target.key(), new_hash(step), Some(step.lease));
     store.remove_score(&target.writers_key(), step.owner.as_str());
-    Ok(granted)
+    Ok(granted.into())
 }
 
 /// Turns the read hold `from` into the write hold, if there is no other reader.
@@ -142,7 +145,7 @@ fn upgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHas
     let granted = token::grant(store, step, false)?;
     store.put(target.key(), new_hash(step), Some(step.lease));
     store.remove(&key);
-    Ok(granted)
+    Ok(granted.into())
 }
 
 /// Turns the write hold `from` into a read hold, and wakes all waiters. A longer TTL of the write hold is kept.
@@ -154,6 +157,7 @@ fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockH
         set_field(store, target, "mode", READER.mode());
         set_field(store, target, step.owner.as_str(), "1");
         store.put_text(&key, "1", lock.time_left.unwrap_or(0).max(step.lease));
+        store.remove(target.token_key());
         fairness::limit_priority(store, target);
         store.publish(target.channel(), WAKE_ALL);
     } else if !lock.writes && lock.holds(&step.owner) && store.ttl(&key).is_some() {
@@ -206,6 +210,7 @@ fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Resul
         }
         return Ok(Released::NotThere);
     };
+    store.remove(target.token_key());
     // Only a Redisson writer can have read holds as well. They keep the hash alive, in read mode.
     let longest = lock.longest_read_ttl(store, target, Some(owner));
     expire_with(store, target, longest);

@@ -3,6 +3,7 @@
 --
 -- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
 -- KEYS[2]  the signal channel
+-- KEYS[3]  the grant record: "first size since"
 --
 -- ARGV[1]  the mode: read or write
 -- ARGV[2]  the message: ${WAKE_ONE} wakes one waiter per process, ${WAKE_ALL} wakes all
@@ -19,5 +20,5 @@ end
 if mode ~= ARGV[1] then
   return {1, now}
 end
-call('UNLINK', KEYS[1])
+call('UNLINK', KEYS[1], KEYS[3])
 return {0, now, publish(KEYS[2], ARGV[2])}

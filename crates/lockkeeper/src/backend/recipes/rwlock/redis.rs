@@ -23,7 +23,7 @@ impl Calls for RwLockSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let (target, owner) = (&*step.target, &step.owner);
+        let (target, owner, record) = (&*step.target, &step.owner, step.target.token_key());
         let (intents, priority) = (target.writers_key(), target.readers_key());
         Ok(match (target.spec == &READER, &step.from) {
             (true, None) => {
@@ -32,15 +32,21 @@ impl Calls for RwLockSteps {
                 ACQUIRE_READ.call(&keys, &[owner, &step.lease, &waited, &window])
             }
             (true, Some(from)) => {
-                let keys = [target.key(), &target.hold_key(owner), target.channel(), &priority];
+                let keys = [
+                    target.key(),
+                    &target.hold_key(owner),
+                    target.channel(),
+                    &priority,
+                    record,
+                ];
                 DOWNGRADE.call(&keys, &[owner, &step.lease, from, &window])
             }
             (false, None) => {
-                let keys = [&*target.hold_key_prefix(), &intents, &priority];
+                let keys = [&*target.hold_key_prefix(), &intents, &priority, record];
                 grant_call(&ACQUIRE_WRITE, step, window, &keys, &step.waiting.is_some())
             }
             (false, Some(from)) => {
-                let keys = [&*target.hold_key_prefix(), &target.hold_key(from)];
+                let keys = [&*target.hold_key_prefix(), &target.hold_key(from), record];
                 grant_call(&UPGRADE, step, window, &keys, from)
             }
         })
@@ -67,12 +73,18 @@ impl Calls for RwLockSteps {
         Ok(if target.spec == &READER {
             RELEASE_READ.call(&[key, &target.hold_key(owner), &prefix, channel], &[owner])
         } else {
-            RELEASE_WRITE.call(&[key, &prefix, channel, &target.writers_key()], &[owner])
+            RELEASE_WRITE.call(
+                &[key, &prefix, channel, &target.writers_key(), target.token_key()],
+                &[owner],
+            )
         })
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
         let message = if target.spec == &READER { WAKE_ONE } else { WAKE_ALL };
-        Ok(FORCE_RELEASE.call(&[target.key(), target.channel()], &[&target.spec.mode(), &message]))
+        Ok(FORCE_RELEASE.call(
+            &[target.key(), target.channel(), target.token_key()],
+            &[&target.spec.mode(), &message],
+        ))
     }
 }

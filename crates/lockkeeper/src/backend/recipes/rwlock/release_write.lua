@@ -6,6 +6,7 @@
 -- KEYS[2]  the prefix of the keys of all read holds
 -- KEYS[3]  the signal channel
 -- KEYS[4]  the write intents: a sorted set of waiting writers, scored by expiry
+-- KEYS[5]  the grant record: "first size since"
 --
 -- ARGV[1]  owner id
 --
@@ -26,6 +27,7 @@ if mode ~= 'write' or call('HEXISTS', KEYS[1], ARGV[1]) == 0 then
   end
   return {1, now}
 end
+call('UNLINK', KEYS[5])
 -- Only a Redisson writer can have read holds as well.
 local left = 0
 if call('HLEN', KEYS[1]) > 2 then

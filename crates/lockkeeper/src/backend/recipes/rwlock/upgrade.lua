@@ -2,18 +2,18 @@
 -- rwlock/upgrade: turns the only read hold into the write hold (Redisson's layout).
 --
 -- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
--- KEYS[2]  our token record: "token", or "last first size"
+-- KEYS[2]  the clock key: a sorted set of the last tokens
 -- KEYS[3]  Redisson's token, an integer without expiry: a floor for ours, raised if it exists, never created
 -- KEYS[4]  the prefix of the keys of all read holds
 -- KEYS[5]  the key of the read hold, which expires with it
+-- KEYS[6]  the grant record: "first size since"
 --
 -- ARGV[1]  owner id
 -- ARGV[2]  lease in milliseconds
--- ARGV[3]  TTL of the token record in milliseconds
--- ARGV[4]  number of tokens to reserve
--- ARGV[5]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[6]  response limit in microseconds: a use-by more than twice this far ahead is refused
--- ARGV[7]  owner id of the read hold
+-- ARGV[3]  the most tokens to reserve
+-- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
+-- ARGV[5]  response limit in microseconds: a use-by more than twice this far ahead is refused
+-- ARGV[6]  owner id of the read hold
 --
 -- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
 --          {1, server time, PTTL}                 there are other readers
@@ -32,15 +32,16 @@ local function check(owner)
   if mode == 'write' and call('HEXISTS', KEYS[1], owner) == 1 then
     return nil, true
   end
-  local reader = ARGV[7]
+  local reader = ARGV[6]
   if mode ~= 'read' or call('HEXISTS', KEYS[1], reader) == 0 or call('PTTL', KEYS[5]) <= 0 then
     return {4, now}
   end
   return longest_read_ttl(KEYS[1], KEYS[4], reader, true) ~= 0 and {1, now, call('PTTL', KEYS[1])}
 end
 
-return grant(check, function(owner)
+return grant(check, function(owner, record)
   call('UNLINK', KEYS[1], KEYS[5])
   call('HSET', KEYS[1], 'mode', 'write', owner, '1')
   call('PEXPIRE', KEYS[1], ARGV[2])
-end)
+  call('SET', KEYS[6], record, 'PX', ARGV[2])
+end, KEYS[6])

@@ -1,88 +1,132 @@
--- Fencing tokens, and the common part of all scripts that grant them. store/token.rs explains the token record.
+-- Fencing tokens, and the common part of all scripts that grant them. store/token.rs explains the rules.
 
--- Reads our token record, or Redisson's token if `is_peer`. Returns an error reply or false, then the last token,
--- and the first token and size of the holder's block if known. Returns nothing if the key does not exist.
-local function read_token(key, is_peer)
-  local text = get_string(key)
-  if type(text) ~= 'string' then
-    if not text or is_failure(text) then
-      return text
-    end
-    text = ''
-  end
-  local last, block = string.match(text, '^(%d+)(.*)$')
-  local first, size = last, '1'
-  if block ~= '' then
-    first, size = string.match(not is_peer and block or '', '^ (%d+) (%d+)$')
-  end
-  last = first and last + 0
-  if not last or last >= ${NUMBER_LIMIT} then
-    return redis.error_reply('TOKENEXHAUSTED ${TOKENS_EXHAUSTED}')
-  end
-  return false, last, size ~= '0' and first, size
+-- Returns the error for a token that would be too high, or for a token key that holds something else.
+local function exhausted()
+  return redis.error_reply('TOKENEXHAUSTED ${TOKENS_EXHAUSTED}')
 end
 
--- Finds the next block of `size` tokens: above `last` and Redisson's token, and not below the server time. Returns
--- an error reply or false, the first token, and `key_peer` if that key exists.
-local function next_block(key_peer, last, size)
-  local failure, peer
+-- Returns the first token that is above a score of the clock key, and not below the server time.
+local function token_after(score)
+  return score and math.max(math.floor(score + 0) + 1, now) or now
+end
+
+-- Formats a token, which is slow. Usually it is the server time, whose digits are at hand.
+local function digits(token)
+  return token == now and now % 1e6 >= 1e5 and time[1] .. time[2] or integer(token)
+end
+
+-- Finds the next block of up to `size` tokens for the lock `key`, and writes nothing. Returns an error reply; or false
+-- and the block.
+local function next_block(key, key_clock, key_peer, size)
+  local scores = pcall('ZMSCORE', key_clock, '', key)
+  if scores.err then
+    return is_failure(scores) and scores or exhausted()
+  end
+  local mark = token_after(scores[1])
+  local first = math.max(mark, token_after(scores[2]))
   -- Most names have no such key, and reading a missing key takes two commands.
-  if call('EXISTS', key_peer) == 1 then
-    failure, peer = read_token(key_peer, true)
+  local peer = call('EXISTS', key_peer) == 1 and get_string(key_peer)
+  if peer then
+    if type(peer) ~= 'string' or not string.find(peer, '^%d+$') then
+      return is_failure(peer) and peer or exhausted()
+    end
+    first = math.max(first, peer + 1)
   end
-  local first = math.max((last or 0) + 1, (peer or 0) + 1, now)
+  size = math.max(size - (first - mark), math.min(size, ${MIN_BLOCK}))
   -- The parentheses keep every intermediate result exact.
-  if not failure and first + (size - 1) >= ${NUMBER_LIMIT} then
-    failure = redis.error_reply('TOKENEXHAUSTED ${TOKENS_EXHAUSTED}')
+  local last = first + (size - 1)
+  if last >= ${NUMBER_LIMIT} then
+    return exhausted()
   end
-  return failure, first, peer and key_peer
+  return false, {
+    key = key, key_clock = key_clock, key_peer = peer and key_peer, mark = mark, first = first, last = last, size = size,
+  }
 end
 
--- Records a block, and raises Redisson's token if `key_peer` is given. `size` and the returned first token are strings.
-local function record_block(key_record, key_peer, first, size, ttl)
-  -- Formatting a number is slow. Usually the token is the time, whose digits are at hand.
-  local token = first == now and now % 1e6 >= 1e5 and time[1] .. time[2] or string.format('%.0f', first)
-  local last = size == '1' and token or string.format('%.0f', first + (size - 1))
-  call('SET', key_record, size == '1' and token or last .. ' ' .. token .. ' ' .. size, 'PX', ttl)
+-- Takes a block, so that all later tokens of its lock are higher. Returns the grant record.
+local function take_block(block)
+  local key_clock, key_peer, mark = block.key_clock, block.key_peer, digits(block.mark)
+  local last = mark
+  if block.last == block.mark then
+    call('ZADD', key_clock, mark, '')
+  else
+    last = integer(block.last)
+    call('ZADD', key_clock, mark, '', last, block.key)
+    local passed = math.min(call('ZRANK', key_clock, ''), ${MAX_PRUNED_BLOCKS})
+    if passed > 0 then
+      call('ZREMRANGEBYRANK', key_clock, 0, passed - 1)
+    end
+  end
   if key_peer then
     call('SET', key_peer, last, 'KEEPTTL')
   end
-  return token
+  local first = block.first == block.mark and mark or integer(block.first)
+  return first .. (block.size == 1 and ' 1 ' or ' ' .. block.size .. ' ') .. (block.mark == now and mark or digits(now))
 end
 
--- Grants a lock with a block of tokens. Reads the first three keys and the first six arguments.
---   check(owner)         returns the reply that refuses the request; or nothing, and whether the owner is the holder
---   write(owner, token)  writes a new hold
-local function grant(check, write)
-  local owner, size = ARGV[1], ARGV[4] + 0
-  if ARGV[2] + 0 < 1 or ARGV[3] + 0 < 1 or size < 1 then
+-- Returns the first token, the number of tokens and the time in a grant record, if it is one.
+local function parse_grant(record)
+  local first, size, since = string.match(type(record) == 'string' and record or '', '^(%d+) ([1-9]%d*) (%d+)$')
+  if first and first + (size - 1) < ${NUMBER_LIMIT} then
+    return first + 0, size + 0, since
+  end
+end
+
+-- Grants a lock with a block of tokens. Reads the first three keys and the first five arguments.
+--   check(owner)                 returns the reply that refuses the request; or nothing, and whether the owner is the
+--                                holder
+--   write(owner, record, block)  writes a new hold
+--   key_record                   the key of the grant record, unless `write` puts that into the lock's hash
+local function grant(check, write, key_record)
+  local owner = ARGV[1]
+  if ARGV[2] + 0 < 1 or ARGV[3] + 0 < 1 then
     return redis.error_reply('ERR bad arguments')
   end
-  if is_late(ARGV[5], ARGV[6]) then
+  if is_late(ARGV[4], ARGV[5]) then
     return {2, now}
   end
   local refusal, is_holder = check(owner)
   if refusal then
     return refusal
   end
-  local failure, last, known_first, known_size = read_token(KEYS[2])
-  if failure then
-    return failure
-  end
-  if is_holder and known_first then
-    extend(KEYS[1], ARGV[2])
-    extend(KEYS[2], ARGV[3])
-    return {0, now, tonumber(known_first), tonumber(known_size)}
-  end
-  local failure, first, key_peer = next_block(KEYS[3], last, size)
-  if failure then
-    return failure
-  end
-  local token = record_block(KEYS[2], key_peer, first, ARGV[4], ARGV[3])
+  local first, size
   if is_holder then
-    extend(KEYS[1], ARGV[2])
-  else
-    write(owner, token)
+    first, size = parse_grant(key_record and string_or_empty(key_record) or call('HGET', KEYS[1], owner .. '${GRANT_SUFFIX}'))
+  end
+  if not first then
+    local failure, block = next_block(KEYS[1], KEYS[2], KEYS[3], ARGV[3] + 0)
+    if failure then
+      return failure
+    end
+    local record = take_block(block)
+    first, size = block.first, block.size
+    if not is_holder then
+      write(owner, record, block)
+      return {0, now, first, size}
+    end
+  end
+  extend(KEYS[1], ARGV[2])
+  if key_record then
+    extend(key_record, ARGV[2])
   end
   return {0, now, first, size}
+end
+
+-- Raises the clock key KEYS[1] to the token ARGV[1], which other servers have granted. Returns the reply.
+--   record         the grant record of the hold on this server, if there is one
+--   write(record)  replaces it
+local function raise_token(record, write)
+  local floor = ARGV[1] + 0
+  if floor < 1 or floor >= ${NUMBER_LIMIT} then
+    return redis.error_reply('ERR bad arguments')
+  end
+  local added = pcall('ZADD', KEYS[1], 'GT', ARGV[1], '')
+  if type(added) == 'table' then
+    return is_failure(added) and added or exhausted()
+  end
+  local first, _, since = parse_grant(record)
+  if first and first < floor then
+    write(ARGV[1] .. ' 1 ' .. since)
+  end
+  return {0, now, floor}
 end

@@ -14,7 +14,8 @@ use std::sync::OnceLock;
 use redis::{Arg, Cmd, ToRedisArgs};
 
 use crate::backend::recipes::library::{LuaLibrary, library};
-use crate::backend::recipes::stored::{MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
+use crate::backend::recipes::store::token::{MAX_PRUNED_BLOCKS, MIN_BLOCK};
+use crate::backend::recipes::stored::{GRANT_SUFFIX, MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
 use crate::base::owner::Owner;
 use crate::engine::IDEMPOTENCY_TTL;
 
@@ -31,7 +32,13 @@ pub(crate) use scripts;
 /// The libraries that every script may use.
 const COMMON: &[LuaLibrary] = &[
     library!("basics.lua", IDEMPOTENCY_TTL, MAX_MODE_LEN, NUMBER_LIMIT),
-    library!("grant.lua", TOKENS_EXHAUSTED),
+    library!(
+        "grant.lua",
+        TOKENS_EXHAUSTED,
+        GRANT_SUFFIX,
+        MIN_BLOCK,
+        MAX_PRUNED_BLOCKS
+    ),
     library!("renewal.lua"),
     library!("batch.lua"),
 ];
@@ -156,12 +163,10 @@ impl Script {
 
     /// Turns a call into an `EVAL` that carries the source.
     pub(crate) fn whole_call(&self, call: &Cmd, sharded: bool) -> Cmd {
-        with_script(call, "EVAL", self.variant(sharded).0)
-    }
-
-    /// Turns a call into one of the sharded variant.
-    pub(crate) fn sharded_call(&self, call: &Cmd) -> Cmd {
-        with_script(call, "EVALSHA", self.variant(true).1)
+        let mut command = redis::cmd("EVAL");
+        command.arg(self.variant(sharded).0);
+        words_of(call).skip(2).for_each(|word| _ = command.arg(word));
+        command
     }
 
     pub(crate) fn load_command(&self, sharded: bool) -> Cmd {
@@ -186,14 +191,17 @@ fn uses(paragraph: &str, name: &str) -> bool {
     })
 }
 
-/// Copies a call, with another command name and another hash or source.
-fn with_script(call: &Cmd, name: &str, script: &str) -> Cmd {
-    let mut command = redis::cmd(name);
-    command.arg(script);
-    for argument in call.args_iter().skip(2) {
-        if let Arg::Simple(bytes) = argument {
-            command.arg(bytes);
-        }
-    }
-    command
+/// The words of a command, starting with its name.
+pub(crate) fn words_of(command: &Cmd) -> impl Iterator<Item = &[u8]> {
+    command.args_iter().filter_map(|word| match word {
+        Arg::Simple(bytes) => Some(bytes),
+        _ => None,
+    })
+}
+
+/// The keys of a script call.
+pub(crate) fn keys_of(call: &Cmd) -> Vec<&str> {
+    let mut words = words_of(call).skip(2).map_while(|word| str::from_utf8(word).ok());
+    let count = words.next().and_then(|count| count.parse().ok());
+    words.take(count.unwrap_or(0)).collect()
 }

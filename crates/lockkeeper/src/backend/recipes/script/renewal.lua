@@ -29,12 +29,12 @@ local function renew_each(first_owner, renew)
   return reply
 end
 
--- Renews locks that expire with their key, and their token records. It has its own loop to save a call per lock.
+-- Renews locks that expire with their key, and their grant records. It has its own loop to save a call per lock.
 --   holds(key, owner)  returns whether the owner is the holder, and what it read
 local function renew_locks(first_owner, holds)
   local refusal, lease, longest = check_renewal()
-  if refusal or ARGV[5] + 0 < 1 then
-    return refusal or redis.error_reply('ERR bad arguments')
+  if refusal then
+    return refusal
   end
   local reply, count = {0, now}, #ARGV - first_owner + 1
   -- PEXPIREAT costs the server less than PEXPIRE, and one string serves the whole batch.
@@ -53,7 +53,7 @@ local function renew_locks(first_owner, holds)
         call('PEXPIRE', key, ARGV[4])
       end
       if i <= records then
-        extend(KEYS[count + i], ARGV[5])
+        extend(KEYS[count + i], ARGV[3])
       end
     elseif is_failure(found) then
       return found

@@ -151,7 +151,7 @@ impl Keyspace {
     pub(crate) fn lapse(&mut self, span: Duration, now: Now) {
         self.entries.retain(|_, entry| {
             if let Value::Scores(scores) = &mut entry.value {
-                // Scores are server times, so they move too. `NEVER` does not.
+                // Scores are server times, so they move too. `NEVER` and tokens do not.
                 for score in scores
                     .values_mut()
                     .filter(|score| (1..crate::backend::recipes::stored::NEVER).contains(*score))

@@ -1,144 +1,168 @@
-//! Fencing tokens. They rise from grant to grant, follow the server time, and come in blocks for local hand-offs.
+//! Fencing tokens. They follow the server time in microseconds, and come in blocks for local hand-offs.
+//!
+//! Nothing is kept for a name that is free. Instead, many names share a *clock key*, a sorted set that never expires:
+//!
+//! - Its *mark* rises with every grant, to the server time or by one if that is behind. No token is below the mark, so
+//!   tokens still rise after the clock steps back. Without the key, the server time alone keeps them rising.
+//! - A block reaches beyond the mark. It must not move it, or contended names would drive all tokens ahead of the
+//!   clock. So its last token is stored under its name. Later blocks remove that entry once the mark has passed it.
 
-use super::{Store, Value};
-use crate::backend::recipes::keys::record_ttl;
-use crate::backend::recipes::stored::{NUMBER_LIMIT, TOKENS_EXHAUSTED, is_digits};
-use crate::engine::{Acquire, Acquired, Cause, StepError, Target};
+use super::{Store, Value, signed};
+use crate::backend::recipes::stored::{GrantRecord, NUMBER_LIMIT, TOKENS_EXHAUSTED, grant_field, parse_token};
+use crate::base::owner::Owner;
+use crate::engine::{Acquire, Acquired, Cause, FENCED_MUTEX, StepError, Target};
 use crate::error::Refusal;
 
+/// The member of the clock key whose score is the mark. No name is empty.
+const MARK: &str = "";
+
+/// A block that starts ahead of the mark is cut by as much, but not below this size.
+///
+/// A grant takes more microseconds than this, so the tokens of a contended name do not outrun the clock.
+pub(crate) const MIN_BLOCK: u32 = 16;
+
+/// How many entries one block removes from the clock key.
+pub(crate) const MAX_PRUNED_BLOCKS: usize = 128;
+
 /// The consecutive tokens reserved for one hold.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct TokenBlock {
     pub(crate) first: u64,
     pub(crate) size: u32,
+    /// The mark after this grant.
+    mark: u64,
 }
 
-/// Our record of a name's tokens, stored as "last first size", or as one number after a grant of one token.
+/// Grants a block of tokens. The caller writes the hold, with the record if that belongs into its hash.
 ///
-/// It names no owner: every grant writes it, so while the lock is held, the block is the holder's.
-#[derive(Clone, Copy, Default)]
-struct TokenRecord {
-    last: u64,
-    /// Empty if the record was lost during the hold.
-    block: TokenBlock,
-}
-
-impl TokenRecord {
-    fn parse(text: &str) -> Option<Self> {
-        let numbers: Vec<_> = text.split(' ').map(parse_token).collect::<Option<_>>()?;
-        let (last, first, size) = match *numbers {
-            [token] => (token, token, 1),
-            [last, first, size] => (last, first, size.try_into().ok()?),
-            _ => return None,
-        };
-        let block = TokenBlock { first, size };
-        Some(Self { last, block })
-    }
-
-    /// Stores the record. Redisson's token is raised if it exists, and keeps its expiry.
-    fn write(self, store: &mut Store<'_>, target: &Target, ttl: u64) {
-        let text = match self.block {
-            TokenBlock { first, size: 1 } if first == self.last => first.to_string(),
-            TokenBlock { first, size } => format!("{} {first} {size}", self.last),
-        };
-        store.put(target.token_key(), Value::Text(text), Some(ttl));
-        if let Some(token) = store.text(target.peer_token_key()) {
-            *token = self.last.max(token.parse().unwrap_or(0)).to_string();
-        }
-    }
-}
-
-/// Grants a block of tokens. The current holder gets its block again, unless the record was lost.
-pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> Result<Acquired, StepError> {
+/// The current holder gets its block again. If its record was lost, it gets new tokens that are not recorded.
+pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> Result<GrantRecord, StepError> {
     let target = &*step.target;
-    if is_holder && let Some(block) = known_block(store, target)? {
-        refresh(store, target, step.lease);
-        return Ok(Acquired::granted(block.first, block.size));
+    if is_holder && let Some(known) = known_grant(store, target, &step.owner) {
+        extend_record(store, target, step.ttl());
+        return Ok(known);
     }
     let block = next_block(store, target, step.block)?;
-    record_block(store, target, step.lease, block);
-    Ok(Acquired::granted(block.first, block.size))
-}
-
-/// Grants one token of a fenced mutex, which only Redisson's key records.
-pub(crate) fn grant_fenced(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> Result<Acquired, StepError> {
-    // A holder keeps the last token, because no other was granted during its hold.
-    if is_holder && let Some(token @ 1..) = peer_token(store, &step.target)? {
-        return Ok(Acquired::granted(token, 1));
+    let record = take_block(store, target, block);
+    if is_holder {
+        extend_record(store, target, step.ttl());
+    } else if let Some(key) = target.grant_key() {
+        store.put_text(key, &record.to_string(), step.ttl());
+    } else if target.spec == &FENCED_MUTEX {
+        store.put(target.peer_token_key(), Value::Text(record.last().to_string()), None);
     }
-    let token = next_block(store, &step.target, 1)?.first;
-    store.put(step.target.peer_token_key(), Value::Text(token.to_string()), None);
-    Ok(Acquired::granted(token, 1))
+    Ok(record)
 }
 
-/// Finds the next block: above every recorded token, and not below the server time. Writes nothing.
+/// Finds the next block of up to `size` tokens, above all earlier ones and Redisson's token. Writes nothing.
 pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> Result<TokenBlock, StepError> {
-    let recorded = recorded(store, target)?.map(|record| record.last);
-    let previous = recorded.max(peer_token(store, target)?).unwrap_or(0);
-    let (first, size) = ((previous + 1).max(store.now.server_time), size.max(1));
+    let now = store.now.server_time;
+    let mark = token_after(store, target, MARK)?.max(now);
+    let own = token_after(store, target, target.key())?;
+    let first = mark.max(own).max(peer_token(store, target)?.map_or(0, |peer| peer + 1));
+    let lead = u32::try_from(first - mark).unwrap_or(u32::MAX);
+    let size = size.saturating_sub(lead).max(size.clamp(1, MIN_BLOCK));
     if first + u64::from(size) > NUMBER_LIMIT {
         return Err(exhausted());
     }
-    Ok(TokenBlock { first, size })
+    Ok(TokenBlock { first, size, mark })
 }
 
-/// Records the block of a new hold.
-pub(crate) fn record_block(store: &mut Store<'_>, target: &Target, lease: u64, block: TokenBlock) {
-    let last = block.first + u64::from(block.size) - 1;
-    TokenRecord { last, block }.write(store, target, record_ttl(lease));
+/// Takes a block, so that all later tokens of its name are higher. Redisson's token is raised if it exists.
+pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: TokenBlock) -> GrantRecord {
+    let (clock, mark) = (target.clock_key(), signed(block.mark));
+    let record = GrantRecord {
+        first: block.first,
+        size: block.size,
+        since: store.now.server_time,
+    };
+    store.add_score(clock, MARK.to_owned(), mark, i64::max);
+    if record.last() > block.mark {
+        store.add_score(clock, target.key().to_owned(), signed(record.last()), i64::max);
+        let entries = store.sorted(clock).into_iter().take(MAX_PRUNED_BLOCKS);
+        let passed = entries.take_while(|(score, _)| *score < mark);
+        for name in passed.map(|(_, name)| name.clone()).collect::<Vec<_>>() {
+            store.remove_score(clock, &name);
+        }
+    }
+    if let Some(token) = store.text(target.peer_token_key()) {
+        *token = record.last().to_string();
+    }
+    record
 }
 
-/// The block of the last grant.
-pub(crate) fn known_block(store: &mut Store<'_>, target: &Target) -> Result<Option<TokenBlock>, StepError> {
-    let block = recorded(store, target)?.map(|record| record.block);
-    Ok(block.filter(|block| block.size > 0))
+/// The record of the grant to `owner`, which must be the holder.
+pub(crate) fn known_grant(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Option<GrantRecord> {
+    GrantRecord::parse(stored_record(store, target, owner)?)
 }
 
-/// Extends the record, if there is one, for a lease that starts now.
-pub(crate) fn refresh(store: &mut Store<'_>, target: &Target, lease: u64) {
-    store.extend(target.token_key(), record_ttl(lease));
+fn stored_record<'a>(store: &'a mut Store<'_>, target: &Target, owner: &Owner) -> Option<&'a mut String> {
+    match target.grant_key() {
+        Some(key) => store.text(key),
+        None => store.hash(target.key())?.get_mut(&grant_field(owner.as_str())),
+    }
 }
 
-/// Raises the last recorded token to `floor`, and returns it. The holder keeps its block.
-pub(crate) fn raise(store: &mut Store<'_>, target: &Target, floor: u64, lease: u64) -> Result<u64, StepError> {
-    peer_token(store, target)?;
-    let mut record = recorded(store, target)?.unwrap_or_default();
-    record.last = record.last.max(floor);
-    let ttl = store.ttl(target.token_key()).unwrap_or(0).max(record_ttl(lease));
-    record.write(store, target, ttl);
-    Ok(record.last)
+/// Raises the TTL of a grant record that has a key of its own.
+pub(crate) fn extend_record(store: &mut Store<'_>, target: &Target, ttl: u64) {
+    if let Some(key) = target.grant_key() {
+        store.extend(key, ttl);
+    }
 }
 
-/// The highest token in our record and in Redisson's key.
-pub(crate) fn last_known(store: &mut Store<'_>, target: &Target) -> Option<u64> {
-    let recorded = recorded(store, target).ok().flatten().map(|record| record.last);
-    let peer = peer_token(store, target).ok().flatten();
-    recorded.max(peer)
+/// Removes the grant record of a hold that ends.
+pub(crate) fn remove_record(store: &mut Store<'_>, target: &Target, owner: &str) {
+    match target.grant_key() {
+        Some(key) => store.remove(key),
+        None => _ = store.remove_field(target.key(), &grant_field(owner)),
+    }
 }
 
-fn recorded(store: &mut Store<'_>, target: &Target) -> Result<Option<TokenRecord>, StepError> {
-    read(store, target.token_key(), TokenRecord::parse)
+/// Adopts the token that a quorum has granted. `holder` is the owner of that grant, if it holds the lock here.
+///
+/// The mark follows the fastest clock of the quorum. An entry for each name would pile up on the slower servers.
+pub(crate) fn raise(
+    store: &mut Store<'_>,
+    target: &Target,
+    token: u64,
+    holder: Option<&Owner>,
+) -> Result<(), StepError> {
+    token_after(store, target, MARK)?;
+    store.add_score(target.clock_key(), MARK.to_owned(), signed(token), i64::max);
+    if let Some(text) = holder.and_then(|owner| stored_record(store, target, owner))
+        && let Some(GrantRecord { first, since, .. }) = GrantRecord::parse(text)
+        && first < token
+    {
+        let (first, size) = (token, 1);
+        *text = GrantRecord { first, size, since }.to_string();
+    }
+    Ok(())
 }
 
-/// The token in Redisson's key, if that exists.
-fn peer_token(store: &mut Store<'_>, target: &Target) -> Result<Option<u64>, StepError> {
-    read(store, target.peer_token_key(), parse_token)
-}
-
-fn read<T>(store: &mut Store<'_>, key: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, StepError> {
-    match store.get(key).map(|entry| &entry.value) {
-        None => Ok(None),
-        Some(Value::Text(text)) => parse(text).map(Some).ok_or_else(exhausted),
+/// The first token above the score of a member of the clock key.
+fn token_after(store: &mut Store<'_>, target: &Target, member: &str) -> Result<u64, StepError> {
+    match store.get(target.clock_key()).map(|entry| &entry.value) {
+        None => Ok(0),
+        Some(Value::Scores(scores)) => Ok(scores.get(member).map_or(0, |score| score.max(&0).unsigned_abs() + 1)),
         Some(_) => Err(exhausted()),
     }
 }
 
-fn parse_token(text: &str) -> Option<u64> {
-    text.parse()
-        .ok()
-        .filter(|token| is_digits(text) && *token < NUMBER_LIMIT)
+/// The token in Redisson's key, if that exists.
+fn peer_token(store: &mut Store<'_>, target: &Target) -> Result<Option<u64>, StepError> {
+    match store.get(target.peer_token_key()).map(|entry| &entry.value) {
+        None => Ok(None),
+        Some(Value::Text(text)) => parse_token(text).map(Some).ok_or_else(exhausted),
+        Some(_) => Err(exhausted()),
+    }
 }
 
 fn exhausted() -> StepError {
     StepError::none(Cause::Refused(Refusal::TokenExhausted, TOKENS_EXHAUSTED.to_owned()))
+}
+
+impl From<GrantRecord> for Acquired {
+    fn from(record: GrantRecord) -> Self {
+        Self::granted(record.first, record.size)
+    }
 }

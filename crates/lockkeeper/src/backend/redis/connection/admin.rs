@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redis::{Arg, Cmd, Value, cmd};
+use redis::{Cmd, Value, cmd};
 use tokio::time::Instant;
 
 use super::Connection;
+use crate::backend::recipes::keys::CLOCK_KEY;
+use crate::backend::recipes::script::keys_of;
 use crate::backend::redis::config::RedisConfig;
 use crate::backend::redis::connecting_error;
 use crate::backend::redis::reply::{host_and_port, is_master};
@@ -47,14 +49,11 @@ pub(in crate::backend::redis) async fn replicas(connection: &Connection) -> Vec<
 
 /// Records the keys of a script call for the clean-up after a trial.
 pub(super) fn note_keys(log: &TrialLog, config: &RedisConfig, call: &Cmd) {
-    let mut words = call.args_iter().skip(2).filter_map(|word| match word {
-        Arg::Simple(bytes) => std::str::from_utf8(bytes).ok(),
-        _ => None,
-    });
-    let count = words.next().and_then(|count| count.parse().ok()).unwrap_or(0);
+    // All names share the clock key.
+    let keys = keys_of(call).into_iter().filter(|key| !key.starts_with(CLOCK_KEY));
     // The keys of a migrating slot are found only with `ASKING`.
     let route = format!("{} {}", config.server(), config.asking);
-    log.note_keys(route, words.take(count), || -> DeleteKeys {
+    log.note_keys(route, keys, || -> DeleteKeys {
         let mut config = config.clone();
         config.trial = None;
         Box::new(|keys| Box::pin(delete_on(config, keys)))

@@ -289,15 +289,19 @@ async fn send(
     let reply = ScriptReply::parse(&value)?;
     let server_time = reply.server_time;
     connection.offset.learn(server_time, sent, connection.server.now());
+    let (token, exceptions) = match (kind.lease, reply.rest) {
+        (Some(_), [token, exceptions @ ..]) => (Some(number(token).ok_or_else(not_understood)?), exceptions),
+        (_, exceptions) => (None, exceptions),
+    };
     let answer = |receivers| {
-        let reply = match steps[0] {
-            Step::Acquire(_) => Reply::Acquired(Acquired::granted(server_time, 1)),
-            _ => Reply::Released(Released::Freed { receivers }),
+        let reply = match token {
+            Some(token) => Reply::Acquired(Acquired::granted(token, 1)),
+            None => Reply::Released(Released::Freed { receivers }),
         };
         Answer::new(reply, sent, server_time)
     };
     let mut answers = vec![(reply.status == Status::Done).then(|| answer(0)); steps.len()];
-    for exception in reply.rest.chunks(2) {
+    for exception in exceptions.chunks(2) {
         let [index, receivers @ Value::Int(_)] = exception else {
             return Err(not_understood());
         };

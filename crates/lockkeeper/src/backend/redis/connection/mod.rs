@@ -26,7 +26,9 @@ use super::endpoint::{DriverConnection, Endpoint};
 use super::refusal::{broken, is_replica, server_refused};
 use super::reply::not_understood;
 use super::server::{Server, ServerOffset};
-use crate::backend::recipes::script::Script;
+use super::slot::clock_key_beside;
+use crate::backend::recipes::keys::CLOCK_KEY;
+use crate::backend::recipes::script::{Script, keys_of, words_of};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
@@ -81,12 +83,33 @@ impl Connection {
         if let Some(log) = &self.server.config.trial {
             note_keys(log, &self.server.config, command);
         }
-        let sharded = self.server.config.sharded.then(|| script.sharded_call(command));
-        let command = sharded.as_ref().unwrap_or(command);
-        match self.send(command, follow_ups()).await {
-            Err(error) if is_script_missing(&error) => self.evaluate_missing(script, command, follow_ups).await,
-            result => result,
+        // The first refusal shows that the server checks slots, so this ends with the second try.
+        loop {
+            let checks_slots = self.checks_slots();
+            let in_slot = checks_slots.then(|| self.call_in_slot(script, command));
+            let command = in_slot.as_ref().unwrap_or(command);
+            let result = match self.send(command, follow_ups()).await {
+                Err(error) if is_script_missing(&error) => self.evaluate_missing(script, command, follow_ups).await,
+                result => result,
+            };
+            if checks_slots || !result.as_ref().is_err_and(is_cross_slot) {
+                return result;
+            }
         }
+    }
+
+    /// Copies a call for a server that checks slots. Its clock key moves into the slot of its first key.
+    fn call_in_slot(&self, script: &Script, call: &Cmd) -> Cmd {
+        let (keys, mut copy) = (keys_of(call), redis::cmd("EVALSHA"));
+        copy.arg(script.variant(self.server.config.sharded).1).arg(keys.len());
+        for key in &keys {
+            match key.strip_prefix(CLOCK_KEY) {
+                Some(prefix) => copy.arg(clock_key_beside(keys[0], prefix)),
+                None => copy.arg(key),
+            };
+        }
+        words_of(call).skip(3 + keys.len()).for_each(|word| _ = copy.arg(word));
+        copy
     }
 
     /// Loads a missing script and runs it, or else runs it with `EVAL`.
@@ -178,7 +201,7 @@ impl Connection {
             self.server.note_demotion();
             self.close();
         } else if is_cross_slot(&error) {
-            self.sharding.forget();
+            self.sharding.has_refused_slots.store(true, Ordering::Relaxed);
         }
         Err(error)
     }

@@ -6,8 +6,12 @@
 //!
 //! So the client writes a key with a random name, and looks for it with scripts that other keys route. Only if all of
 //! them find it does one server have all keys. Each connection does this before it first combines names.
+//!
+//! The clock key does not depend on that probe, because all keepers must agree on it. Each script names the one clock
+//! key of the server, until the server itself refuses a script for its slots.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -69,18 +73,19 @@ pub(super) struct ShardingProof {
     result: Mutex<Option<(Sharding, Instant)>>,
     /// Held during a probe, so that concurrent callers share it.
     probing: tokio::sync::Mutex<()>,
-}
-
-impl ShardingProof {
-    pub(super) fn forget(&self) {
-        *lock(&self.result) = None;
-    }
+    /// Whether the server has refused a script with keys of different slots.
+    pub(super) has_refused_slots: AtomicBool,
 }
 
 impl Connection {
+    /// Whether the server is known to check slots.
+    pub(super) fn checks_slots(&self) -> bool {
+        self.server.config.of_cluster || self.sharding.has_refused_slots.load(Ordering::Relaxed)
+    }
+
     /// Returns the sharding if that needs no request.
     pub(in crate::backend::redis) fn known_sharding(&self) -> Option<Sharding> {
-        if self.server.config.of_cluster {
+        if self.checks_slots() {
             return Some(Sharding::BySlot);
         }
         let (sharding, expiry) = (*lock(&self.sharding.result))?;

@@ -7,6 +7,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
+use crate::backend::recipes::keys::CLOCK_KEY;
 use crate::backend::recipes::mutex::ACQUIRE_BATCH;
 use crate::base::kind::ObjectKind;
 use crate::engine::Cause;
@@ -55,7 +56,9 @@ async fn concurrent_steps_share_a_script() {
             last = tokens[0].0;
             for step in &steps {
                 assert!((1..=30_000).contains(&stage.ask::<i64>(&["PTTL", step.target.key()]).await));
-                assert!((600_000..=630_000).contains(&stage.ask::<i64>(&["PTTL", step.target.token_key()]).await));
+                if let Some(record) = step.target.grant_key() {
+                    assert!((1..=30_000).contains(&stage.ask::<i64>(&["PTTL", record]).await));
+                }
                 let retry = Acquire {
                     block: 2,
                     ..step.clone()
@@ -64,7 +67,7 @@ async fn concurrent_steps_share_a_script() {
             }
             assert_eq!(release_all(&stage, &steps).await, [FREED; 3]);
         }
-        assert_eq!(stage.server.keys().await.len(), 4, "only the token records stay");
+        assert_eq!(stage.server.keys().await, [""; 0]);
     }
 }
 
@@ -73,9 +76,7 @@ async fn each_acquire_of_a_mixed_batch_gets_its_own_result() {
     for layout in BOTH {
         let stage = stage().await;
         stage.ask::<()>(&["RPUSH", "list", "x"]).await;
-        stage
-            .ask::<()>(&["SET", "lockkeeper_token:{ahead}", "5000000000000000"])
-            .await;
+        stage.ask::<()>(&["ZADD", CLOCK_KEY, "5000000000000000", "ahead"]).await;
         stage
             .ask::<()>(&["SET", "redisson_lock_token:{fenced}", "6000000000000000"])
             .await;
@@ -94,12 +95,12 @@ async fn each_acquire_of_a_mixed_batch_gets_its_own_result() {
 async fn a_key_is_written_for_one_member_only() {
     for layout in BOTH {
         let stage = stage().await;
-        let names = ["a", "a", "lockkeeper_token:{a}", "lockkeeper_token:{b}", "b"];
+        let names = ["a", "a", "b"];
         let results = acquire_all(&stage, &acquires(layout, names)).await;
         let granted = results
             .iter()
             .map(|result| matches!(result, Ok(Acquired::Granted { .. })));
-        assert!(granted.eq([true, false, false, true, false]), "{results:?}");
+        assert!(granted.eq([true, false, true]), "{results:?}");
     }
 }
 
@@ -122,8 +123,7 @@ async fn each_release_of_a_mixed_batch_gets_its_own_result() {
 
 #[tokio::test]
 async fn a_forbidden_name_fails_alone() {
-    // Without MSET, the script skips all steps.
-    for (rules, other) in [("~*ok* +@all", Some(Refusal::Permission)), ("~* +@all -mset", None)] {
+    for (rules, other) in [("~*ok* ~*clock* +@all", Some(Refusal::Permission)), ("~* +@all", None)] {
         let server = RedisServer::builder()
             .user("u", &format!("on >secret &* {rules}"))
             .start();
@@ -188,16 +188,16 @@ async fn a_stalled_or_cancelled_member_delays_no_other() {
 
 #[tokio::test]
 async fn a_forbidden_command_leaves_no_key_without_expiry() {
-    for (layout, command) in [(Layout::Plain, "pexpireat"), (Layout::Redisson, "hset")] {
+    for command in ["pexpireat", "hset"] {
         let rules = format!("on >secret &* ~* +@all -{command}");
         let server = RedisServer::builder().user("u", &rules).start();
         let url = format!("redis://u:secret@{}", server.address());
         let stage = batching(server, &url).await;
-        let steps = acquires(layout, ["stalled", "other"]);
+        let steps = acquires(Layout::Redisson, ["stalled", "other"]);
         // This caller never repeats its step alone.
         let mut stalled = Box::pin(stage.acquire(&steps[0]));
         assert!((&mut stalled).now_or_never().is_none());
-        assert_eq!(stage.acquire(&steps[1]).await.is_ok(), layout == Layout::Plain);
+        assert_eq!(stage.acquire(&steps[1]).await.is_ok(), command != "hset");
         for key in stage.server.keys().await {
             assert!(stage.ask::<i64>(&["PTTL", &key]).await > 0, "{key} without {command}");
         }
@@ -207,7 +207,7 @@ async fn a_forbidden_command_leaves_no_key_without_expiry() {
 #[tokio::test]
 async fn acquires_are_sent_alone_after_an_unknown_error() {
     let server = RedisServer::start();
-    let refusal = "return redis.error_reply('ERR keys must be in the same slot')";
+    let refusal = "return redis.error_reply('ERR too many keys')";
     let refusal: String = server.query(redis::cmd("SCRIPT").arg("LOAD").arg(refusal)).await;
     // A proxy that replaces the batch script with that refusal.
     let (listener, upstream) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), server.address());

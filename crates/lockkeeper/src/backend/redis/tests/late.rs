@@ -53,7 +53,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
             assert_eq!(told.status, status);
             assert!(told.server_time >= now);
             let exists: bool = stage.ask(&["EXISTS", target.name.as_str()]).await;
-            let record: bool = stage.ask(&["EXISTS", target.token_key()]).await;
+            let record: bool = stage.ask(&["DEL", target.clock_key()]).await;
             assert_eq!((exists, record), (status == Status::Done, status == Status::Done));
         }
 

@@ -18,12 +18,16 @@ fn is_about(ttl: i64, wanted: i64) -> bool {
 }
 
 #[tokio::test]
-async fn redissons_lock_is_a_hash_of_its_owner_and_one() {
+async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Redisson, "x"), owner());
-    stage.granted(&asking(&target, &owner)).await;
+    let (token, _) = stage.granted(&asking(&target, &owner)).await;
     let fields: BTreeMap<String, String> = stage.ask(&["HGETALL", "x"]).await;
-    assert_eq!(fields, BTreeMap::from([(owner.as_str().to_owned(), "1".to_owned())]));
+    let record = (format!("{}:token", owner.as_str()), format!("{token} 1 {token}"));
+    assert_eq!(
+        fields,
+        BTreeMap::from([(owner.as_str().to_owned(), "1".to_owned()), record])
+    );
     assert!(is_about(ttl(&stage, "x").await, 30_000));
     assert!(
         stage
@@ -36,7 +40,10 @@ async fn redissons_lock_is_a_hash_of_its_owner_and_one() {
         stage.release(&target, &owner).await,
         Ok(Released::Freed { receivers: 0 })
     );
-    assert_eq!(stage.server.keys().await, ["lockkeeper_token:{x}"]);
+    assert_eq!(
+        stage.ask::<Vec<String>>(&["KEYS", "*"]).await,
+        ["lockkeeper_clock:{aaaa}:"]
+    );
     assert_eq!(stage.release(&target, &owner).await, Ok(Released::NotThere));
 }
 

@@ -193,7 +193,6 @@ fn renewing(target: &Arc<Target>, owner: &Owner) -> Renew {
         owner: owner.clone(),
         lease: 30_000,
         longest: 30_000,
-        refresh_token: false,
         requests: Arc::new(InFlightRequests::new()),
     }
 }

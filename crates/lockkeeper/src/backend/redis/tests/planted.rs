@@ -130,6 +130,7 @@ fn texts(target: &Target) -> Vec<String> {
     vec![
         target.name.as_str().to_owned(),
         target.token_key().to_owned(),
+        target.clock_key().to_owned(),
         target.peer_token_key().to_owned(),
         target.yield_key().to_owned(),
         target.kind_record_key(),

@@ -43,10 +43,7 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
         assert!(!stage.ask::<bool>(&["EXISTS", free.name.as_str()]).await);
 
         stage.ask::<u64>(&["PEXPIRE", held.name.as_str(), "5000"]).await;
-        let entry = Renew {
-            refresh_token: true,
-            ..renewing(&held, &owner)
-        };
+        let entry = renewing(&held, &owner);
         assert_eq!(stage.renew(vec![entry]).await.unwrap(), [Ok(Renewed::Held)]);
         assert!(stage.ask::<u64>(&["PTTL", held.name.as_str()]).await > 25_000);
         assert_eq!(

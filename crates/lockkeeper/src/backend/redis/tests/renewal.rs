@@ -71,10 +71,7 @@ async fn a_late_renewal_takes_nothing_again() {
         let (target, owner) = (target(layout, "a"), owner());
         stage.granted(&asking(&target, &owner)).await;
         stage.ask::<()>(&["FLUSHALL"]).await;
-        let entry = Renew {
-            refresh_token: true,
-            ..renewing(&target, &owner)
-        };
+        let entry = renewing(&target, &owner);
         assert_eq!(stage.renew(vec![entry]).await.unwrap(), [Ok(Renewed::Gone)]);
         assert!(stage.server.keys().await.is_empty());
     }
@@ -101,7 +98,6 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
         .map(|(number, (target, owner, _))| Renew {
             lease: [30_000, 40_000][number / 100 % 2],
             longest: 40_000,
-            refresh_token: number % 3 == 0,
             ..renewing(target, owner)
         })
         .collect();

@@ -297,7 +297,6 @@ async fn a_full_server_renews_and_frees() {
     stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
     assert_eq!(stage.convert(&read, &one.writing()).await, Ok(READING));
     assert_eq!(stage.release(&read, &one).await, FREED);
-    stage.ask::<u64>(&["DEL", write.token_key()]).await;
     assert!(stage.server.keys().await.is_empty());
 }
 

@@ -47,8 +47,8 @@ async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
 #[tokio::test]
 async fn an_uncontended_pair_runs_few_commands() {
     let stage = Stage::new().await;
-    // The first pair of a name has no token record, and reading a missing key takes two commands.
-    for (layout, counts) in [(Layout::Redisson, [13, 12]), (Layout::Plain, [14, 13])] {
+    // A new name costs as much as a known one.
+    for (layout, counts) in [(Layout::Redisson, [12, 12]), (Layout::Plain, [14, 14])] {
         let target = target(layout, &format!("{layout:?}"));
         for expected in counts {
             let acquire = Acquire {

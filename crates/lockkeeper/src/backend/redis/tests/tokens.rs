@@ -36,7 +36,7 @@ async fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_ttl() {
         assert!(stage.busy(&target).await.unwrap() > 25_000);
         assert_eq!(stage.granted(&ask(60_000, 1)).await, first);
         assert!(stage.busy(&target).await.unwrap() > 55_000);
-        assert!(ttl(&stage, target.token_key()).await > 655_000);
+        assert!(layout != Layout::Plain || ttl(&stage, target.token_key()).await > 55_000);
         assert_eq!(stage.inspect(&target).await.holders[0].holds, 1);
     }
 }
@@ -78,23 +78,39 @@ async fn both_layouts_of_a_name_share_its_tokens() {
 #[tokio::test]
 async fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
     let stage = Stage::new().await;
+    let (target, owner) = (target(Layout::Plain, "a"), owner());
+    let (first, _) = stage.granted(&asking(&target, &owner)).await;
+    stage.ask::<u64>(&["DEL", target.token_key()]).await;
+    assert!(stage.granted(&asking(&target, &owner)).await.0 > first);
+    assert!(stage.busy(&target).await.is_some(), "still held");
+}
+
+#[tokio::test]
+async fn a_write_back_raises_the_clock_key_and_only_its_own_record() {
+    let stage = Stage::new().await;
     for layout in BOTH {
-        let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
-        let (first, _) = stage.granted(&asking(&target, &owner)).await;
-        stage.ask::<u64>(&["DEL", target.token_key()]).await;
-        let (again, _) = stage.granted(&asking(&target, &owner)).await;
-        assert!(again > first);
-        assert_eq!(stage.granted(&asking(&target, &owner)).await.0, again);
-        // A late write-back of a former hold creates the record anew. Its token is only a lower bound.
-        let ahead = again + 50_000_000;
-        stage.ask::<u64>(&["DEL", target.token_key()]).await;
-        let raise = Action::RaiseToken { floor: ahead, lease: 1 };
-        stage
-            .perform(Operation::new(&target, raise, &super::owner()))
-            .await
-            .unwrap();
-        assert_eq!(stage.granted(&asking(&target, &owner)).await.0, ahead + 1);
-        assert!(stage.busy(&target).await.is_some(), "still held");
+        let (target, holder) = (target(layout, &format!("{layout:?}")), owner());
+        let (first, _) = stage.granted(&asking(&target, &holder)).await;
+        for (by, token, shown) in [(&owner(), first + 90_000_000, first), (&holder, first + 7, first + 7)] {
+            let raise = Operation::new(&target, Action::RaiseToken(token), by);
+            stage.perform(raise).await.unwrap();
+            assert_eq!(stage.inspect(&target).await.token.unwrap().get(), shown);
+        }
+        stage.release(&target, &holder).await.unwrap();
+        assert_eq!(stage.granted(&asking(&target, &owner())).await.0, first + 90_000_001);
+    }
+}
+
+#[tokio::test]
+async fn a_late_release_leaves_the_next_holder_and_its_record_alone() {
+    let stage = Stage::new().await;
+    for layout in BOTH {
+        let (target, former, holder) = (target(layout, &format!("{layout:?}")), owner(), owner());
+        stage.granted(&asking(&target, &former)).await;
+        assert_eq!(stage.force_release(&target).await, Ok(true));
+        let tokens = stage.granted(&asking(&target, &holder)).await;
+        assert_eq!(stage.release(&target, &former).await, Ok(Released::NotThere));
+        assert_eq!(stage.granted(&asking(&target, &holder)).await, tokens);
     }
 }
 
@@ -142,26 +158,6 @@ async fn redissons_token_is_a_floor_raised_where_it_exists_and_never_made() {
 }
 
 #[tokio::test]
-async fn the_record_outlives_the_lease_by_ten_minutes() {
-    let stage = Stage::new().await;
-    for layout in BOTH {
-        let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
-        stage.granted(&asking(&target, &owner)).await;
-        let outlives = |ttl: i64| (628_000..=630_000).contains(&ttl);
-        assert!(outlives(ttl(&stage, target.token_key()).await));
-        stage.ask::<u64>(&["PEXPIRE", target.token_key(), "1000"]).await;
-        stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
-        assert!(ttl(&stage, target.token_key()).await <= 1000);
-        let refreshing = Renew {
-            refresh_token: true,
-            ..renewing(&target, &owner)
-        };
-        stage.renew(vec![renewing(&target, &owner), refreshing]).await.unwrap();
-        assert!(outlives(ttl(&stage, target.token_key()).await));
-    }
-}
-
-#[tokio::test]
 async fn tokens_end_below_two_to_the_53rd_with_nothing_changed() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -190,7 +186,7 @@ async fn a_tokens_key_that_holds_no_token_is_reported_and_left_alone() {
     let stage = Stage::new().await;
     for layout in BOTH {
         let (target, owner) = (target(layout, "a"), owner());
-        let (peer, record) = (target.peer_token_key(), target.token_key());
+        let (peer, clock) = (target.peer_token_key(), target.clock_key());
         for words in [
             ["SET", peer, "twelve"],
             ["SET", peer, "-1"],
@@ -198,11 +194,8 @@ async fn a_tokens_key_that_holds_no_token_is_reported_and_left_alone() {
             ["SET", peer, "18446744073709551616"],
             ["SET", peer, ""],
             ["RPUSH", peer, "1"],
-            ["SET", record, "12 12"],
-            ["SET", record, "nan"],
-            ["SET", record, "1e3"],
-            ["SET", record, ""],
-            ["RPUSH", record, "1"],
+            ["SET", clock, "12"],
+            ["RPUSH", clock, "1"],
         ] {
             stage.ask::<()>(&["FLUSHALL"]).await;
             stage.ask::<redis::Value>(&words).await;
@@ -211,7 +204,7 @@ async fn a_tokens_key_that_holds_no_token_is_reported_and_left_alone() {
                 is_exhausted(&stage.acquire(&asking(&target, &owner)).await),
                 "{words:?}"
             );
-            assert_eq!(stage.server.keys().await, [words[1]]);
+            assert_eq!(stage.ask::<Vec<String>>(&["KEYS", "*"]).await, [words[1]]);
             assert_eq!(stage.ask::<Vec<u8>>(&["DUMP", words[1]]).await, before);
         }
     }

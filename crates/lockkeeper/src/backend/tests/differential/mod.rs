@@ -297,11 +297,6 @@ const PLANTED: &[(&str, Alteration)] = &[
             entries.iter_mut().for_each(|entry| entry.lease /= 2);
         }
     }),
-    ("a renewal that forgets the record", |step| {
-        if let Step::Renew(entries) = step {
-            entries.iter_mut().for_each(|entry| entry.refresh_token = false);
-        }
-    }),
     ("a renewal that forgets its last entry", |step| {
         if let Step::Renew(entries) = step {
             entries.pop();

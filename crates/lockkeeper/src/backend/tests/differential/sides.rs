@@ -175,6 +175,14 @@ impl Sides {
         pairs.collect()
     }
 
+    pub(super) async fn scores_on_redis(&mut self, key: &str) -> Option<BTreeMap<String, i64>> {
+        let mut range = redis::cmd("ZRANGE");
+        range.arg((key, 0, -1, "WITHSCORES"));
+        let scores: Vec<(String, f64)> = range.query_async(&mut self.connection).await.ok()?;
+        let whole = |(member, score): (String, f64)| (member, format!("{score:.0}").parse().unwrap());
+        (!scores.is_empty()).then(|| scores.into_iter().map(whole).collect())
+    }
+
     pub(super) async fn text_on_redis(&mut self, key: &str) -> Option<String> {
         let value: redis::RedisResult<Option<String>> =
             redis::cmd("GET").arg(key).query_async(&mut self.connection).await;

@@ -11,6 +11,7 @@ use super::Alteration;
 use super::moves::{Move, Moves, PROCESS, fair_waiters};
 use super::sides::Sides;
 use super::tally::Tally;
+use crate::backend::recipes::keys::CLOCK_KEY;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::{
     Acquired, Cause, Engine, Inspect, Lane, Notice, Outcome, ParticipantState, Released, Reply, Step, StepError,
@@ -217,6 +218,13 @@ impl Walk {
         );
         if !keys_agree || !self.times_agree(&times, &expected, held_up) {
             return Err(self.disagree(format!("redis    {on_redis:?}\nembedded {embedded:?}")));
+        }
+        let (reported, expected) = (
+            self.sides.scores_on_redis(CLOCK_KEY).await,
+            self.sides.embedded.scores(CLOCK_KEY),
+        );
+        if reported != expected {
+            return Err(self.disagree(format!("{CLOCK_KEY}\nredis    {reported:?}\nembedded {expected:?}")));
         }
         for target in moves.targets().to_vec() {
             let name = target.name.clone();

@@ -13,3 +13,4 @@ mod quorum;
 mod security;
 mod sentinel;
 mod server;
+mod tokens;

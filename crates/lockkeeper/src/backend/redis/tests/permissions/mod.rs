@@ -3,7 +3,7 @@
 mod patterns;
 mod trial;
 
-use self::patterns::{channels, clean_up_keys, keys, specs};
+use self::patterns::{ANY_TAG, CLOCK_TAG, channels, clean_up_keys, keys, specs};
 use self::trial::{PREFIX, Trial, rules_without};
 use std::collections::BTreeSet;
 
@@ -49,7 +49,7 @@ async fn each_object_works_with_these_patterns_and_with_none_less() {
         };
         for start in keys(&needs.object) {
             let refused = without(Some(&start), None).await;
-            let object = format!("{start}{PREFIX}");
+            let object = format!("{start}{PREFIX}").replace(ANY_TAG, CLOCK_TAG);
             assert!(
                 refused
                     .iter()

@@ -3,14 +3,19 @@
 use std::collections::BTreeSet;
 
 use crate::backend::recipes::samples;
+use crate::backend::recipes::script::keys_of;
 use crate::backend::redis::inspect::inspect_call;
 use crate::base::name::Name;
 use crate::engine::{ObjectSpec, all_specs};
 
 const NAME: &str = "NAME";
 
+/// The hash tag of the clock key, and the pattern for that of any slot.
+pub(super) const CLOCK_TAG: &str = "{aaaa}";
+pub(super) const ANY_TAG: &str = "{????}";
+
 fn starts(keys: impl IntoIterator<Item = String>) -> BTreeSet<String> {
-    let start = |key: String| key.split(NAME).next().map(str::to_owned);
+    let start = |key: String| key.split(NAME).next().map(|start| start.replace(CLOCK_TAG, ANY_TAG));
     keys.into_iter().filter_map(start).collect()
 }
 
@@ -19,7 +24,7 @@ pub(super) fn keys(object: &str) -> BTreeSet<String> {
     let name = Name::new(NAME).unwrap();
     let specs = specs(object);
     if specs.is_empty() {
-        return starts(samples::keys_of(&inspect_call(name).1));
+        return starts(keys_of(&inspect_call(name).1).into_iter().map(str::to_owned));
     }
     let keys = |spec| samples::keys(&samples::target(spec, name.clone()));
     starts(specs.into_iter().flat_map(keys))

@@ -11,6 +11,7 @@ use super::super::*;
 use super::patterns::{channels, keys, specs};
 use crate::backend::recipes::samples;
 use crate::backend::redis::permissions::{BASE, LISTING, ObjectCommands};
+use crate::base::name::Prefix;
 use crate::base::owner::OwnerSource;
 use crate::base::pattern::Pattern;
 use crate::engine::{
@@ -62,7 +63,7 @@ impl Trial {
     }
 
     pub(super) fn target(&self, kind: &'static ObjectSpec, name: &str) -> Arc<Target> {
-        samples::target(kind, Name::new(&format!("{PREFIX}{name}")).unwrap())
+        samples::target(kind, Prefix::new(PREFIX).unwrap().name(name).unwrap())
     }
 
     /// Performs a step and tolerates its failure.
@@ -153,7 +154,6 @@ impl Trial {
         let entry = Renew {
             lease,
             longest,
-            refresh_token: (target.spec != &READER),
             ..renewing(target, owner)
         };
         self.step(Step::Renew(vec![entry])).await;
@@ -184,7 +184,9 @@ impl Trial {
     async fn held(&self, kind: &'static ObjectSpec, name: &str) {
         let target = self.target(kind, name);
         let (first, second, third) = (owner(), owner(), owner());
-        self.admin(&["SET", target.peer_token_key(), "7"]).await;
+        // A token ahead of the clock gets an entry in the clock key, and removes the old one.
+        self.admin(&["SET", target.peer_token_key(), "4000000000000000"]).await;
+        self.admin(&["ZADD", target.clock_key(), "7", "old"]).await;
         self.acquire(&target, &first, 5_000, Some(0)).await;
         self.acquire(&target, &first, 60_000, Some(0)).await;
         for waited in [Some(0), Some(5_000), None] {
@@ -210,7 +212,7 @@ impl Trial {
         self.release(&target, &second).await;
         self.force(&target).await;
         self.force(&target).await;
-        self.admin(&["DEL", target.name.as_str()]).await;
+        self.admin(&["DEL", target.key()]).await;
 
         // Keys of other kinds.
         for words in [
@@ -219,16 +221,16 @@ impl Trial {
             &["HSET", "stock", "none"],
             &["SET", "x"],
         ] {
-            let mut stray = vec![words[0], target.name.as_str()];
+            let mut stray = vec![words[0], target.key()];
             stray.extend(&words[1..]);
-            self.admin(&["DEL", target.name.as_str()]).await;
+            self.admin(&["DEL", target.key()]).await;
             self.admin(&stray).await;
             self.acquire(&target, &first, 5_000, None).await;
             self.renew(&target, &first, 5_000, 5_000).await;
             self.release(&target, &first).await;
             self.force(&target).await;
         }
-        self.admin(&["DEL", target.name.as_str()]).await;
+        self.admin(&["DEL", target.key()]).await;
     }
 
     /// Runs the steps that are specific to one kind.
@@ -261,7 +263,7 @@ impl Trial {
                         }))
                         .await;
                     }
-                    self.admin(&["DEL", target.name.as_str()]).await;
+                    self.admin(&["DEL", target.key()]).await;
                 }
             }
             spec if spec == &FAIR_MUTEX => {
@@ -328,10 +330,10 @@ impl Trial {
                 act(action).await;
             }
         }
-        self.admin(&["DEL", target.name.as_str()]).await;
-        self.admin(&["HSET", target.name.as_str(), "mode", "read"]).await;
+        self.admin(&["DEL", target.key()]).await;
+        self.admin(&["HSET", target.key(), "mode", "read"]).await;
         act(Action::SetCount(2)).await;
-        self.admin(&["DEL", target.name.as_str()]).await;
+        self.admin(&["DEL", target.key()]).await;
     }
 
     async fn barrier(&self) {
@@ -353,10 +355,10 @@ impl Trial {
         }
         act(BarrierAction::Leave, &owner()).await;
         act(BarrierAction::Reset { parties }, &owner()).await;
-        self.admin(&["DEL", target.name.as_str()]).await;
-        self.admin(&["HSET", target.name.as_str(), "mode", "read"]).await;
+        self.admin(&["DEL", target.key()]).await;
+        self.admin(&["HSET", target.key(), "mode", "read"]).await;
         act(BarrierAction::Query, &owner()).await;
-        self.admin(&["DEL", target.name.as_str()]).await;
+        self.admin(&["DEL", target.key()]).await;
     }
 
     async fn semaphore(&self, kind: &'static ObjectSpec) {
@@ -403,12 +405,12 @@ impl Trial {
             self.acquire(&target, &ids(), 50_000, Some(0)).await;
             act(Action::RemovePermits).await;
             act(Action::RemovePermits).await;
-            self.admin(&["DEL", target.name.as_str(), &ends]).await;
+            self.admin(&["DEL", target.key(), &ends]).await;
         }
-        self.admin(&["HSET", target.name.as_str(), "mode", "read"]).await;
+        self.admin(&["HSET", target.key(), "mode", "read"]).await;
         act(Action::CountPermits).await;
         act(Action::TrySetPermits { permits: 2, life: None }).await;
-        self.admin(&["DEL", target.name.as_str()]).await;
+        self.admin(&["DEL", target.key()]).await;
     }
 
     async fn checks(&self) {

@@ -44,12 +44,7 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str("renew")?;
             entries.iter().try_for_each(|entry| {
                 let (lease, longest) = (entry.lease, entry.longest);
-                let record = if entry.refresh_token { " and record" } else { "" };
-                write!(
-                    f,
-                    " [{}, lease {lease} of {longest}{record}]",
-                    of(&entry.target, &entry.owner)
-                )
+                write!(f, " [{}, lease {lease} of {longest}]", of(&entry.target, &entry.owner))
             })
         }
         Step::Release(step) => write!(

@@ -193,7 +193,9 @@ impl Moves {
                     _ => target.yield_key().to_owned(),
                 })
             }
-            980..995 => {
+            980..983 => self.write_clock(),
+            983..985 => Move::Remove(self.targets[0].clock_key().to_owned()),
+            985..995 => {
                 let target = self.target().1;
                 Move::Remove(if self.random.bool() {
                     target.token_key().to_owned()
@@ -271,7 +273,7 @@ impl Moves {
         (index, Arc::clone(&self.targets[index]))
     }
 
-    /// Usually shorter than a lease, sometimes longer than the TTL of the token records.
+    /// Usually shorter than a lease, sometimes longer than the TTL of a queue.
     fn lapse(&mut self) -> Duration {
         let longest = [2_000, 20_000, 100_000, 800_000][self.random.usize(0..4)];
         Duration::from_millis(self.random.u64(1..=longest))

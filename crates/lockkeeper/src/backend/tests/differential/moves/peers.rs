@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::{Foreign, LARGEST_BLOCK, Move, Moves, NUMBER_NAMES, NUMBERS};
-use crate::backend::recipes::stored::NEVER;
+use crate::backend::recipes::stored::{NEVER, grant_field};
 
 impl Moves {
     /// Writes held, expired or unlimited permits, a value of a wrong type, or a counter.
@@ -48,15 +48,19 @@ impl Moves {
         }
     }
 
-    /// Writes another client's lock, unrelated data, or one of our plain locks without its token record.
+    /// Writes another client's lock, unrelated data, or one of our locks with a missing or odd grant record.
     pub(super) fn write_name(&mut self) -> Move {
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-        let election = |term: &str| {
+        let election = |record: &str| {
             let leader = pair("somebody:17", "node\r\n9");
-            Foreign::Hash(vec![pair("mode", "election"), pair("term", term), leader])
+            Foreign::Hash(vec![
+                pair("mode", "election"),
+                pair("somebody:17:token", record),
+                leader,
+            ])
         };
-        let value = match self.random.u32(0..13) {
-            9 => election("17"),
+        let value = match self.random.u32(0..15) {
+            9 => election("17 1 17"),
             10 => election("no number"),
             0 | 1 => Foreign::Text("a peer".to_owned()),
             2 => Foreign::Text(self.owner().as_str().to_owned()),
@@ -66,6 +70,13 @@ impl Moves {
             6 => Foreign::Hash(vec![pair(["colour", "mode"][self.random.usize(0..2)], "barrier")]),
             11 => Foreign::Hash(vec![pair("colour", ["red", "0", "07"][self.random.usize(0..3)])]),
             12 => Foreign::Hash(vec![pair("a-java-service:17", "2"), pair("stock", "5")]),
+            13 | 14 => {
+                let (owner, record) = (self.owner(), self.grant_record());
+                Foreign::Hash(vec![
+                    pair(owner.as_str(), "1"),
+                    pair(&grant_field(owner.as_str()), record),
+                ])
+            }
             7 => Foreign::Text(self.random.i64(-3..3).to_string()),
             _ => Foreign::List,
         };
@@ -155,15 +166,44 @@ impl Moves {
         }
     }
 
-    /// Writes Redisson's token (low, far ahead, at the limit or invalid), or an invalid token record.
+    fn grant_record(&mut self) -> &'static str {
+        let records = [
+            "no record",
+            "",
+            "7",
+            "7 0 0",
+            "7 3 5",
+            "4000000000000000 1 4000000000000000",
+            "9007199254740991 2 5",
+        ];
+        records[self.random.usize(0..records.len())]
+    }
+
+    /// Writes the clock key as after a step of the server's clock, with or without a block, or with another type.
+    pub(super) fn write_clock(&mut self) -> Move {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mark =
+            i64::try_from(now.as_micros()).unwrap_or(0) + [-5_000_000, 2_000, 5_000_000][self.random.usize(0..3)];
+        let target = self.target().1;
+        let block = (target.key().to_owned(), mark + self.random.i64(-2..3_000));
+        let (value, life) = match self.random.u32(0..8) {
+            0 => (Foreign::List, Some(1_000)),
+            1 => (Foreign::Scores(vec![(String::new(), (1 << 53) - 3)]), Some(1_000)),
+            2 => (Foreign::Scores(vec![block]), None),
+            _ => (Foreign::Scores(vec![(String::new(), mark), block]), None),
+        };
+        let key = target.clock_key().to_owned();
+        Move::Write { key, value, life }
+    }
+
+    /// Writes Redisson's token (low, far ahead, at the limit or invalid), or a grant record.
     pub(super) fn write_tokens(&mut self) -> Move {
         let target = self.target().1;
         if self.random.u32(0..8) == 0 {
             let value = if self.random.bool() {
                 Foreign::List
             } else {
-                let texts = ["no record", "", "7", "7 0 0", "4000000000000000", "9007199254740992"];
-                Foreign::Text(texts[self.random.usize(0..texts.len())].to_owned())
+                Foreign::Text(self.grant_record().to_owned())
             };
             return Move::Write {
                 key: target.token_key().to_owned(),

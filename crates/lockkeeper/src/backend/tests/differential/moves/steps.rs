@@ -315,7 +315,6 @@ impl Moves {
                 owner,
                 lease,
                 longest: lease + if self.random.bool() { 0 } else { self.lease() },
-                refresh_token: self.random.bool(),
                 requests: Arc::new(InFlightRequests::new()),
             });
         }

@@ -59,7 +59,7 @@ async fn every_kind_of_hold_names_its_process() {
     let record = record_key(&server).await;
     let started = Instant::now();
     keeper.semaphore("permit").try_set_permits(1).await.unwrap();
-    // This leaves a token record, which must not date the reader.
+    // The grant of this writer must not date the reader.
     drop(keeper.rwlock("read").write().await.unwrap());
     let day = Lease::fixed(Duration::from_secs(86_400));
     let _guards = (
@@ -125,7 +125,12 @@ async fn foreign_holders_and_hostile_records_are_harmless() {
     let server = RedisServer::start();
     plant_dead_holder(&server).await;
     execute(&server, &format!("HSET java {}:42", &DEAD[..36]), "1").await;
-    execute(&server, "SET lockkeeper_token:{java}", "1700000000000000").await;
+    execute(
+        &server,
+        "SET lockkeeper_token:{java}",
+        "1700000000000000 1 1700000000000000",
+    )
+    .await;
     let java = seen(&server.url(), "java").await;
     assert_eq!((java.process, java.held_for), (None, None));
 

@@ -76,12 +76,8 @@ impl Turns {
 
     /// Last token, first token and size of the block on the server.
     async fn block(&self) -> (u64, u64, u64) {
-        let record: String = self.bed.ask(cmd("GET").arg("lockkeeper_token:{turns}")).await;
-        let numbers: Vec<u64> = record.split(' ').map(|text| text.parse().unwrap()).collect();
-        match *numbers {
-            [token] => (token, token, 1),
-            _ => (numbers[0], numbers[1], numbers[2]),
-        }
+        let (first, size) = self.bed.token_block("turns").await;
+        (first + size - 1, first, size)
     }
 }
 

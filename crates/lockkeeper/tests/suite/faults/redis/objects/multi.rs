@@ -6,7 +6,6 @@ use lockkeeper::{Error, Keeper, Layout, MultiMutex, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 
-use crate::fixture::bed::token_key;
 use crate::fixture::scripts::is_several;
 use crate::fixture::{Bed, SOON, soon, spawn};
 
@@ -59,8 +58,7 @@ async fn a_lost_reply_costs_no_token_of_any_name() {
     let guard = soon("all of them", several(&keeper).lock()).await.unwrap();
     lost.fired().await;
     for (name, token) in guard.tokens() {
-        let record: String = bed.ask(cmd("GET").arg(token_key(name))).await;
-        assert_eq!(record, token.to_string());
+        assert_eq!(bed.token_block(name).await, (token.get(), 1));
         assert_eq!(bed.grants(name), 1);
     }
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
@@ -123,8 +121,8 @@ async fn a_lock_of_redissons_keeps_all_out_and_wakes_when_it_is_freed() {
     let _: u32 = bed.ask(cmd("PUBLISH").arg(channel).arg("0")).await;
     let guard = soon("the woken waiter", waiter).await.unwrap().unwrap();
     for name in NAMES {
-        let fields: Vec<(String, u32)> = bed.ask(cmd("HGETALL").arg(name)).await;
-        assert_eq!(fields, [(guard.owner().to_owned(), 1)], "as Redisson's lock stores it");
+        let holds: u32 = bed.ask(cmd("HGET").arg(name).arg(guard.owner())).await;
+        assert_eq!(holds, 1, "as Redisson's lock stores it");
     }
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
     nothing_is_left(&bed).await;

@@ -50,13 +50,9 @@ async fn tokens_rise_whichever_majority_grants(bed: Bed) {
     let mut last = 0;
     for round in 0..12 {
         // One node's token is far ahead. A different minority is away each round, so the majorities differ.
-        let record = format!("{} 1 1", last + 1_000_000_000 * u64::from(round % 4 == 0));
         if last > 0 && round % 4 == 0 {
-            let key = "lockkeeper_token:{a}";
-            let server = &bed.servers[round % nodes];
-            let _: () = server
-                .query(cmd("SET").arg(key).arg(&record).arg("PX").arg(600_000))
-                .await;
+            let ahead = crate::fixture::bed::reserve_tokens("a", last + 1_000_000_000);
+            let () = bed.servers[round % nodes].query(&ahead).await;
         }
         let away: Vec<_> = (0..minority)
             .map(|step| bed.proxies[(round + step) % nodes].on(acquires("a")).hold_requests())

@@ -5,6 +5,7 @@ use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 
 use crate::conformance::multi::overlap;
+use crate::fixture::bed::reserve_tokens;
 use crate::fixture::scripts::{is_several, is_write_back};
 use crate::fixture::{Bed, SOON, ms, soon};
 
@@ -78,10 +79,9 @@ async fn the_token_of_each_name_rises_whichever_majority_grants() {
     for round in 0..9_usize {
         // One name's token is far ahead on one node, and a different node is away each round.
         if round % 3 == 1 {
-            let record = format!("{} 1 1", last[1] + 1_000_000_000);
-            let mut set = cmd("SET");
-            set.arg("lockkeeper_token:{b}").arg(record).arg("PX").arg(600_000);
-            let _: () = bed.servers[round % 3].query(&set).await;
+            let () = bed.servers[round % 3]
+                .query(&reserve_tokens("b", last[1] + 1_000_000_000))
+                .await;
         }
         let away = bed.proxies[(round / 3) % 3].on(steps("a")).hold_requests();
         let guard = soon("a grant", keeper.multi_mutex(["a", "b"]).lock()).await.unwrap();
@@ -105,16 +105,13 @@ async fn the_token_of_each_name_rises_whichever_majority_grants() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_of_which_one_cannot_be_written_back_are_not_given_out() {
     let (bed, keeper) = bed_with_keeper().await;
-    let ahead = format!("{} 1 1", u64::pow(2, 52));
-    for server in &bed.servers[..1] {
-        let mut set = cmd("SET");
-        set.arg("lockkeeper_token:{b}").arg(&ahead).arg("PX").arg(600_000);
-        let _: () = server.query(&set).await;
-    }
+    let () = bed.servers[0].query(&reserve_tokens("b", 1 << 52)).await;
     // Stall the third node, so that the majority must include the node whose token is behind.
     let away = bed.proxies[2].on(Matcher::scripts().containing("b")).hold_requests();
     let lost = bed.proxies[1]
-        .on(Matcher::scripts().containing("{b}").when(is_write_back))
+        .on(Matcher::scripts()
+            .when(is_write_back)
+            .when(|request| request.argument(3) == "b"))
         .hold_requests();
     let refused = soon("the end", keeper.multi_mutex(["a", "b"]).try_lock())
         .await

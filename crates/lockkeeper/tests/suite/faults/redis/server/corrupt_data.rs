@@ -70,6 +70,7 @@ fn keys() -> Vec<String> {
         "redisson_lock_timeout:{n}",
         "{n}:timeout",
         "lockkeeper_token:{n}",
+        crate::fixture::bed::CLOCK_KEY,
         "lockkeeper_writer:{n}",
         "lockkeeper_reader:{n}",
         "lockkeeper_barrier_parties:{n}",

@@ -7,6 +7,7 @@ use lockkeeper::{Error, Keeper, Layout, Lease, Refusal, Unlocked};
 use lockkeeper_testkit::{RedisServer, assert_invalid, wait_until};
 use redis::cmd;
 
+use crate::fixture::bed::{CLOCK_KEY, reserve_tokens};
 use crate::fixture::scripts::{is_acquire, is_renewal, owners_and_numbers};
 use crate::fixture::{Bed, SOON, in_both_layouts, ms, soon, spawn};
 
@@ -132,23 +133,20 @@ const LAST: u64 = (1 << 53) - 1;
 async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
     let bed = Bed::new(layout);
     let keeper = bed.cold().await;
-    // Our own record, and Redisson's counter, which is a floor.
+    // The entry of a block, and Redisson's counter, which is a floor.
+    let peer = "redisson_lock_token:{peer}";
     for (name, key, start) in [
-        (
-            "ours",
-            "lockkeeper_token:{ours}",
-            format!("{} {} 1", LAST - 3, LAST - 3),
-        ),
-        ("peer", "redisson_lock_token:{peer}", (LAST - 3).to_string()),
+        ("ours", CLOCK_KEY, reserve_tokens("ours", LAST - 3)),
+        ("peer", peer, cmd("SET").arg(peer).arg(LAST - 3).take()),
     ] {
-        let _: () = bed.ask(cmd("SET").arg(key).arg(&start).arg("PX").arg("600000")).await;
+        let _: () = bed.ask(&start).await;
         let mutex = bed.mutex(&keeper, name);
         for expected in LAST - 2..=LAST {
             let guard = mutex.lock().await.unwrap();
             assert_eq!(guard.token().get(), expected, "each number is exact");
             assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
         }
-        let before: String = bed.ask(cmd("GET").arg(key)).await;
+        let before: Vec<u8> = bed.ask(cmd("DUMP").arg(key)).await;
         for refused in [mutex.try_lock().await, mutex.clone().wait(ms(500)).lock().await] {
             assert!(
                 matches!(
@@ -163,7 +161,7 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
         }
         assert!(!bed.is_locked(name).await, "nothing is taken");
         assert_eq!(
-            bed.ask::<String>(cmd("GET").arg(key)).await,
+            bed.ask::<Vec<u8>>(cmd("DUMP").arg(key)).await,
             before,
             "nothing is written"
         );
@@ -174,17 +172,10 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
     let bed = Bed::new(layout);
     let keeper = bed.cold().await;
     let mutex = bed.mutex(&keeper, "odd");
-    let record = "lockkeeper_token:{odd}";
     let peer = "redisson_lock_token:{odd}";
+    let written = async || bed.ask::<Vec<String>>(cmd("KEYS").arg("*{*")).await;
     for (key, text) in [
-        (record, "0x10 0x10 1"),
-        (record, "3.99 3.99 1"),
-        (record, "-5 -5 1"),
-        (record, ""),
-        (record, "nonsense"),
-        (record, "-5 1 1"),
-        (record, "9007199254740992 1 1"),
-        (record, "1e3 1e3 1"),
+        (CLOCK_KEY, "5"),
         (peer, "0x10"),
         (peer, "3.99"),
         (peer, "1e3"),
@@ -205,15 +196,15 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
             ),
             "{text:?}: {refused:?}"
         );
-        assert_eq!(bed.server().keys().await, [key], "nothing is written for {text:?}");
+        assert_eq!(written().await, [key], "nothing is written for {text:?}");
         assert_eq!(bed.ask::<String>(cmd("GET").arg(key)).await, text);
         let _: () = bed.ask(cmd("DEL").arg(key)).await;
     }
     // A record of another type is no token either.
-    for key in [record, peer] {
+    for key in [CLOCK_KEY, peer] {
         let _: () = bed.ask(cmd("RPUSH").arg(key).arg("1")).await;
         assert!(matches!(mutex.try_lock().await, Err(Error::Refused { .. })));
-        assert_eq!(bed.server().keys().await, [key]);
+        assert_eq!(written().await, [key]);
         let _: () = bed.ask(cmd("DEL").arg(key)).await;
     }
     drop(mutex.try_lock().await.unwrap());
@@ -238,7 +229,7 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
         "{a}b{c}d",
         "*",
         "lock:{order:1}",
-        "lockkeeper_token:x",
+        "lockkeeper_queue:x",
         long.as_str(),
         wide.as_str(),
     ];
@@ -251,13 +242,12 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
         assert!(other.inspect(name).await.unwrap().is_held());
         let waiting = spawn(async move { second.lock().await });
-        // The lock, its token and its channel. Also the queue and the process channel, or in the plain layout the
-        // record of a waiter.
-        let expected = if layout == Layout::Plain { 4 } else { 5 };
+        // The lock and its channel. Also the queue and the process channel, or in the plain layout the grant record and
+        // the record of a waiter.
         let keys = wait_until("a waiter", SOON, async || {
             let mut keys = bed.server().keys().await;
             keys.extend(bed.server().pubsub_channels().await);
-            if keys.len() == expected { Ok(keys) } else { Err(keys) }
+            if keys.len() == 4 { Ok(keys) } else { Err(keys) }
         })
         .await;
         let mut found = BTreeSet::new();
@@ -292,18 +282,11 @@ async fn strange_names_work_or_are_refused(layout: Layout) {
     assert_eq!(keeper.round_trips(), sent, "nothing was sent");
 }
 
-/// Names that look like another name's helper keys are still other locks.
+/// A grant overwrites such keys, so none may be a lock.
 #[tokio::test]
-async fn names_like_helper_keys_do_not_collide() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper: Keeper = bed.cold().await;
-    let guard = keeper.mutex("a").lock().await.unwrap();
-    let twin = keeper.mutex("lockkeeper_token:{a}").try_lock().await;
-    assert!(
-        matches!(twin, Err(Error::WrongKind { .. })),
-        "the token record of another lock is reported, not overwritten: {twin:?}"
-    );
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    let next = keeper.mutex("a").lock().await.unwrap();
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+async fn names_like_helper_keys_are_refused() {
+    let keeper = Keeper::embedded();
+    for name in ["lockkeeper_token:{a}", "lockkeeper_yield:{a}", CLOCK_KEY] {
+        assert_invalid(keeper.mutex(name).try_lock().await, "name: keys that start with");
+    }
 }

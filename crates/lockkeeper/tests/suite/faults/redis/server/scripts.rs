@@ -232,8 +232,9 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
     }
     assert!(complete, "more than 40 requests");
     // Make sure that the loop checked any keys at all.
-    assert_eq!(
-        seen.into_iter().collect::<Vec<_>>(),
-        ["NAME", "lockkeeper_token:{NAME}"]
-    );
+    let expected = match layout {
+        Layout::Plain => &["NAME", "lockkeeper_token:{NAME}"][..],
+        _ => &["NAME"],
+    };
+    assert_eq!(seen.into_iter().collect::<Vec<_>>(), expected);
 }

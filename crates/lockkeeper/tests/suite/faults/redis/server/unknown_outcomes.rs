@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Effect, HoldState, Keeper, Layout, Lease, Unlocked};
 use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 
-use crate::fixture::bed::{Traffic, locking, token_key, traffic};
+use crate::fixture::bed::{CLOCK_KEY, Traffic, locking, traffic};
 use crate::fixture::scripts::{acquires, releases, renewals};
 use crate::fixture::{Bed, SOON, assert_unreachable, in_both_layouts, soon};
 
@@ -142,6 +142,7 @@ async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
 async fn a_lost_reply_costs_no_token(layout: Layout) {
     let bed = Bed::recorded(layout);
     let keeper = bed.behind_proxy().await;
+    let tokens = bed.writes(CLOCK_KEY, "ZADD");
     let lost = bed.proxy().on(acquires("lost")).swallow_reply_then_reset();
     let asked = Instant::now();
     let guard = soon("the lock", bed.mutex(&keeper, "lost").lock()).await.unwrap();
@@ -152,7 +153,7 @@ async fn a_lost_reply_costs_no_token(layout: Layout) {
     );
     lost.fired().await;
     assert_eq!(bed.grants("lost"), 1);
-    assert_eq!(bed.writes(&token_key("lost"), "SET"), 1, "one token");
+    assert_eq!(bed.writes(CLOCK_KEY, "ZADD"), tokens + 1, "one token");
     let seen = keeper.inspect("lost").await.unwrap();
     assert_eq!((seen.token, seen.holders[0].holds), (Some(guard.token()), 1));
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
@@ -256,11 +257,11 @@ async fn a_repeated_request_has_one_effect(layout: Layout) {
         .on(Matcher::scripts().containing("twice"))
         .times(1_000)
         .repeat_request();
-    let mutex = bed.mutex(&keeper, "twice");
+    let (mutex, tokens) = (bed.mutex(&keeper, "twice"), bed.writes(CLOCK_KEY, "ZADD"));
     for round in 1..=5 {
         let guard = soon("the lock", mutex.lock()).await.unwrap();
         assert_eq!(bed.grants("twice"), round);
-        assert_eq!(bed.writes(&token_key("twice"), "SET"), round);
+        assert_eq!(bed.writes(CLOCK_KEY, "ZADD"), tokens + round);
         assert_eq!(keeper.inspect("twice").await.unwrap().holders[0].holds, 1);
         guard.extend(Duration::from_secs(40)).await.unwrap();
         assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
