@@ -32,7 +32,9 @@ pub(crate) enum Action {
     AwaitLatch { since: u64 },
     /// Deletes a latch whatever its count. Returns 1 if it existed, else 0.
     RemoveLatch,
-    /// Adopts and returns the token of a hold that several servers granted. The idempotency key is the owner id.
+    /// Adopts and returns the token of a hold that several servers granted.
+    ///
+    /// The idempotency key is the owner id, which must hold the lock.
     RaiseToken(u64),
     /// An operation on a barrier.
     Barrier(BarrierAction),

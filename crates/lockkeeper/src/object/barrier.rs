@@ -34,8 +34,8 @@ const MAX_PARTIES: u32 = 10_000;
 /// On **etcd and ZooKeeper**, a round survives the loss of any minority of the members. A crashed participant breaks
 /// the barrier after its session's [timeout](crate::guide::consensus#sessions).
 ///
-/// A broken barrier expires after an hour without use, and an intact one without participants after a minute. On etcd
-/// and ZooKeeper, that one also ends with the session of the keeper that used it last.
+/// A broken barrier expires after an hour without use, and an intact one a minute after the leases of its last
+/// round. On etcd and ZooKeeper, that is a minute after the round, or with the session of the keeper that used it last.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {

@@ -156,6 +156,9 @@ pub(super) async fn acquire_on_node(
 }
 
 /// Makes a majority adopt the tokens of the hold. Returns one token per name.
+///
+/// Only nodes on which the owner holds the lock count. Another node may already have granted a lower token to the next
+/// holder.
 async fn write_back_tokens(
     call: &QuorumCall,
     step: &Acquire,

@@ -36,7 +36,8 @@ impl ObjectKeys {
         Self {
             channel: channel(spec, name),
             clock: [CLOCK_KEY, name.prefix()].concat(),
-            grant: name.prefixed("lockkeeper_token"),
+            // The locks `x` and `{x}` share their other helper keys, but must not share a record.
+            grant: name.prefixed("lockkeeper_token") + if name.stored().contains('{') { ":" } else { "" },
             peer_token: name.prefixed("redisson_lock_token"),
             queue: name.prefixed("lockkeeper_queue"),
             fair_queue: name.prefixed("redisson_lock_queue"),

@@ -40,7 +40,7 @@ const CODES: [(&str, Refusal); 21] = [
 ];
 
 /// Phrases that identify errors without a code of their own.
-const PHRASES: [(&str, Refusal); 14] = [
+const PHRASES: [(&str, Refusal); 12] = [
     ("max number of clients reached", Refusal::TooManyClients),
     (
         "max number of clients + cluster connections reached",
@@ -58,8 +58,6 @@ const PHRASES: [(&str, Refusal); 14] = [
     // Proxies that check slots use words of their own.
     ("same slot", Refusal::CrossSlot),
     ("same hash slot", Refusal::CrossSlot),
-    ("same shard", Refusal::CrossSlot),
-    ("same node", Refusal::CrossSlot),
 ];
 
 /// Returns the class of an error, and whether the server may have written something before it.

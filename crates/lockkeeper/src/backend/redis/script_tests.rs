@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use redis::{Arg, Cmd};
 
+use crate::backend::recipes::keys::CLOCK_KEY;
 use crate::backend::recipes::script::Script;
 use crate::backend::recipes::{calls_of, samples};
 use crate::backend::redis::connection::batching::BatchKind;
@@ -188,6 +189,7 @@ fn what_is_sent_is_what_is_declared() {
         called.insert(script.name());
         let words = words(&command);
         assert_eq!((&*words[0], &*words[1]), ("EVALSHA", script.variant(false).1));
+        assert!(!words[3].starts_with(CLOCK_KEY), "proxies route by the first key");
         let keys: usize = words[2].parse().unwrap();
         let arguments = words.len() - 3 - keys;
         let (declared_keys, declared_arguments) = (declared(script, "KEYS"), declared(script, "ARGV"));

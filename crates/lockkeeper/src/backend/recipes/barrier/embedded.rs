@@ -248,12 +248,12 @@ impl BarrierContext<'_, '_> {
 
     fn write(&mut self, barrier: &BarrierRecord, lease: u64) {
         self.store.update(self.target.key(), Value::Hash(barrier.fields()));
-        if barrier.broken || self.waiting() > 0 {
-            self.store.extend(self.target.key(), lease + BARRIER_IDLE_TTL);
-        } else {
-            // Only the participants of the last round still need it, for their result.
-            self.store
-                .clamp_ttl(self.target.key(), IDEMPOTENCY_TTL, IDEMPOTENCY_TTL);
+        let key = self.target.key();
+        self.store.extend(key, lease + BARRIER_IDLE_TTL);
+        if !barrier.broken && self.waiting() == 0 {
+            // Only the participants of the last round still need the barrier, for as long as their seats last.
+            let lease_left = self.store.ttl(key).unwrap_or(0).saturating_sub(BARRIER_IDLE_TTL);
+            self.store.clamp_ttl(key, 0, lease_left + IDEMPOTENCY_TTL);
         }
     }
 }

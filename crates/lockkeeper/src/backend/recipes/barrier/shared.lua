@@ -95,7 +95,8 @@ local function start_next_round(barrier)
   barrier.round = math.max(barrier.round + 1, now)
   call('HSET', KEYS[1], 'round', integer(barrier.round))
   call('HDEL', KEYS[1], 'broken', 'acting')
-  call('PEXPIRE', KEYS[1], '${IDEMPOTENCY_TTL}')
+  local lease_left = math.max(call('PTTL', KEYS[1]) - ${BARRIER_IDLE_TTL}, 0)
+  call('PEXPIRE', KEYS[1], integer(lease_left + ${IDEMPOTENCY_TTL}))
   dismiss()
 end
 

@@ -6,7 +6,7 @@ use crate::backend::recipes::message::Message;
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
 use crate::backend::recipes::store::{Store, signed, token};
 use crate::engine::{
-    Acquire, Acquired, Action, Busy, Layout, Operation, Outcome, Release, Released, StepError, Target,
+    Acquire, Acquired, Action, Busy, Cause, Layout, Operation, Outcome, Release, Released, StepError, Target,
 };
 
 impl Steps for MutexSteps {
@@ -82,9 +82,10 @@ impl Steps for MutexSteps {
             return Err(StepError::not_offered(&step.target));
         };
         let owner = &step.idempotency_key;
-        let holds =
-            step.target.grant_key().is_none() || held_by(store, &step.target, owner.as_str()) == Ok(HeldBy::Caller);
-        token::raise(store, &step.target, token, holds.then_some(owner))?;
+        if held_by(store, &step.target, owner.as_str()) != Ok(HeldBy::Caller) {
+            return Err(StepError::none(Cause::NotHeld));
+        }
+        token::raise(store, &step.target, owner, token)?;
         Ok(Outcome::Number(signed(token)))
     }
 }

@@ -65,7 +65,7 @@ pub(crate) fn raise_call(script: &'static Script, step: &Operation) -> Result<Sc
     let Action::RaiseToken(token) = step.action else {
         return Err(StepError::not_offered(target));
     };
-    let keys = [target.clock_key(), target.key()];
+    let keys = [target.key(), target.clock_key()];
     Ok(script.call_joined(&keys, target.grant_key().as_slice(), &[&token, owner]))
 }
 

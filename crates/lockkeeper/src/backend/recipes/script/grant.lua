@@ -52,9 +52,10 @@ local function take_block(block)
   else
     last = integer(block.last)
     call('ZADD', key_clock, mark, '', last, block.key)
-    local passed = math.min(call('ZRANK', key_clock, ''), ${MAX_PRUNED_BLOCKS})
+    -- A missing permission must not fail a release in the middle of its hand-off.
+    local passed = tonumber(pcall('ZRANK', key_clock, '')) or 0
     if passed > 0 then
-      call('ZREMRANGEBYRANK', key_clock, 0, passed - 1)
+      pcall('ZREMRANGEBYRANK', key_clock, 0, math.min(passed, ${MAX_PRUNED_BLOCKS}) - 1)
     end
   end
   if key_peer then
@@ -91,7 +92,8 @@ local function grant(check, write, key_record)
   end
   local first, size
   if is_holder then
-    first, size = parse_grant(key_record and string_or_empty(key_record) or call('HGET', KEYS[1], owner .. '${GRANT_SUFFIX}'))
+    local record = key_record and string_or_empty(key_record) or call('HGET', KEYS[1], owner .. '${GRANT_SUFFIX}')
+    first, size = parse_grant(record)
   end
   if not first then
     local failure, block = next_block(KEYS[1], KEYS[2], KEYS[3], ARGV[3] + 0)
@@ -112,21 +114,21 @@ local function grant(check, write, key_record)
   return {0, now, first, size}
 end
 
--- Raises the clock key KEYS[1] to the token ARGV[1], which other servers have granted. Returns the reply.
---   record         the grant record of the hold on this server, if there is one
+-- Raises the clock key KEYS[2] to the token ARGV[1], which other servers have granted to the holder. Returns the reply.
+--   record         the grant record of the hold on this server
 --   write(record)  replaces it
 local function raise_token(record, write)
-  local floor = ARGV[1] + 0
-  if floor < 1 or floor >= ${NUMBER_LIMIT} then
+  local token = ARGV[1] + 0
+  if token < 1 or token >= ${NUMBER_LIMIT} then
     return redis.error_reply('ERR bad arguments')
   end
-  local added = pcall('ZADD', KEYS[1], 'GT', ARGV[1], '')
+  local added = pcall('ZADD', KEYS[2], 'GT', ARGV[1], '')
   if type(added) == 'table' then
     return is_failure(added) and added or exhausted()
   end
   local first, _, since = parse_grant(record)
-  if first and first < floor then
+  if first and first < token then
     write(ARGV[1] .. ' 1 ' .. since)
   end
-  return {0, now, floor}
+  return {0, now, token}
 end

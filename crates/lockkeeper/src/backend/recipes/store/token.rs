@@ -118,18 +118,13 @@ pub(crate) fn remove_record(store: &mut Store<'_>, target: &Target, owner: &str)
     }
 }
 
-/// Adopts the token that a quorum has granted. `holder` is the owner of that grant, if it holds the lock here.
+/// Adopts the token that a quorum has granted to `owner`, which must be the holder here.
 ///
 /// The mark follows the fastest clock of the quorum. An entry for each name would pile up on the slower servers.
-pub(crate) fn raise(
-    store: &mut Store<'_>,
-    target: &Target,
-    token: u64,
-    holder: Option<&Owner>,
-) -> Result<(), StepError> {
+pub(crate) fn raise(store: &mut Store<'_>, target: &Target, owner: &Owner, token: u64) -> Result<(), StepError> {
     token_after(store, target, MARK)?;
     store.add_score(target.clock_key(), MARK.to_owned(), signed(token), i64::max);
-    if let Some(text) = holder.and_then(|owner| stored_record(store, target, owner))
+    if let Some(text) = stored_record(store, target, owner)
         && let Some(GrantRecord { first, since, .. }) = GrantRecord::parse(text)
         && first < token
     {

@@ -86,19 +86,28 @@ async fn a_lost_record_costs_a_repeat_its_tokens_and_never_their_order() {
 }
 
 #[tokio::test]
-async fn a_write_back_raises_the_clock_key_and_only_its_own_record() {
+async fn only_the_holder_writes_a_token_back() {
     let stage = Stage::new().await;
     for layout in BOTH {
         let (target, holder) = (target(layout, &format!("{layout:?}")), owner());
         let (first, _) = stage.granted(&asking(&target, &holder)).await;
-        for (by, token, shown) in [(&owner(), first + 90_000_000, first), (&holder, first + 7, first + 7)] {
-            let raise = Operation::new(&target, Action::RaiseToken(token), by);
-            stage.perform(raise).await.unwrap();
-            assert_eq!(stage.inspect(&target).await.token.unwrap().get(), shown);
-        }
+        let raise = |by, lead| stage.perform(Operation::new(&target, Action::RaiseToken(first + lead), by));
+        let (other, lead) = (owner(), 90_000_000);
+        assert_eq!(raise(&other, 2 * lead).await.unwrap_err().cause, Cause::NotHeld);
+        raise(&holder, lead).await.unwrap();
+        assert_eq!(stage.inspect(&target).await.token.unwrap().get(), first + lead);
         stage.release(&target, &holder).await.unwrap();
-        assert_eq!(stage.granted(&asking(&target, &owner())).await.0, first + 90_000_001);
+        assert_eq!(stage.granted(&asking(&target, &other)).await.0, first + lead + 1);
     }
+}
+
+#[tokio::test]
+async fn a_name_and_its_hash_tag_have_their_own_grant_records() {
+    let stage = Stage::new().await;
+    let [bare, tagged] = ["x", "{x}"].map(|name| asking(&target(Layout::Plain, name), &owner()));
+    let tokens = stage.granted(&bare).await;
+    stage.granted(&tagged).await;
+    assert_eq!(stage.granted(&bare).await, tokens);
 }
 
 #[tokio::test]

@@ -9,8 +9,8 @@ use super::{
 use crate::backend::recipes::samples;
 use crate::base::kind::ObjectKind;
 use crate::engine::{
-    Acquire, Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cooldown, InFlightRequests, Inspect, LATCH, Operation,
-    READER, Release, Renew, SEMAPHORE, Target, Waiting, all_specs, job_lock_in,
+    Acquire, Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cooldown, InFlightRequests, Inspect, LATCH, MUTEX,
+    Operation, PLAIN_MUTEX, READER, Release, Renew, SEMAPHORE, Target, Waiting, all_specs, job_lock_in,
 };
 
 impl Moves {
@@ -193,8 +193,13 @@ impl Moves {
         ))
     }
 
-    /// One of an object's sample operations, on the name that all objects share.
+    /// One of an object's sample operations, on the name that all objects share. Or the write-back of a token.
     fn sample(&mut self) -> Step {
+        let (target, owner) = self.target_and_owner();
+        if [&MUTEX, &PLAIN_MUTEX].contains(&target.spec) {
+            let token = [7, 4_000_000_000_000_000][self.random.usize(0..2)];
+            return Step::Operate(Operation::new(&target, Action::RaiseToken(token), &owner));
+        }
         let specs: Vec<_> = all_specs()
             .filter(|spec| !samples::operations(spec).is_empty())
             .collect();

@@ -111,7 +111,7 @@ async fn tokens_of_which_one_cannot_be_written_back_are_not_given_out() {
     let lost = bed.proxies[1]
         .on(Matcher::scripts()
             .when(is_write_back)
-            .when(|request| request.argument(3) == "b"))
+            .when(|request| request.argument(2) == "b"))
         .hold_requests();
     let refused = soon("the end", keeper.multi_mutex(["a", "b"]).try_lock())
         .await
@@ -122,6 +122,20 @@ async fn tokens_of_which_one_cannot_be_written_back_are_not_given_out() {
         rule.remove();
     }
     have(&bed, &["a", "b"], 0).await;
+}
+
+/// That node has granted a low token to another caller, which can still win a majority with the third.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_back_does_not_count_on_a_node_that_another_owner_holds() {
+    let (bed, keeper) = bed_with_keeper().await;
+    bed.occupy(0, "b", Some(60_000)).await;
+    let () = bed.servers[1].query(&reserve_tokens("b", 1 << 52)).await;
+    let _lost = bed.proxies[2]
+        .on(Matcher::scripts().when(is_write_back))
+        .times(1_000)
+        .hold_requests();
+    let refused = soon("the end", keeper.mutex("b").try_lock()).await.unwrap_err();
+    assert!(matches!(refused, Error::NoQuorum { .. }), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
