@@ -473,7 +473,7 @@ fn inspection_reports_the_stored_state() {
         );
         stage.release(&target, &owner).unwrap();
         let free = stage.inspect(&target);
-        assert_eq!((free.kind, free.token.map(Token::get)), (None, Some(first + 19)));
+        assert_eq!((free.kind, free.token), (None, None));
     }
 }
 

@@ -43,7 +43,7 @@ local function hand_off()
   if subscribers[2] ~= 0 or subscribers[4] == 0 then
     return
   end
-  local failure, block = next_block(KEYS[1], KEYS[2], KEYS[3], 1)
+  local failure, block = next_block(KEYS[1], KEYS[2], nil, 1)
   if failure then
     return
   end

@@ -19,7 +19,11 @@
 --
 -- Cost     8 to 12 commands when granted, 5 when busy (more if the lock has no expiry), each O(log(blocks)). All checks
 --          come before the first write.
-return grant(check_mutex, function(owner, record, block)
+local function check(owner)
+  return check_mutex(owner)
+end
+
+return grant(check, function(owner, record, block)
   call('SET', KEYS[3], integer(block.last))
   write_hold(KEYS[1], owner, record, ARGV[2])
 end)

@@ -15,8 +15,8 @@ local function digits(token)
   return token == now and now % 1e6 >= 1e5 and time[1] .. time[2] or integer(token)
 end
 
--- Finds the next block of up to `size` tokens for the lock `key`, and writes nothing. Returns an error reply; or false
--- and the block.
+-- Finds the next block of up to `size` tokens for the lock `key`, and writes nothing. `key_peer` is Redisson's token,
+-- unless that is known not to exist. Returns an error reply; or false and the block.
 local function next_block(key, key_clock, key_peer, size)
   local scores = pcall('ZMSCORE', key_clock, '', key)
   if scores.err then
@@ -25,7 +25,7 @@ local function next_block(key, key_clock, key_peer, size)
   local mark = token_after(scores[1])
   local first = math.max(mark, token_after(scores[2]))
   -- Most names have no such key, and reading a missing key takes two commands.
-  local peer = call('EXISTS', key_peer) == 1 and get_string(key_peer)
+  local peer = key_peer and call('EXISTS', key_peer) == 1 and get_string(key_peer)
   if peer then
     if type(peer) ~= 'string' or not string.find(peer, '^%d+$') then
       return is_failure(peer) and peer or exhausted()

@@ -174,7 +174,7 @@ async fn inspection_reports_the_stored_state() {
         );
         stage.release(&target, &owner).await.unwrap();
         let free = stage.inspect(&target).await;
-        assert_eq!((free.kind, free.token.map(Token::get)), (None, Some(first + 19)));
+        assert_eq!((free.kind, free.token), (None, None));
     }
 }
 

@@ -173,7 +173,7 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
     let server = RedisServer::builder()
         .user("whole", &user("", "&*"))
         .user("noload", &user("script|load", "&*"))
-        .user("noset", &user("set", "&*"))
+        .user("noset", &user("zadd", "&*"))
         .user("noread", &user("hmget", "&*"))
         .user("nochannel", &user("", "resetchannels"))
         .start();

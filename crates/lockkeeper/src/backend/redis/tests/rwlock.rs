@@ -241,7 +241,7 @@ async fn every_key_has_a_ttl_and_one_slot() {
         }
         stage.convert(&read, &one.writing()).await.unwrap();
         let keys = stage.server.keys().await;
-        assert_eq!(keys.len(), 5, "{keys:?}");
+        assert_eq!(keys.len(), 4, "{keys:?}");
         for key in keys {
             assert!(stage.ask::<i64>(&["PTTL", &key]).await > 0, "{key}");
             assert_eq!(hashed_part(&key), hashed_part(name), "{key}");

@@ -115,7 +115,7 @@ async fn credentials_and_the_database_apply_to_all_nodes() {
         let mut count = 0;
         for server in &servers {
             let info: String = server.query(cmd("INFO").arg("keyspace")).await;
-            // The lock, its token record and the process record.
+            // The lock, the clock key and the process record.
             count += usize::from(info.contains("db3:keys=3"));
         }
         count == 3
