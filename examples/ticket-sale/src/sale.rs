@@ -72,8 +72,8 @@ impl SaleRunner<'_> {
         let stock = RedisStock::new(server, &plan.prefix)?;
         // Fail at once if the server is down at the start. Only later outages are retried.
         stock.check_connection().await?;
-        // The mutex's helper keys, which would otherwise remain for several minutes.
-        let records = ["token", "yield"].map(|record| format!("lockkeeper_{record}:{{{}}}", mutex_name(&plan.prefix)));
+        // A contended mutex can leave this key for some time.
+        let records = [format!("lockkeeper_yield:{{{}}}", mutex_name(&plan.prefix))];
         let sold = self.on_stock(plan, server, &stock).await;
         let removed = tokio::time::timeout(CLEANUP_TIMEOUT, stock.remove(&records)).await;
         if !matches!(removed, Ok(Ok(()))) {

@@ -53,9 +53,10 @@ pub struct Inspection {
     /// - Latch: `count`.
     /// - Barrier: `parties`, `waiting` and `broken` (0 or 1).
     pub counts: BTreeMap<&'static str, i64>,
-    /// The last fencing token on record. For an election with a leader, the current term.
+    /// The last fencing token reserved for the exclusive holder. For an election with a leader, the current term.
     ///
-    /// ZooKeeper has one only for a held mutex or election, and etcd only for an election.
+    /// A free name has one only if a fenced mutex has used it. ZooKeeper has one only for a mutex or an election,
+    /// and etcd only for an election.
     pub token: Option<Token>,
     /// The host and port of each node of a quorum, with the holders on it, or `None` if the node did not reply.
     ///

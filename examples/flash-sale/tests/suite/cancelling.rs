@@ -63,7 +63,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
             let kept: Vec<String> = redis.keys().await;
             let kept: Vec<String> = kept
                 .into_iter()
-                .filter(|key| !idle.contains(key) && !key.contains("token"))
+                .filter(|key| !idle.contains(key) && !key.starts_with("redisson_lock_token"))
                 .collect();
             // A semaphore's counter stays, but no permit may be held.
             let found = other.inspect(&name).await.expect("an answer");

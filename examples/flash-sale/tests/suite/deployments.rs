@@ -47,10 +47,10 @@ async fn sells_each_ticket_once(url: &str) {
 async fn one_server() {
     let redis = RedisServer::start();
     sells_each_ticket_once(&redis.url()).await;
-    // The semaphore's counter stays. Token and yield records stay for some minutes.
+    // The semaphore's counter stays. A yield record may stay for some minutes.
     let kept = redis.keys().await;
     let may_stay = |key: &String| {
-        ["token", "yield", "lock:ticket:semaphore"]
+        ["yield", "lock:ticket:semaphore"]
             .iter()
             .any(|part| key.contains(part))
     };

@@ -129,6 +129,13 @@ fn callers_in_any_order_never_deadlock() {
 #[test]
 fn each_name_has_its_own_variables() {
     let server = RedisServer::start();
+    // Redisson's token keys give each name other tokens, and show the last one after the release.
+    let floors = [
+        ("redisson_lock_token:{one}", 1_u64 << 51),
+        ("redisson_lock_token:{two}", 1 << 52),
+    ];
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let () = runtime.block_on(server.query(redis::cmd("MSET").arg(&floors)));
     let script = "echo $LOCKKEEPER_NAME_1,$LOCKKEEPER_NAME_2,${LOCKKEEPER_NAME-none} \
                   ${LOCKKEEPER_TOKEN_1-none} ${LOCKKEEPER_TOKEN_2-none}";
     for (kind, has_tokens) in [("mutex", true), ("fair", true), ("read", false)] {

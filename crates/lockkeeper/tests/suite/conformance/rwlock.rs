@@ -191,9 +191,8 @@ async fn tokens_rise_from_writer_to_writer(stage: Stage) {
         assert_eq!(reader.handle().token().get(), 0);
         reader.unlock().await.unwrap();
     }
-    // etcd and ZooKeeper store nothing for a free name.
-    let stored = last.filter(|_| !stage.has_sessions());
-    assert_eq!(stage.keeper().await.inspect("tokens").await.unwrap().token, stored);
+    // Nothing is stored for a free name.
+    assert_eq!(stage.keeper().await.inspect("tokens").await.unwrap().token, None);
 }
 
 /// A mutex and a read-write lock refuse each other's key and leave it unchanged. From redisson/redisson#4023.
