@@ -71,6 +71,9 @@ impl BarrierContext<'_, '_> {
             self.take_seat(&mut barrier, lease, acts)
         };
         self.write(&barrier, lease);
+        if matches!(state, ParticipantState::Opened(_)) {
+            self.vacate();
+        }
         state
     }
 
@@ -120,6 +123,7 @@ impl BarrierContext<'_, '_> {
         }
         self.start_next_round(&mut barrier);
         self.write(&barrier, 0);
+        self.vacate();
         ParticipantState::Opened(seat)
     }
 
@@ -152,6 +156,7 @@ impl BarrierContext<'_, '_> {
         };
         barrier.parties = parties;
         self.write(&barrier, 0);
+        self.vacate();
         Outcome::Number(1)
     }
 
@@ -248,12 +253,14 @@ impl BarrierContext<'_, '_> {
 
     fn write(&mut self, barrier: &BarrierRecord, lease: u64) {
         self.store.update(self.target.key(), Value::Hash(barrier.fields()));
+        self.store.extend(self.target.key(), lease + BARRIER_IDLE_TTL);
+    }
+
+    /// Shortens the life of a barrier that has no round in progress. Only the participants of the last one still need
+    /// it, for as long as their seats last.
+    fn vacate(&mut self) {
         let key = self.target.key();
-        self.store.extend(key, lease + BARRIER_IDLE_TTL);
-        if !barrier.broken && self.waiting() == 0 {
-            // Only the participants of the last round still need the barrier, for as long as their seats last.
-            let lease_left = self.store.ttl(key).unwrap_or(0).saturating_sub(BARRIER_IDLE_TTL);
-            self.store.clamp_ttl(key, 0, lease_left + IDEMPOTENCY_TTL);
-        }
+        let lease_left = self.store.ttl(key).unwrap_or(0).saturating_sub(BARRIER_IDLE_TTL);
+        self.store.clamp_ttl(key, 0, lease_left + IDEMPOTENCY_TTL);
     }
 }

@@ -143,7 +143,9 @@ fn user(without: &str, rest: &str) -> String {
         "script|load",
         "time",
         "type",
-        "hmget",
+        "hstrlen",
+        "zadd",
+        "zmscore",
         "hexists",
         "hset",
         "hdel",
@@ -174,7 +176,7 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
         .user("whole", &user("", "&*"))
         .user("noload", &user("script|load", "&*"))
         .user("noset", &user("zadd", "&*"))
-        .user("noread", &user("hmget", "&*"))
+        .user("noread", &user("hstrlen", "&*"))
         .user("nochannel", &user("", "resetchannels"))
         .start();
     let address = server.address();
