@@ -49,11 +49,7 @@ async fn one_server() {
     sells_each_ticket_once(&redis.url()).await;
     // The semaphore's counter stays. A yield record may stay for some minutes.
     let kept = redis.keys().await;
-    let may_stay = |key: &String| {
-        ["yield", "lock:ticket:semaphore"]
-            .iter()
-            .any(|part| key.contains(part))
-    };
+    let may_stay = |key: &String| ["yield", "lock:ticket:semaphore"].iter().any(|part| key.contains(part));
     assert!(kept.iter().all(may_stay), "{kept:?}");
 }
 

@@ -10,7 +10,7 @@ use super::key::write_hold;
 use super::yielding::{self, QUEUE_TTL};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::message::{Message, OUTSIDE_TURN, remote_grant};
-use crate::backend::recipes::store::token::{self, TokenBlock};
+use crate::backend::recipes::store::token::{self, FreeBlock};
 use crate::backend::recipes::store::{Store, signed};
 use crate::base::owner::Owner;
 use crate::engine::{Holder, Notice, QUEUE_POLL_INTERVAL, QueueEntry, Target};
@@ -89,7 +89,7 @@ pub(crate) fn grant_remotely(
     target: &Target,
     owner: &Owner,
     ttl: u64,
-    block: TokenBlock,
+    block: FreeBlock,
 ) -> Notice {
     let record = token::take_block(store, target, block);
     write_hold(store, target, owner, ttl, record);

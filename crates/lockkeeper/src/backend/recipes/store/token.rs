@@ -24,9 +24,9 @@ pub(crate) const MIN_BLOCK: u32 = 16;
 /// How many entries one block removes from the clock key.
 pub(crate) const MAX_PRUNED_BLOCKS: usize = 128;
 
-/// The consecutive tokens reserved for one hold.
+/// Consecutive tokens that no hold has taken yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct TokenBlock {
+pub(crate) struct FreeBlock {
     pub(crate) first: u64,
     pub(crate) size: u32,
     /// The mark after this grant.
@@ -55,7 +55,7 @@ pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> R
 }
 
 /// Finds the next block of up to `size` tokens, above all earlier ones and Redisson's token. Writes nothing.
-pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> Result<TokenBlock, StepError> {
+pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> Result<FreeBlock, StepError> {
     let now = store.now.server_time;
     let mark = token_after(store, target, MARK)?.max(now);
     let own = token_after(store, target, target.key())?;
@@ -65,11 +65,11 @@ pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> R
     if first + u64::from(size) > NUMBER_LIMIT {
         return Err(exhausted());
     }
-    Ok(TokenBlock { first, size, mark })
+    Ok(FreeBlock { first, size, mark })
 }
 
 /// Takes a block, so that all later tokens of its name are higher. Redisson's token is raised if it exists.
-pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: TokenBlock) -> GrantRecord {
+pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: FreeBlock) -> GrantRecord {
     let (clock, mark) = (target.clock_key(), signed(block.mark));
     let record = GrantRecord {
         first: block.first,

@@ -144,6 +144,7 @@ impl Connection {
         Ok(if replies.iter().all(|reply| *reply == FOUND) {
             Sharding::None
         } else if has_code(CROSS_SLOT) {
+            self.sharding.has_refused_slots.store(true, Ordering::Relaxed);
             Sharding::BySlot
         } else if replies.last() == Some(&FOUND) && (replies.contains(&Value::Int(0)) || has_code("NOSCRIPT")) {
             // Key and script existed to the end, so a server that lacked them was another one.

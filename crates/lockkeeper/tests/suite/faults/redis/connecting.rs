@@ -138,7 +138,7 @@ async fn a_quorum() {
 
 fn server_with_user() -> RedisServer {
     RedisServer::builder()
-        .user("shop", "on >right ~job ~*{job}* &* +@all")
+        .user("shop", "on >right ~job ~*{job}* ~lockkeeper_clock:* &* +@all")
         .start()
 }
 

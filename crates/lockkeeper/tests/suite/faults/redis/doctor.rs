@@ -100,7 +100,7 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     let (_, rules) = guide.split_once("ACL SETUSER shop on >PASSWORD ").unwrap();
     let rules: Vec<_> = rules.split_once("```").unwrap().0.split_whitespace().collect();
     let (server, url) = user(&rules.join(" "));
-    let report = diagnose(&url).await;
+    let report = diagnose(&lockkeeper_testkit::with_parameters(&url, "prefix=shop:")).await;
     assert_eq!(with_verdict(&report, Verdict::Fails), [""; 0], "{report:#?}");
     assert_eq!(severity(&report, "permissions"), Some(Severity::Note));
     let forbidden = with_verdict(&report, Verdict::Forbidden);
