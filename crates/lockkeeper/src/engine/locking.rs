@@ -26,7 +26,7 @@ pub(crate) struct Acquire {
     pub(crate) total_permits: Option<u32>,
     /// Set if a refused caller will wait. Some objects then record it on the server.
     pub(crate) waiting: Option<Waiting>,
-    /// Whether the caller is refused while a free mutex is left to outside waiters.
+    /// Whether the caller is refused while a free mutex, or a free permit, is left to other waiters.
     pub(crate) yields: bool,
     /// For how many milliseconds a refused caller counts as polling for a mutex, which makes its releases yield.
     pub(crate) polls_for: u64,

@@ -48,6 +48,7 @@ pub(crate) static WRITER: ObjectSpec = ObjectSpec {
 };
 pub(crate) static SEMAPHORE: ObjectSpec = ObjectSpec {
     owner_ids: OwnerIds::Permits,
+    local_callers: LocalCallers::Concurrent,
     ..ObjectSpec::new(ObjectKind::Semaphore)
 };
 pub(crate) static COUNTING_SEMAPHORE: ObjectSpec = ObjectSpec::new(ObjectKind::CountingSemaphore);
@@ -131,6 +132,8 @@ pub(crate) enum LocalCallers {
     Apart,
     /// Each caller has its own hold. Waiting callers share one queue, and only its head sends requests.
     Queued,
+    /// Like `Queued`, but many callers can hold at once. So the queue sends requests for several waiters at a time.
+    Concurrent,
     /// The process has one hold at most. Its other callers wait for the end of that hold without asking the server.
     OneHold,
     /// Like `OneHold`, with local hand-off: the hold passes to the next caller without a request.

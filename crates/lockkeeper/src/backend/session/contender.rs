@@ -302,6 +302,9 @@ impl Contender {
 
     async fn release(&mut self) -> Result<Released, StepError> {
         let is_held = matches!(self.standing, Standing::Holding(_));
+        if is_held && self.step.target.spec.kind == ObjectKind::Semaphore {
+            self.release_permits().await?;
+        }
         // The removal goes on after a failure, so the caller's retry may find nothing.
         let all_existed = self.leave().await.map_err(|error| StepError::possible(error.cause))?;
         Ok(Released::of((is_held && all_existed).then_some(0)))
@@ -334,13 +337,22 @@ impl Contender {
 
     /// Commits changes, and learns the entries of the owner id. The changes must cover each name that has one.
     pub(super) async fn commit(&mut self, changes: &[NameChange]) -> Result<Committed, StepError> {
-        let committed = self.commit_in_session(changes).await.inspect_err(|error| {
-            if error.effect == Effect::Possible && changes.iter().any(|change| !change.add.is_empty()) {
-                self.is_unresolved = true;
-                self.set_standing(Standing::Idle);
-            }
-        })?;
-        let mut found = self.own_entries(&committed.snapshots);
+        let committed = self.commit_in_session(changes).await;
+        let committed = committed.inspect_err(|error| self.note_failure(changes, error))?;
+        self.note_entries(&committed.snapshots);
+        Ok(committed)
+    }
+
+    /// Gives up the standing if a failed commit may have added entries.
+    pub(super) fn note_failure(&mut self, changes: &[NameChange], error: &StepError) {
+        if error.effect == Effect::Possible && changes.iter().any(|change| !change.add.is_empty()) {
+            self.is_unresolved = true;
+            self.set_standing(Standing::Idle);
+        }
+    }
+
+    pub(super) fn note_entries(&mut self, snapshots: &[Snapshot]) {
+        let mut found = self.own_entries(snapshots);
         for entry in &mut found {
             // A known entry is kept, because a later read may lack its token.
             if let Some(known) = self.entries.iter().find(|own| own.key == entry.key) {
@@ -348,7 +360,6 @@ impl Contender {
             }
         }
         self.entries = found;
-        Ok(committed)
     }
 
     async fn read_all(&mut self) -> Result<Vec<Snapshot>, StepError> {
@@ -373,7 +384,7 @@ impl Contender {
     }
 
     fn own_entries(&self, snapshots: &[Snapshot]) -> Vec<Entry> {
-        let is_own = |entry: &&Entry| entry.belongs_to(&self.step.owner);
+        let is_own = |entry: &&Entry| entry.belongs_to(&self.step.owner) && self.session.has_added(entry);
         let all = snapshots.iter().flat_map(|snapshot| &snapshot.entries);
         all.filter(is_own).cloned().collect()
     }

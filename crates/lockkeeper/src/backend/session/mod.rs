@@ -15,6 +15,7 @@ mod heartbeat;
 mod inspect;
 mod latch;
 mod lock;
+mod merging;
 mod operation;
 pub(crate) mod path;
 pub(crate) mod record;
@@ -40,6 +41,7 @@ use tokio::time::{sleep, timeout};
 
 use self::config::ConsensusConfig;
 use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
+use self::merging::MergeQueues;
 use self::operation::RecordWriters;
 use self::store::{Ensemble, Session, SessionFuture};
 use crate::backend::{keeper_ended, request_on};
@@ -81,6 +83,7 @@ pub(crate) struct SessionEngine {
     /// Whether a caller has got a hold or changed a record. A keeper that only reads never sweeps.
     has_stored: AtomicBool,
     contenders: Mutex<Contenders>,
+    merge_queues: Mutex<MergeQueues>,
     record_writers: Mutex<RecordWriters>,
     /// The waiters by owner id. A contender wakes its waiter, whose next request gets the grant at once.
     waiter_signals: Arc<SignalTable>,
@@ -112,6 +115,7 @@ impl SessionEngine {
             closed: SetOnce::new(),
             has_stored: AtomicBool::new(false),
             contenders: Mutex::default(),
+            merge_queues: Mutex::default(),
             record_writers: Mutex::default(),
             waiter_signals: Arc::new(SignalTable::new(|_| {})),
         })

@@ -4,11 +4,13 @@
 //! holders, the one with the newest permit has thus counted all others. Curator does the same, so this rule alone keeps
 //! the limit. The queue only decides who tries next, and need not be read at the same instant.
 
+use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::contender::{Contender, Standing};
 use super::draft::{DraftOutcome, RecordDraft};
+use super::merging::MergedReply;
 use super::record::{self, RecordFields};
 use super::snapshot::{Entry, Role, Snapshot, TokenBlock, malformed};
 use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, NewEntry};
@@ -18,7 +20,7 @@ use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
 use crate::base::token::Token;
 use crate::engine::{Action, Busy, Cause, Inspection, Operation, Outcome, StepError};
-use crate::error::Refusal;
+use crate::error::{Effect, Refusal};
 
 /// The most transactions for one acquire. The largest hold needs a third of them, and lost races need the rest.
 const MAX_ROUNDS: usize = 3 * 1_000 / MAX_ENTRIES_PER_COMMIT;
@@ -42,46 +44,54 @@ impl Contender {
         let mut change = NameChange::of(&self.step.target.name);
         // Waiters that declare different totals would wake each other forever if each retry stored its own.
         let mut must_declare = self.entries.is_empty();
+        // The first read only decides whether to try. If a caller that waits misses a change, its watch reports that.
+        change.may_lag = will_wait || self.step.yields;
+        let mut free = 0;
         for _ in 0..MAX_ROUNDS {
-            let mut committed = self.commit(std::slice::from_ref(&change)).await?;
-            must_declare &= !(committed.is_applied && change.record.is_some());
-            let snapshot = committed.snapshots.remove(0);
+            let (is_applied, snapshots) = self.commit_for_permits(&change, free).await?;
+            must_declare &= !(is_applied && change.record.is_some());
+            let (snapshot, may_be_stale) = (&snapshots[0], change.may_lag);
             change = NameChange::of(&snapshot.name);
-            if record::has_expired(&snapshot) {
-                record::purge(&*self.session, snapshot).await?;
+            if record::has_expired(snapshot) {
+                record::purge(&*self.session, snapshot.clone()).await?;
                 continue;
             }
-            snapshot.check_kind(ObjectKind::Semaphore)?;
-            let stored = RecordFields::of(&snapshot)?;
+            let (kind, own) = (snapshot.check_kind(ObjectKind::Semaphore), self.own_permits());
+            // An older state may still have entries that are gone, even those of this owner id.
+            if may_be_stale && (kind.is_err() || !own.is_empty()) {
+                continue;
+            }
+            kind?;
+            let stored = RecordFields::of(snapshot)?;
             let stored_total = total_of(stored.as_ref())?;
             let total = declared.or(stored_total).unwrap_or(0);
 
-            let own = self.own_permits();
             let applicant = self.entries.iter().find(|entry| entry.role != Role::Permit).cloned();
             let is_missing = |id: &&Owner| own.iter().all(|entry| entry.owner != **id);
             let missing = ids.len().saturating_sub(own.len());
-            let ahead = applicants_ahead(&snapshot, applicant.as_ref(), total);
+            let ahead = applicants_ahead(snapshot, applicant.as_ref(), total);
             let wanted_ahead: i64 = ahead.iter().map(|(_, wanted)| wanted).sum();
             let permits = snapshot.with_role(Role::Permit);
-            let needed = match own.last() {
-                Some(last) if missing == 0 => signed(permits.filter(|other| other.position <= last.position).count()),
-                None if will_wait => signed(permits.count() + missing).saturating_add(wanted_ahead),
+            let needed = match own.iter().map(rank).max() {
+                Some(last) if missing == 0 => signed(permits.filter(|other| rank(other) <= last).count()),
+                None if will_wait || self.step.yields => signed(permits.count() + missing).saturating_add(wanted_ahead),
                 _ => signed(permits.count() + missing),
             };
 
             if needed <= total && missing == 0 {
                 return Ok(Standing::Holding([TokenBlock::NONE].into()));
             } else if needed <= total {
-                change = declaration(&snapshot, stored.as_ref(), total);
+                change = declaration(snapshot, stored.as_ref(), total);
                 // The ids are added in order, so the search starts behind those that exist.
                 let next = ids[own.len()..].iter().chain(&ids).filter(is_missing);
                 let next = next.take(missing.min(MAX_ENTRIES_PER_COMMIT));
                 change.add = next.map(|id| NewEntry::new(id, Role::Permit)).collect();
                 change.remove.extend(applicant.filter(|_| change.add.len() == missing));
+                free = usize::try_from(total - needed).unwrap_or(0) + change.add.len();
             } else if !own.is_empty() {
                 self.remove(own).await?;
             } else if declared.is_some() && declared != stored_total && (must_declare || stored.is_none()) {
-                change = declaration(&snapshot, stored.as_ref(), total);
+                change = declaration(snapshot, stored.as_ref(), total);
             } else if !will_wait {
                 return self.give_up(Busy::until(None)).await;
             } else if let Some(applicant) = applicant {
@@ -89,7 +99,7 @@ impl Contender {
                 let blocker = ahead.iter().rfind(|(_, wanted)| *wanted <= signed(missing));
                 let blocker = blocker.filter(|_| wanted_ahead >= total);
                 let watched = blocker.map_or_else(Vec::new, |(entry, _)| vec![(*entry).clone(), applicant]);
-                self.watch = Some(Arc::clone(&self.session).watch(&snapshot, watched));
+                self.watch = Some(Arc::clone(&self.session).watch(snapshot, watched));
                 let busy = Busy::until(None);
                 return Ok(Standing::Waiting { busy, is_next: false });
             } else {
@@ -100,10 +110,43 @@ impl Contender {
         self.give_up_for_now().await
     }
 
+    /// Commits a change, along with those of other callers unless it writes the record or adds an applicant.
+    async fn commit_for_permits(&mut self, change: &NameChange, free: usize) -> Result<MergedReply, StepError> {
+        if change.record.is_some() || change.add.iter().any(|entry| entry.role != Role::Permit) {
+            let committed = self.commit(from_ref(change)).await?;
+            return Ok((committed.is_applied, committed.snapshots.into()));
+        }
+        let merged = self.engine.commit_merged(&self.session, change.clone(), free).await;
+        let (is_applied, snapshots) = merged.inspect_err(|error| self.note_failure(from_ref(change), error))?;
+        self.note_entries(&snapshots);
+        Ok((is_applied, snapshots))
+    }
+
+    /// Tries to remove the held permits along with the changes of other callers. It keeps those that may still exist.
+    pub(super) async fn release_permits(&mut self) -> Result<(), StepError> {
+        self.set_standing(Standing::Idle);
+        if self.entries.len() <= MAX_ENTRIES_PER_COMMIT {
+            let mut change = NameChange::of(&self.step.target.name);
+            change.remove.clone_from(&self.entries);
+            match self.engine.commit_merged(&self.session, change, 0).await {
+                Ok((true, _)) => self.entries.clear(),
+                Err(error) if error.effect == Effect::Possible => return Err(error),
+                // Another change may be the reason.
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     fn own_permits(&self) -> Vec<Entry> {
         let permits = self.entries.iter().filter(|entry| entry.role == Role::Permit);
         permits.cloned().collect()
     }
+}
+
+/// The order of the permits. On etcd, those of one transaction have the same position.
+fn rank(permit: &Entry) -> (i64, &str) {
+    (permit.position, &permit.key)
 }
 
 /// The applicants before `own`, with the permits that they want. One that wants more than the total blocks no other.

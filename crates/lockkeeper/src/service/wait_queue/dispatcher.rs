@@ -4,8 +4,11 @@
 //! waiters. It stops when the queue is empty.
 
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+
+use futures_util::future::{Either, join_all, select};
 
 use super::WaitQueue;
 use super::poll_order::PollPosition;
@@ -17,8 +20,8 @@ use crate::base::lease::whole_milliseconds;
 use crate::engine::{Lane, MAX_YIELD_US, Notice, Seen, Subscription, Topic};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant, Request};
 use crate::service::hold::Hold;
-use crate::service::lock;
 use crate::service::waiting::confirmation;
+use crate::service::{OnDrop, lock};
 
 /// The time allowed for one request of a polling waiter.
 const POLL_ALLOWANCE: Duration = Duration::from_millis(100);
@@ -66,7 +69,11 @@ impl Dispatcher {
                 }
                 DispatcherStep::Pause(pause, hold) => self.pause(pause, hold.as_deref()).await,
                 DispatcherStep::Subscribe(topic) => self.subscribe(topic).await,
-                DispatcherStep::Attempt { waiter, block } => self.attempt(&waiter, block).await,
+                DispatcherStep::Attempt {
+                    waiter,
+                    block,
+                    followers,
+                } => self.attempt_with_followers(&waiter, block, followers).await,
             }
         }
     }
@@ -111,6 +118,17 @@ impl Dispatcher {
         }
     }
 
+    /// Makes the attempts at the same time. Each grant is used as soon as it arrives.
+    async fn attempt_with_followers(&mut self, waiter: &Arc<LocalWaiter>, block: u32, followers: usize) {
+        let queue = Arc::clone(&self.queue);
+        let followers = join_all((0..followers).map(|_| queue.attempt_for_follower(&waiter.request)));
+        let head = pin!(self.attempt(waiter, block));
+        match select(head, followers).await {
+            Either::Left(((), followers)) => drop(select(followers, pin!(queue.empties())).await),
+            Either::Right((_, head)) => head.await,
+        }
+    }
+
     async fn attempt(&mut self, waiter: &Arc<LocalWaiter>, block: u32) {
         let (queue, core) = (&self.queue, &self.queue.core);
         let attempt = self.attempt_for(waiter, block);
@@ -121,7 +139,7 @@ impl Dispatcher {
         let until = lock(&queue.state).attempt_until(&waiter.request, &core.settings, sent);
         let outcome = tokio::select! {
             outcome = attempt.run(core, Lane::Background, until) => outcome,
-            () = self.queue_empties() => return queue.revoke_in_order(&attempt),
+            () = self.queue.empties() => return queue.revoke_in_order(&attempt),
         };
         let now = core.now();
         let was_woken = subscription.is_some_and(|subscription| subscription.channel().messages() > 0);
@@ -159,19 +177,9 @@ impl Dispatcher {
         }
     }
 
-    /// Gives a grant to the head of the queue, or releases it if no waiter can use it.
     fn granted(&mut self, grant: Grant, now: Moment) {
         self.position = None;
-        let (queue, attempt) = (&self.queue, Arc::clone(&grant.attempt));
-        let Some(hold) = queue.install(grant, now) else {
-            return queue.revoke_in_order(&attempt);
-        };
-        if !queue.hand_off(&hold, now) {
-            match queue.end_hold(&hold, true, now) {
-                Ok(()) => queue.release_in_background(&hold),
-                Err(_) => queue.revoke(&attempt),
-            }
-        }
+        self.queue.serve_head(grant, now);
     }
 
     /// Reuses the attempt that has the queue entry if it suits the waiter. Otherwise prepares a new one.
@@ -246,7 +254,7 @@ impl Dispatcher {
         let subscription = core.engine.subscribe(target, &topic);
         tokio::select! {
             () = confirmation(core, target, subscription.channel()) => {}
-            () = self.queue_empties() => {}
+            () = self.queue.empties() => {}
         }
         let (mut state, channel) = (lock(&self.queue.state), subscription.channel());
         state.subscribed(topic, channel);
@@ -255,10 +263,44 @@ impl Dispatcher {
         drop(state);
         self.subscription = Some(subscription);
     }
+}
 
-    async fn queue_empties(&self) {
-        while lock(&self.queue.state).has_waiters() {
-            self.queue.changed.notified().await;
+impl WaitQueue {
+    async fn empties(&self) {
+        while lock(&self.state).has_waiters() {
+            self.changed.notified().await;
+        }
+    }
+
+    /// Gives a grant to the head of the queue, or releases it if no waiter can use it.
+    fn serve_head(self: &Arc<Self>, grant: Grant, now: Moment) {
+        let attempt = Arc::clone(&grant.attempt);
+        let Some(hold) = self.install(grant, now) else {
+            return self.revoke_in_order(&attempt);
+        };
+        if !self.hand_off(&hold, now) {
+            match self.end_hold(&hold, true, now) {
+                Ok(()) => self.release_in_background(&hold),
+                Err(_) => self.revoke(&attempt),
+            }
+        }
+    }
+
+    /// Makes one more attempt beside that of the head. It has no queue entry, and reports no error.
+    ///
+    /// Every grant goes to the head of the queue, so the order of the replies does not matter.
+    async fn attempt_for_follower(self: &Arc<Self>, request: &Request) {
+        let until = lock(&self.state).attempt_until(request, &self.core.settings, self.core.clock_now());
+        let attempt = Arc::new(Attempt::new(&self.core, &self.target, request, 1));
+        let cancelled = OnDrop::new(|| self.revoke_in_order(&attempt));
+        let outcome = attempt.run(&self.core, Lane::Background, until).await;
+        cancelled.disarm();
+        if let AttemptOutcome::Granted(grant) = outcome {
+            return self.serve_head(grant, self.core.now());
+        }
+        lock(&self.state).end_grants_in_a_row();
+        if attempt.needs_revocation() {
+            self.revoke(&attempt);
         }
     }
 }

@@ -81,7 +81,12 @@ impl NodeTree {
             self.count_round_trip();
             let listed = self.list_all(client, changes).await;
             let (index, error) = match written.await {
-                Ok(results) => return self.committed(client, listed?, &results).await,
+                Ok(results) => {
+                    let removed = changes.iter().flat_map(|change| &change.remove);
+                    self.size
+                        .subtract(epoch, removed.map(|entry| self.counted_bytes(entry)).sum());
+                    return self.committed(client, listed?, &results).await;
+                }
                 Err(MultiWriteError::OperationFailed { index, source }) => (index, source),
                 Err(MultiWriteError::RequestFailed { source }) => return Err(source),
             };
@@ -258,13 +263,17 @@ impl NodeTree {
         let mut existed = 0;
         for (entry, result) in entries.iter().zip(results) {
             if if_present(result)?.is_some() {
-                if self.has_added(entry) && entry.role != Role::Cooldown {
-                    self.size.subtract(epoch, path_bytes(&entry.key, false));
-                }
+                self.size.subtract(epoch, self.counted_bytes(entry));
                 existed += 1;
             }
         }
         Ok(existed)
+    }
+
+    /// What an entry takes of the [size](super::size) of this session.
+    fn counted_bytes(&self, entry: &Entry) -> usize {
+        let is_counted = self.has_added(entry) && entry.role != Role::Cooldown;
+        if is_counted { path_bytes(&entry.key, false) } else { 0 }
     }
 
     /// Adds a persistent node beside an entry. Its data is its lifetime in milliseconds.

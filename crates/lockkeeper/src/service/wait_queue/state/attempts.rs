@@ -63,6 +63,7 @@ impl QueueState {
     ) {
         let since = self.refused_since().unwrap_or(now);
         self.attempt_answered();
+        self.end_grants_in_a_row();
         self.yielding.refused();
         let expires = busy.time_left.map(|left| now.plus(Duration::from_millis(left)));
         self.dispatcher.last_refusal = Some(LastRefusal {
@@ -88,6 +89,11 @@ impl QueueState {
         }
     }
 
+    /// Records that an attempt was not granted, so that fewer are sent at a time.
+    pub(crate) const fn end_grants_in_a_row(&mut self) {
+        self.dispatcher.grants_in_a_row = 0;
+    }
+
     /// Since when the server has refused this process.
     pub(crate) fn refused_since(&self) -> Option<Moment> {
         self.dispatcher.last_refusal.map(|refusal| refusal.since)
@@ -108,6 +114,7 @@ impl QueueState {
         now: Moment,
     ) {
         self.attempt_sent = None;
+        self.end_grants_in_a_row();
         if !error.is_transient() {
             self.dispatcher.pause = None;
             // Every waiter with the same spec would get the same error.

@@ -16,6 +16,7 @@ use super::waiter::LocalWaiter;
 use crate::base::backoff::Backoff;
 use crate::base::clock::Moment;
 use crate::base::token::Token;
+use crate::engine::object::LocalCallers;
 use crate::engine::{Released, Target};
 use crate::error::Error;
 use crate::service::Settings;
@@ -262,6 +263,7 @@ impl QueueState {
         self.holds.push(Arc::clone(hold));
         self.attempt_answered();
         self.last_release = None;
+        self.dispatcher.grants_in_a_row = self.dispatcher.grants_in_a_row.saturating_add(1);
         self.yielding.count_grant(now);
         replaced
     }
@@ -358,6 +360,13 @@ impl QueueState {
             None => Some(ReleaseOutcome::Unconfirmed),
         };
         if let Some(Released::Freed { receivers }) = reply {
+            if self.target.spec.local_callers == LocalCallers::Concurrent && self.dispatcher.is_running {
+                self.dispatcher.freed = self.dispatcher.freed.saturating_add(1);
+                // This reply is as good as the release's signal, which may come much later.
+                if self.dispatcher.freed > 1 {
+                    self.dispatcher.pause.take_if(|pause| pause.seen.is_some());
+                }
+            }
             let is_subscribed = self.dispatcher.live_channel().is_some();
             self.yielding.freed(receivers, is_subscribed, settings, now);
         }

@@ -4,11 +4,15 @@ use std::sync::Arc;
 
 use super::QueueState;
 use crate::base::clock::Moment;
+use crate::engine::object::LocalCallers;
 use crate::engine::{Cause, Channel, NO_REPLY_AFTER, Seen, StepError, Topic};
 use crate::service::attempt::Attempt;
 use crate::service::hold::Hold;
 use crate::service::wait_queue::waiter::LocalWaiter;
 use crate::service::{HandoffBudget, Settings};
+
+/// The most attempts that one dispatcher has in flight.
+const MAX_CONCURRENT_ATTEMPTS: usize = 100;
 
 /// The part of the queue's state that is reset when the dispatcher stops.
 #[derive(Debug, Default)]
@@ -21,6 +25,10 @@ pub(super) struct DispatcherState {
     /// The attempt that has an entry in the server's queue.
     pub(super) entry: Option<Arc<Attempt>>,
     subscription: Option<(Topic, Arc<Channel>)>,
+    /// The number of grants since the last attempt that was refused or failed.
+    pub(super) grants_in_a_row: usize,
+    /// The number of holds that this process has released since the last attempt.
+    pub(super) freed: usize,
 }
 
 impl DispatcherState {
@@ -76,8 +84,12 @@ pub(in crate::service::wait_queue) enum DispatcherStep {
     Pause(DispatcherPause, Option<Arc<Hold>>),
     /// Subscribe to the topic.
     Subscribe(Topic),
-    /// Try to acquire for this waiter, reserving `block` tokens.
-    Attempt { waiter: Arc<LocalWaiter>, block: u32 },
+    /// Try to acquire for this waiter, reserving `block` tokens, and at the same time for `followers` behind it.
+    Attempt {
+        waiter: Arc<LocalWaiter>,
+        block: u32,
+        followers: usize,
+    },
 }
 
 /// When the dispatcher checks for a guard that was not picked up, or for a release without a reply.
@@ -171,7 +183,25 @@ impl QueueState {
             && (self.is_contended || self.waiters.len() > 1);
         let block = if will_hand_off { settings.handoff.block() } else { 1 };
         self.attempt_sent = Some(now);
-        DispatcherStep::Attempt { waiter, block }
+        let followers = self.followers(&waiter);
+        DispatcherStep::Attempt {
+            waiter,
+            block,
+            followers,
+        }
+    }
+
+    /// How many waiters behind `head` are likely to be granted along with it.
+    ///
+    /// One attempt for each round trip could not keep a large semaphore in use. So the number of attempts doubles while
+    /// all are granted, and covers what this process has just released.
+    fn followers(&mut self, head: &LocalWaiter) -> usize {
+        if self.target.spec.local_callers != LocalCallers::Concurrent {
+            return 0;
+        }
+        let likely = std::mem::take(&mut self.dispatcher.freed).max(self.dispatcher.grants_in_a_row);
+        let behind = self.waiters.iter().take(likely.min(MAX_CONCURRENT_ATTEMPTS)).skip(1);
+        behind.take_while(|waiter| waiter.waits_like(head)).count()
     }
 
     fn stop(&mut self, now: Moment) -> DispatcherStep {

@@ -213,7 +213,7 @@ impl Model {
                 self.bench.state.subscribed(topic, channel);
                 Task::Ready
             }
-            DispatcherStep::Attempt { waiter, block } => {
+            DispatcherStep::Attempt { waiter, block, .. } => {
                 let is_releasing = self.bench.target.spec.has_one_hold() && self.releases > 0;
                 self.check(!self.holds_mutex() && !is_releasing, "attempts follow the release");
                 self.sent

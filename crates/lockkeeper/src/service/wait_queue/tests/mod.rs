@@ -284,3 +284,41 @@ fn revoking_a_waiter_does_not_hide_a_release() {
     }
     assert_eq!(bench.state.last_release, Some(super::ReleaseOutcome::Freed));
 }
+
+#[test]
+fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() {
+    for (spec, expected) in [(&SEMAPHORE, [0, 3, 0, 2, 0, 5]), (&WRITER, [0; 6])] {
+        let mut bench = Bench::new(spec);
+        let head = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
+        let mut requests = vec![waiting(); 8];
+        requests[5] = waiting().with_permits(2);
+        requests.iter().for_each(|request| drop(bench.queued(request)));
+        let mut found = Vec::new();
+        // The last round stops at the waiter that wants another number of permits.
+        for (grants, is_refused, releases) in [
+            (1, false, 0),
+            (3, false, 0),
+            (0, true, 0),
+            (0, true, 3),
+            (0, false, 0),
+            (9, false, 0),
+        ] {
+            (0..grants).for_each(|_| drop(bench.grant(&waiting())));
+            if is_refused {
+                bench
+                    .state
+                    .refused(&head, Busy::until(None), None, &bench.settings, bench.now());
+            }
+            for _ in 0..releases {
+                let freed = Some(Released::Freed { receivers: 0 });
+                bench.state.released(freed, &bench.settings, bench.now());
+            }
+            let subscription = crate::engine::Engine::subscribe(&*CORE.engine, &bench.target, &Topic::CHANGE);
+            bench.state.subscribed(Topic::CHANGE, subscription.channel());
+            if let DispatcherStep::Attempt { followers, .. } = bench.next() {
+                found.push(followers);
+            }
+        }
+        assert_eq!(found, expected, "{spec}");
+    }
+}

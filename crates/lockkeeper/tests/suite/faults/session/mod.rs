@@ -10,6 +10,7 @@ mod multi;
 mod objects;
 mod operators;
 mod periods;
+mod permits;
 mod sessions;
 mod zookeeper;
 

@@ -1,0 +1,161 @@
+//! Merges the concurrent requests of one keeper for the permits of a semaphore.
+//!
+//! Each snapshot lists all permits, and callers that saw the same free permits would all add their own. So a keeper has
+//! one such transaction in flight for each name. The changes that arrive meanwhile share the next one, and its snapshot.
+
+use std::collections::{HashMap, VecDeque};
+use std::slice::from_ref;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tokio::task::yield_now;
+
+use super::contender::ReplySender;
+use super::snapshot::Snapshot;
+use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, Session, SessionFuture};
+use super::{SessionEngine, reply_of};
+use crate::base::name::Name;
+use crate::base::{lock, task};
+use crate::engine::StepError;
+
+/// The changes that wait for a transaction. A name is listed while its task runs.
+pub(super) type MergeQueues = HashMap<Name, VecDeque<PendingChange>>;
+
+/// Whether a change was applied, and the name's snapshot. A change that only removes entries may get none.
+pub(super) type MergedReply = (bool, Arc<[Snapshot]>);
+
+#[derive(Debug)]
+pub(super) struct PendingChange {
+    session: Arc<dyn Session>,
+    change: NameChange,
+    free: usize,
+    reply: ReplySender<MergedReply>,
+}
+
+struct MergedTransaction {
+    session: Arc<dyn Session>,
+    change: NameChange,
+    /// Each caller, with whether the transaction writes for it.
+    callers: Vec<(ReplySender<MergedReply>, bool)>,
+}
+
+impl SessionEngine {
+    /// Commits a change that writes no record, and adds only permits.
+    ///
+    /// It is not applied if the transaction would then add more than the `free` permits, or if the condition of another
+    /// change fails.
+    pub(super) fn commit_merged(
+        &self,
+        session: &Arc<dyn Session>,
+        change: NameChange,
+        free: usize,
+    ) -> SessionFuture<'static, MergedReply> {
+        let (session, (reply, committed)) = (Arc::clone(session), oneshot::channel());
+        let start = |name: &Name| {
+            task::spawn(&self.runtime, self.shared().send_merged(name.clone()));
+            VecDeque::new()
+        };
+        let mut queues = lock(&self.merge_queues);
+        let queue = queues.entry(change.name.clone()).or_insert_with_key(start);
+        queue.push_back(PendingChange {
+            session,
+            change,
+            free,
+            reply,
+        });
+        reply_of(committed)
+    }
+
+    async fn send_merged(self: Arc<Self>, name: Name) {
+        while let Some(transaction) = self.next_transaction(&name) {
+            transaction.send().await;
+            // Callers add their permits after a read. This lets all of them reach the next transaction.
+            yield_now().await;
+        }
+    }
+
+    fn next_transaction(&self, name: &Name) -> Option<MergedTransaction> {
+        let mut queues = lock(&self.merge_queues);
+        let queue = queues.get_mut(name)?;
+        let Some(first) = queue.front() else {
+            queues.remove(name);
+            return None;
+        };
+        let mut transaction = MergedTransaction {
+            session: Arc::clone(&first.session),
+            change: NameChange {
+                may_lag: true,
+                ..NameChange::of(name)
+            },
+            callers: Vec::new(),
+        };
+        while queue.front().is_some_and(|next| transaction.has_room_for(next)) {
+            transaction.add(queue.pop_front()?);
+        }
+        Some(transaction)
+    }
+}
+
+impl MergedTransaction {
+    fn has_room_for(&self, next: &PendingChange) -> bool {
+        let (own, other) = (writes(&self.change), writes(&next.change));
+        let versions = self.change.if_record.zip(next.change.if_record);
+        Arc::ptr_eq(&self.session, &next.session)
+            && versions.is_none_or(|(own, other)| own == other)
+            && (own == 0 || other == 0 || own + other <= MAX_ENTRIES_PER_COMMIT)
+    }
+
+    fn add(
+        &mut self,
+        PendingChange {
+            change, free, reply, ..
+        }: PendingChange,
+    ) {
+        let merged = &mut self.change;
+        let is_included = match change.add.len() {
+            0 => !change.remove.is_empty(),
+            added => merged.add.len() + added <= free,
+        };
+        merged.may_lag &= change.may_lag;
+        if is_included {
+            merged.if_record = merged.if_record.or(change.if_record);
+            merged.add.extend(change.add);
+            merged.remove.extend(change.remove);
+        }
+        self.callers.push((reply, is_included));
+    }
+
+    async fn send(self) {
+        let Self {
+            session,
+            change,
+            callers,
+        } = self;
+        // A removal by itself need not read all the other permits.
+        let result: Result<MergedReply, _> = if callers.len() == 1 && change.add.is_empty() && writes(&change) > 0 {
+            let removed = session.remove(&change.remove).await;
+            removed.map(|removed| (removed == change.remove.len(), Vec::new().into()))
+        } else {
+            let committed = session.commit(from_ref(&change)).await;
+            committed.map(|committed| (committed.is_applied, committed.snapshots.into()))
+        };
+        let has_readers = callers.iter().any(|(_, is_included)| !is_included);
+        let read = match result.clone() {
+            // A full server refuses the writes, but that must not fail the callers that only read.
+            Err(error) if has_readers && writes(&change) > 0 && !error.is_transient() => {
+                session.read(&change.name).await.map(|snapshot| [snapshot].into())
+            }
+            result => result.map(|(_, snapshots)| snapshots),
+        };
+        let read = read
+            .map(|snapshots| (false, snapshots))
+            .map_err(|error| StepError::none(error.cause));
+        for (reply, is_included) in callers {
+            drop(reply.send(if is_included { result.clone() } else { read.clone() }));
+        }
+    }
+}
+
+fn writes(change: &NameChange) -> usize {
+    change.add.len() + change.remove.len()
+}
