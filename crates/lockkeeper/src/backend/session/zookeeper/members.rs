@@ -146,10 +146,15 @@ impl ZooKeeperEnsemble {
 
     async fn probe(&self, member: HostAddress, limit: Duration) -> Result<(HostAddress, Duration), StepError> {
         let ask = async {
+            let mut was_closed = false;
             loop {
                 let mut stream = member.open(self.config.options.tls.as_ref()).await?;
-                if let Some(shortest) = probe::shortest_timeout(&mut stream).await? {
-                    return Ok(shortest);
+                match probe::shortest_timeout(&mut stream).await {
+                    Ok(Some(shortest)) => return Ok(shortest),
+                    Ok(None) => {}
+                    // A busy member may also just close the connection when the probe's session expires.
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && !was_closed => was_closed = true,
+                    Err(error) => return Err(error),
                 }
             }
         };
