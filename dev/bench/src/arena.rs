@@ -8,6 +8,7 @@ use lockkeeper_testkit::RedisServer;
 use crate::contender::Contender;
 use crate::figure::{Figure, Figures};
 use crate::line::Line;
+use crate::load::Names;
 use crate::server::{Deployment, Server};
 use crate::shared_core::SharedCore;
 use crate::worker::Worker;
@@ -25,19 +26,21 @@ pub(crate) struct Pace {
 
 /// A server and the contenders that use it.
 #[derive(Debug)]
-pub(crate) struct Arena {
+pub(crate) struct Arena<'a> {
     /// A worker lives as long as the arena, because a JVM is slow to warm up.
     workers: BTreeMap<Contender, Vec<Worker>>,
-    server: Server,
+    deployment: Deployment,
+    server: &'a Server,
     pace: Pace,
     turns: u32,
 }
 
-impl Arena {
-    pub(crate) fn new(server: Server, contenders: Vec<Contender>, pace: Pace) -> Self {
+impl<'a> Arena<'a> {
+    pub(crate) fn new(deployment: Deployment, server: &'a Server, contenders: &[Contender], pace: Pace) -> Self {
         let start = |contender| (contender, vec![Worker::start(contender)]);
         Self {
-            workers: contenders.into_iter().map(start).collect(),
+            workers: contenders.iter().copied().map(start).collect(),
+            deployment,
             server,
             pace,
             turns: 0,
@@ -45,10 +48,10 @@ impl Arena {
     }
 
     /// Lets the JVMs compile the code for these lines. ZooKeeper is one too, and sees other requests from each library.
-    pub(crate) async fn warm_up_jvms(&mut self, deployment: Deployment, lines: &[&Line], length: Duration) {
+    pub(crate) async fn warm_up_jvms(&mut self, lines: &[&Line], length: Duration) {
         let mut turns = Vec::new();
         for contender in Vec::from_iter(self.workers.keys().copied()) {
-            if contender.needs_jvm() || deployment.needs_jvm() {
+            if contender.needs_jvm() || self.deployment.is_zookeeper() {
                 self.connect(contender, 1, &self.server.url(None)).await;
                 turns.extend(
                     lines
@@ -104,22 +107,31 @@ impl Arena {
         self.turns += 1;
         let (name, before) = (format!("bench:{}", self.turns), self.server.totals().await);
         let workers = self.workers.entry(contender).or_default();
+        let start = Instant::now();
         for worker in workers.iter_mut() {
             worker.start_load(&name, length, line.load);
         }
         let (mut pairs, mut rate, mut longest_wait) = (0.0, 0.0, 0.0);
-        for worker in workers {
+        for worker in workers.iter_mut() {
             let outcome = worker.outcome().await;
             pairs += outcome.pairs_in_time + f64::from(line.load.tasks);
             rate += outcome.pairs_in_time / outcome.elapsed_ns * 1e9;
             longest_wait = outcome.longest_wait_ns.max(longest_wait);
+        }
+        // Both rates are too low. One leaves out the pairs in progress, and the other waits for the slowest task.
+        let rate = f64::max(rate, pairs / start.elapsed().as_secs_f64());
+        // A keeper deletes the parents of its nodes a second later, which would be in the turn of another contender.
+        if contender.is_ours() && line.load.names == Names::Fresh && self.deployment.is_zookeeper() {
+            for worker in workers {
+                worker.reconnect().await;
+            }
         }
         let mut figures = self.server.totals().await;
         for (figure, total) in &mut figures {
             *total = (*total - before[figure]).max(0.0) / pairs;
         }
         figures.extend([(Figure::Rate, rate), (Figure::LongestWait, longest_wait / 1e6)]);
-        // Keys from this turn would slow the next contender down.
+        // Keys from this turn would slow the next contender down. What the flush frees also leaves out the buffers.
         figures.extend(
             self.server
                 .flush()

@@ -2,13 +2,21 @@
 
 use std::collections::BTreeMap;
 
-/// One measured quantity. The server's costs are per pair of lock and unlock.
+/// One measured quantity. Costs are per pair of lock and unlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Figure {
     Rate,
     LongestWait,
-    /// The processor time of the server's process.
+    /// The time from one release to the next, while a crowd disperses.
+    ReleaseTime,
+    /// The processor time of the client's process.
+    ClientTime,
+    /// The processor time of all servers.
     ServerTime,
+    /// The client's memory while the locks are held.
+    ClientBytes,
+    /// What the server stores while the locks are held.
+    ServerBytes,
     /// The keys or nodes that remain after the last unlock.
     KeysLeft,
     /// What the server still stores after the last unlock.
@@ -26,7 +34,11 @@ impl Figure {
         match self {
             Self::Rate => "pairs/s",
             Self::LongestWait => "longest wait, ms",
+            Self::ReleaseTime => "each turn, µs",
+            Self::ClientTime => "client, µs",
             Self::ServerTime => "server, µs",
+            Self::ClientBytes => "client, bytes",
+            Self::ServerBytes => "server, bytes",
             Self::KeysLeft => "keys left",
             Self::BytesLeft => "bytes left",
             Self::Requests => "requests",

@@ -117,7 +117,7 @@ pub(crate) const LINES: &[Line] = &[
             object: Object::Semaphore,
             ..Load::new(256, Names::One, Section::Sleep)
         },
-        // The permits that are held at the end do not count, which would cost a short turn 5%.
+        // A short turn would mostly measure how fast the semaphore fills.
         turns: 2,
         figures: &[Rate, ServerTime, Requests],
         ..USUAL

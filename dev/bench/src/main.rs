@@ -1,30 +1,41 @@
-//! Compares Lockkeeper with other lock libraries, on servers that it starts. It prints the tables of `README.md`.
+//! Compares Lockkeeper with other lock libraries, on servers that it starts. It makes the tables of `README.md`.
 //!
 //! A [`line`](mod@line) describes one workload. The [`arena`] runs it with each [`contender`], in [`worker`]
-//! processes, and a [`table`] shows the resulting [`figure`]s.
+//! processes, and a [`table`] shows the resulting [`figure`]s. The [`chart`] draws the main ones. [`growth`]
+//! measures Lockkeeper alone, with ever larger [`crowd`]s.
 
 mod arena;
+mod chart;
 mod contender;
+mod crowd;
 mod delay;
 mod figure;
+mod growth;
 mod line;
 mod load;
 mod rust_worker;
 mod server;
 mod shared_core;
 mod table;
+mod usage;
 mod worker;
 
+use std::fs;
 use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Parser, ValueEnum};
 
 use self::arena::{Arena, Pace};
+use self::chart::Chart;
 use self::contender::Contender;
+use self::growth::SERIES;
 use self::line::{LINES, Line};
 use self::server::{Deployment, Server};
 use self::table::Table;
+
+const README: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
+const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/chart.svg");
 
 /// Compares Lockkeeper with other lock libraries, and prints the results as Markdown.
 #[derive(Debug, Parser)]
@@ -35,7 +46,7 @@ struct Arguments {
     stores: Vec<Deployment>,
 
     /// Run only these workloads.
-    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(LINES.iter().map(|line| line.name)))]
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(workloads()))]
     only: Vec<String>,
 
     /// Run only these contenders.
@@ -47,16 +58,25 @@ struct Arguments {
     rounds: u16,
 
     /// Length of one contender's turn in a round.
-    #[arg(long, value_name = "DURATION", default_value = "400ms", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "300ms", value_parser = humantime::parse_duration)]
     turn: Duration,
 
     /// How long the JVMs of a store run before the first round.
-    #[arg(long, value_name = "DURATION", default_value = "35s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "25s", value_parser = humantime::parse_duration)]
     jvm_warm_up: Duration,
+
+    /// Also write the results into `dev/bench/README.md` and `dev/bench/chart.svg`.
+    #[arg(long, conflicts_with_all = ["stores", "only", "contenders"])]
+    write: bool,
 
     /// Serve as a worker for this contender.
     #[arg(long, hide = true)]
     worker: Option<Contender>,
+}
+
+fn workloads() -> impl Iterator<Item = &'static str> {
+    let lines = LINES.iter().map(|line| line.name);
+    lines.chain(SERIES.iter().map(|series| series.name))
 }
 
 fn main() {
@@ -66,36 +86,92 @@ fn main() {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime can be made");
+    let (mut tables, mut chart) = (String::new(), Chart::default());
     for &deployment in Deployment::value_variants() {
         if arguments.stores.is_empty() || arguments.stores.contains(&deployment) {
-            runtime.block_on(compare_on(deployment, &arguments));
+            for table in runtime.block_on(measure_on(deployment, &arguments, &mut chart)) {
+                println!("{table}");
+                tables += &format!("{table}\n");
+            }
         }
+    }
+    if arguments.write {
+        let page = fs::read_to_string(README).expect("the README is readable");
+        fs::write(README, with_tables(&page, &tables)).expect("the README is writable");
+        fs::write(CHART, chart.draw()).expect("the chart is writable");
     }
 }
 
-/// Runs the selected workloads on one deployment, and prints its table.
-async fn compare_on(deployment: Deployment, arguments: &Arguments) {
-    let is_selected = |line: &Line| arguments.only.is_empty() || arguments.only.iter().any(|name| name == line.name);
-    let mut lines: Vec<_> = LINES.iter().collect();
-    lines.retain(|line| line.deployments.contains(&deployment) && is_selected(line));
-    if lines.is_empty() {
-        return;
+/// Replaces the text between the page's two markers.
+fn with_tables(page: &str, tables: &str) -> String {
+    let (start, end) = ("<!-- tables -->\n", "<!-- end of tables -->");
+    let (before, rest) = page.split_once(start).expect("a marker before the tables");
+    let (_, after) = rest.split_once(end).expect("a marker after the tables");
+    [before, start, tables, end, after].concat()
+}
+
+/// Runs the selected workloads on one deployment.
+async fn measure_on(deployment: Deployment, arguments: &Arguments, chart: &mut Chart) -> Vec<Table> {
+    let is_selected = |name: &str, deployments: &[Deployment]| {
+        deployments.contains(&deployment)
+            && (arguments.only.is_empty() || arguments.only.iter().any(|only| only == name))
+    };
+    let lines = Vec::from_iter(LINES.iter().filter(|line| is_selected(line.name, line.deployments)));
+    let series = Vec::from_iter(
+        SERIES
+            .iter()
+            .filter(|series| is_selected(series.name, series.deployments)),
+    );
+    let mut tables = Vec::new();
+    if lines.is_empty() && series.is_empty() {
+        return tables;
     }
+    let server = Server::start(deployment).await;
+    if !lines.is_empty() {
+        tables.push(compare(deployment, &server, &lines, arguments, chart).await);
+    }
+    if !series.is_empty() {
+        tables.push(growth::measure(deployment, &server, &series).await);
+    }
+    tables
+}
+
+/// Runs the lines with each selected contender.
+async fn compare(
+    deployment: Deployment,
+    server: &Server,
+    lines: &[&Line],
+    arguments: &Arguments,
+    chart: &mut Chart,
+) -> Table {
     let mut contenders = Contender::on(deployment).to_vec();
     contenders.retain(|contender| arguments.contenders.is_empty() || arguments.contenders.contains(contender));
     contenders.retain(|&contender| lines.iter().any(|line| line.admits(contender)) && worker::build(contender));
 
-    let server = Server::start(deployment).await;
-    let mut table = Table::new(&server.title().await, &contenders);
+    let mut table = Table::of_contenders(&server.title().await, &contenders);
     let pace = Pace {
         rounds: arguments.rounds,
         turn: arguments.turn,
     };
-    let mut arena = Arena::new(server, contenders, pace);
-    arena.warm_up_jvms(deployment, &lines, arguments.jvm_warm_up).await;
+    let mut arena = Arena::new(deployment, server, &contenders, pace);
+    arena.warm_up_jvms(lines, arguments.jvm_warm_up).await;
     for line in lines {
         eprintln!("{deployment:?}: {}", line.title);
-        table.add(line, &arena.measure(line).await);
+        let rounds = arena.measure(line).await;
+        table.add_line(line, &contenders, &rounds);
+        chart.add(deployment, line.name, rounds);
     }
-    println!("{table}");
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::with_tables;
+
+    #[test]
+    fn only_the_tables_of_the_readme_are_replaced() {
+        let page = with_tables(include_str!("../README.md"), "new\n");
+        assert!(page.starts_with("# Benchmark\n") && page.contains("## Method") && !page.contains("pairs/s |"));
+        assert!(page.contains("<!-- tables -->\nnew\n<!-- end of tables -->"));
+    }
 }

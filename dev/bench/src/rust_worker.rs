@@ -15,6 +15,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::{JoinSet, yield_now};
 
 use crate::contender::Contender;
+use crate::crowd::{Crowd, Members};
 use crate::load::{Load, Names, Object, PERMITS, SLEEP, Section};
 
 /// The lease of rslock's locks. Equals Lockkeeper's default.
@@ -32,14 +33,24 @@ enum Request {
         #[command(flatten)]
         load: Load,
     },
+    Gather {
+        name: String,
+        members: Members,
+        size: u32,
+    },
+    Disperse,
 }
 
 /// Answers requests until standard input ends.
 pub(crate) fn serve(contender: Contender) {
-    let mut connected = None;
+    let mut connected: Option<(Client, String, Runtime)> = None;
+    let mut crowd = None;
     for request in std::io::stdin().lines().map_while(Result::ok) {
         match Request::parse_from(request.split(' ')) {
             Request::Connect { url } => {
+                if let Some((Client::Lockkeeper(keeper) | Client::Plain(keeper), _, runtime)) = &connected {
+                    let _ = runtime.block_on(keeper.close());
+                }
                 let runtime = runtime();
                 connected = Some((runtime.block_on(Client::connect(contender, &url)), url, runtime));
                 println!("ok");
@@ -52,6 +63,18 @@ pub(crate) fn serve(contender: Contender) {
                 let (client, url, runtime) = connected.as_ref().expect("`connect` comes first");
                 let length = Duration::from_millis(milliseconds);
                 println!("ok {}", runtime.block_on(run(client, url, &name, length, load)));
+            }
+            Request::Gather { name, members, size } => {
+                let Some((Client::Lockkeeper(keeper), _, runtime)) = &connected else {
+                    panic!("a crowd needs a keeper");
+                };
+                crowd = Some(runtime.block_on(Crowd::gather(keeper, &name, members, size)));
+                println!("ok");
+            }
+            Request::Disperse => {
+                let (.., runtime) = connected.as_ref().expect("`connect` comes first");
+                runtime.block_on(crowd.take().expect("`gather` comes first").disperse());
+                println!("ok");
             }
         }
     }

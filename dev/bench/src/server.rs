@@ -10,6 +10,7 @@ use lockkeeper_testkit::{Ensemble, RedisCluster, RedisServer, ServerBuilder, Sto
 
 use crate::delay::delayed;
 use crate::figure::{Figure, Figures};
+use crate::usage::processor_time;
 
 const INSTALLER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/stores");
 
@@ -36,7 +37,7 @@ pub(crate) enum Deployment {
 }
 
 impl Deployment {
-    pub(crate) const fn needs_jvm(self) -> bool {
+    pub(crate) const fn is_zookeeper(self) -> bool {
         matches!(self, Self::ZooKeeper | Self::ZooKeeperThree)
     }
 }
@@ -118,19 +119,16 @@ impl Server {
 
     /// What the servers have counted since their start, and what they store now.
     pub(crate) async fn totals(&self) -> Figures {
-        match self {
-            Self::Ensemble(ensemble, member) if ensemble.store() == Store::Etcd => etcd_totals(ensemble, *member).await,
-            Self::Ensemble(ensemble, member) => zookeeper_totals(ensemble, *member).await,
-            Self::Redis(_) | Self::Cluster(_) => {
-                let (mut seconds, mut keys) = (0.0, 0.0);
-                for master in self.masters() {
-                    let info: String = master.query(redis::cmd("INFO").arg("cpu")).await;
-                    seconds += number(&info, "used_cpu_sys:") + number(&info, "used_cpu_user:");
-                    keys += master.query::<f64>(&redis::cmd("DBSIZE")).await;
-                }
-                [(Figure::ServerTime, seconds * 1e6), (Figure::KeysLeft, keys)].into()
-            }
-        }
+        let Self::Ensemble(ensemble, member) = self else {
+            return redis_totals(&self.masters()).await;
+        };
+        let mut totals = match ensemble.store() {
+            Store::Etcd => etcd_totals(ensemble, *member).await,
+            Store::ZooKeeper => zookeeper_totals(ensemble, *member).await,
+        };
+        let times = (0..ensemble.addresses().len()).map(|member| processor_time(ensemble.pid(member)));
+        totals.extend(times.sum::<Option<f64>>().map(|time| (Figure::ServerTime, time)));
+        totals
     }
 
     /// Deletes all keys on Redis, and returns the bytes that they occupied.
@@ -148,6 +146,21 @@ impl Server {
         }
         total
     }
+}
+
+async fn redis_totals(masters: &[&RedisServer]) -> Figures {
+    let (mut seconds, mut keys, mut bytes) = (0.0, 0.0, 0.0);
+    for master in masters {
+        let info: String = master.query(&redis::cmd("INFO")).await;
+        seconds += number(&info, "used_cpu_sys:") + number(&info, "used_cpu_user:");
+        bytes += number(&info, "used_memory:");
+        keys += master.query::<f64>(&redis::cmd("DBSIZE")).await;
+    }
+    Figures::from([
+        (Figure::ServerTime, seconds * 1e6),
+        (Figure::KeysLeft, keys),
+        (Figure::BytesLeft, bytes),
+    ])
 }
 
 async fn etcd_totals(ensemble: &Ensemble, member: usize) -> Figures {

@@ -1,4 +1,4 @@
-//! Formats the results on one store as a Markdown table.
+//! Formats the results on one deployment as a Markdown table.
 
 use std::fmt;
 
@@ -7,56 +7,81 @@ use crate::contender::Contender;
 use crate::figure::{Figure, median};
 use crate::line::Line;
 
-/// A table with a column for each contender, and a row for each figure of each line.
+/// A table with a row for each figure of each workload, and a column for each contender or size.
 #[derive(Debug)]
 pub(crate) struct Table {
     title: String,
-    contenders: Vec<Contender>,
+    columns: Vec<String>,
     rows: Vec<Vec<String>>,
+    /// The workload of the last row. Only its first row names it.
+    workload: &'static str,
 }
 
 impl Table {
-    pub(crate) fn new(title: &str, contenders: &[Contender]) -> Self {
+    pub(crate) fn of_contenders(title: &str, contenders: &[Contender]) -> Self {
+        let columns = contenders.iter().map(|contender| contender.title().to_owned());
+        Self::new(title.to_owned(), columns, "ratio")
+    }
+
+    pub(crate) fn of_sizes(title: &str, sizes: &[u32]) -> Self {
+        let columns = sizes.iter().map(|&size| rounded(size.into()));
+        Self::new(format!("{title}: the cost of each hold or waiter"), columns, "growth")
+    }
+
+    fn new(title: String, columns: impl Iterator<Item = String>, ratio: &str) -> Self {
         Self {
-            title: title.to_owned(),
-            contenders: contenders.to_vec(),
+            title,
+            columns: columns.chain([ratio.to_owned()]).collect(),
             rows: Vec::new(),
+            workload: "",
         }
     }
 
-    pub(crate) fn add(&mut self, line: &Line, rounds: &[Round]) {
-        let mut title = line.title;
+    pub(crate) fn add_line(&mut self, line: &Line, contenders: &[Contender], rounds: &[Round]) {
         for &figure in line.figures {
-            let result = |contender| median(rounds.iter().filter_map(|round| value(round, contender, figure)));
-            let results: Vec<_> = self.contenders.iter().copied().map(result).collect();
-            if results.iter().any(Option::is_some) {
-                let mut row = vec![std::mem::take(&mut title).to_owned(), figure.title().to_owned()];
-                row.extend(
-                    results
-                        .into_iter()
-                        .map(|result| result.map_or_else(String::new, rounded)),
-                );
-                row.push(ratio(rounds, figure).map_or_else(String::new, shown_ratio));
-                self.rows.push(row);
-            }
+            let results = contenders.iter().map(|&contender| result(rounds, contender, figure));
+            self.add_row(line.title, figure, &Vec::from_iter(results), ratio(rounds, figure));
         }
+    }
+
+    /// Adds a row, unless it has no results.
+    pub(crate) fn add_row(
+        &mut self,
+        workload: &'static str,
+        figure: Figure,
+        results: &[Option<f64>],
+        ratio: Option<f64>,
+    ) {
+        if results.iter().all(Option::is_none) {
+            return;
+        }
+        let is_first = std::mem::replace(&mut self.workload, workload) != workload;
+        let mut row = vec![
+            if is_first { workload } else { "" }.to_owned(),
+            figure.title().to_owned(),
+        ];
+        row.extend(results.iter().map(|result| result.map_or_else(String::new, rounded)));
+        // A ratio of values that are shown as zero would be noise.
+        let has_zero = row.iter().any(|cell| cell == "0");
+        row.push(ratio.filter(|_| !has_zero).map_or_else(String::new, shown_ratio));
+        self.rows.push(row);
     }
 }
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let titles: Vec<_> = self.contenders.iter().map(|contender| contender.title()).collect();
-        writeln!(
-            f,
-            "## {}\n\n| workload | figure | {} | ratio |",
-            self.title,
-            titles.join(" | ")
-        )?;
-        writeln!(f, "|---|---|{}", "--:|".repeat(titles.len() + 1))?;
+        writeln!(f, "## {}\n", self.title)?;
+        writeln!(f, "| workload | figure | {} |", self.columns.join(" | "))?;
+        writeln!(f, "|---|---|{}", "--:|".repeat(self.columns.len()))?;
         self.rows
             .iter()
             .try_for_each(|row| writeln!(f, "| {} |", row.join(" | ")))
     }
+}
+
+/// The median of a contender's figure over the rounds.
+pub(crate) fn result(rounds: &[Round], contender: Contender, figure: Figure) -> Option<f64> {
+    median(rounds.iter().filter_map(|round| value(round, contender, figure)))
 }
 
 fn value(round: &Round, contender: Contender, figure: Figure) -> Option<f64> {
@@ -83,8 +108,8 @@ fn shown_ratio(ratio: f64) -> String {
 }
 
 /// Shows a value with three significant digits, and at most one decimal.
-fn rounded(value: f64) -> String {
-    if value > 0.0 && value < 10.0 {
+pub(crate) fn rounded(value: f64) -> String {
+    if (0.05..10.0).contains(&value) {
         return format!("{value:.1}");
     }
     let unit = 10_f64.powf((value.log10().floor() - 2.0).max(0.0));
@@ -101,8 +126,8 @@ mod tests {
 
     #[test]
     fn values_have_three_significant_digits() {
-        let shown = [0.0, 2.04, 27.3, 999.6, 8_563.0, 345_912.0, 1_234_567.0].map(rounded);
-        assert_eq!(shown, ["0", "2.0", "27", "1,000", "8,560", "346,000", "1,230,000"]);
+        let shown = [0.0, 0.001, 2.04, 27.3, 999.6, 8_563.0, 345_912.0, 1_234_567.0].map(rounded);
+        assert_eq!(shown, ["0", "0", "2.0", "27", "1,000", "8,560", "346,000", "1,230,000"]);
     }
 
     #[test]

@@ -3,9 +3,11 @@
 //! The workers in Go and Java are in `dev/bench/peers`, and this program is its own worker for Rust. A worker reads one
 //! request per line, and replies with a line that starts with `ok`. Any error ends it, and so does a holder too many.
 //!
-//! - `connect URL` replaces the client by a new one. Leases and sessions last 30 s.
+//! - `connect URL` closes the client, and makes a new one. Leases and sessions last 30 s.
 //! - `load NAME MILLISECONDS OBJECT TASKS NAMES SECTION` runs a [`Load`] on `NAME`, or on names that start with it. The
 //!   reply has the three numbers of an [`Outcome`].
+//! - `gather NAME MEMBERS SIZE` starts a [`Crowd`](crate::crowd::Crowd), and `disperse` ends it. Only the worker for
+//!   Lockkeeper has these.
 
 use std::process::Command;
 use std::time::Duration;
@@ -18,7 +20,7 @@ use crate::load::Load;
 const PEERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/run");
 
 /// How long a reply may take beyond the length of the load.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What a worker reports of a load.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +56,7 @@ pub(crate) struct Worker {
     /// An idle JVM is frozen, so that its compiler and collector do not slow the other contenders down.
     freezes: bool,
     load_length: Duration,
+    url: String,
 }
 
 impl Worker {
@@ -70,6 +73,7 @@ impl Worker {
             process: Process::start(program, [verb, &contender.argument()]).expect("a worker starts"),
             freezes: contender.needs_jvm(),
             load_length: Duration::ZERO,
+            url: String::new(),
         }
     }
 
@@ -78,7 +82,18 @@ impl Worker {
     }
 
     pub(crate) async fn connect(&mut self, url: &str) {
-        self.send(&format!("connect {url}"));
+        url.clone_into(&mut self.url);
+        self.reconnect().await;
+    }
+
+    /// Closes the client, and makes a new one.
+    pub(crate) async fn reconnect(&mut self) {
+        self.ask(&format!("connect {}", self.url)).await;
+    }
+
+    /// Sends a request, and waits until the worker has carried it out.
+    pub(crate) async fn ask(&mut self, request: &str) {
+        self.send(request);
         self.reply(REPLY_TIMEOUT).await;
     }
 

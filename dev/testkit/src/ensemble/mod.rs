@@ -139,6 +139,13 @@ impl Ensemble {
         }
     }
 
+    /// The process id of a running member.
+    #[must_use]
+    pub fn pid(&self, index: usize) -> u32 {
+        let condition = self.members[index].condition();
+        condition.running.as_ref().expect("the member runs").child.id()
+    }
+
     /// The addresses of all members.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {

@@ -1,0 +1,133 @@
+//! Measures how Lockkeeper's cost for each hold or waiter changes with their number.
+
+use std::time::Instant;
+
+use crate::contender::Contender;
+use crate::crowd::{Members, RENEWAL_PERIOD};
+use crate::figure::Figure::{self, ClientBytes, ClientTime, KeysLeft, ReleaseTime, Requests, ServerBytes, ServerTime};
+use crate::figure::{Figures, median};
+use crate::server::Deployment::{self, Etcd, Redis, ZooKeeper};
+use crate::server::Server;
+use crate::table::Table;
+use crate::usage::{processor_time, resident_bytes};
+use crate::worker::Worker;
+
+/// One kind of crowd, measured in several sizes.
+#[derive(Debug)]
+pub(crate) struct Series {
+    /// The name for `--only`.
+    pub(crate) name: &'static str,
+    title: &'static str,
+    pub(crate) deployments: &'static [Deployment],
+    members: Members,
+    figures: &'static [Figure],
+}
+
+pub(crate) const SERIES: &[Series] = &[
+    Series {
+        name: "holds",
+        title: "holds",
+        deployments: &[Redis, Etcd, ZooKeeper],
+        members: Members::Holds,
+        figures: &[ClientTime, ServerTime, ClientBytes, ServerBytes, KeysLeft],
+    },
+    Series {
+        name: "waiters",
+        title: "waiters of a mutex",
+        deployments: &[Redis],
+        members: Members::Waiters,
+        figures: &[ReleaseTime, ClientTime],
+    },
+    Series {
+        name: "fair-waiters",
+        title: "waiters of a fair mutex",
+        deployments: &[Redis, Etcd, ZooKeeper],
+        members: Members::FairWaiters,
+        figures: &[ReleaseTime, ClientTime, ServerTime, Requests],
+    },
+];
+
+/// A crowd up to this size is measured five times, and a larger one once.
+const SMALL_SIZE: u32 = 100;
+
+/// Measures each series, and returns a table with a column for each size.
+pub(crate) async fn measure(deployment: Deployment, server: &Server, series: &[&Series]) -> Table {
+    // A session on ZooKeeper has room for about 8,000 entries.
+    let sizes: &[u32] = match deployment {
+        ZooKeeper => &[10, 100, 1_000, 5_000],
+        _ => &[10, 100, 1_000, 10_000, 100_000],
+    };
+    let mut table = Table::of_sizes(&server.title().await, sizes);
+    for series in series {
+        eprintln!("{deployment:?}: {}", series.title);
+        let range = match series.members {
+            Members::Holds => 1_000..=100_000,
+            Members::Waiters | Members::FairWaiters => 10..=10_000,
+        };
+        let mut columns = vec![Vec::new(); sizes.len()];
+        for (rounds, &size) in columns.iter_mut().zip(sizes).filter(|(_, size)| range.contains(*size)) {
+            // The memory of an earlier crowd would hide that of this one.
+            let mut worker = Worker::start(Contender::Lockkeeper);
+            worker.connect(&server.url(None)).await;
+            for round in 0..if size <= SMALL_SIZE { 5 } else { 1 } {
+                let name = format!("{}:{size}:{round}", series.name);
+                rounds.push(run(server, &mut worker, &name, series.members, size).await);
+            }
+        }
+        for &figure in series.figures {
+            let result = |rounds: &Vec<Figures>| median(rounds.iter().filter_map(|round| round.get(&figure).copied()));
+            let results: Vec<_> = columns.iter().map(result).collect();
+            table.add_row(series.title, figure, &results, growth(&results));
+        }
+    }
+    table
+}
+
+/// Gathers and disperses one crowd, and returns the figures for each member.
+async fn run(server: &Server, worker: &mut Worker, name: &str, members: Members, size: u32) -> Figures {
+    let (before, pid) = (server.totals().await, worker.pid());
+    let (time_before, bytes_before) = (processor_time(pid), resident_bytes(pid));
+    worker.ask(&format!("gather {name} {members:?} {size}")).await;
+    // The other stores renew whole sessions.
+    if members == Members::Holds && matches!(server, Server::Redis(_)) {
+        tokio::time::sleep(RENEWAL_PERIOD).await;
+    }
+    let (gathered, bytes, start) = (server.totals().await, resident_bytes(pid), Instant::now());
+    worker.ask("disperse").await;
+    let (elapsed, time) = (start.elapsed(), processor_time(pid));
+    if members == Members::Holds {
+        // What a keeper deletes when it closes does not count as left.
+        worker.reconnect().await;
+    }
+
+    let mut figures = server.totals().await;
+    for (figure, total) in &mut figures {
+        *total -= before[figure];
+    }
+    figures.insert(ReleaseTime, elapsed.as_secs_f64() * 1e6);
+    figures.insert(ServerBytes, gathered[&Figure::BytesLeft] - before[&Figure::BytesLeft]);
+    figures.extend(time.zip(time_before).map(|(now, then)| (ClientTime, now - then)));
+    figures.extend(bytes.zip(bytes_before).map(|(now, then)| (ClientBytes, now - then)));
+    for total in figures.values_mut() {
+        *total = total.max(0.0) / f64::from(size);
+    }
+    server.flush().await;
+    figures
+}
+
+/// The cost in the largest crowd, divided by the lowest of the others. Small crowds carry the fixed costs.
+fn growth(results: &[Option<f64>]) -> Option<f64> {
+    let mut results = results.iter().flatten().copied();
+    Some(results.next_back()? / results.reduce(f64::min)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::growth;
+
+    #[test]
+    fn the_fixed_costs_of_a_small_crowd_hide_no_growth() {
+        assert_eq!(growth(&[Some(90.0), Some(10.0), Some(30.0), None]), Some(3.0));
+        assert_eq!(growth(&[None, Some(30.0)]), None);
+    }
+}
