@@ -14,6 +14,9 @@ pub(crate) const RENEWAL_PERIOD: Duration = Duration::from_secs(5);
 /// The tasks that acquire and release the holds. It divides each size.
 const HOLDING_TASKS: u32 = 250;
 
+/// Without a limit, a waiter reports the server as unreachable if its request spends 10 s behind those of the others.
+const WAIT_LIMIT: Duration = Duration::from_secs(300);
+
 /// All waiters count as queued once the keeper has sent no request for this long.
 const QUIET_TIME: Duration = Duration::from_millis(50);
 const MAX_QUIET_CHECKS: u32 = 600;
@@ -56,7 +59,7 @@ impl Crowd {
                     mutex.lease(Lease::renewed(3 * RENEWAL_PERIOD))
                 }
                 Members::Waiters => keeper.mutex(name),
-                Members::FairWaiters => keeper.fair_mutex(name),
+                Members::FairWaiters => keeper.fair_mutex(name).wait(WAIT_LIMIT),
             };
             let mutexes = (0..size / tasks).map(mutex).collect();
             crowd

@@ -18,30 +18,29 @@ pub(crate) struct Series {
     /// The name for `--only`.
     pub(crate) name: &'static str,
     title: &'static str,
-    pub(crate) deployments: &'static [Deployment],
     members: Members,
     figures: &'static [Figure],
 }
+
+/// The deployments on which each series runs.
+pub(crate) const DEPLOYMENTS: &[Deployment] = &[Redis, Etcd, ZooKeeper];
 
 pub(crate) const SERIES: &[Series] = &[
     Series {
         name: "holds",
         title: "holds",
-        deployments: &[Redis, Etcd, ZooKeeper],
         members: Members::Holds,
         figures: &[ClientTime, ServerTime, ClientBytes, ServerBytes, KeysLeft],
     },
     Series {
         name: "waiters",
         title: "waiters of a mutex",
-        deployments: &[Redis],
         members: Members::Waiters,
         figures: &[ReleaseTime, ClientTime],
     },
     Series {
         name: "fair-waiters",
         title: "waiters of a fair mutex",
-        deployments: &[Redis, Etcd, ZooKeeper],
         members: Members::FairWaiters,
         figures: &[ReleaseTime, ClientTime, ServerTime, Requests],
     },
@@ -52,9 +51,11 @@ const SMALL_SIZE: u32 = 100;
 
 /// Measures each series, and returns a table with a column for each size.
 pub(crate) async fn measure(deployment: Deployment, server: &Server, series: &[&Series]) -> Table {
-    // A session on ZooKeeper has room for about 8,000 entries.
     let sizes: &[u32] = match deployment {
+        // A session has room for about 8,000 entries.
         ZooKeeper => &[10, 100, 1_000, 5_000],
+        // 100,000 holds would take minutes.
+        Etcd => &[10, 100, 1_000, 10_000],
         _ => &[10, 100, 1_000, 10_000, 100_000],
     };
     let mut table = Table::of_sizes(&server.title().await, sizes);

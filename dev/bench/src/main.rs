@@ -120,7 +120,7 @@ async fn measure_on(deployment: Deployment, arguments: &Arguments, chart: &mut C
     let series = Vec::from_iter(
         SERIES
             .iter()
-            .filter(|series| is_selected(series.name, series.deployments)),
+            .filter(|series| is_selected(series.name, growth::DEPLOYMENTS)),
     );
     let mut tables = Vec::new();
     if lines.is_empty() && series.is_empty() {

@@ -43,6 +43,11 @@ enum Request {
 
 /// Answers requests until standard input ends.
 pub(crate) fn serve(contender: Contender) {
+    // The panic of a task would not end the process, and thousands of tasks may fail for the same reason.
+    std::panic::set_hook(Box::new(|panic| {
+        eprintln!("the worker {panic}");
+        std::process::exit(1);
+    }));
     let mut connected: Option<(Client, String, Runtime)> = None;
     let mut crowd = None;
     for request in std::io::stdin().lines().map_while(Result::ok) {
