@@ -1,4 +1,4 @@
-//! Draws the chart of the repository's README: a panel of bars for each of three workloads on each store.
+//! Draws the chart of the repository's README: a panel of bars for each main workload on each store.
 //!
 //! The background is transparent, and the colours have enough contrast on both white and black.
 
@@ -8,17 +8,22 @@ use crate::figure::Figure;
 use crate::server::Deployment;
 use crate::table::{result, rounded};
 
-const COLUMNS: [&str; 3] = ["one task", "64 tasks, always new names", "32 tasks on one name"];
+/// The two lines of each column's heading.
+const COLUMNS: [[&str; 2]; 4] = [
+    ["one task", "on one name"],
+    ["64 tasks", "always on new names"],
+    ["32 tasks on one name", "no work inside"],
+    ["32 tasks on one name", "two round trips inside"],
+];
 
-/// The heading of each row, and the names of the lines in its panels.
-const ROWS: [(Deployment, &str, [&str; 3]); 3] = [
-    (Deployment::Redis, "Redis", ["one-core", "new-names", "one-name-work"]),
-    (Deployment::EtcdThree, "etcd", ["one-task", "new-names", "one-name"]),
-    (
-        Deployment::ZooKeeperThree,
-        "ZooKeeper",
-        ["one-task", "new-names", "one-name"],
-    ),
+const REDIS_PANELS: &[&str] = &["one-core", "new-names", "one-name", "one-name-work"];
+const ENSEMBLE_PANELS: &[&str] = &["one-task", "new-names", "one-name"];
+
+/// The heading of each row, and the names of the workloads in its panels.
+const ROWS: [(Deployment, &str, &[&str]); 3] = [
+    (Deployment::Redis, "Redis", REDIS_PANELS),
+    (Deployment::EtcdThree, "etcd", ENSEMBLE_PANELS),
+    (Deployment::ZooKeeperThree, "ZooKeeper", ENSEMBLE_PANELS),
 ];
 
 const GREY: &str = "#737b85";
@@ -26,8 +31,8 @@ const BLUE: &str = "#2f7de1";
 
 // In pixels.
 const LABEL_WIDTH: f64 = 100.0;
-const PANEL_WIDTH: f64 = 230.0;
-const LONGEST_BAR: f64 = 155.0;
+const PANEL_WIDTH: f64 = 190.0;
+const LONGEST_BAR: f64 = 110.0;
 const LINE_HEIGHT: f64 = 20.0;
 
 /// The rounds of all measured lines.
@@ -47,8 +52,8 @@ impl Chart {
 
     /// The chart as SVG.
     pub(crate) fn draw(&self) -> String {
-        let left_edges = [0.0, 1.0, 2.0].map(|column| LABEL_WIDTH + column * PANEL_WIDTH);
-        let (width, mut y) = (LABEL_WIDTH + 3.0 * PANEL_WIDTH, LINE_HEIGHT);
+        let left_edges = [0.0, 1.0, 2.0, 3.0].map(|column| LABEL_WIDTH + column * PANEL_WIDTH);
+        let (width, mut y) = (LABEL_WIDTH + 4.0 * PANEL_WIDTH, LINE_HEIGHT);
         let mut shapes = text(
             0.0,
             y,
@@ -56,9 +61,10 @@ impl Chart {
             "normal",
             "Locks per second. Longer is better, and each panel has its own scale.",
         );
-        y += 1.5 * LINE_HEIGHT;
-        for (x, heading) in left_edges.into_iter().zip(COLUMNS) {
-            shapes += &text(x, y, GREY, "bold", heading);
+        y += 2.5 * LINE_HEIGHT;
+        for (x, [heading, detail]) in left_edges.into_iter().zip(COLUMNS) {
+            shapes += &text(x, y - LINE_HEIGHT, GREY, "bold", heading);
+            shapes += &text(x, y, GREY, "normal", detail);
         }
         for (deployment, heading, lines) in ROWS {
             shapes += &format!(
@@ -111,7 +117,7 @@ mod tests {
     #[test]
     fn each_panel_shows_a_line_that_is_measured() {
         for (deployment, _, names) in ROWS {
-            for name in names {
+            for &name in names {
                 let line = LINES.iter().find(|line| line.name == name);
                 assert!(
                     line.is_some_and(|line| line.deployments.contains(&deployment)),
