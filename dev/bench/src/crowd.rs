@@ -14,10 +14,10 @@ pub(crate) const RENEWAL_PERIOD: Duration = Duration::from_secs(5);
 /// The tasks that acquire and release the holds. It divides each size.
 const HOLDING_TASKS: u32 = 250;
 
-/// Without a limit, a waiter reports the server as unreachable if its request spends 10 s behind those of the others.
-const WAIT_LIMIT: Duration = Duration::from_secs(300);
+/// How many waiters arrive at once. The requests of thousands would time out in the client, behind each other.
+const BURST: u32 = 250;
 
-/// All waiters count as queued once the keeper has sent no request for this long.
+/// The waiters count as queued once the keeper has sent no request for this long.
 const QUIET_TIME: Duration = Duration::from_millis(50);
 const MAX_QUIET_CHECKS: u32 = 600;
 
@@ -59,24 +59,21 @@ impl Crowd {
                     mutex.lease(Lease::renewed(3 * RENEWAL_PERIOD))
                 }
                 Members::Waiters => keeper.mutex(name),
-                Members::FairWaiters => keeper.fair_mutex(name).wait(WAIT_LIMIT),
+                Members::FairWaiters => keeper.fair_mutex(name),
             };
             let mutexes = (0..size / tasks).map(mutex).collect();
             crowd
                 .tasks
                 .spawn(hold(mutexes, Arc::clone(&arrived), Arc::clone(&crowd.end)));
+            if (task + 1) % BURST == 0 {
+                until_quiet(keeper).await;
+            }
         }
         tokio::select! {
             _ = arrived.acquire_many(holders) => {}
             ended = crowd.tasks.join_next() => panic!("a task ended early: {ended:?}"),
         }
-        for _ in 0..MAX_QUIET_CHECKS {
-            let sent = keeper.round_trips();
-            tokio::time::sleep(QUIET_TIME).await;
-            if keeper.round_trips() == sent {
-                break;
-            }
-        }
+        until_quiet(keeper).await;
         crowd
     }
 
@@ -84,6 +81,16 @@ impl Crowd {
     pub(crate) async fn disperse(self) {
         self.end.set(()).expect("a crowd disperses once");
         self.tasks.join_all().await;
+    }
+}
+
+async fn until_quiet(keeper: &Keeper) {
+    for _ in 0..MAX_QUIET_CHECKS {
+        let sent = keeper.round_trips();
+        tokio::time::sleep(QUIET_TIME).await;
+        if keeper.round_trips() == sent {
+            return;
+        }
     }
 }
 

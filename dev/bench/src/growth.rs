@@ -52,10 +52,8 @@ const SMALL_SIZE: u32 = 100;
 /// Measures each series, and returns a table with a column for each size.
 pub(crate) async fn measure(deployment: Deployment, server: &Server, series: &[&Series]) -> Table {
     let sizes: &[u32] = match deployment {
-        // A session has room for about 8,000 entries.
-        ZooKeeper => &[10, 100, 1_000, 5_000],
-        // 100,000 holds would take minutes.
-        Etcd => &[10, 100, 1_000, 10_000],
+        // A session on ZooKeeper has room for about 8,000 entries, and etcd would take minutes.
+        Etcd | ZooKeeper => &[10, 100, 1_000, 5_000],
         _ => &[10, 100, 1_000, 10_000, 100_000],
     };
     let mut table = Table::of_sizes(&server.title().await, sizes);

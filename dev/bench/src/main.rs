@@ -58,11 +58,11 @@ struct Arguments {
     rounds: u16,
 
     /// Length of one contender's turn in a round.
-    #[arg(long, value_name = "DURATION", default_value = "300ms", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "250ms", value_parser = humantime::parse_duration)]
     turn: Duration,
 
     /// How long the JVMs of a store run before the first round.
-    #[arg(long, value_name = "DURATION", default_value = "25s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "35s", value_parser = humantime::parse_duration)]
     jvm_warm_up: Duration,
 
     /// Also write the results into `dev/bench/README.md` and `dev/bench/chart.svg`.
