@@ -107,9 +107,12 @@ fn shown_ratio(ratio: f64) -> String {
     }
 }
 
-/// Shows a value with three significant digits, and at most one decimal.
+/// Shows a value with three significant digits, and one decimal unless it is below 0.1.
 pub(crate) fn rounded(value: f64) -> String {
-    if (0.05..10.0).contains(&value) {
+    if (0.005..0.1).contains(&value) {
+        return format!("{value:.2}");
+    }
+    if (0.1..10.0).contains(&value) {
         return format!("{value:.1}");
     }
     let unit = 10_f64.powf((value.log10().floor() - 2.0).max(0.0));
@@ -126,8 +129,11 @@ mod tests {
 
     #[test]
     fn values_have_three_significant_digits() {
-        let shown = [0.0, 0.001, 2.04, 27.3, 999.6, 8_563.0, 345_912.0, 1_234_567.0].map(rounded);
-        assert_eq!(shown, ["0", "0", "2.0", "27", "1,000", "8,560", "346,000", "1,230,000"]);
+        let shown = [0.0, 0.001, 0.03, 2.04, 27.3, 999.6, 8_563.0, 345_912.0, 1_234_567.0].map(rounded);
+        assert_eq!(
+            shown,
+            ["0", "0", "0.03", "2.0", "27", "1,000", "8,560", "346,000", "1,230,000"]
+        );
     }
 
     #[test]
