@@ -82,11 +82,16 @@ async fn followers_leave_permits_to_an_earlier_waiter(store: Store) {
     has_waiters(&other, 1).await;
     let mut queue = queued(&semaphore, 20, &other, 1).await;
     let mut held = held.into_iter().map(|permit| permit.unwrap().unlock());
-    for _ in 0..4 {
-        assert!(join_all(held.by_ref().take(5)).await.iter().all(Result::is_ok));
+    let releases = async {
+        for _ in 0..4 {
+            assert!(join_all(held.by_ref().take(5)).await.iter().all(Result::is_ok));
+        }
+        soon("the earlier waiter", large).await.unwrap().unwrap()
+    };
+    tokio::select! {
+        result = &mut queue[0] => panic!("a later waiter got {result:?}"),
+        _all = releases => {}
     }
-    let _all = soon("the earlier waiter", large).await.unwrap().unwrap();
-    assert!(queue.iter_mut().all(|acquiring| acquiring.now_or_never().is_none()));
 }
 
 async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(store: Store) {
@@ -96,12 +101,16 @@ async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(store: Store) {
     observed.set_permits(30).await.unwrap();
     let text = if store == Store::Etcd { "-permit-" } else { "~permit-" };
     site.relay.hold_replies_from(text);
-    let (permits, ()) = tokio::join!(join_all((0..30).map(|_| semaphore.acquire())), async {
-        let is_stored = async || observed.acquired_permits().await.unwrap() > 0;
-        wait_until("the first permits", PATIENCE, is_stored).await;
-        site.lose_replies();
-    });
-    for permit in permits {
+    let mut callers: Vec<_> = (0..30).map(|_| semaphore.acquire().boxed()).collect();
+    let is_stored = async || observed.acquired_permits().await.unwrap() > 0;
+    tokio::select! {
+        results = join_all(&mut callers) => panic!("{results:?}"),
+        () = wait_until("the first permits", PATIENCE, is_stored) => {}
+    }
+    // The first half of the callers cancel, and the others retry.
+    callers.drain(..15);
+    site.lose_replies();
+    for permit in join_all(callers).await {
         permit.unwrap().unlock().await.unwrap();
     }
     let is_unused = async || observed.acquired_permits().await == Ok(0);
