@@ -11,6 +11,8 @@ mod diagnosis;
 mod draft;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
+#[cfg(feature = "etcd")]
+mod grouping;
 mod heartbeat;
 mod inspect;
 mod latch;

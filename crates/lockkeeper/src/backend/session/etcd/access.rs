@@ -7,6 +7,7 @@ use super::client::EtcdClient;
 use super::keys::lease_of;
 use super::lease::revoke;
 use super::messages::{Compare, DeleteRequest, RequestOp, TxnRequest};
+use super::status::incomplete_reply;
 use super::txn::MAX_OPERATIONS;
 use crate::backend::session::snapshot::{Entry, Role, Snapshot};
 use crate::backend::session::store::{NameAccess, SessionFuture};
@@ -31,9 +32,9 @@ impl NameAccess for EtcdClient {
         Box::pin(async move {
             let mut removed = 0;
             let alike = entries.chunk_by(|one, next| one.role != Role::Cooldown && next.role != Role::Cooldown);
-            let groups: Vec<_> = alike.flat_map(|alike| alike.chunks(MAX_OPERATIONS - 1)).collect();
-            for group in groups {
-                removed += match self.remove_group(group).await {
+            let chunks: Vec<_> = alike.flat_map(|alike| alike.chunks(MAX_OPERATIONS - 1)).collect();
+            for chunk in chunks {
+                removed += match self.remove_chunk(chunk).await {
                     Err(error) if removed > 0 => return Err(StepError::possible(error.cause)),
                     result => usize::try_from(result?).unwrap_or(0),
                 };
@@ -45,7 +46,7 @@ impl NameAccess for EtcdClient {
 
 impl EtcdClient {
     /// Removes as many entries as fit into one transaction.
-    async fn remove_group(&self, entries: &[Entry]) -> Result<i64, StepError> {
+    async fn remove_chunk(&self, entries: &[Entry]) -> Result<i64, StepError> {
         if let [entry] = entries
             && entry.role == Role::Cooldown
         {
@@ -53,23 +54,52 @@ impl EtcdClient {
             let lease = lease_of(&entry.key).unwrap_or_default();
             return revoke(self, lease).await.map(i64::from);
         }
-        if entries.len() > 1 || entries.iter().any(|entry| entry.is_foreign) {
-            let removal = |entry| RequestOp::nested(vec![still_exists(entry)], vec![RequestOp::delete(&entry.key)]);
-            match self.write(TxnRequest::of(entries.iter().map(removal).collect())).await {
-                Ok(response) => {
-                    let deletions = response.flatten().into_iter().filter_map(|one| one.delete);
-                    return Ok(deletions.map(|deletion| deletion.deleted).sum());
-                }
-                // Older servers refuse all transactions when they are full, but no plain deletion. No client can
-                // create a key again then.
-                Err(error) if matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) => {}
-                Err(error) => return Err(error),
-            }
+        if let [entry] = entries
+            && !entry.is_foreign
+        {
+            return self.remove_one(entry).await;
         }
-        let delete = |entry: &Entry| self.write(DeleteRequest { key: entry.key.clone() });
-        let responses = try_join_all(entries.iter().map(delete)).await?;
-        Ok(responses.iter().map(|response| response.deleted).sum())
+        let removal = |entry| RequestOp::nested(vec![still_exists(entry)], vec![RequestOp::delete(&entry.key)]);
+        match self
+            .write(TxnRequest::authorised(entries.iter().map(removal).collect()))
+            .await
+        {
+            Ok(response) => {
+                let deletions = response.flatten().into_iter().filter_map(|one| one.delete);
+                Ok(deletions.map(|deletion| deletion.deleted).sum())
+            }
+            // No client can create a key again then.
+            Err(error) if is_full(&error) => {
+                let deleted = try_join_all(entries.iter().map(|entry| self.delete(entry))).await?;
+                Ok(deleted.iter().sum())
+            }
+            Err(error) => Err(error),
+        }
     }
+
+    /// Removes an entry whose key is never used again, in a group if there is one.
+    async fn remove_one(&self, entry: &Entry) -> Result<i64, StepError> {
+        let (prefix, _) = self.root.split(entry.key.as_bytes()).unwrap_or_default();
+        match self.write_grouped(&[prefix], RequestOp::delete(&entry.key)).await {
+            Ok(response) => Ok(response.delete.ok_or_else(incomplete_reply)?.deleted),
+            Err(error) if is_full(&error) => match self.delete(entry).await? {
+                // The group that filled the server may have deleted it.
+                0 => Err(error),
+                deleted => Ok(deleted),
+            },
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn delete(&self, entry: &Entry) -> Result<i64, StepError> {
+        let key = entry.key.clone();
+        Ok(self.write(DeleteRequest { key }).await?.deleted)
+    }
+}
+
+/// Whether the server is out of space. Older ones then refuse all transactions, but no plain deletion.
+const fn is_full(error: &StepError) -> bool {
+    matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _))
 }
 
 pub(super) fn still_exists(entry: &Entry) -> Compare {

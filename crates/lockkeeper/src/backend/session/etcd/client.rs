@@ -12,10 +12,12 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::connection::{AuthToken, MemberConnection};
+use super::group::GROUP_CAPACITY;
 use super::keys::KeyRoot;
 use super::messages::Rpc;
 use super::status::is_member_fault;
 use crate::backend::session::config::ConsensusConfig;
+use crate::backend::session::grouping::Grouping;
 use crate::backend::session::store::SessionFuture;
 use crate::base::lock;
 use crate::connect::{HostAddress, HostSearch};
@@ -30,6 +32,7 @@ pub(super) struct EtcdClient {
     pub(super) config: Arc<ConsensusConfig>,
     pub(super) root: KeyRoot,
     pub(super) round_trips: AtomicU64,
+    pub(super) grouping: Grouping<Self>,
     /// How long the client waits for a reply before it also tries something else.
     hedge_delay: Duration,
     in_flight: Semaphore,
@@ -47,6 +50,7 @@ impl EtcdClient {
             config: Arc::new(config.clone()),
             root: KeyRoot::new(&config.root),
             round_trips: AtomicU64::new(0),
+            grouping: Grouping::new(GROUP_CAPACITY),
             hedge_delay: hedge_delay.clamp(NO_REPLY_AFTER / 5, NO_REPLY_AFTER),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
             current: Mutex::default(),

@@ -64,10 +64,11 @@ impl SessionFence {
         self.lease.swap(lease, Ordering::Relaxed)
     }
 
-    /// Makes the `writes` if all `conditions` hold, and then the `reads` in any case.
+    /// Makes the `writes` if all `conditions` hold, and then the `reads` in any case, all under the `prefixes` of names.
     pub(super) async fn transact(
         &self,
         client: &EtcdClient,
+        prefixes: &[&str],
         conditions: &[Compare],
         writes: &[RequestOp],
         reads: &[RequestOp],
@@ -79,7 +80,9 @@ impl SessionFence {
                 written,
                 is_open: true,
             };
-            let result = client.write(self.request(written, conditions, writes, reads)).await;
+            let result = client
+                .transact(prefixes, self.request(written, conditions, writes, reads))
+                .await;
             request.finish(&result);
             let mut response = result?;
             if response.succeeded || self.learn(&mut response) <= written {

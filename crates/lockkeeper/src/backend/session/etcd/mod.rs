@@ -6,6 +6,7 @@ mod connection;
 mod cooldown;
 mod feed;
 mod fence;
+mod group;
 mod keys;
 mod lease;
 mod messages;

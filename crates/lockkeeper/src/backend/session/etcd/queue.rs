@@ -10,12 +10,13 @@ use futures_util::FutureExt;
 use super::messages::{KeyValue, RangeRequest, RangeResponse};
 use super::mirror::{KeyCensus, KeyMirror};
 use super::session::EtcdSession;
+use super::status::incomplete_reply;
 use crate::backend::recipes::store::signed;
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
 use crate::backend::session::store::{Committed, NameChange};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
-use crate::engine::{Cause, StepError};
+use crate::engine::StepError;
 
 impl EtcdSession {
     pub(super) fn mirror(&self, name: &Name) -> Arc<KeyMirror> {
@@ -40,8 +41,7 @@ impl EtcdSession {
         found: Vec<RangeResponse>,
     ) -> Result<Committed, StepError> {
         if found.len() < changes.len() {
-            let cause = Cause::Unreachable("the reply is incomplete".to_owned());
-            return Err(StepError::possible(cause));
+            return Err(incomplete_reply());
         }
         let has_changed = |change: &NameChange| {
             let writes_record = matches!(change.record, Some(Some(_)));

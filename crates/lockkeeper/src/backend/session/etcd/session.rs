@@ -57,17 +57,20 @@ impl EtcdSession {
 
     async fn transact(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let (mut conditions, mut writes, mut reads) = (Vec::new(), Vec::new(), Vec::new());
-        for change in changes {
-            let prefix = self.client.root.prefix(&change.name);
-            add_conditions(&mut conditions, &prefix, change);
-            self.add_writes(&mut writes, &prefix, change);
-            reads.push(RequestOp::read(self.first_keys(&prefix)));
-        }
         let (client, fence) = (&self.client, &self.lease.fence);
+        let prefixes = Vec::from_iter(changes.iter().map(|change| client.root.prefix(&change.name)));
+        for (change, prefix) in changes.iter().zip(&prefixes) {
+            add_conditions(&mut conditions, prefix, change);
+            self.add_writes(&mut writes, prefix, change);
+            reads.push(RequestOp::read(self.first_keys(prefix)));
+        }
         let response = match changes {
-            _ if !writes.is_empty() => fence.transact(client, &conditions, &writes, &reads).await?,
-            [change] if conditions.is_empty() => {
-                let found = client.read(self.first_keys(&client.root.prefix(&change.name))).await?;
+            _ if !writes.is_empty() => {
+                let prefixes = Vec::from_iter(prefixes.iter().map(String::as_str));
+                fence.transact(client, &prefixes, &conditions, &writes, &reads).await?
+            }
+            [_] if conditions.is_empty() => {
+                let found = client.read(self.first_keys(&prefixes[0])).await?;
                 return self.committed(changes, true, found.header.revision, vec![found]).await;
             }
             _ => client.read(TxnRequest::new(conditions, reads.clone(), reads)).await?,

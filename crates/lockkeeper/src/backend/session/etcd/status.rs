@@ -35,6 +35,10 @@ pub(super) fn is_member_fault(error: &StepError) -> bool {
     error.is_unanswered() || matches!(error.cause, Cause::Tls(..))
 }
 
+pub(super) fn incomplete_reply() -> StepError {
+    StepError::possible(Cause::Unreachable("the reply is incomplete".to_owned()))
+}
+
 /// Converts the failure of a request to `member`.
 pub(super) fn to_error(member: &str, status: &Status) -> StepError {
     if let Some(source) = status.source() {

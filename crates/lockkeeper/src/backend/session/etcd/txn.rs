@@ -153,14 +153,36 @@ impl RequestOp {
     }
 
     pub(super) fn nested(compare: Vec<Compare>, success: Vec<Self>) -> Self {
+        Self::transaction(TxnRequest::new(compare, success, Vec::new()))
+    }
+
+    pub(super) fn transaction(request: TxnRequest) -> Self {
         Self {
-            txn: Some(TxnRequest::new(compare, success, Vec::new())),
+            txn: Some(request),
             ..Self::default()
+        }
+    }
+
+    /// The reads and writes that this operation makes if all its conditions hold.
+    pub(super) fn leaves(&self) -> Vec<&Self> {
+        match &self.txn {
+            Some(nested) => nested.success.iter().flat_map(Self::leaves).collect(),
+            None => vec![self],
         }
     }
 }
 
 impl TxnRequest {
+    /// Like [`of`](Self::of), for nested operations that the user may lack the permission for.
+    ///
+    /// Older servers check no permissions inside a nested transaction, but check both branches of the outer one. So the
+    /// branch that never runs repeats the nested operations.
+    pub(super) fn authorised(operations: Vec<RequestOp>) -> Self {
+        let nested = operations.iter().filter(|operation| operation.txn.is_some());
+        let leaves = nested.flat_map(RequestOp::leaves).cloned().collect();
+        Self::new(Vec::new(), operations, leaves)
+    }
+
     /// A transaction without conditions.
     pub(super) fn of(operations: Vec<RequestOp>) -> Self {
         Self::new(Vec::new(), operations, Vec::new())

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockkeeper::{Error, Keeper, Refusal};
 use lockkeeper_testkit::{Ensemble, Store, needs, wait_until};
@@ -11,7 +12,10 @@ use zookeeper_client::{Acls, Client, CreateMode};
 use super::PATIENCE;
 use crate::fixture::Site;
 
-super::on_both_stores!(a_later_keeper_sweeps_what_has_ended_and_nothing_else);
+super::on_both_stores!(
+    names_that_were_locked_once_leave_nothing,
+    a_later_keeper_sweeps_what_has_ended_and_nothing_else,
+);
 
 /// A site on a ZooKeeper that never deletes a container by itself, and a plain client for looking at it.
 async fn lazy_site() -> (Site, Client) {
@@ -152,6 +156,32 @@ async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent
     drop(guard);
     other.close().await;
     assert_eq!(children(&client, &site.root).await, ["curator", "kazoo"]);
+}
+
+async fn names_that_were_locked_once_leave_nothing(store: Store) {
+    let (site, client) = match store {
+        Store::Etcd => (Site::on(store).await, None),
+        Store::ZooKeeper => lazy_site().map(|(site, client)| (site, Some(client))).await,
+    };
+    let keeper = patient_keeper(&site.url()).await;
+    let use_names = async |task: usize| {
+        for round in 0..10 {
+            let name = format!("{task}:{round}");
+            match task % 4 {
+                0 => drop(keeper.mutex(name).lock().await.unwrap()),
+                1 => _ = keeper.fair_mutex(name).lock().await.unwrap().unlock().await.unwrap(),
+                2 => _ = keeper.rwlock(name).read().await.unwrap().unlock().await.unwrap(),
+                _ => drop(keeper.multi_mutex([format!("{name}b"), name]).lock().await.unwrap()),
+            }
+        }
+    };
+    join_all((0..32).map(use_names)).await;
+    keeper.close().await;
+    let left = match client {
+        Some(client) => children(&client, &site.root).await,
+        None => site.etcd_keys(&site.path("")),
+    };
+    assert_eq!(left, [""; 0]);
 }
 
 async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: Store) {

@@ -8,7 +8,7 @@ use lockkeeper_testkit::{Authority, Identity, RedisServer, free_address};
 use super::*;
 
 /// A server whose user `shop` may use only these prefixes.
-async fn with_user(prefixes: &[&str]) -> Ensemble {
+pub(super) async fn with_user(prefixes: &[&str]) -> Ensemble {
     let server = Ensemble::builder(Store::Etcd).option("bcrypt-cost", 4).start().await;
     for line in [
         "user add root:root",
@@ -28,7 +28,7 @@ async fn with_user(prefixes: &[&str]) -> Ensemble {
 }
 
 #[track_caller]
-fn assert_denied(error: &Error, advice: &str) {
+pub(super) fn assert_denied(error: &Error, advice: &str) {
     assert!(
         matches!(
             error,

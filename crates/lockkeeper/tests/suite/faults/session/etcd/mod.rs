@@ -2,6 +2,7 @@
 
 mod access;
 mod cooldowns;
+mod groups;
 mod keys;
 mod members;
 mod watches;

@@ -1,0 +1,215 @@
+//! Concurrent calls for different names that share a transaction.
+//!
+//! Timing decides which calls form a group. So a test checks every round, and ends once it has seen the group it needs.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures_util::future::join_all;
+use lockkeeper::{MutexGuard, Unlocked};
+
+use super::access::{assert_denied, with_user};
+use super::*;
+use crate::fixture::Site;
+
+/// So many concurrent calls are sent alone.
+const ALONE: u64 = 8;
+
+/// The calls after those fit into one group.
+const CALLERS: usize = 40;
+
+/// The caller whose name is busy or broken.
+const ODD: usize = CALLERS / 2;
+
+/// No request comes from the background.
+const PATIENT: &str = "response-limit=2s&connect-limit=30s&session-timeout=1h";
+
+/// Names that were never used, of which the one at [`ODD`] starts with `odd`.
+fn new_names() -> Vec<String> {
+    static ROUND: AtomicUsize = AtomicUsize::new(0);
+    let round = ROUND.fetch_add(1, Ordering::Relaxed);
+    let name = |caller| format!("{}{round}:{caller}", if caller == ODD { "odd" } else { "row" });
+    (0..CALLERS).map(name).collect()
+}
+
+async fn try_lock_all(keeper: &Keeper, names: &[String]) -> Vec<Result<MutexGuard, Error>> {
+    join_all(names.iter().map(async |name| keeper.mutex(name).try_lock().await)).await
+}
+
+async fn unlock_all(guards: Vec<MutexGuard>) {
+    for result in join_all(guards.into_iter().map(MutexGuard::unlock)).await {
+        result.unwrap();
+    }
+}
+
+fn unwrap_all(results: Vec<Result<MutexGuard, Error>>) -> Vec<MutexGuard> {
+    results.into_iter().map(Result::unwrap).collect()
+}
+
+/// How many transactions granted these holds. A token stands for a revision.
+fn transactions_of(guards: &[MutexGuard]) -> u64 {
+    BTreeSet::from_iter(guards.iter().map(MutexGuard::token)).len() as u64
+}
+
+async fn transactions_with(server: &Ensemble, code: &str) -> u64 {
+    metric(server, &["grpc_server_handled_total", "\"Txn\"", code]).await
+}
+
+#[tokio::test]
+async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() {
+    needs!(Store::Etcd);
+    let site = Site::on(Store::Etcd).await;
+    let (keeper, other) = (site.direct(PATIENT).await, site.keeper().await);
+    wait_until("a group around the busy name", PATIENCE, async || {
+        let names = new_names();
+        let _held = other.mutex(&names[ODD]).lock().await.unwrap();
+        let before = keeper.round_trips();
+        let mut results = try_lock_all(&keeper, &names).await;
+        let (locked, busy) = (keeper.round_trips(), results.remove(ODD));
+        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+        let guards = unwrap_all(results);
+        // The refusal may have been a request of its own.
+        assert!(locked - before <= transactions_of(&guards) + 1);
+        let was_inside = guards[ODD - 1].token() == guards[ODD].token();
+        unlock_all(guards).await;
+        was_inside && keeper.round_trips() - before <= CALLERS as u64 * 2 / 3
+    })
+    .await;
+    site.is_without("row").await;
+}
+
+#[tokio::test]
+async fn a_group_has_one_change_for_each_name_of_a_multi_mutex() {
+    needs!(Store::Etcd);
+    let keeper = Site::on(Store::Etcd).await.direct(PATIENT).await;
+    wait_until("a group of multi mutexes", PATIENCE, async || {
+        // Of each four callers, the first two have the same second name.
+        let names = new_names();
+        let lock = async |caller: usize| {
+            let second = format!("second-{}", names[caller - usize::from(caller % 4 == 1)]);
+            keeper.multi_mutex([names[caller].clone(), second]).try_lock().await
+        };
+        let results = join_all((0..CALLERS).map(lock)).await;
+        let mut were_grouped = false;
+        for four in results.chunks(4) {
+            let ([Ok(_), Err(Error::Busy { .. }), Ok(third), Ok(fourth)]
+            | [Err(Error::Busy { .. }), Ok(_), Ok(third), Ok(fourth)]) = four
+            else {
+                panic!("{four:?}");
+            };
+            let [third, fourth] = [third, fourth].map(|guard| guard.tokens().next().unwrap().1);
+            were_grouped |= third == fourth;
+        }
+        were_grouped
+    })
+    .await;
+}
+
+/// Older servers check no permissions inside a nested transaction.
+#[tokio::test]
+async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
+    needs!(Store::Etcd);
+    let server = with_user(&["row", "lockkeeper_"]).await;
+    etcdctl(&server, "auth enable");
+    let [keeper] = keepers(&format!("etcd://shop:hunter2@{}?{PATIENT}", server.address(0))).await;
+    wait_until("a group with the forbidden name", PATIENCE, async || {
+        let (before, denied) = (keeper.round_trips(), transactions_with(&server, "Denied").await);
+        let mut results = try_lock_all(&keeper, &new_names()).await;
+        assert!(keeper.round_trips() - before <= CALLERS as u64 + 1);
+        assert_denied(&results.remove(ODD).unwrap_err(), "readwrite");
+        unlock_all(unwrap_all(results)).await;
+        transactions_with(&server, "Denied").await - denied == 2
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn groups_shrink_to_the_limit_of_the_server() {
+    needs!(Store::Etcd);
+    let server = Ensemble::builder(Store::Etcd).option("max-txn-ops", 16).start().await;
+    let [keeper] = keepers(&format!("{}?{PATIENT}", server.url())).await;
+    wait_until("a refused group, and then smaller ones", PATIENCE, async || {
+        let (refused, before) = (
+            transactions_with(&server, "InvalidArgument").await,
+            keeper.round_trips(),
+        );
+        let guards = unwrap_all(try_lock_all(&keeper, &new_names()).await);
+        let requests = keeper.round_trips() - before;
+        unlock_all(guards).await;
+        refused > 0 && requests <= CALLERS as u64 * 2 / 3
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_full_server_refuses_a_group_and_still_releases_its_names() {
+    needs!(Store::Etcd);
+    let builder = Ensemble::builder(Store::Etcd).option("quota-backend-bytes", 100_000);
+    let server = builder.start().await;
+    let [keeper] = keepers(&format!("{}?{PATIENT}", server.url())).await;
+    let guards = unwrap_all(try_lock_all(&keeper, &new_names()).await);
+    let filled = server.etcdctl().args(["put", "big", &"x".repeat(100_000)]).output();
+    assert!(!filled.unwrap().status.success());
+    let exchange = async |(guard, name): (MutexGuard, String)| {
+        let mutex = keeper.mutex(name);
+        let (unlocked, locked) = tokio::join!(guard.unlock(), mutex.try_lock());
+        assert_eq!(unlocked.unwrap(), Unlocked::Freed);
+        assert!(matches!(locked, Err(Error::Refused { .. })), "{locked:?}");
+    };
+    join_all(guards.into_iter().zip(new_names()).map(exchange)).await;
+    assert!(stored_keys(&server, "row").is_empty());
+}
+
+/// The create revisions of the entries of the callers, one for each key.
+fn revisions(site: &Site) -> Vec<String> {
+    let fields = etcdctl(site.ensemble, &format!("get --prefix -w fields {}", site.path("row")));
+    let lines = fields.lines().filter(|line| line.contains("CreateRevision"));
+    lines.map(str::to_owned).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_call_recovers_from_the_lost_reply_of_its_group() {
+    needs!(Store::Etcd);
+    let site = Site::on(Store::Etcd).await;
+    let keeper = site.relayed(PATIENT).await;
+    let lose_replies_at = async |entries: usize| {
+        wait_until("the requests", PATIENCE, async || revisions(&site).len() == entries).await;
+        let transactions = BTreeSet::from_iter(revisions(&site)).len();
+        site.lose_replies();
+        transactions
+    };
+    wait_until("a lost group", PATIENCE, async || {
+        let names = new_names();
+        let lock = async |name: &String| keeper.mutex(name).wait(PATIENCE).lock().await;
+        site.relay.hold_replies();
+        let (results, transactions) = tokio::join!(join_all(names.iter().map(lock)), lose_replies_at(CALLERS - 1));
+        let guards = unwrap_all(results);
+        assert_eq!(revisions(&site).len(), CALLERS - 1);
+        site.relay.hold_replies();
+        tokio::join!(unlock_all(guards), lose_replies_at(0));
+        transactions < CALLERS / 2
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
+    needs!(Store::Etcd);
+    let server = Ensemble::start(Store::Etcd, 1).await;
+    let relay = server.relay(0);
+    let [keeper] = keepers(&format!("{}?{PATIENT}", server.url_of(&[relay.address()]))).await;
+    let names = new_names();
+    relay.hold_requests();
+    tokio::select! {
+        results = try_lock_all(&keeper, &names) => panic!("{results:?}"),
+        () = wait_until("the requests", PATIENCE, async || relay.held_bytes() > CALLERS * 200) => {}
+    }
+    relay.strand();
+    let lock = async |name: &String| keeper.mutex(name).wait(PATIENCE).lock().await;
+    unlock_all(unwrap_all(join_all(names.iter().map(lock)).await)).await;
+    let handled = transactions_with(&server, "").await;
+    relay.release();
+    let have_arrived = async || transactions_with(&server, "").await >= handled + ALONE;
+    wait_until("the late transactions", PATIENCE, have_arrived).await;
+    assert_eq!(stored_keys(&server, "row"), [""; 0]);
+}
