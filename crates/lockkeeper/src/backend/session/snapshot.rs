@@ -201,9 +201,11 @@ impl Snapshot {
         let is_exclusive = |kind| matches!(kind, ObjectKind::Mutex | ObjectKind::Election);
         let found = match (&self.record, self.entries.iter().find(|entry| !entry.has_expired())) {
             (Some(record), _) => record.text.split(' ').next().unwrap_or_default(),
-            // Other libraries store a mutex and an election alike.
+            // Other libraries store a mutex and an election alike. Ours must not mix, because their tokens differ.
             (_, Some(first)) if first.is_foreign && is_exclusive(first.role.kind()) && is_exclusive(wanted) => {
-                wanted.name()
+                let ours = self.entries.iter().filter(|entry| !entry.is_foreign);
+                let mut kinds = ours.map(|entry| entry.role.kind());
+                kinds.find(|kind| is_exclusive(*kind)).unwrap_or(wanted).name()
             }
             (_, Some(first)) if first.role == Role::Participant && wanted == ObjectKind::Latch => wanted.name(),
             (_, Some(first)) => first.role.kind().name(),

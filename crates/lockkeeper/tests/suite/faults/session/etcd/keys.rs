@@ -105,6 +105,24 @@ async fn unrelated_data_is_neither_waited_for_nor_removed() {
     );
 }
 
+/// A term is fixed when its candidate enters the queue, so it would be below the token of the mutex ahead.
+#[tokio::test]
+async fn a_candidate_does_not_queue_behind_a_mutex_that_waits_for_a_peer() {
+    needs!(Store::Etcd);
+    let (server, root, [keeper]) = shared().await;
+    let granted = etcdctl(server, "lease grant 120");
+    let lease = granted.split(' ').nth(1).unwrap();
+    etcdctl(server, &format!("put --lease {lease} {root}/mixed/{lease} peer"));
+    let (mutex, election) = (keeper.mutex("mixed"), keeper.election("mixed"));
+    let refusal = wait_until("another kind", PATIENCE, async || {
+        matches!(election.try_campaign().await, Err(Error::WrongKind { .. }))
+    });
+    tokio::select! {
+        guard = mutex.lock() => panic!("the peer holds the lock: {guard:?}"),
+        () = refusal => {}
+    }
+}
+
 #[tokio::test]
 async fn locks_with_a_longer_path_are_neither_waited_for_nor_removed() {
     needs!(Store::Etcd);
