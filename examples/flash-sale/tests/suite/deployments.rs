@@ -47,9 +47,13 @@ async fn sells_each_ticket_once(url: &str) {
 async fn one_server() {
     let redis = RedisServer::start();
     sells_each_ticket_once(&redis.url()).await;
-    // The semaphore's counter stays. A yield record may stay for some minutes.
+    // The semaphore's counter and the fenced token stay. A yield record may stay for some minutes.
     let kept = redis.keys().await;
-    let may_stay = |key: &String| ["yield", "lock:ticket:semaphore"].iter().any(|part| key.contains(part));
+    let may_stay = |key: &String| {
+        ["yield", "redisson_lock_token", "lock:ticket:semaphore"]
+            .iter()
+            .any(|part| key.contains(part))
+    };
     assert!(kept.iter().all(may_stay), "{kept:?}");
 }
 

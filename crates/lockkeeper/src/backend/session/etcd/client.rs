@@ -12,10 +12,10 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::connection::{AuthToken, MemberConnection};
-use super::group::GROUP_CAPACITY;
 use super::keys::KeyRoot;
 use super::messages::Rpc;
 use super::status::is_member_fault;
+use super::txn::MAX_OPERATIONS;
 use crate::backend::session::config::ConsensusConfig;
 use crate::backend::session::grouping::Grouping;
 use crate::backend::session::store::SessionFuture;
@@ -23,6 +23,9 @@ use crate::base::lock;
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
 use crate::error::Effect;
+
+/// The operations of a group. The rest of the limit is for the lists of the nested transactions.
+const GROUP_CAPACITY: usize = MAX_OPERATIONS / 2;
 
 /// Further requests wait in the client, so that a burst neither floods the member nor runs into the response limit.
 const MAX_IN_FLIGHT: usize = 64;

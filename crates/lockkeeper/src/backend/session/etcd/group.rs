@@ -7,13 +7,9 @@ use prost::Message;
 use super::client::EtcdClient;
 use super::messages::{RequestOp, ResponseOp, TxnRequest, TxnResponse};
 use super::status::incomplete_reply;
-use super::txn::MAX_OPERATIONS;
 use crate::backend::session::grouping::GroupSender;
 use crate::backend::session::store::SessionFuture;
 use crate::engine::StepError;
-
-/// The operations of a group. The rest of the limit is for the lists of the nested transactions.
-pub(super) const GROUP_CAPACITY: usize = MAX_OPERATIONS / 2;
 
 /// A write counts as one operation for this many bytes. A group thus stays below the 512 KiB that gRPC always accepts,
 /// and a server with a low `--max-request-bytes` refuses it in a way that proves that it had no effect.
