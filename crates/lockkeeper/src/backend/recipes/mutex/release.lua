@@ -16,8 +16,8 @@
 --          {1, server time}             not held by this owner
 --          {3, server time, kind}       a key holds another kind of object
 --
--- Cost     4 commands without waiters, O(1) and O(subscribers); about 15 for a hand-off, O(log(waiters)). Works when the
---          server is out of memory.
+-- Cost     4 commands without waiters, O(1) and O(subscribers); about 15 for a hand-off, O(log(waiters)). Works when
+--          the server is out of memory.
 local has_entry = ARGV[2] ~= ''
 if has_entry then
   pcall('ZREM', KEYS[3], ARGV[2])

@@ -6,8 +6,8 @@ local function write_hold(key, owner, record, ttl)
   call('PEXPIRE', key, ttl)
 end
 
--- Ends a hold, and returns whether it existed. Otherwise the second result may be the server's error. One command checks
--- the type and the owner and releases the lock, because Redis deletes an empty hash.
+-- Ends a hold, and returns whether it existed. Otherwise the second result may be the server's error. One command
+-- checks the type and the owner and releases the lock, because Redis deletes an empty hash.
 local function end_hold(key, owner)
   local removed = pcall('HDEL', key, owner, owner .. '${GRANT_SUFFIX}')
   return removed == 2 or removed == 1, removed

@@ -39,7 +39,8 @@ local function next_block(key, key_clock, key_peer, size)
     return exhausted()
   end
   return false, {
-    key = key, key_clock = key_clock, key_peer = peer and key_peer, mark = mark, first = first, last = last, size = size,
+    key = key, key_clock = key_clock, key_peer = peer and key_peer,
+    mark = mark, first = first, last = last, size = size,
   }
 end
 
