@@ -12,8 +12,8 @@ use crate::engine::{Cooldown, Holder, ObjectSpec, OwnerIds, WRITER, all_specs};
 pub(crate) const NUMBER_LIMIT: u64 = Token::LIMIT;
 
 /// The message of the error for a token that would reach [`NUMBER_LIMIT`].
-pub(crate) const TOKENS_EXHAUSTED: &str =
-    "the fencing tokens of this name have reached 2^53, or a token key is invalid";
+pub(crate) const TOKENS_EXHAUSTED: &str = "no fencing token is left below 2^53, or a key lockkeeper_clock:* or redisson_lock_token:* has other data; \
+     remove that key";
 
 /// A longer `mode` field cannot be ours, and is not read.
 pub(crate) const MAX_MODE_LEN: usize = 16;

@@ -86,6 +86,8 @@ pub(super) fn server_refused(config: &RedisConfig, error: &ServerError) -> StepE
     let (refusal, effect) = classify(error.code(), detail);
     let hint = if error.code() == "MOVED" && !config.of_cluster {
         " (this server is a node of a cluster; use redis+cluster://host,host)"
+    } else if error.code() == "NOPERM" && detail.contains(" key") && config.prefix.as_str().is_empty() {
+        " (ACL LOG names the key; a user that is confined to some names needs ?prefix= in its URL)"
     } else {
         ""
     };

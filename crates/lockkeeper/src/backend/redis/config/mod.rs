@@ -75,7 +75,7 @@ pub(crate) struct RedisConfig {
     pub(super) info: ConnectionInfo,
     pub(super) database: i64,
     /// The same for all nodes of a deployment.
-    prefix: Prefix,
+    pub(super) prefix: Prefix,
     sentinels: Option<SentinelConfig>,
     pub(crate) options: ConnectOptions,
     /// The keeper that uses this configuration.

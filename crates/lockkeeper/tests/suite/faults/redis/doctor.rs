@@ -111,6 +111,10 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     assert!(!format!("{report:?}").contains("hunter2"));
     assert_empty([&server]).await;
 
+    let without_prefix = Keeper::connect(&url).await.unwrap();
+    let error = without_prefix.mutex("shop:order").try_lock().await.unwrap_err();
+    assert!(error.to_string().contains("?prefix="), "{error}");
+
     let foreign = Keeper::builder().diagnose(&url, Some("store:order")).await.unwrap();
     assert_eq!(severity(&foreign[0], "permissions"), Some(Severity::Serious));
 }
