@@ -92,6 +92,7 @@
 #![cfg_attr(not(feature = "redis"), allow(dead_code, unused_imports))]
 
 pub mod guide;
+pub mod postgres;
 #[cfg(feature = "redis")]
 pub mod redis;
 

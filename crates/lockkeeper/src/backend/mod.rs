@@ -9,7 +9,7 @@ pub(crate) mod quorum;
 pub(crate) mod recipes;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 pub(crate) mod session;
 
 #[cfg(test)]

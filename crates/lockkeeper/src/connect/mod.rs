@@ -24,6 +24,8 @@ use tokio::net::TcpStream;
 
 pub(crate) use self::options::ConnectOptions;
 pub(crate) use self::search::HostSearch;
+#[cfg(feature = "postgres")]
+pub(crate) use self::tls::CertificateCheck;
 pub(crate) use self::tls::TlsSettings;
 
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -39,7 +41,7 @@ pub(crate) struct HostAddress {
     /// The host's index in the list that was searched.
     index: usize,
     /// The name or address as the user wrote it. The server's certificate must contain it.
-    host: String,
+    pub(crate) host: String,
     pub(crate) socket: SocketAddr,
 }
 
@@ -55,7 +57,7 @@ impl HostAddress {
     }
 
     /// The host and the port, as in a URL.
-    #[cfg(feature = "etcd")]
+    #[cfg(any(feature = "etcd", feature = "postgres"))]
     pub(crate) fn authority(&self) -> String {
         authority(&self.host, self.socket.port())
     }

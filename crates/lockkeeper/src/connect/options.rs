@@ -34,13 +34,8 @@ pub(crate) struct ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// Reads the common parameters. `plain_scheme` is the store's scheme without TLS.
-    pub(crate) fn new(
-        login: Login,
-        parameters: &UrlParameters,
-        plain_scheme: &'static str,
-        is_encrypted: bool,
-    ) -> Result<Self, Error> {
+    /// Reads the common parameters, apart from those for TLS.
+    pub(crate) fn new(login: Login, parameters: &UrlParameters, tls: Option<TlsSettings>) -> Result<Self, Error> {
         let response_limit = parameters.time("response-limit")?.unwrap_or(MAX_RESPONSE_LIMIT);
         if response_limit > MAX_RESPONSE_LIMIT {
             return Err(invalid("response-limit must be at most 2s"));
@@ -49,7 +44,7 @@ impl ConnectOptions {
             login,
             credentials: None,
             require_auth: parameters.flag("require-auth")?,
-            tls: TlsSettings::read(parameters, plain_scheme, is_encrypted)?,
+            tls,
             response_limit,
             connect_limit: parameters.time("connect-limit")?.unwrap_or(DEFAULT_CONNECT_LIMIT),
             client_name: (parameters.get("client-name")).map_or_else(|| Process::current().program, label),

@@ -137,7 +137,8 @@ impl UrlParameters {
             }
             if name == "prefix" && !known.contains(&"prefix") {
                 return Err(invalid(
-                    "prefix is only for Redis; on this store the URL's path keeps names apart, as in host/shop",
+                    "prefix is only for Redis; to keep names apart, use the URL's path on etcd and ZooKeeper, as in \
+                     host/shop, and schema=shop on PostgreSQL",
                 ));
             }
             let Some(&name) = known.iter().find(|known| **known == name) else {
@@ -209,6 +210,7 @@ pub(crate) fn store_of(url: &str) -> Result<&'static str, Error> {
     let scheme = scheme_of(url)?;
     match scheme.split('+').next().unwrap_or_default() {
         "redis" | "rediss" | "valkey" | "valkeys" | "unix" | "quorum" => Ok("redis"),
+        "postgres" | "postgresql" => Ok("postgres"),
         _ if matches!(&*scheme, "etcd" | "etcds") => Ok("etcd"),
         _ if matches!(&*scheme, "zookeeper" | "zookeepers") => Ok("zookeeper"),
         _ => Err(unknown_scheme(&scheme)),
@@ -268,7 +270,7 @@ pub(crate) fn invalid(detail: impl std::fmt::Display) -> Error {
 pub(crate) fn unknown_scheme(scheme: &str) -> Error {
     invalid(format!(
         "the scheme \"{scheme}\" is not supported here; use redis://, unix://, redis+sentinel://, redis+cluster://, \
-         quorum://, etcd:// or zookeeper://, or for TLS rediss://, rediss+sentinel://, rediss+cluster://, \
+         quorum://, postgres://, etcd:// or zookeeper://, or for TLS rediss://, rediss+sentinel://, rediss+cluster://, \
          rediss+quorum://, etcds:// or zookeepers://"
     ))
 }

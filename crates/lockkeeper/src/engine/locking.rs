@@ -164,7 +164,7 @@ pub(crate) enum Acquired {
     GrantedAll { tokens: Box<[u64]> },
     /// Granted for as long as the session lasts, with the first token of a block for each name.
     #[cfg_attr(
-        not(any(feature = "etcd", feature = "zookeeper")),
+        not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
         expect(dead_code, reason = "no engine has sessions")
     )]
     InSession {

@@ -152,7 +152,7 @@ pub(crate) enum ServerQueue {
     HandOff,
     /// An entry for the head of each wait queue, in the engine's session. The engine watches it and wakes its waiter.
     #[cfg_attr(
-        not(any(feature = "etcd", feature = "zookeeper")),
+        not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
         allow(dead_code, reason = "no engine has sessions")
     )]
     Session,

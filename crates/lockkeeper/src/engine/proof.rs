@@ -1,7 +1,7 @@
 //! What a client knows about the life of its session on etcd or ZooKeeper, and of the entries in it.
 
 #![cfg_attr(
-    not(any(feature = "etcd", feature = "zookeeper")),
+    not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
     expect(dead_code, reason = "no engine has sessions")
 )]
 

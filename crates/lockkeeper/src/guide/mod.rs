@@ -18,8 +18,8 @@ macro_rules! chapters {
 }
 
 chapters! {
-    tutorial choosing reading semaphores fleets fencing cancellation testing failover managed consensus moving security
-    observing
+    tutorial choosing reading semaphores fleets fencing cancellation testing failover managed postgres consensus moving
+    security observing
 }
 
 #[cfg(test)]

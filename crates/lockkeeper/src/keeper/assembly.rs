@@ -27,6 +27,8 @@ impl KeeperBuilder {
             "etcd" => self.build_on_etcd(url),
             #[cfg(feature = "zookeeper")]
             "zookeeper" => self.build_on_zookeeper(url),
+            #[cfg(feature = "postgres")]
+            "postgres" => self.build_on_postgres(url),
             store => Err(missing_feature(store)),
         }
     }

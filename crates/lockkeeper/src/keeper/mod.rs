@@ -12,7 +12,7 @@ mod manual_clock;
 #[cfg(feature = "redis")]
 mod redis;
 mod scan;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 mod session;
 mod stats;
 

@@ -1,12 +1,14 @@
-//! Creates a keeper on etcd or ZooKeeper.
+//! Creates a keeper on etcd, ZooKeeper or PostgreSQL.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Keeper, KeeperBuilder};
 use crate::backend::session::SessionEngine;
-use crate::backend::session::config::{ConsensusConfig, UrlSyntax};
+use crate::backend::session::config::SessionConfig;
 use crate::backend::session::store::Ensemble;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+use crate::backend::session::url::UrlSyntax;
 use crate::base::clock::Clock;
 use crate::error::Error;
 
@@ -16,22 +18,33 @@ const TRIAL_SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 impl KeeperBuilder {
     #[cfg(feature = "etcd")]
     pub(super) fn build_on_etcd(self, url: &str) -> Result<Keeper, Error> {
-        self.build_on_sessions(url, &UrlSyntax::ETCD, crate::backend::session::etcd::EtcdCluster::new)
+        let config = SessionConfig::from_url(url, &UrlSyntax::ETCD)?;
+        self.build_on_sessions(config, crate::backend::session::etcd::EtcdCluster::new)
     }
 
     #[cfg(feature = "zookeeper")]
     pub(super) fn build_on_zookeeper(self, url: &str) -> Result<Keeper, Error> {
         use crate::backend::session::zookeeper::ZooKeeperEnsemble;
-        self.build_on_sessions(url, &UrlSyntax::ZOOKEEPER, ZooKeeperEnsemble::new)
+        self.build_on_sessions(
+            SessionConfig::from_url(url, &UrlSyntax::ZOOKEEPER)?,
+            ZooKeeperEnsemble::new,
+        )
+    }
+
+    #[cfg(feature = "postgres")]
+    pub(super) fn build_on_postgres(self, url: &str) -> Result<Keeper, Error> {
+        use crate::backend::session::postgres::{PostgresConfig, PostgresServers};
+        let config = PostgresConfig::from_url(url)?;
+        self.build_on_sessions(config.session.clone(), |session, clock| {
+            Ok(PostgresServers::new(config, session, clock))
+        })
     }
 
     fn build_on_sessions<E: Ensemble>(
         mut self,
-        url: &str,
-        syntax: &UrlSyntax,
-        new_ensemble: fn(&ConsensusConfig, Arc<dyn Clock>) -> Result<E, Error>,
+        mut config: SessionConfig,
+        new_ensemble: impl FnOnce(&SessionConfig, Arc<dyn Clock>) -> Result<E, Error>,
     ) -> Result<Keeper, Error> {
-        let mut config = ConsensusConfig::from_url(url, syntax)?;
         self.add_credentials(&mut config.options);
         config.check()?;
         if self.trial.is_some() {

@@ -1,13 +1,14 @@
-//! The engine for etcd and ZooKeeper, where a majority of servers agrees on every change.
+//! The engine for etcd, ZooKeeper and PostgreSQL.
 //!
-//! Neither has scripts, and neither expires single keys. Both have sessions, ordered entries that end with their
-//! session, and watches. [`store`] describes that common ground, and the other modules build the objects on it.
+//! Each has sessions, ordered entries that end with their session, and watches; on PostgreSQL, Lockkeeper's schema
+//! provides them. [`store`] describes that common ground, and the other modules build the objects on it.
 
 mod barrier;
 pub(crate) mod config;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+mod consensus;
 mod contender;
 mod cooldown;
-mod diagnosis;
 mod draft;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
@@ -19,7 +20,10 @@ mod latch;
 mod lock;
 mod merging;
 mod operation;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod path;
+#[cfg(feature = "postgres")]
+pub(crate) mod postgres;
 pub(crate) mod record;
 mod reservation;
 mod restore;
@@ -27,6 +31,8 @@ mod semaphore;
 pub(crate) mod snapshot;
 pub(crate) mod store;
 mod sweep;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+pub(crate) mod url;
 #[cfg(feature = "zookeeper")]
 pub(crate) mod zookeeper;
 
@@ -41,7 +47,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{SetOnce, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use self::config::ConsensusConfig;
+use self::config::SessionConfig;
 use self::contender::{ContenderStep, ReplySender, WATCH_RETRY_PAUSE};
 use self::merging::MergeQueues;
 use self::operation::RecordWriters;
@@ -78,7 +84,7 @@ pub(crate) struct SessionEngine {
     runtime: Handle,
     /// The id of this process, if it stores its description.
     recorded_process: Option<ProcessId>,
-    config: ConsensusConfig,
+    config: SessionConfig,
     last_opening: tokio::sync::Mutex<Option<SessionOpening>>,
     lost_sessions: watch::Sender<u64>,
     closed: SetOnce<()>,
@@ -96,7 +102,7 @@ pub(crate) struct SessionEngine {
 impl SessionEngine {
     pub(crate) fn new(
         ensemble: Arc<dyn Ensemble>,
-        config: &ConsensusConfig,
+        config: &SessionConfig,
         recorded_process: Option<ProcessId>,
         clock: Arc<dyn Clock>,
         runtime: Handle,
@@ -336,7 +342,7 @@ impl Engine for SessionEngine {
     }
 
     fn diagnose(&self) -> SessionFuture<'_, Vec<Diagnosis>> {
-        self.start(Self::diagnose_members)
+        self.start(async |engine| engine.ensemble.diagnose(engine.check_session().boxed()).await)
     }
 
     fn close(&self) -> Option<BoxFuture<'static, ()>> {

@@ -19,11 +19,14 @@ use crate::engine::StepError;
 
 const CHECKS_PER_TIMEOUT: u32 = 3;
 
+/// On PostgreSQL any crash can restore an entry, and a session remembers its removals until the next check.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
 impl SessionEngine {
     /// Runs until the session has ended.
     pub(super) async fn undo_restores(self: Arc<Self>, session: Weak<dyn Session>, session_timeout: Duration) {
         loop {
-            sleep(session_timeout / CHECKS_PER_TIMEOUT).await;
+            sleep(MAX_CHECK_INTERVAL.min(session_timeout / CHECKS_PER_TIMEOUT)).await;
             let Some(session) = session.upgrade().filter(|session| self.is_in_use(&**session)) else {
                 return;
             };

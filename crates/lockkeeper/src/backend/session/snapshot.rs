@@ -30,7 +30,7 @@ pub(crate) struct ObjectRecord {
     pub(crate) version: u64,
 }
 
-/// A holder or a waiter: a key on etcd, an ephemeral node on ZooKeeper.
+/// A holder or a waiter: a key on etcd, an ephemeral node on ZooKeeper, a row on PostgreSQL.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     /// The whole key or path.
@@ -66,6 +66,7 @@ impl TokenBlock {
     pub(super) const NONE: Self = Self { first: 0, size: 1 };
 
     /// The block of a transaction, on a store that numbers them. Its size is part of the stored formats.
+    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub(super) const fn of_transaction(number: u64) -> Self {
         const SIZE: u32 = 64;
         Self {
@@ -228,6 +229,7 @@ pub(super) fn malformed() -> StepError {
 ///
 /// They are its own entries and the cooldowns. Of the readers, and of the rest, they are the first two and the last
 /// ahead of its own.
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) fn excerpt<'a>(entries: &(impl Iterator<Item = &'a Entry> + Clone), owner: &Owner) -> Vec<&'a Entry> {
     let is_needed = |entry: &&Entry| entry.role == Role::Cooldown || entry.belongs_to(owner);
     let own: Vec<_> = entries.clone().filter(is_needed).collect();

@@ -1,4 +1,4 @@
-//! What the engine needs from etcd or ZooKeeper.
+//! What the engine needs from etcd, ZooKeeper or PostgreSQL.
 //!
 //! All calls run on the keeper's thread. Each of them but a watch ends by itself within the configured limits, and
 //! after a failure the next call uses another member if there is one. Any future may be dropped.
@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use super::snapshot::{Entry, Role, Snapshot, TokenBlock};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::diagnosis::Findings;
+use crate::engine::diagnosis::{Diagnosis, Findings};
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 
 /// How many entries one transaction adds or removes. By default etcd allows 128 operations, including the reads.
@@ -21,7 +21,7 @@ pub(super) const MAX_ENTRIES_PER_COMMIT: usize = 100;
 /// The future of a call to the servers.
 pub(crate) type SessionFuture<'a, T> = BoxFuture<'a, Result<T, StepError>>;
 
-/// The members of one etcd cluster or ZooKeeper ensemble.
+/// The members of one etcd cluster or ZooKeeper ensemble, or a PostgreSQL primary and its standbys.
 pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     /// Connects to a member and opens a new session.
     fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>>;
@@ -31,55 +31,15 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
         Box::pin(async { Ok(None) })
     }
 
-    /// Asks the member at this index in the URL about itself. The caller limits the time.
-    fn survey(&self, member: usize) -> SessionFuture<'_, MemberFacts>;
+    /// Returns the diagnosis of the whole deployment, which includes the `session`, and then those of its members.
+    fn diagnose<'a>(&'a self, session: SessionFuture<'a, SessionFacts>) -> SessionFuture<'a, Vec<Diagnosis>>;
 
     /// Counts the requests of all sessions, except heartbeats and [`Session::entries`].
     fn round_trips(&self) -> u64;
 }
 
-/// What a member reports about itself and its ensemble, as far as it lets this user know.
-#[derive(Default)]
-pub(crate) struct MemberFacts {
-    /// The program and its version.
-    pub(crate) version: String,
-    /// The store's row in the guide's table of guarantees.
-    pub(crate) guarantee_id: &'static str,
-    pub(crate) role: Option<MemberRole>,
-    /// The number of members that count towards a majority.
-    pub(crate) voters: Option<usize>,
-    pub(crate) cluster_id: Option<u64>,
-    /// The findings that are specific to the store.
-    pub(crate) findings: Findings,
-}
-
-impl MemberFacts {
-    pub(crate) fn new(program: &str, guarantee_id: &'static str) -> Self {
-        Self {
-            version: program.to_owned(),
-            guarantee_id,
-            ..Self::default()
-        }
-    }
-
-    pub(crate) const fn without_leader(mut self) -> Self {
-        self.role = Some(MemberRole::Leaderless);
-        self
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MemberRole {
-    Leader,
-    Follower,
-    /// The member runs, but reaches no majority.
-    Leaderless,
-    #[cfg_attr(
-        not(feature = "zookeeper"),
-        expect(dead_code, reason = "etcd's learners serve no client")
-    )]
-    Observer,
-}
+/// The timeout that a session was granted, and the findings about it.
+pub(crate) type SessionFacts = (Duration, Findings);
 
 /// The calls that store nothing. They also work on a full server, and the reads for a user who may not write.
 pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
@@ -96,7 +56,7 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
     fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize>;
 }
 
-/// A lease on etcd or a session on ZooKeeper. The servers remove its entries when it ends.
+/// A lease on etcd, a session on ZooKeeper, or a row on PostgreSQL. Its entries are removed when it ends.
 pub(crate) trait Session: NameAccess {
     /// The proof of this session. Any call that learns of the session's end marks it as gone.
     fn proof(&self) -> &Arc<SessionProof>;
@@ -194,6 +154,15 @@ impl NameChange {
         }
     }
 
+    /// The same read, without the writes and their conditions.
+    #[cfg(feature = "postgres")]
+    pub(super) fn only_reading(&self) -> Self {
+        Self {
+            excerpt_for: self.excerpt_for.clone(),
+            ..Self::of(&self.name)
+        }
+    }
+
     /// A change that adds one entry.
     pub(super) fn adding(name: &Name, entry: NewEntry) -> Self {
         Self {
@@ -234,6 +203,7 @@ impl NewEntry {
     }
 
     /// The cooldown beside the entry of a run.
+    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub(crate) fn cooldown_of(run: &Entry) -> Self {
         Self {
             position: Some(run.position),

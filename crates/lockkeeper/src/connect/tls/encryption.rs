@@ -21,31 +21,43 @@ impl TlsSettings {
     /// Checks the files and the provider, so that a bad configuration fails before the first connection.
     pub(crate) fn check(&self) -> Result<(), Error> {
         // The system's certificates take long to read, and are not needed here.
-        self.client_config(Vec::new).map(drop)
+        self.config_with(Vec::new).map(drop)
     }
 
     /// Performs the handshake, and verifies the server's certificate for `host` or the configured name.
     pub(in crate::connect) async fn encrypt(&self, host: &str, stream: TcpStream) -> io::Result<ServerStream> {
         let name = ServerName::try_from(self.server_name.as_deref().unwrap_or(host).to_owned());
         let name = name.map_err(|_| io::Error::other(rustls::Error::from(CertificateError::NotValidForName)))?;
-        let config = self.client_config(|| rustls_native_certs::load_native_certs().certs);
-        let connector = TlsConnector::from(Arc::new(config.map_err(io::Error::other)?));
+        let connector = TlsConnector::from(Arc::new(self.client_config().map_err(io::Error::other)?));
         Ok(Box::new(connector.connect(name, stream).await?))
     }
 
-    fn client_config(&self, system_roots: fn() -> Vec<CertificateDer<'static>>) -> Result<ClientConfig, Error> {
+    /// Whether this build or this process has the cryptography for TLS.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn has_provider() -> bool {
+        provider().is_ok()
+    }
+
+    pub(crate) fn client_config(&self) -> Result<ClientConfig, Error> {
+        self.config_with(|| rustls_native_certs::load_native_certs().certs)
+    }
+
+    fn config_with(&self, system_roots: fn() -> Vec<CertificateDer<'static>>) -> Result<ClientConfig, Error> {
         let mut roots = RootCertStore::empty();
         match &self.ca {
             Some(ca) if roots.add_parsable_certificates(certificates(ca)?).0 == 0 => {
                 return Err(unusable(ca, "no valid certificate in PEM format"));
             }
             Some(_) => {}
+            #[cfg(feature = "postgres")]
+            None if self.certificate_check == super::CertificateCheck::None => {}
             None => drop(roots.add_parsable_certificates(system_roots())),
         }
+        let roots = Arc::new(roots);
         let builder = ClientConfig::builder_with_provider(provider()?)
             .with_safe_default_protocol_versions()
             .map_err(|_| invalid("the process's rustls provider supports neither TLS 1.2 nor TLS 1.3"))?
-            .with_root_certificates(roots);
+            .with_root_certificates(Arc::clone(&roots));
         let mut config = match &self.identity {
             Some((certificate, file)) => {
                 // The parser's message may quote the key.
@@ -57,6 +69,8 @@ impl TlsSettings {
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols.extend(self.alpn.map(Vec::from));
+        #[cfg(feature = "postgres")]
+        self.certificate_check.apply(&mut config, roots);
         Ok(config)
     }
 

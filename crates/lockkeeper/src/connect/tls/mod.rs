@@ -1,13 +1,17 @@
 //! The TLS settings of all engines.
 //!
-//! Certificate verification cannot be turned off. Files are read for each new connection, so a renewed certificate is
-//! used without a restart.
+//! Only a URL of PostgreSQL can turn the verification of certificates off. Files are read for each new connection, so a
+//! renewed certificate is used without a restart.
 
 #[cfg(feature = "tls-no-provider")]
 mod encryption;
+#[cfg(feature = "postgres")]
+mod lenient;
 
 use std::path::PathBuf;
 
+#[cfg(feature = "postgres")]
+pub(crate) use self::lenient::CertificateCheck;
 use super::url::{UrlParameters, invalid, missing_feature};
 use crate::error::Error;
 
@@ -26,19 +30,20 @@ pub(crate) struct TlsSettings {
     pub(crate) server_name: Option<String>,
     /// The application protocol to announce in the handshake.
     pub(crate) alpn: Option<&'static str>,
+    #[cfg(feature = "postgres")]
+    pub(crate) certificate_check: CertificateCheck,
     /// The store's URL scheme without TLS, for advice.
     plain_scheme: &'static str,
 }
 
 impl TlsSettings {
     /// Reads the parameters `tls-*`. Returns `None` for a connection in plain text, which must not have any.
-    pub(super) fn read(
+    pub(crate) fn read(
         parameters: &UrlParameters,
         plain_scheme: &'static str,
         is_encrypted: bool,
     ) -> Result<Option<Self>, Error> {
         let values = ["tls-ca", "tls-cert", "tls-key", "tls-server-name"].map(|name| parameters.get(name));
-        let [ca, certificate, key, server_name] = values;
         if !is_encrypted {
             let advice = || {
                 invalid(format!(
@@ -47,23 +52,35 @@ impl TlsSettings {
             };
             return values.iter().all(Option::is_none).then_some(None).ok_or_else(advice);
         }
+        Self::new(values, plain_scheme).map(Some)
+    }
+
+    pub(crate) fn new(
+        [ca, certificate, key, server_name]: [Option<&str>; 4],
+        plain_scheme: &'static str,
+    ) -> Result<Self, Error> {
         if !cfg!(feature = "tls-no-provider") {
             return Err(missing_feature("tls"));
         }
         if certificate.is_some() != key.is_some() {
             return Err(invalid("tls-cert and tls-key belong together: give both or none"));
         }
-        Ok(Some(Self {
+        Ok(Self {
             ca: ca.map(PathBuf::from),
             identity: certificate.map(PathBuf::from).zip(key.map(PathBuf::from)),
             server_name: server_name.map(str::to_owned),
             alpn: None,
+            #[cfg(feature = "postgres")]
+            certificate_check: CertificateCheck::IssuerAndName,
             plain_scheme,
-        }))
+        })
     }
 
     /// What to do about a port that does not speak TLS.
     pub(crate) fn plain_text_advice(&self) -> String {
+        if self.plain_scheme == "postgres" {
+            return "enable ssl on the server, or use sslmode=prefer".to_owned();
+        }
         format!(
             "use {}:// for plain text, or connect to the server's TLS port",
             self.plain_scheme

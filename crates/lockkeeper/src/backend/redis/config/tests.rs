@@ -358,9 +358,10 @@ fn every_parameter_is_documented() {
         .flat_map(|cell| cell.split(','))
         .filter_map(|parameter| parameter.trim_matches([' ', '`']).split('=').next())
         .collect();
-    let of_zookeeper = crate::backend::session::config::UrlSyntax::ZOOKEEPER.parameters;
+    let of_zookeeper = crate::backend::session::url::UrlSyntax::ZOOKEEPER.parameters;
+    let of_postgres = &crate::backend::session::postgres::OWN_PARAMETERS[1..];
     assert_eq!(
         documented,
-        [&COMMON_PARAMETERS[..], &url::PARAMETERS, of_zookeeper].concat()
+        [&COMMON_PARAMETERS[..], &url::PARAMETERS, of_zookeeper, of_postgres].concat()
     );
 }

@@ -8,8 +8,8 @@ use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
 use super::{Deployment, QuorumConfig, RedisConfig, SentinelConfig};
 use crate::base::name::Prefix;
 use crate::base::process::ProcessId;
-use crate::connect::ConnectOptions;
 use crate::connect::url::{Login, ServerUrl, UrlParameters, decode, invalid, quorum_urls, unknown_scheme};
+use crate::connect::{ConnectOptions, TlsSettings};
 use crate::error::Error;
 
 /// The parameters beside the common ones, in the order of the documentation.
@@ -89,7 +89,8 @@ impl Deployment {
                 "the client has its own certificates, so TLS parameters would have no effect",
             ));
         }
-        let options = ConnectOptions::new(login, &parameters, "redis", is_encrypted)?;
+        let tls = TlsSettings::read(&parameters, "redis", is_encrypted)?;
+        let options = ConnectOptions::new(login, &parameters, tls)?;
         let config = RedisConfig::new(info.clone(), &settings.db().to_string(), options, &parameters)?;
         Ok(Self::One(Box::new(config)))
     }
@@ -110,7 +111,8 @@ impl RedisConfig {
         url: &ServerUrl<'_>,
         is_encrypted: bool,
     ) -> Result<Self, Error> {
-        let options = ConnectOptions::new(url.login()?, &url.parameters, "redis", is_encrypted)?;
+        let tls = TlsSettings::read(&url.parameters, "redis", is_encrypted)?;
+        let options = ConnectOptions::new(url.login()?, &url.parameters, tls)?;
         let info = address.into_connection_info().map_err(invalid)?;
         Self::new(info, database, options, &url.parameters)
     }

@@ -16,7 +16,7 @@ use super::keys::KeyRoot;
 use super::messages::Rpc;
 use super::status::is_member_fault;
 use super::txn::MAX_OPERATIONS;
-use crate::backend::session::config::ConsensusConfig;
+use crate::backend::session::config::SessionConfig;
 use crate::backend::session::grouping::Grouping;
 use crate::backend::session::store::SessionFuture;
 use crate::base::lock;
@@ -32,7 +32,7 @@ const MAX_IN_FLIGHT: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct EtcdClient {
-    pub(super) config: Arc<ConsensusConfig>,
+    pub(super) config: Arc<SessionConfig>,
     pub(super) root: KeyRoot,
     pub(super) round_trips: AtomicU64,
     pub(super) grouping: Grouping<Self>,
@@ -47,7 +47,7 @@ pub(super) struct EtcdClient {
 type MemberSearch = Result<Arc<MemberConnection>, StepError>;
 
 impl EtcdClient {
-    pub(super) fn new(config: &ConsensusConfig) -> Self {
+    pub(super) fn new(config: &SessionConfig) -> Self {
         let hedge_delay = (config.session_timeout / 16).min(config.options.response_limit / 4);
         Self {
             config: Arc::new(config.clone()),

@@ -16,7 +16,7 @@ use tonic_prost::ProstCodec;
 use super::keys::KeyRoot;
 use super::messages::{AuthenticateRequest, RangeRequest, Rpc, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::{status, transport};
-use crate::backend::session::config::ConsensusConfig;
+use crate::backend::session::config::SessionConfig;
 use crate::connect::HostAddress;
 use crate::connect::url::Login;
 use crate::engine::{Cause, StepError};
@@ -34,7 +34,7 @@ pub(super) type AuthToken = Option<AsciiMetadataValue>;
 #[derive(Debug)]
 pub(super) struct MemberConnection {
     pub(super) address: HostAddress,
-    config: Arc<ConsensusConfig>,
+    config: Arc<SessionConfig>,
     grpc: Grpc<Channel>,
     /// Locked during a login, which costs the server a password hash.
     token: Mutex<AuthToken>,
@@ -47,7 +47,7 @@ pub(super) struct MemberConnection {
 impl MemberConnection {
     /// Connects, logs in unless `token` is valid, and checks that the member reaches a majority.
     pub(super) async fn open(
-        config: Arc<ConsensusConfig>,
+        config: Arc<SessionConfig>,
         address: HostAddress,
         token: AuthToken,
     ) -> Result<Self, StepError> {

@@ -22,11 +22,15 @@ mod txn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures_util::FutureExt;
+
 use self::client::EtcdClient;
 use self::session::EtcdSession;
-use crate::backend::session::config::ConsensusConfig;
-use crate::backend::session::store::{Ensemble, MemberFacts, NameAccess, Session, SessionFuture};
+use crate::backend::session::config::SessionConfig;
+use crate::backend::session::consensus;
+use crate::backend::session::store::{Ensemble, NameAccess, Session, SessionFacts, SessionFuture};
 use crate::base::clock::Clock;
+use crate::engine::diagnosis::Diagnosis;
 use crate::error::Error;
 
 /// The members of an etcd cluster. All sessions share one connection, and one more for their heartbeats.
@@ -39,7 +43,7 @@ pub(crate) struct EtcdCluster {
 
 impl EtcdCluster {
     /// Checks the addresses, without connecting.
-    pub(crate) fn new(config: &ConsensusConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
+    pub(crate) fn new(config: &SessionConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
         for authority in config.addresses() {
             transport::endpoint(&authority, config.options.tls.as_ref())?;
         }
@@ -63,8 +67,9 @@ impl Ensemble for EtcdCluster {
         })
     }
 
-    fn survey(&self, member: usize) -> SessionFuture<'_, MemberFacts> {
-        Box::pin(survey::survey(Arc::clone(&self.client.config), member))
+    fn diagnose<'a>(&'a self, session: SessionFuture<'a, SessionFacts>) -> SessionFuture<'a, Vec<Diagnosis>> {
+        let survey = |member| survey::survey(Arc::clone(&self.client.config), member).boxed();
+        consensus::diagnose(&self.client.config, survey, session).boxed()
     }
 
     fn round_trips(&self) -> u64 {

@@ -7,8 +7,8 @@ use futures_util::FutureExt;
 use super::connection::MemberConnection;
 use super::messages::{MemberListRequest, StatusRequest};
 use super::status::has_no_leader;
-use crate::backend::session::config::ConsensusConfig;
-use crate::backend::session::store::{MemberFacts, MemberRole};
+use crate::backend::session::config::SessionConfig;
+use crate::backend::session::consensus::{MemberFacts, MemberRole};
 use crate::connect::HostSearch;
 use crate::engine::StepError;
 use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
@@ -16,7 +16,7 @@ use crate::engine::diagnosis::{Findings, parse_version};
 
 const UPDATE: &str = "Update to etcd 3.5.23, 3.6.5 or a later release.";
 
-pub(super) async fn survey(config: Arc<ConsensusConfig>, member: usize) -> Result<MemberFacts, StepError> {
+pub(super) async fn survey(config: Arc<SessionConfig>, member: usize) -> Result<MemberFacts, StepError> {
     let mut facts = MemberFacts::new("etcd", "P9");
     let open = |address| MemberConnection::open(Arc::clone(&config), address, None).boxed();
     let connection = match HostSearch::of(&config.members[member..=member]).run(open).await {

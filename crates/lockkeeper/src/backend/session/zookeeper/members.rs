@@ -13,7 +13,7 @@ use super::connection::{self, ZooKeeperConnection};
 use super::error::step_error;
 use super::liveness::{REQUIRED_TICKS, WANTED_TICKS};
 use super::probe;
-use crate::backend::session::config::ConsensusConfig;
+use crate::backend::session::config::SessionConfig;
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
 use crate::connect::url::{Login, invalid};
@@ -28,7 +28,7 @@ const SILENCES_PER_TIMEOUT: u32 = 4;
 
 #[derive(Debug)]
 pub(crate) struct ZooKeeperEnsemble {
-    pub(super) config: ConsensusConfig,
+    pub(super) config: SessionConfig,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) round_trips: Arc<AtomicU64>,
     /// The address of the last connection, which is tried last.
@@ -44,7 +44,7 @@ pub(super) struct SessionIdentity {
 
 impl ZooKeeperEnsemble {
     /// Checks the settings, without connecting.
-    pub(crate) fn new(config: &ConsensusConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
+    pub(crate) fn new(config: &SessionConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
         if config.tick.is_some_and(|tick| tick > MAX_TICK) {
             return Err(invalid("tick must be the servers' tickTime, such as 2s"));
         }

@@ -23,17 +23,21 @@ mod write;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures_util::FutureExt;
+
 pub(crate) use self::members::ZooKeeperEnsemble;
 use self::session::ZooKeeperSession;
-use crate::backend::session::store::{Ensemble, MemberFacts, Session, SessionFuture};
+use crate::backend::session::consensus;
+use crate::backend::session::store::{Ensemble, Session, SessionFacts, SessionFuture};
+use crate::engine::diagnosis::Diagnosis;
 
 impl Ensemble for ZooKeeperEnsemble {
     fn open(self: Arc<Self>) -> SessionFuture<'static, Arc<dyn Session>> {
         Box::pin(async { Ok(ZooKeeperSession::open(self).await? as _) })
     }
 
-    fn survey(&self, member: usize) -> SessionFuture<'_, MemberFacts> {
-        Box::pin(survey::survey(self, member))
+    fn diagnose<'a>(&'a self, session: SessionFuture<'a, SessionFacts>) -> SessionFuture<'a, Vec<Diagnosis>> {
+        consensus::diagnose(&self.config, |member| survey::survey(self, member).boxed(), session).boxed()
     }
 
     fn round_trips(&self) -> u64 {

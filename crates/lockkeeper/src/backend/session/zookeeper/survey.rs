@@ -7,7 +7,7 @@ use futures_util::future::join;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::members::ZooKeeperEnsemble;
-use crate::backend::session::store::{MemberFacts, MemberRole};
+use crate::backend::session::consensus::{MemberFacts, MemberRole};
 use crate::connect::{HostAddress, HostSearch, TlsSettings};
 use crate::engine::StepError;
 use crate::engine::diagnosis::Severity::{Note, Serious};

@@ -1,74 +1,101 @@
-//! Diagnoses etcd or ZooKeeper: each member by itself, their number, and a session.
-
-use std::sync::Arc;
+//! Diagnoses etcd or ZooKeeper: each member by itself, and their number.
 
 use futures_util::future::{join, join_all};
+use tokio::time::timeout;
 
-use super::config::ConsensusConfig;
-use super::store::{MemberFacts, MemberRole, Session};
-use super::{SessionEngine, inspect};
-use crate::engine::StepError;
+use super::config::SessionConfig;
+use super::store::{SessionFacts, SessionFuture};
 use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
 use crate::engine::diagnosis::{Diagnosis, Findings, Guarantee, counted};
+use crate::engine::{Cause, StepError};
 
-impl SessionEngine {
-    /// Returns the diagnosis of the whole deployment, followed by one for each member in the URL.
-    pub(super) async fn diagnose_members(self: Arc<Self>) -> Result<Vec<Diagnosis>, StepError> {
-        let (addresses, options) = (self.config.addresses(), &self.config.options);
-        let limit = options.connect_limit + options.response_limit;
-        let surveys = (0..addresses.len()).map(|member| self.within(limit, self.ensemble.survey(member)));
-        let (members, session) = join(join_all(surveys), self.session()).await;
-        let has_leader = |facts: &&MemberFacts| facts.role != Some(MemberRole::Leaderless);
-        let serving: Vec<_> = members.iter().flatten().filter(has_leader).collect();
-        let voters = serving.iter().filter_map(|facts| facts.voters).max();
-        let size = voters.map(|count| counted(count as u64, "voting member"));
-        let mut summary = size.unwrap_or_else(|| "unknown size".to_owned());
+/// What a member reports about itself and its ensemble, as far as it lets this user know.
+#[derive(Default)]
+pub(crate) struct MemberFacts {
+    /// The program and its version.
+    pub(crate) version: String,
+    /// The store's row in the guide's table of guarantees.
+    pub(crate) guarantee_id: &'static str,
+    pub(crate) role: Option<MemberRole>,
+    /// The number of members that count towards a majority.
+    pub(crate) voters: Option<usize>,
+    pub(crate) cluster_id: Option<u64>,
+    /// The findings that are specific to the store.
+    pub(crate) findings: Findings,
+}
 
-        let mut out = Findings::default();
-        match session {
-            Ok(session) => {
-                summary = format!("{summary}, session timeout {:?}", session.proof().timeout);
-                self.check_session(&session, &mut out).await;
-            }
-            // The trials report this error.
-            Err(_) if !serving.is_empty() => {}
-            Err(error) if matches!(members[..], [Err(_)]) || !error.is_transient() => return Err(error),
-            Err(_) => out
-                .add(Serious, "no-quorum", "no member serves requests")
-                .why("No lock can be acquired or renewed until a majority of the members has elected a leader.")
-                .remedy("See the findings for each member below."),
+impl MemberFacts {
+    pub(crate) fn new(program: &str, guarantee_id: &'static str) -> Self {
+        Self {
+            version: program.to_owned(),
+            guarantee_id,
+            ..Self::default()
         }
-        if let Some(voters) = voters {
-            check_size(voters, addresses.len(), serving.len(), &mut out);
-        }
-        check_unity(&serving, &mut out);
-        check_security(&self.config, &mut out);
-        let server = format!("ensemble of {}", addresses.join(", "));
-        let guarantee = serving.first().map(|facts| guarantee(facts.guarantee_id, voters));
-        let whole = Diagnosis::new(server, format!("({summary})"), guarantee, out);
-        let members = addresses.into_iter().zip(members).map(of_member);
-        Ok([whole].into_iter().chain(members).collect())
     }
 
-    /// Checks the session's timeout and its process record.
-    async fn check_session(&self, session: &Arc<dyn Session>, out: &mut Findings) {
-        let (wanted, granted) = (self.config.session_timeout, session.proof().timeout);
-        if granted != wanted {
-            let found = format!("the session timeout is {granted:?} instead of {wanted:?}");
-            out.add(Note, "session-timeout", &found)
-                .why("A crashed holder blocks others for that long, and a longer outage ends every hold.")
-                .remedy(
-                    "If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits.",
-                );
-        }
-        let Some(id) = self.recorded_process else { return };
-        let stored = inspect::read_process(&**session, id).await.unwrap_or_default();
-        if stored.records.is_empty() {
-            out.add(Note, "no-process-record", "the record of this process was not stored")
-                .why("Locks work, but their holders are shown without program, host and pid.")
-                .remedy("Let this user read and write the names that start with lockkeeper_.");
-        }
+    pub(crate) const fn without_leader(mut self) -> Self {
+        self.role = Some(MemberRole::Leaderless);
+        self
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemberRole {
+    Leader,
+    Follower,
+    /// The member runs, but reaches no majority.
+    Leaderless,
+    #[cfg_attr(
+        not(feature = "zookeeper"),
+        expect(dead_code, reason = "etcd's learners serve no client")
+    )]
+    Observer,
+}
+
+/// Returns the diagnosis of the whole deployment, followed by one for each member in the URL.
+///
+/// `survey` asks the member at an index in the URL about itself.
+pub(super) async fn diagnose<'a>(
+    config: &SessionConfig,
+    survey: impl Fn(usize) -> SessionFuture<'a, MemberFacts>,
+    session: SessionFuture<'a, SessionFacts>,
+) -> Result<Vec<Diagnosis>, StepError> {
+    let (addresses, limit) = (
+        config.addresses(),
+        config.options.connect_limit + config.options.response_limit,
+    );
+    let surveys = Vec::from_iter((0..addresses.len()).map(|member| timeout(limit, survey(member))));
+    let (members, session) = join(join_all(surveys), session).await;
+    let silence = |address| Err(StepError::none(Cause::no_reply("answer", address, limit)));
+    let members = members.into_iter().zip(&addresses);
+    let members = Vec::from_iter(members.map(|(facts, address)| facts.unwrap_or_else(|_| silence(address))));
+    let has_leader = |facts: &&MemberFacts| facts.role != Some(MemberRole::Leaderless);
+    let serving: Vec<_> = members.iter().flatten().filter(has_leader).collect();
+    let voters = serving.iter().filter_map(|facts| facts.voters).max();
+    let size = voters.map(|count| counted(count as u64, "voting member"));
+    let mut summary = size.unwrap_or_else(|| "unknown size".to_owned());
+
+    let mut out = Findings::default();
+    match session {
+        Ok((timeout, findings)) => (summary, out) = (format!("{summary}, session timeout {timeout:?}"), findings),
+        // The trials report this error.
+        Err(_) if !serving.is_empty() => {}
+        Err(error) if matches!(members[..], [Err(_)]) || !error.is_transient() => return Err(error),
+        Err(_) => out
+            .add(Serious, "no-quorum", "no member serves requests")
+            .why("No lock can be acquired or renewed until a majority of the members has elected a leader.")
+            .remedy("See the findings for each member below."),
+    }
+    if let Some(voters) = voters {
+        check_size(voters, addresses.len(), serving.len(), &mut out);
+    }
+    check_unity(&serving, &mut out);
+    check_security(config, &mut out);
+    let server = format!("ensemble of {}", addresses.join(", "));
+    let guarantee = serving.first().map(|facts| guarantee(facts.guarantee_id, voters));
+    let whole = Diagnosis::new(server, format!("({summary})"), guarantee, out);
+    let members = addresses.into_iter().zip(members).map(of_member);
+    Ok([whole].into_iter().chain(members).collect())
 }
 
 /// Checks how many more members may fail. Of the `listed` ones in the URL, `serving` have replied.
@@ -108,7 +135,7 @@ fn check_unity(serving: &[&MemberFacts], out: &mut Findings) {
     }
 }
 
-fn check_security(config: &ConsensusConfig, out: &mut Findings) {
+fn check_security(config: &SessionConfig, out: &mut Findings) {
     if !config.is_local() && !config.options.has_credentials() {
         out.add(Warning, "no-password", "the client has no credentials")
             .why("Any client that reaches the servers can acquire and release the same locks.")

@@ -1,0 +1,184 @@
+//! The connection settings for PostgreSQL, with the meanings that libpq gives a URL.
+
+use std::env;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio_postgres::config::{ChannelBinding, SslMode};
+
+use crate::backend::session::config::SessionConfig;
+use crate::connect::url::{Login, ServerUrl, UrlParameters, decode, invalid};
+use crate::connect::{CertificateCheck, ConnectOptions, TlsSettings};
+use crate::error::Error;
+use crate::postgres::{DEFAULT_SCHEMA, identifier};
+
+/// The parameters of Lockkeeper beside the common ones, in the order of the documentation.
+pub(crate) const OWN_PARAMETERS: [&str; 2] = ["session-timeout", "schema"];
+
+/// The parameters of libpq that take effect, each with the environment variable that stands in for it.
+const LIBPQ_PARAMETERS: [(&str, &str); 13] = [
+    ("host", "PGHOST"),
+    ("port", "PGPORT"),
+    ("user", "PGUSER"),
+    ("password", "PGPASSWORD"),
+    ("dbname", "PGDATABASE"),
+    ("options", "PGOPTIONS"),
+    ("application_name", "PGAPPNAME"),
+    ("connect_timeout", "PGCONNECT_TIMEOUT"),
+    ("sslmode", "PGSSLMODE"),
+    ("sslrootcert", "PGSSLROOTCERT"),
+    ("sslcert", "PGSSLCERT"),
+    ("sslkey", "PGSSLKEY"),
+    ("channel_binding", "PGCHANNELBINDING"),
+];
+
+/// The parameters that only concern the application's own connections. A keeper always looks for the primary.
+const IGNORED_PARAMETERS: [&str; 18] = [
+    "target_session_attrs",
+    "load_balance_hosts",
+    "keepalives",
+    "keepalives_idle",
+    "keepalives_interval",
+    "keepalives_count",
+    "tcp_user_timeout",
+    "client_encoding",
+    "fallback_application_name",
+    "gssencmode",
+    "sslnegotiation",
+    "sslsni",
+    "statement-cache-capacity",
+    "search_path",
+    "pgbouncer",
+    "connection_limit",
+    "pool_timeout",
+    "pool_max_conns",
+];
+
+/// Where Debian's and Red Hat's servers have their sockets.
+const SOCKET_FOLDER: &str = "/var/run/postgresql";
+
+#[derive(Clone, Debug)]
+pub(crate) struct PostgresConfig {
+    /// A host that starts with a slash is the folder of a unix socket.
+    pub(crate) session: SessionConfig,
+    /// Everything for the driver but the login.
+    pub(super) driver: tokio_postgres::Config,
+    pub(super) schema: String,
+    /// The schema as it is written in SQL.
+    pub(super) quoted_schema: String,
+}
+
+impl PostgresConfig {
+    pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
+        // For libpq a plus is not a space.
+        let url = match url.split_once('?') {
+            Some((start, query)) => format!("{start}?{}", query.replace('+', "%2B")),
+            None => url.to_owned(),
+        };
+        let libpq = LIBPQ_PARAMETERS.map(|(name, _)| name);
+        let url = ServerUrl::parse(&url, &[&OWN_PARAMETERS[..], &libpq, &IGNORED_PARAMETERS].concat())?;
+        let (parameters, login) = (&url.parameters, url.login()?);
+        let login = Login {
+            user: setting(parameters, "user", login.user),
+            password: setting(parameters, "password", login.password),
+        };
+        let get = |name| setting(parameters, name, None);
+        let mut options = ConnectOptions::new(login, parameters, None)?;
+        let mut driver = tokio_postgres::Config::new();
+        let ssl_mode;
+        (ssl_mode, options.tls) = encryption(parameters)?;
+        driver.ssl_mode(ssl_mode);
+        driver.channel_binding(match get("channel_binding").as_deref() {
+            None | Some("prefer") => ChannelBinding::Prefer,
+            Some("disable") => ChannelBinding::Disable,
+            Some("require") => ChannelBinding::Require,
+            Some(_) => return Err(invalid("channel_binding must be disable, prefer or require")),
+        });
+        if let (Some(seconds), None) = (get("connect_timeout"), parameters.get("connect-limit")) {
+            let seconds = seconds.parse::<u16>();
+            let limit = seconds.map_err(|_| invalid("connect_timeout must be a number of seconds"))?;
+            options.connect_limit = options.connect_limit.max(Duration::from_secs(limit.into()));
+        }
+        let path = Some(decode(url.path.trim_start_matches('/'))?).filter(|path| !path.is_empty());
+        if let Some(database) = setting(parameters, "dbname", path) {
+            driver.dbname(database);
+        }
+        if let Some(server_options) = get("options") {
+            driver.options(server_options);
+        }
+        driver
+            .application_name(get("application_name").unwrap_or_else(|| format!("lockkeeper {}", options.client_name)));
+
+        // Prisma's URLs name the application's own schema, which is usually this one.
+        let schema = parameters.get("schema").filter(|schema| *schema != "public");
+        let schema = schema.unwrap_or(DEFAULT_SCHEMA).to_owned();
+        Ok(Self {
+            session: SessionConfig::new(hosts(&url)?, parameters, options)?,
+            driver,
+            quoted_schema: identifier(&schema)?,
+            schema,
+        })
+    }
+}
+
+/// The value of a parameter, or else that from another part of the URL, or else that of the environment.
+fn setting(parameters: &UrlParameters, name: &str, in_url: Option<String>) -> Option<String> {
+    let (_, variable) = LIBPQ_PARAMETERS.iter().find(|(known, _)| *known == name)?;
+    let value = parameters.get(name).map(str::to_owned).or(in_url);
+    value
+        .or_else(|| env::var(variable).ok())
+        .filter(|value| !value.is_empty())
+}
+
+fn hosts(url: &ServerUrl<'_>) -> Result<Vec<(String, u16)>, Error> {
+    let parameters = &url.parameters;
+    let port = setting(parameters, "port", None).map_or(Ok(5432), |port| port.parse());
+    let port = port.map_err(|_| invalid("port must be one number; write several as host:port,host:port"))?;
+    let hosts = if parameters.get("host").is_none() && !url.login_and_hosts().1.is_empty() {
+        let decoded = |(host, port): (String, u16)| Ok((decode(&host)?, port));
+        url.hosts(port)?
+            .into_iter()
+            .map(decoded)
+            .collect::<Result<_, Error>>()?
+    } else {
+        let is_local = Path::new(SOCKET_FOLDER).is_dir();
+        let hosts = setting(parameters, "host", None);
+        let hosts = hosts
+            .as_deref()
+            .unwrap_or(if is_local { SOCKET_FOLDER } else { "localhost" });
+        Vec::from_iter(hosts.split(',').map(|host| (host.to_owned(), port)))
+    };
+    if hosts.len() > 1 && hosts.iter().any(|(host, _)| host.starts_with('/')) {
+        return Err(invalid("a unix socket must be the only host"));
+    }
+    Ok(hosts)
+}
+
+/// As in libpq, a certificate is checked only on request: by `sslmode`, or by naming an authority.
+fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings>), Error> {
+    let get = |ours, libpq| (parameters.get(ours).map(str::to_owned)).or_else(|| setting(parameters, libpq, None));
+    let (ca, server_name) = (get("tls-ca", "sslrootcert"), parameters.get("tls-server-name"));
+    let must_verify = ca.as_deref() == Some("system") || parameters.get("tls-ca").or(server_name).is_some();
+    let unless_asked = ca.as_ref().map_or(CertificateCheck::None, |_| CertificateCheck::Issuer);
+    let (mode, check) = match setting(parameters, "sslmode", None).as_deref() {
+        Some("disable") => return Ok((SslMode::Disable, None)),
+        Some("verify-full") => (SslMode::Require, CertificateCheck::IssuerAndName),
+        None | Some("allow" | "prefer" | "require" | "verify-ca") if must_verify => {
+            (SslMode::Require, CertificateCheck::IssuerAndName)
+        }
+        None | Some("allow" | "prefer") if !TlsSettings::has_provider() => return Ok((SslMode::Disable, None)),
+        None | Some("allow" | "prefer") => (SslMode::Prefer, unless_asked),
+        Some("require") => (SslMode::Require, unless_asked),
+        Some("verify-ca") if ca.is_some() => (SslMode::Require, CertificateCheck::Issuer),
+        Some("verify-ca") => return Err(invalid("sslmode=verify-ca needs sslrootcert=FILE")),
+        Some(_) => {
+            let modes = "disable, allow, prefer, require, verify-ca or verify-full";
+            return Err(invalid(format!("sslmode must be {modes}")));
+        }
+    };
+    let (certificate, key) = (get("tls-cert", "sslcert"), get("tls-key", "sslkey"));
+    let ca = ca.as_deref().filter(|ca| *ca != "system");
+    let mut tls = TlsSettings::new([ca, certificate.as_deref(), key.as_deref(), server_name], "postgres")?;
+    tls.certificate_check = check;
+    Ok((mode, Some(tls)))
+}

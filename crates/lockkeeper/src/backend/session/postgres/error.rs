@@ -1,0 +1,108 @@
+//! Turns an error of the server or the driver into one that says what to do.
+
+use std::error::Error as _;
+use std::io;
+use std::iter::successors;
+
+use tokio_postgres::error::DbError;
+
+use super::config::PostgresConfig;
+use crate::connect::TlsSettings;
+use crate::engine::{Cause, StepError};
+use crate::error::{Refusal, TlsFault};
+use crate::postgres::grants;
+
+/// Converts the failure of a request to `server`, or of connecting to it.
+pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_postgres::Error) -> StepError {
+    if let Some(error) = error.as_db_error() {
+        return of_server(config, server, error);
+    }
+    let stream_error = error.source().and_then(|source| source.downcast_ref::<io::Error>());
+    let settings = config.session.options.tls.as_ref();
+    if let Some(cause) = settings
+        .zip(stream_error)
+        .and_then(|(tls, error)| tls.cause(server, error))
+    {
+        return StepError::possible(cause);
+    }
+    let innermost = successors(error.source(), |&error| error.source()).last();
+    let text = innermost.map_or_else(|| error.to_string(), ToString::to_string);
+    let denied = |advice| {
+        StepError::none(Cause::Refused(
+            Refusal::Permission,
+            format!("{server}: {text}; {advice}"),
+        ))
+    };
+    match &*text {
+        "password missing" => denied("put it into the URL, or set PGPASSWORD"),
+        "server does not support TLS" => {
+            let advice = settings.map(TlsSettings::plain_text_advice).unwrap_or_default();
+            StepError::none(Cause::Tls(TlsFault::NotTls, format!("{server}: {text}; {advice}")))
+        }
+        _ if error.to_string().starts_with("authentication") => {
+            denied("use a password or a client certificate, and check channel_binding")
+        }
+        _ => StepError::possible(Cause::Unreachable(format!("{server}: {text}"))),
+    }
+}
+
+/// A procedure commits several times, so an error proves that nothing happened only if it comes before the first.
+fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepError {
+    let (code, text) = (error.code().code(), error.message());
+    let refused = |refusal, advice: &str| Cause::Refused(refusal, format!("{server}: {text}; {advice}"));
+    let (none, possible) = (StepError::none, StepError::possible);
+    // PgBouncer has one code for all its errors.
+    let code = match code {
+        "08P01" if text.contains("authentication failed") || text.starts_with("no such user") => "28P01",
+        "08P01" if text.starts_with("no such database") => "3D000",
+        "08P01" if text.starts_with("no more connections") => "53300",
+        "08P01" if text.starts_with("unsupported startup parameter") => "0A000",
+        code => code,
+    };
+    match code {
+        "28P01" => none(refused(Refusal::Permission, "check the user and the password")),
+        "28000" if config.session.options.tls.is_none() => none(refused(
+            Refusal::Permission,
+            "check the user and pg_hba.conf; if the server requires TLS, remove sslmode=disable, and enable \
+             Lockkeeper's cargo feature \"tls\"",
+        )),
+        "28000" => none(refused(Refusal::Permission, "check the user and pg_hba.conf")),
+        "42501" => none(refused(Refusal::Permission, &rights_advice(config))),
+        "3D000" => none(refused(Refusal::Other, "create it, or correct the path of the URL")),
+        "25006" => none(refused(Refusal::ReadOnly, PRIMARY_ADVICE)),
+        "53300" => none(refused(
+            Refusal::TooManyClients,
+            "a keeper needs up to four connections; raise the limit, or use a pooler",
+        )),
+        "57P03" => none(refused(Refusal::NotReady, "the keeper tries again")),
+        "55P03" => none(refused(Refusal::NotReady, "look for the blocking backend in pg_locks")),
+        "LK002" => none(refused(Refusal::Durability, "check pg_stat_replication")),
+        "3F000" | "42883" | "42P01" => possible(refused(
+            Refusal::NotReady,
+            "if Lockkeeper's schema is damaged, drop it, and the keeper creates it again",
+        )),
+        "42P07" | "42710" | "42723" => none(refused(Refusal::Other, "give Lockkeeper a schema of its own")),
+        "0A000" | "2D000" => none(refused(Refusal::Unsupported, "check the URL and the pooler")),
+        "53100" | "53200" => possible(refused(Refusal::OutOfMemory, "free disk space or memory on the server")),
+        _ if ["08", "40", "53", "57"].iter().any(|class| code.starts_with(class)) => {
+            possible(Cause::Unreachable(format!("{server}: {text}")))
+        }
+        _ => possible(refused(Refusal::Other, "check the server's log")),
+    }
+}
+
+pub(super) const PRIMARY_ADVICE: &str =
+    "name the primary in the URL, or all servers, as in postgres://one,two/database";
+
+pub(super) fn rights_advice(config: &PostgresConfig) -> String {
+    let (name, grants) = (&config.schema, grants(&config.quoted_schema));
+    format!(
+        "let an administrator run the SQL that `lockkeeper schema {name}` prints, and then, with this role for app: \
+         {grants}"
+    )
+}
+
+pub(super) fn malformed_reply(error: impl std::fmt::Display) -> StepError {
+    let detail = format!("Lockkeeper's procedure gave an unknown reply: {error}; drop its schema, which was changed");
+    StepError::possible(Cause::Refused(Refusal::Unsupported, detail))
+}

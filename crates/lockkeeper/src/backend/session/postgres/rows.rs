@@ -1,0 +1,127 @@
+//! Names, entries and snapshots as the schema's procedure reads and writes them.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
+
+use crate::backend::session::snapshot::{Entry, ObjectRecord, Role, Snapshot, TokenBlock};
+use crate::base::name::Name;
+use crate::base::owner::Owner;
+
+pub(super) const APPLICANT: &str = "applicant";
+
+/// Leaves only printable ASCII, which a database of any encoding can store.
+pub(super) fn escape(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    Cow::from(utf8_percent_encode(text, ESCAPED)).into_owned()
+}
+
+pub(super) fn unescape(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
+}
+
+/// The primary key of an entry's row, and its escaped name.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(super) struct RowKey {
+    pub(super) session: i64,
+    pub(super) id: i64,
+    pub(super) owner: String,
+    #[serde(skip)]
+    pub(super) name: String,
+}
+
+impl RowKey {
+    pub(super) fn of(entry: &Entry) -> Self {
+        let mut parts = entry.key.splitn(4, '\n');
+        let mut next = || parts.next().unwrap_or_default();
+        Self {
+            session: next().parse().unwrap_or_default(),
+            id: next().parse().unwrap_or_default(),
+            owner: next().to_owned(),
+            name: next().to_owned(),
+        }
+    }
+
+    /// Like [`numbers`](Self::numbers), without parsing the whole key.
+    pub(super) fn numbers_of(entry: &Entry) -> (i64, i64) {
+        let mut numbers = entry.key.split('\n').map(|part| part.parse().unwrap_or_default());
+        (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default())
+    }
+
+    /// What identifies the entry among those of one name.
+    pub(super) const fn numbers(&self) -> (i64, i64) {
+        (self.session, self.id)
+    }
+}
+
+/// The fields are in the order of `describe` in the schema.
+#[derive(Debug, Deserialize)]
+pub(super) struct EntryRow {
+    session: i64,
+    pub(super) id: i64,
+    pub(super) owner: String,
+    role: String,
+    position: i64,
+    token: Option<u64>,
+    tokens: Option<u32>,
+    text: Option<String>,
+    ms_left: Option<u64>,
+}
+
+impl EntryRow {
+    pub(super) fn into_entry(self, escaped_name: &str) -> Entry {
+        let role = match &*self.role {
+            APPLICANT => self
+                .text
+                .as_ref()
+                .and_then(|text| text.parse().ok())
+                .map(Role::Applicant),
+            word => Role::from_word(word),
+        };
+        Entry {
+            key: format!("{}\n{}\n{}\n{escaped_name}", self.session, self.id, self.owner),
+            owner: Owner::from_text(&self.owner),
+            is_foreign: false,
+            // A role that this client does not know blocks the name.
+            role: role.unwrap_or(Role::Process),
+            position: self.position,
+            token: (self.token.zip(self.tokens)).map(|(first, size)| TokenBlock { first, size }),
+            text: self.text.as_deref().map(unescape),
+            session: self.ms_left.map(|_| format!("session {}", self.session)),
+            time_left: self.ms_left.map(Duration::from_millis),
+        }
+    }
+}
+
+/// The fields are in the order of `snapshots` in the schema.
+#[derive(Debug, Deserialize)]
+pub(super) struct SnapshotRow {
+    revision: Option<u64>,
+    record: Option<(u64, String)>,
+    entries: Option<Vec<EntryRow>>,
+}
+
+impl SnapshotRow {
+    pub(super) fn into_snapshot(self, name: &Name) -> Snapshot {
+        let (escaped, rows) = (escape(name.as_str()), self.entries.into_iter().flatten());
+        let mut entries: Vec<_> = rows.map(|row| row.into_entry(&escaped)).collect();
+        entries.sort_by(|one, other| (one.position, &one.key).cmp(&(other.position, &other.key)));
+        let record = |(version, text): (_, String)| ObjectRecord {
+            text: unescape(&text),
+            version,
+        };
+        Snapshot {
+            name: name.clone(),
+            revision: self.revision.unwrap_or(0),
+            entries,
+            record: self.record.map(record),
+        }
+    }
+}
+
+/// Whether the entry's session has run out of time, or is missing. The entry counts until it is deleted.
+pub(super) fn is_overdue(entry: &Entry) -> bool {
+    entry.role != Role::Cooldown && entry.time_left == Some(Duration::ZERO)
+}

@@ -1,0 +1,268 @@
+//! The request of the step `transact`, which carries the transactions of several callers.
+
+use std::collections::HashMap;
+use std::mem::take;
+
+use serde::{Deserialize, Serialize};
+
+use super::error::malformed_reply;
+use super::rows::{APPLICANT, RowKey, SnapshotRow, escape};
+use crate::backend::session::snapshot::{Entry, Role};
+use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameChange};
+use crate::engine::StepError;
+
+/// With more callers of one name, the schema could not give each of them 16 tokens.
+const MAX_CALLS: usize = 64;
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub(super) struct TransactRequest {
+    session: Option<i64>,
+    /// If it is set, the request is refused after the session has ended, or has settled a later generation.
+    pub(super) generation: Option<u64>,
+    /// Whether the changes must be flushed before anyone sees them.
+    is_durable: bool,
+    /// Whether what the request has read must be flushed before the reply.
+    pub(super) must_flush: bool,
+    /// The names that are written or have a condition.
+    locks: Vec<String>,
+    /// The largest number of calls that add entries under one name.
+    turns: usize,
+    conditions: Vec<CallRow<ConditionRow>>,
+    removals: Vec<CallRow<RowKey>>,
+    additions: Vec<CallRow<AdditionRow>>,
+    records: Vec<CallRow<RecordRow>>,
+    reads: Vec<ReadRow>,
+}
+
+/// A row of the request, with the index of its call.
+#[derive(Clone, Debug, Serialize)]
+struct CallRow<T> {
+    call: usize,
+    #[serde(flatten)]
+    row: T,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(untagged)]
+enum ConditionRow {
+    Empty {
+        name: String,
+        if_empty: bool,
+    },
+    /// Version 0 stands for no record.
+    Record {
+        name: String,
+        version: u64,
+    },
+    Exists(RowKey),
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct AdditionRow {
+    /// How many earlier calls of the request write this name.
+    turn: usize,
+    id: i64,
+    owner: String,
+    name: String,
+    role: &'static str,
+    text: Option<String>,
+    position: Option<i64>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct RecordRow {
+    name: String,
+    text: Option<String>,
+    is_ephemeral: bool,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct ReadRow {
+    name: String,
+    /// The owner ids for which an excerpt is enough.
+    owners: Option<Vec<String>>,
+}
+
+/// What became of one call.
+#[derive(Debug)]
+pub(super) enum TransactReply {
+    Done {
+        is_applied: bool,
+        removed: usize,
+        snapshots: Vec<SnapshotRow>,
+    },
+    /// The generation is outdated, so nothing happened.
+    Settled,
+    /// The session has ended.
+    Gone,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum TransactRows {
+    /// The refused calls, the call of each removed entry, and the snapshots.
+    Done(Vec<usize>, Option<Vec<usize>>, Option<Vec<SnapshotRow>>),
+    Settled,
+    Gone,
+}
+
+const fn first_call<T>(row: T) -> CallRow<T> {
+    CallRow { call: 0, row }
+}
+
+impl TransactRequest {
+    /// Removes entries without a condition.
+    pub(super) fn removing(session: Option<i64>, entries: &[Entry]) -> Self {
+        let mut request = Self::of(session, &[], || 0);
+        entries.iter().for_each(|entry| request.remove(RowKey::of(entry)));
+        request
+    }
+
+    /// Makes all changes or none, and reads their names. `next_id` numbers the new entries.
+    pub(super) fn of(session: Option<i64>, changes: &[NameChange], next_id: impl Fn() -> i64) -> Self {
+        let mut request = Self {
+            session,
+            ..Self::default()
+        };
+        changes.iter().for_each(|change| request.add(change, &next_id));
+        request
+    }
+
+    fn add(&mut self, change: &NameChange, next_id: impl Fn() -> i64) {
+        let escaped = escape(change.name.as_str());
+        let name = || escaped.clone();
+        if change.if_empty || change.if_record.is_some() || !change.add.is_empty() {
+            self.locks.push(name());
+        }
+        if change.if_empty {
+            let (name, if_empty) = (name(), true);
+            self.conditions.push(first_call(ConditionRow::Empty { name, if_empty }));
+        }
+        if let Some(version) = change.if_record {
+            let (name, version) = (name(), version.unwrap_or(0));
+            self.conditions.push(first_call(ConditionRow::Record { name, version }));
+        }
+        for key in change.remove.iter().map(RowKey::of) {
+            self.conditions.push(first_call(ConditionRow::Exists(key.clone())));
+            self.remove(key);
+        }
+        for entry in &change.add {
+            let (role, text) = match entry.role {
+                Role::Applicant(permits) => (APPLICANT, Some(permits.to_string())),
+                role => (role.word(), entry.text.as_deref().map(escape)),
+            };
+            self.additions.push(first_call(AdditionRow {
+                turn: 0,
+                id: next_id(),
+                owner: entry.owner.as_str().to_owned(),
+                name: name(),
+                role,
+                text,
+                position: entry.position,
+            }));
+        }
+        if let Some(text) = &change.record {
+            self.is_durable = true;
+            self.records.push(first_call(RecordRow {
+                name: name(),
+                text: text.as_deref().map(escape),
+                is_ephemeral: change.is_record_ephemeral,
+            }));
+        }
+        let owners = change.excerpt_for.as_ref();
+        let owners = owners.map(|owner| owner.permits().chain([owner.as_str()]).map(str::to_owned).collect());
+        self.reads.push(ReadRow { name: name(), owners });
+    }
+
+    /// The removal of an own entry needs no flush, because this session removes it again if a crash restores it.
+    fn remove(&mut self, mut key: RowKey) {
+        self.is_durable |= Some(key.session) != self.session;
+        if self.locks.last() != Some(&key.name) {
+            self.locks.push(take(&mut key.name));
+        }
+        self.removals.push(first_call(key));
+    }
+
+    pub(super) const fn is_read(&self) -> bool {
+        self.locks.is_empty()
+    }
+
+    pub(super) const fn may_flush(&self) -> bool {
+        self.is_durable || self.must_flush || !self.additions.is_empty()
+    }
+}
+
+/// Several calls in one request.
+#[derive(Default)]
+pub(super) struct TransactBatch {
+    request: TransactRequest,
+    /// How many calls lock each name.
+    writers: HashMap<String, usize>,
+    /// The number of reads of each call.
+    reads: Vec<usize>,
+}
+
+impl TransactBatch {
+    /// The server checks all conditions first, so one must not depend on an earlier call. `if_empty` is only a hint.
+    pub(super) fn has_room_for(&self, next: &TransactRequest) -> bool {
+        let own = &self.request;
+        let is_binding = |condition: &CallRow<_>| !matches!(condition.row, ConditionRow::Empty { .. });
+        let shares_name = || next.locks.iter().any(|name| self.writers.contains_key(name));
+        let size = |request: &TransactRequest| request.reads.len() + request.removals.len() + request.additions.len();
+        self.reads.is_empty()
+            || ((own.session, own.generation) == (next.session, next.generation)
+                && self.reads.len() < MAX_CALLS
+                && size(own) + size(next) <= 2 * MAX_ENTRIES_PER_COMMIT
+                && !(next.conditions.iter().any(is_binding) && shares_name()))
+    }
+
+    pub(super) fn push(&mut self, mut next: TransactRequest) {
+        fn append<T>(all: &mut Vec<CallRow<T>>, rows: Vec<CallRow<T>>, call: usize) {
+            all.extend(rows.into_iter().map(|CallRow { row, .. }| CallRow { call, row }));
+        }
+        let (own, call) = (&mut self.request, self.reads.len());
+        for CallRow { row, .. } in &mut next.additions {
+            row.turn = self.writers.get(&row.name).copied().unwrap_or(0);
+            own.turns = own.turns.max(row.turn + 1);
+        }
+        next.locks.sort_unstable();
+        next.locks.dedup();
+        for name in next.locks {
+            *self.writers.entry(name).or_default() += 1;
+        }
+        (own.session, own.generation) = (next.session, next.generation);
+        own.is_durable |= next.is_durable;
+        own.must_flush |= next.must_flush;
+        append(&mut own.conditions, next.conditions, call);
+        append(&mut own.removals, next.removals, call);
+        append(&mut own.additions, next.additions, call);
+        append(&mut own.records, next.records, call);
+        self.reads.push(next.reads.len());
+        own.reads.extend(next.reads);
+    }
+
+    pub(super) fn encode(&mut self) -> String {
+        self.request.locks.extend(self.writers.drain().map(|(name, _)| name));
+        serde_json::to_string(&self.request).expect("the request has only strings and numbers")
+    }
+
+    /// Returns one reply for each call.
+    pub(super) fn decode(&self, reply: &str) -> Result<Vec<TransactReply>, StepError> {
+        let calls = self.reads.iter().copied().enumerate();
+        let (refused, removed, snapshots) = match serde_json::from_str(reply).map_err(malformed_reply)? {
+            TransactRows::Done(refused, removed, snapshots) => (refused, removed, snapshots.unwrap_or_default()),
+            TransactRows::Settled => return Ok(calls.map(|_| TransactReply::Settled).collect()),
+            TransactRows::Gone => return Ok(calls.map(|_| TransactReply::Gone).collect()),
+        };
+        if snapshots.len() != self.request.reads.len() {
+            return Err(malformed_reply("a snapshot is missing"));
+        }
+        let mut snapshots = snapshots.into_iter();
+        let reply = |(call, reads)| TransactReply::Done {
+            is_applied: !refused.contains(&call),
+            removed: removed.iter().flatten().filter(|by| **by == call).count(),
+            snapshots: snapshots.by_ref().take(reads).collect(),
+        };
+        Ok(calls.map(reply).collect())
+    }
+}

@@ -1,0 +1,124 @@
+//! The URLs of etcd and ZooKeeper.
+
+use super::config::SessionConfig;
+use super::path;
+use crate::connect::url::{ServerUrl, decode, invalid};
+use crate::connect::{ConnectOptions, TlsSettings};
+use crate::error::Error;
+
+/// What differs between the URLs of the two stores.
+#[derive(Debug)]
+pub(crate) struct UrlSyntax {
+    scheme: &'static str,
+    /// The application protocol that a TLS handshake announces.
+    alpn: Option<&'static str>,
+    default_port: u16,
+    /// The parameters beside the common ones, in the order of the documentation.
+    pub(crate) parameters: &'static [&'static str],
+}
+
+impl UrlSyntax {
+    #[cfg(feature = "etcd")]
+    pub(crate) const ETCD: Self = Self {
+        scheme: "etcd",
+        alpn: Some("h2"),
+        default_port: 2379,
+        parameters: &["session-timeout"],
+    };
+
+    #[cfg(feature = "zookeeper")]
+    pub(crate) const ZOOKEEPER: Self = Self {
+        scheme: "zookeeper",
+        alpn: None,
+        default_port: 2181,
+        parameters: &["session-timeout", "tick", "election"],
+    };
+}
+
+impl SessionConfig {
+    /// Parses `scheme://user:password@host:port,host/root?parameters`. A scheme that ends in `s` selects TLS.
+    pub(crate) fn from_url(url: &str, syntax: &UrlSyntax) -> Result<Self, Error> {
+        let url = ServerUrl::parse(url, syntax.parameters)?;
+        let parameters = &url.parameters;
+        let mut tls = TlsSettings::read(parameters, syntax.scheme, url.scheme != syntax.scheme)?;
+        if let Some(tls) = &mut tls {
+            tls.alpn = syntax.alpn;
+        }
+        let options = ConnectOptions::new(url.login()?, parameters, tls)?;
+        let common = Self::new(url.hosts(syntax.default_port)?, parameters, options)?;
+        Ok(Self {
+            root: parse_root(url.path)?,
+            #[cfg(feature = "zookeeper")]
+            uses_selector: match parameters.get("election") {
+                None | Some("latch") => false,
+                Some("selector") => true,
+                Some(_) => return Err(invalid("election must be latch or selector")),
+            },
+            #[cfg(feature = "zookeeper")]
+            tick: parameters.time("tick")?,
+            ..common
+        })
+    }
+}
+
+fn parse_root(root: &str) -> Result<String, Error> {
+    let root = decode(root.strip_suffix('/').unwrap_or(root))?;
+    if root.split('/').skip(1).all(path::is_valid_part) {
+        return Ok(root);
+    }
+    Err(invalid(
+        "a part of the path is empty, is . or .., or has a control character",
+    ))
+}
+
+#[cfg(all(test, feature = "etcd", feature = "zookeeper", feature = "tls-no-provider"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_has_members_a_login_a_root_and_parameters() {
+        let url = "ETCDS://shop:p%40s,s+@a,b:1,[::1]/my%20locks/x/?session-timeout=5s&tls-ca=/ca";
+        let config = SessionConfig::from_url(url, &UrlSyntax::ETCD).unwrap();
+        assert_eq!(config.servers(), "a:2379,b:1,[::1]:2379");
+        assert_eq!((&*config.root, config.session_timeout.as_secs()), ("/my locks/x", 5));
+        assert_eq!(config.options.tls.unwrap().ca, Some("/ca".into()));
+        let login = config.options.login;
+        assert_eq!(
+            (login.user.as_deref(), login.password.as_deref()),
+            (Some("shop"), Some("p@s,s+"))
+        );
+
+        let config = SessionConfig::from_url("zookeeper://a/?election=selector", &UrlSyntax::ZOOKEEPER).unwrap();
+        assert_eq!((&*config.servers(), &*config.root), ("a:2181", ""));
+        assert!(config.uses_selector && config.options.tls.is_none() && config.options.login.user.is_none());
+    }
+
+    #[test]
+    fn invalid_urls_are_rejected_without_being_quoted() {
+        for (url, advice) in [
+            ("etcd://", "server address"),
+            ("etcd://http://a:2379", "without http://"),
+            ("etcd://a,,b", "server address"),
+            ("etcd://u:hunter2", "server address"),
+            ("etcd://u:1/hunter2@a", "%2F"),
+            ("etcd://u:p?hunter2@a", "unknown parameter"),
+            ("etcd://u:hunter2%ff@a", "UTF-8"),
+            ("etcd://:hunter2@a", "needs a user"),
+            ("etcd://a//hunter2", "path"),
+            ("etcd://a/hunter2/..", "path"),
+            ("etcd://a?election=latch", "unknown parameter"),
+            ("etcd://a?tls-ca=hunter2", "etcds://"),
+            ("etcd://a?session-timeout=hunter2", "unit"),
+            ("etcd://a?session-timeout=0s", "session-timeout"),
+            ("etcd://a?session-timeout=25h", "session-timeout"),
+            ("etcd://u@a?require-auth=true", "no credentials"),
+        ] {
+            let checked = SessionConfig::from_url(url, &UrlSyntax::ETCD).and_then(|config| config.check());
+            let message = checked.unwrap_err().to_string();
+            assert!(
+                message.contains(advice) && !message.contains("hunter2"),
+                "{url}: {message}"
+            );
+        }
+    }
+}

@@ -1,0 +1,168 @@
+-- The steps of a keeper, and the one procedure that runs them.
+
+-- Makes the commit wait for the disk and the synchronous standby. If that wait is cancelled, the commit still succeeds,
+-- and only a warning says so.
+CREATE FUNCTION lockkeeper.flush_at_commit() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text;
+BEGIN
+    ignored := set_config('synchronous_commit', 'on', true) || set_config('client_min_messages', 'warning', true);
+END $$;
+
+CREATE FUNCTION lockkeeper.expired_sessions() RETURNS bigint[] LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(SELECT id FROM lockkeeper.session WHERE expires_at <= statement_timestamp() LIMIT 16);
+END $$;
+
+-- Deletes some of what belongs to an expired session, and at last its row. Replies whether it is done.
+-- The caller must have seen `expire` flushed. Otherwise the session may live on at a new primary.
+CREATE FUNCTION lockkeeper.purge(ended bigint, OUT result lockkeeper.outcome) LANGUAGE plpgsql AS $$
+DECLARE
+    places tid[];
+    names text[];
+    records text[];
+BEGIN
+    PERFORM pg_advisory_xact_lock(ended);
+    IF ended = 0 OR (SELECT expires_at > 'epoch' FROM lockkeeper.session WHERE id = ended) THEN
+        result.reply := 'true';
+        RETURN;
+    END IF;
+    SELECT array_agg(ctid), array_agg(name) INTO places, names
+    FROM (SELECT ctid, name FROM lockkeeper.entry WHERE session = ended LIMIT 100) some_entries;
+    records := ARRAY(SELECT name FROM lockkeeper.record WHERE session = ended LIMIT 100);
+    PERFORM lockkeeper.lock_slots(names || records);
+    WITH deleted AS (
+        DELETE FROM lockkeeper.entry WHERE ctid = ANY (places) AND session + 0 = ended
+        RETURNING 0, name, position, role
+    )
+    SELECT array_agg(deleted::lockkeeper.change) INTO result.changes FROM deleted;
+    DELETE FROM lockkeeper.record WHERE name = ANY (records) AND session = ended;
+    PERFORM lockkeeper.advance(names || records, 0);
+    result.reply := to_json(greatest(cardinality(names), cardinality(records)) < 100);
+    IF result.reply::text = 'true' THEN
+        DELETE FROM lockkeeper.session WHERE id = ended;
+    END IF;
+END $$;
+
+CREATE FUNCTION lockkeeper.step(step text, request jsonb, OUT result lockkeeper.outcome) LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    me bigint := request->>'session';
+BEGIN
+    CASE step
+    WHEN 'transact' THEN
+        result := lockkeeper.transact(request);
+    WHEN 'poll' THEN
+        -- One statement, so that a grant and a missing entry are of the same instant.
+        SELECT json_build_array(
+            ARRAY(
+                SELECT json_build_array(
+                    (SELECT last FROM lockkeeper.counter WHERE slot = lockkeeper.slot(wanted)),
+                    (SELECT json_build_array(session, id) FROM lockkeeper.exclusive_holder(wanted))
+                ) FROM jsonb_array_elements_text(request->'names') wanted
+            ),
+            ARRAY(
+                SELECT json_build_array(w.session, w.id)
+                FROM jsonb_to_recordset(request->'entries') AS w (session bigint, owner text, id bigint)
+                WHERE (SELECT true FROM lockkeeper.entry WHERE (session, owner, id) = (w.session, w.owner, w.id)) IS NULL
+            ),
+            lockkeeper.expired_sessions()
+        ) INTO result.reply;
+    WHEN 'open' THEN
+        INSERT INTO lockkeeper.session
+        SELECT me, ms * interval '1 ms', clock_timestamp() + ms * interval '1 ms'
+        FROM jsonb_to_record(request) AS (ms bigint);
+    WHEN 'heartbeat' THEN
+        PERFORM lockkeeper.flush_at_commit();
+        UPDATE lockkeeper.session SET expires_at = greatest(expires_at, clock_timestamp() + timeout)
+        WHERE id = me AND expires_at > clock_timestamp();
+        result.reply := CASE WHEN FOUND THEN to_json(lockkeeper.expired_sessions()) END;
+    WHEN 'settle' THEN
+        PERFORM pg_advisory_xact_lock(me), lockkeeper.flush_at_commit();
+        UPDATE lockkeeper.session SET generation = greatest(generation, (request->>'generation')::bigint)
+        WHERE id = me AND expires_at > clock_timestamp();
+        result.reply := to_json(FOUND);
+    WHEN 'expire' THEN
+        -- It writes again if the mark is there, because only a write is flushed.
+        PERFORM lockkeeper.flush_at_commit();
+        UPDATE lockkeeper.session SET expires_at = 'epoch'
+        WHERE id = me AND ((request->>'is_own')::boolean OR expires_at <= clock_timestamp());
+        result.reply := to_json(FOUND OR NOT EXISTS (SELECT FROM lockkeeper.session WHERE id = me));
+    WHEN 'purge' THEN
+        result := lockkeeper.purge(me);
+    WHEN 'cool_down' THEN
+        PERFORM lockkeeper.lock_slots(ARRAY[request->>'name']), lockkeeper.flush_at_commit();
+        INSERT INTO lockkeeper.entry AS e (session, id, owner, name, role, is_shared, position, cooldown_until)
+        SELECT 0, position, owner, name, 'cooldown', false, position,
+            clock_timestamp() + (request->>'ms')::bigint * interval '1 ms'
+        FROM lockkeeper.entry WHERE (session, owner, id) = (me, request->>'owner', (request->>'id')::bigint)
+        ON CONFLICT (session, owner, id) DO UPDATE SET cooldown_until = greatest(e.cooldown_until, excluded.cooldown_until);
+        result.reply := to_json(FOUND);
+        PERFORM lockkeeper.advance(ARRAY[request->>'name'], 0);
+    WHEN 'entries' THEN
+        result.needs_flush := request->>'must_flush';
+        result.reply := to_json(ARRAY(
+            SELECT json_build_array(name, lockkeeper.describe(e, me)) FROM lockkeeper.entry e
+            WHERE session = me AND (owner, id) > (request->>'owner', (request->>'id')::bigint)
+            ORDER BY owner, id LIMIT (request->>'limit')::integer
+        ));
+    WHEN 'list' THEN
+        result.reply := to_json(ARRAY(
+            (SELECT name FROM lockkeeper.entry WHERE name >= request->>'from' AND name < request->>'to'
+                ORDER BY name LIMIT (request->>'limit')::integer)
+            UNION ALL
+            (SELECT name FROM lockkeeper.record WHERE name >= request->>'from' AND name < request->>'to'
+                ORDER BY name LIMIT (request->>'limit')::integer)
+            ORDER BY name LIMIT (request->>'limit')::integer
+        ));
+    WHEN 'probe' THEN
+        PERFORM pg_notify('lockkeeper_' || me, '');
+    END CASE;
+END $$;
+
+CREATE FUNCTION lockkeeper.wake_all(changes lockkeeper.change[]) RETURNS void LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    PERFORM lockkeeper.wake(c) FROM unnest(changes) c WHERE (SELECT true FROM lockkeeper.entry WHERE name = c.name LIMIT 1);
+END $$;
+
+-- Runs a step in up to three transactions: the change, the messages, and the flush. It commits by itself, so no lock
+-- depends on the client's next packet, and it leaves no state on the connection.
+--
+-- A step that may flush has the random number of its client's `lane`. A backend that waits for the standby outlives its
+-- connection, so retries would use up all connections if they could wait too.
+CREATE PROCEDURE lockkeeper.perform(step text, request jsonb, lane bigint, INOUT reply text) LANGUAGE plpgsql AS $$
+DECLARE
+    result lockkeeper.outcome;
+    ignored text;
+BEGIN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        COMMIT;
+        SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+    END IF;
+    IF NOT pg_try_advisory_xact_lock(lane) THEN
+        RAISE 'an earlier request still waits for the disk or the synchronous standby' USING ERRCODE = 'LK002';
+    END IF;
+    ignored := set_config('synchronous_commit', 'off', true) || set_config('lock_timeout', '1500ms', true);
+    result := lockkeeper.step(step, request);
+    reply := coalesce(result.reply::text, 'null');
+    COMMIT AND CHAIN;
+
+    -- NOTIFY holds a lock for the whole server until its commit ends, so that commit must not flush.
+    IF result.changes <> '{}' THEN
+        ignored := set_config('synchronous_commit', 'off', true) || set_config('lock_timeout', '0', true);
+        PERFORM lockkeeper.wake_all(result.changes);
+        COMMIT AND CHAIN;
+    END IF;
+
+    -- The slots are unlocked by now. Locking a row writes to the log, and a flush covers all the log before it.
+    IF result.needs_flush THEN
+        ignored := set_config('lock_timeout', '0', true) || pg_try_advisory_xact_lock(lane);
+        PERFORM lockkeeper.flush_at_commit() FROM lockkeeper.session
+        WHERE id = (request->>'session')::bigint FOR KEY SHARE;
+        IF NOT FOUND THEN
+            reply := '"gone"';
+        END IF;
+        COMMIT;
+    END IF;
+END $$;
