@@ -58,9 +58,9 @@ pub(super) async fn listen(
     let notify = Arc::clone(&arrived);
     let receive = move |message: &str| {
         if message.is_empty() {
-            notify.notify_one()
+            notify.notify_one();
         } else {
-            sink(message)
+            sink(message);
         }
     };
     let connection = database.search.connect(Some(Arc::new(receive))).await?;

@@ -205,7 +205,8 @@ fn check_server(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findin
 fn check_security(config: &PostgresConfig, out: &mut Findings) {
     let tls = config.session.options.tls.as_ref();
     let is_verified = tls.is_some_and(|tls| tls.certificate_check != CertificateCheck::None);
-    if !config.session.is_local() && !(is_verified && config.driver.get_ssl_mode() == SslMode::Require) {
+    let is_safe = is_verified && config.driver.get_ssl_mode() == SslMode::Require;
+    if !is_safe && !config.session.is_local() {
         out.add(
             Warning,
             "unverified-server",
