@@ -1,4 +1,4 @@
-//! Distributed locks and synchronizers on Redis, Valkey, etcd and ZooKeeper.
+//! Distributed locks and synchronizers on Redis, Valkey, PostgreSQL, etcd and ZooKeeper.
 //!
 //! Lockkeeper shares its locks with Java services that use Redisson. Its mutex also works with the
 //! `SET name value NX PX` locks of Python, Go and Node.js libraries. An embedded engine runs the same API inside one
@@ -48,7 +48,7 @@
 //!
 //! A keeper [connects](guide::choosing#connecting) to a single server, a Sentinel group, a cluster or a quorum of
 //! independent masters, each with or without TLS. It needs at least Redis 6.2 or Valkey 7.2. For locks that survive the
-//! loss of a server, it connects to [etcd or ZooKeeper](guide::consensus).
+//! loss of a server, it connects to [PostgreSQL](guide::postgres), or to [etcd or ZooKeeper](guide::consensus).
 //!
 //! # What it promises
 //!
@@ -79,9 +79,9 @@
 //! # Cargo features
 //!
 //! - `redis`, the only default, enables every deployment of Redis and Valkey.
-//! - `etcd` and `zookeeper` enable the URLs of [these stores](guide::consensus).
+//! - `postgres`, `etcd` and `zookeeper` enable the URLs of these stores.
 //! - `serde` implements `Serialize` and `Deserialize` for [`Token`], and `Serialize` for [`Stats`].
-//! - `tls` enables `rediss://`, `etcds://` and `zookeepers://`. Certificates are [always verified](guide::security).
+//! - `tls` enables `rediss://`, `etcds://`, `zookeepers://` and PostgreSQL's `sslmode`. See [security](guide::security).
 //!   `tls-ring` and `tls-no-provider` do the same with [another provider](guide::security#the-cryptography-provider).
 //! - `redis-1` lets a keeper take its address and credentials from your `redis::Client`. It is named after the major
 //!   version of the `redis` crate, whose type it adds to the API.

@@ -16,7 +16,7 @@ const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 /// The lease can thus be short, so that a crash frees the lock soon, while the work takes as long as it needs. A
 /// *fixed* lease is never renewed, so the work must finish within it.
 ///
-/// etcd and ZooKeeper expire only whole sessions, so there the keeper enforces the lease itself. After a crash, the
+/// The other stores expire only whole sessions, so there the keeper enforces the lease itself. After a crash, the
 /// session's [timeout](crate::guide::consensus#sessions) frees the lock, however short or long the lease is. A
 /// guard's deadline is limited by both.
 ///

@@ -8,7 +8,7 @@ use std::fmt;
 /// your data, and reject any write with a lower token.
 ///
 /// On Redis, tokens are based on the server's time in microseconds, so they keep increasing even if the counter is
-/// lost. On etcd and ZooKeeper they follow the numbers of transactions, and are usually far lower.
+/// lost. So they do on PostgreSQL. On etcd and ZooKeeper they follow the numbers of transactions, and are usually far lower.
 ///
 /// SQL databases have signed integers, so bind `i64::from(token)`. With the feature `serde`, a token is serialized as a
 /// number.

@@ -30,6 +30,12 @@ pub(crate) enum Cause {
     Unreachable(String),
     /// A timeout: what the client waited for, and how long the server has been silent. The server may only be slow.
     NoReply(String, Duration),
+    /// A timeout behind the keeper's own earlier requests, which the server is answering.
+    #[cfg_attr(
+        not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
+        expect(dead_code, reason = "no engine has sessions")
+    )]
+    Backlog,
     /// The request arrived after its use-by time. The reply corrected the engine's estimate of the server's clock, so
     /// the step can be retried immediately.
     Late,
@@ -96,7 +102,7 @@ impl StepError {
 
     /// Whether the connection failed or timed out before a reply arrived.
     pub(crate) const fn is_unanswered(&self) -> bool {
-        matches!(self.cause, Cause::Unreachable(_) | Cause::NoReply(..))
+        matches!(self.cause, Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Backlog)
     }
 
     /// Whether the request can have no further effect, because it was answered or never sent.
@@ -134,9 +140,8 @@ impl StepError {
     /// Whether a retry may succeed without an operator's intervention.
     pub(crate) fn is_transient(&self) -> bool {
         match &self.cause {
-            Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Late | Cause::Revoked | Cause::Quarantined { .. } => {
-                true
-            }
+            Cause::Unreachable(_) | Cause::NoReply(..) | Cause::Backlog => true,
+            Cause::Late | Cause::Revoked | Cause::Quarantined { .. } => true,
             Cause::Refused(refusal, _) => refusal.is_transient(),
             Cause::WrongKind(_) | Cause::WrongMember(..) | Cause::NotHeld | Cause::Tls(..) => false,
             Cause::Unconfirmed { .. } | Cause::Lease(_) => false,
@@ -184,6 +189,7 @@ impl StepError {
             Cause::Unreachable(detail) => unreachable(detail),
             Cause::WrongKind(found) | Cause::WrongMember(_, found) => unreachable(found.to_string()),
             Cause::NoReply(missing, silence) => unreachable(no_reply(&missing, silence)),
+            Cause::Backlog => unreachable("too slow: earlier requests of this keeper are still queued".to_owned()),
             Cause::Late => unreachable("too slow: every request arrived after its use-by time".to_owned()),
             Cause::Revoked => unreachable("the attempt was rolled back after a part of it was granted".to_owned()),
             Cause::Tls(fault, detail) => Error::Tls {

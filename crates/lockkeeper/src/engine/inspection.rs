@@ -26,7 +26,7 @@ pub struct Inspection {
     /// are both stored as integers. Their kind is known if Lockkeeper set them within the last day, or if leased
     /// permits are held. Otherwise the kind is [`ObjectKind::Number`].
     pub kind: Option<ObjectKind>,
-    /// The layout of a lock. `None` on etcd and ZooKeeper.
+    /// The layout of a lock. `None` on the stores with sessions.
     pub layout: Option<Layout>,
     /// The holders. A semaphore with leased permits has one entry per permit, with the permit id as the owner.
     pub holders: Vec<Holder>,
@@ -39,7 +39,7 @@ pub struct Inspection {
     /// - Read-write lock: one entry per process with a waiting writer, unordered.
     /// - Barrier: the participants, unordered.
     ///
-    /// Redis has no record of other waiters. etcd and ZooKeeper list every waiting reader and caller of a fair mutex,
+    /// Redis has no record of other waiters. The other stores list every waiting reader and caller of a fair mutex,
     /// and otherwise the first waiter of each process.
     ///
     /// A waiter has only its `owner`, and as `time_left` the time until its entry expires unless it is refreshed. A
@@ -84,7 +84,7 @@ pub struct Holder {
     /// For a holder with a [`session`](Self::session), this is the remaining time of that session. `None` then means
     /// that the server does not report it, as on ZooKeeper.
     pub time_left: Option<Duration>,
-    /// The etcd lease or ZooKeeper session with which the hold ends, as `lease 694d9b3c1f2a0e05` or `session 0x1000a`.
+    /// The session or etcd lease with which the hold ends, as `lease 694d9b3c1f2a0e05` or `session 0x1000a`.
     pub session: Option<String>,
     /// The address that a holder of another library has stored about itself, as Curator does.
     pub address: Option<IpAddr>,
@@ -95,7 +95,7 @@ pub struct Holder {
     /// The time since the grant, by the server's clock.
     ///
     /// It is derived from the fencing token, so it is `None` for readers, permits and the holders of other libraries.
-    /// It is also `None` on etcd and ZooKeeper, whose tokens are not times.
+    /// It is also `None` on the stores with sessions, whose tokens are not the times of grants.
     pub held_for: Option<Duration>,
 }
 

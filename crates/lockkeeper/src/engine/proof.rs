@@ -1,4 +1,4 @@
-//! What a client knows about the life of its session on etcd or ZooKeeper, and of the entries in it.
+//! What a client knows about the life of its session, and of the entries in it.
 
 #![cfg_attr(
     not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The class of an error reply from the server.
 ///
-/// The codes in brackets are those of Redis. The errors of etcd and ZooKeeper get the nearest class.
+/// The codes in brackets are those of Redis. The errors of the other stores get the nearest class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -23,9 +23,9 @@ pub enum Refusal {
     Slot,
     /// The keys of one request are in different slots (`CROSSSLOT`).
     CrossSlot,
-    /// The server has reached its `maxclients` limit.
+    /// The server has reached its limit of connections.
     TooManyClients,
-    /// The server is older than Redis 6.2.
+    /// The server is older than the oldest supported version, such as Redis 6.2.
     TooOld,
     /// The server, or a proxy in front of it, lacks something that the request needs, such as a command or RESP3.
     Unsupported,

@@ -62,6 +62,7 @@ impl Keeper {
     /// - Sentinel: `redis+sentinel://host1,host2,host3/master-name/database`
     /// - Cluster: `redis+cluster://host1,host2`
     /// - Quorum: `quorum://host1,host2,host3`, or `quorum:URL URL URL` if the nodes differ in their settings
+    /// - PostgreSQL: `postgres://user@host1,host2/database`
     /// - etcd and ZooKeeper: `etcd://host1,host2,host3/path`, `zookeeper://host1,host2,host3/path`
     ///
     /// The [guide](crate::guide::choosing#connecting) has the full syntax and the parameters, such as time limits and

@@ -63,9 +63,7 @@ impl KeeperBuilder {
     /// ```
     pub async fn load_scripts(self, url: &str) -> Result<Vec<(String, Result<(), Error>)>, Error> {
         if store_of(url)? != "redis" {
-            return Err(invalid(
-                "only Redis and Valkey run scripts; etcd and ZooKeeper need none",
-            ));
+            return Err(invalid("only Redis and Valkey run scripts; the other stores need none"));
         }
         load_scripts(self.redis_deployment(Deployment::from_url(url)?)?).await
     }

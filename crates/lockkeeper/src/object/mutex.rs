@@ -63,7 +63,7 @@ impl Keeper {
     /// The tokens are stored in Redisson's token key, which never expires. They increase whichever library acquires the
     /// lock, and however long it was unused. There is no local hand-off, so every acquisition sends a request.
     ///
-    /// etcd and ZooKeeper refuse it with [`Error::Unsupported`]. Their ordinary mutex has tokens that always increase.
+    /// The other stores refuse it with [`Error::Unsupported`]. Their ordinary mutex has tokens that always increase.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -84,7 +84,7 @@ impl Keeper {
     /// [grace period](crate::KeeperBuilder::fair_grace), however many waiters it had. [`Mutex::try_lock`] does not jump
     /// the queue. There is no local hand-off, so every unlock sends a request.
     ///
-    /// On etcd and ZooKeeper, a crashed waiter keeps its position until its session's
+    /// On stores with sessions, a crashed waiter keeps its position until its session's
     /// [timeout](crate::guide::consensus#sessions).
     ///
     /// ```
@@ -133,7 +133,7 @@ impl Mutex {
     /// All clients of a name must use the same layout.
     ///
     /// Fair and fenced mutexes support only Redisson's layout. With another one, their calls return
-    /// [`Error::Invalid`]. etcd and ZooKeeper refuse the plain layout with [`Error::Unsupported`].
+    /// [`Error::Invalid`]. Stores with sessions refuse the plain layout with [`Error::Unsupported`].
     pub fn layout(mut self, layout: Layout) -> Self {
         if let Ok(queue) = self.queue.get()
             && queue.target.spec.layout != layout

@@ -33,7 +33,7 @@ use crate::service::wait_queue::GuardInner;
 /// the current holders, and for at most two more writers. Redisson clients ignore these rules and acquire the lock
 /// whenever they can. Lockkeeper clients wait for them as for any holder.
 ///
-/// On **etcd and ZooKeeper**, readers and writers instead share one queue, and are served in its order. The writers
+/// On **stores with sessions**, readers and writers instead share one queue, and are served in its order. The writers
 /// of one process join it one at a time. A crashed caller keeps its position until its session's
 /// [timeout](crate::guide::consensus#sessions).
 ///
@@ -193,7 +193,7 @@ impl RwLockReadGuard {
     /// The read guard is returned with the error.
     ///
     /// - [`Error::Busy`] if there are other readers, or [`Error::Invalid`] if other guards share the hold.
-    ///   The read lock is still held. On etcd and ZooKeeper, waiting readers count too.
+    ///   The read lock is still held. On stores with sessions, waiting readers count too.
     /// - [`Error::Lost`] if the hold is lost.
     /// - [`Error::Unreachable`] or [`Error::Refused`]. The guard's [`state`](Self::state) is held if the upgrade
     ///   certainly did not happen. Otherwise it is lost, and both locks are released in the background.

@@ -86,10 +86,14 @@ impl FailureStreak {
         sent: Moment,
         now: Moment,
     ) -> Self {
+        // The server is answering, so no outage has begun.
+        let sent = if error.cause == Cause::Backlog { now } else { sent };
         let Some(mut streak) = streak else {
             return Self { since: sent, error };
         };
-        if is_long_silence(settings, now.since(sent)) {
+        if error.cause == Cause::Backlog {
+            streak.since = now;
+        } else if is_long_silence(settings, now.since(sent)) {
             streak.error.cause = error.cause.clone();
         }
         streak.error.follow_with(error);

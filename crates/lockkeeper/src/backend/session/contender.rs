@@ -8,6 +8,7 @@ use std::future::pending;
 use std::mem::take;
 use std::slice::from_ref;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -339,6 +340,8 @@ impl Contender {
     pub(super) async fn commit(&mut self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let committed = self.commit_in_session(changes).await;
         let committed = committed.inspect_err(|error| self.note_failure(changes, error))?;
+        let has_added = committed.is_applied && changes.iter().any(|change| !change.add.is_empty());
+        self.engine.enqueued.fetch_add(has_added.into(), Ordering::Relaxed);
         self.note_entries(&committed.snapshots);
         Ok(committed)
     }

@@ -37,7 +37,7 @@ pub(crate) mod url;
 pub(crate) mod zookeeper;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -90,6 +90,8 @@ pub(crate) struct SessionEngine {
     closed: SetOnce<()>,
     /// Whether a caller has got a hold or changed a record. A keeper that only reads never sweeps.
     has_stored: AtomicBool,
+    /// How many commits of contenders have added an entry.
+    enqueued: AtomicU64,
     contenders: Mutex<Contenders>,
     merge_queues: Mutex<MergeQueues>,
     record_writers: Mutex<RecordWriters>,
@@ -122,6 +124,7 @@ impl SessionEngine {
             lost_sessions: watch::Sender::new(0),
             closed: SetOnce::new(),
             has_stored: AtomicBool::new(false),
+            enqueued: AtomicU64::new(0),
             contenders: Mutex::default(),
             merge_queues: Mutex::default(),
             record_writers: Mutex::default(),
@@ -194,6 +197,19 @@ impl SessionEngine {
         result
     }
 
+    /// Thousands of callers can arrive at once, and the last must not take their backlog for an outage.
+    async fn acquire_within(&self, step: Acquire, limit: Duration) -> Result<Acquired, StepError> {
+        let enqueued = self.enqueued.load(Ordering::Relaxed);
+        match self.within(limit, self.acquire(step).boxed()).await {
+            Err(error)
+                if matches!(error.cause, Cause::NoReply(..)) && self.enqueued.load(Ordering::Relaxed) > enqueued =>
+            {
+                Err(StepError::possible(Cause::Backlog))
+            }
+            result => result,
+        }
+    }
+
     async fn renew(&self, step: Renew, lane: Lane, limit: Duration) -> Result<Renewed, StepError> {
         let lease = Duration::from_millis(step.lease);
         let renew = |reply| ContenderStep::Renew(lease, lane, reply);
@@ -220,7 +236,7 @@ impl SessionEngine {
                 let replies = holds.into_iter().map(|hold| self.renew(hold, lane, limit));
                 return Ok(Reply::Renewed(join_all(replies).await));
             }
-            Step::Acquire(step) => self.acquire(step).map_ok(Reply::Acquired).boxed(),
+            Step::Acquire(step) => return self.acquire_within(step, limit).await.map(Reply::Acquired),
             Step::Release(step) if step.target.spec.kind == ObjectKind::JobLock => {
                 self.release_job(step).map_ok(Reply::Released).boxed()
             }

@@ -15,7 +15,7 @@ use crate::service::waiting::Polling;
 ///
 /// It is compatible with Redisson's `RSemaphore`, so Java services can share the permits.
 ///
-/// etcd and ZooKeeper refuse it with [`Error::Unsupported`], because its permits belong to no session.
+/// PostgreSQL, etcd and ZooKeeper refuse it with [`Error::Unsupported`], because its permits belong to no session.
 ///
 /// **It is not crash safe.** Permits have no lease and no owner. If a process dies before releasing its permits, they
 /// are gone until you [add](Self::add_permits) them again. Releasing twice creates extra permits. Lockkeeper only
