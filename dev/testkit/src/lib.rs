@@ -12,6 +12,7 @@
 //! | [`independent`] | independent masters for a quorum |
 //! | [`managed`] | stand-ins for rented Redis: proxies, checked slots and withheld commands |
 //! | [`ensemble`] | start, kill, freeze and isolate etcd and ZooKeeper servers |
+//! | [`postgres`] | start, crash, freeze and fail over PostgreSQL, and put PgBouncer in front of it |
 //! | [`certificates`] | create a certificate authority and valid or invalid certificates |
 //! | [`proxy`] | delay, hold, lose, repeat and cut traffic at an exact request or reply |
 //! | [`relay`] | hold back or cut the traffic of any protocol |
@@ -38,6 +39,7 @@ pub mod history;
 pub mod independent;
 pub mod managed;
 pub mod port;
+pub mod postgres;
 pub mod process;
 pub mod proxy;
 pub mod real_time;
@@ -62,6 +64,7 @@ pub use independent::independent_masters;
 pub use invalid::assert_invalid;
 pub use managed::{ManagedRedis, Restriction};
 pub use port::free_address;
+pub use postgres::{PgBouncer, PostgresBuilder, PostgresServer, Replication, SqlClient, SqlError};
 pub use process::Process;
 pub use proxy::{Matcher, Proxy, Rule};
 pub use relay::Relay;

@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// The pid of an unreaped child, which the system cannot have reused.
-fn own_pid(child: &Child) -> Option<Pid> {
+pub(crate) fn own_pid(child: &Child) -> Option<Pid> {
     (!has_ended(child)).then(|| Pid::from_raw(i32::try_from(child.id()).expect("a pid fits 31 bits")))
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn thaw(child: &Child) {
     wait_for_state(pid, "running", |state| state != 'T');
 }
 
-fn wait_for_state(pid: Pid, wanted: &str, reached: impl Fn(char) -> bool) {
+pub(crate) fn wait_for_state(pid: Pid, wanted: &str, reached: impl Fn(char) -> bool) {
     let start = Instant::now();
     loop {
         // Without /proc, assume that the signal took effect.

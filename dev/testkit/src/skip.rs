@@ -46,6 +46,10 @@ pub enum Need {
     Tls,
     /// The compiler for [a server's own clock](crate::ServerBuilder::own_clock).
     CCompiler,
+    /// A PostgreSQL server.
+    Postgres,
+    /// PgBouncer, and a PostgreSQL server.
+    PgBouncer,
 }
 
 impl Need {
@@ -55,6 +59,10 @@ impl Need {
         match self {
             Self::Tls => crate::RedisServer::builder().can_speak_tls(),
             Self::CCompiler => is_available("a C compiler", crate::server::has_c_compiler()),
+            Self::Postgres => is_available("PostgreSQL", crate::postgres::has_server()),
+            Self::PgBouncer => {
+                Self::Postgres.is_available() && is_available("PgBouncer", crate::postgres::has_pooler())
+            }
         }
     }
 }

@@ -8,10 +8,12 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use nix::sys::signal::Signal;
+
 const SCRIPT: &str = r#"
 trap '' INT TERM HUP
 if ! read -r word; then
-  kill -9 "$1" 2>/dev/null
+  if [ -n "$1" ]; then kill -s "$3" "$1" && kill -s CONT "$1"; fi
   if [ -n "$2" ]; then rm -rf -- "$2"; fi
 fi
 "#;
@@ -25,10 +27,25 @@ pub(crate) struct Watchdog {
 impl Watchdog {
     /// Starts a watchdog for `child`. It also removes `folder` if this process dies.
     pub(crate) fn over(child: &Child, folder: Option<&Path>) -> io::Result<Self> {
+        Self::with_signal(child, folder, Signal::SIGKILL)
+    }
+
+    /// Like [`over`](Self::over), for a child that must clean up after itself.
+    pub(crate) fn with_signal(child: &Child, folder: Option<&Path>, signal: Signal) -> io::Result<Self> {
+        Self::start(&child.id().to_string(), folder, signal)
+    }
+
+    /// Starts a watchdog that only removes `folder`.
+    pub(crate) fn over_folder(folder: &Path) -> io::Result<Self> {
+        Self::start("", Some(folder), Signal::SIGKILL)
+    }
+
+    fn start(pid: &str, folder: Option<&Path>, signal: Signal) -> io::Result<Self> {
         let shell = Command::new("sh")
             .args(["-c", SCRIPT, "lockkeeper-testkit-watchdog"])
-            .arg(child.id().to_string())
+            .arg(pid)
             .arg(folder.unwrap_or_else(|| Path::new("")))
+            .arg(signal.as_str().trim_start_matches("SIG"))
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

@@ -8,7 +8,7 @@ mod builder;
 mod inspect;
 mod launch;
 mod version;
-mod wall_clock;
+pub(crate) mod wall_clock;
 
 use std::fs;
 use std::io;

@@ -30,7 +30,7 @@ pub(crate) fn has_c_compiler() -> bool {
 }
 
 /// Builds the library and sets the offset to zero.
-pub(super) fn prepare(folder: &Path) -> io::Result<()> {
+pub(crate) fn prepare(folder: &Path) -> io::Result<()> {
     set(folder, 0)?;
     let source = folder.join("wall_clock.c");
     fs::write(&source, SOURCE)?;
@@ -49,13 +49,13 @@ pub(super) fn prepare(folder: &Path) -> io::Result<()> {
 }
 
 /// Preloads the library into a server.
-pub(super) fn wind(server: &mut Command, folder: &Path) {
+pub(crate) fn wind(server: &mut Command, folder: &Path) {
     server
         .env("LD_PRELOAD", library(folder))
         .env("LOCKKEEPER_WALL_CLOCK", setting(folder));
 }
 
-pub(super) fn set(folder: &Path, ahead: i64) -> io::Result<()> {
+pub(crate) fn set(folder: &Path, ahead: i64) -> io::Result<()> {
     // Write in place, because the server keeps reading this same file.
     let mut options = fs::OpenOptions::new();
     let file = options.write(true).create(true).truncate(false).open(setting(folder))?;

@@ -3,6 +3,7 @@
 mod cluster;
 mod history;
 mod history_random;
+mod postgres;
 mod process;
 mod proxy_basics;
 mod proxy_faults;

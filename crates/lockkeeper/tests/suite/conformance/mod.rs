@@ -36,7 +36,7 @@ mod waiting;
 
 use crate::fixture::Stage;
 
-/// Runs each named case on the embedded engine and on Redis in both layouts, on etcd and on ZooKeeper.
+/// Runs each named case on the embedded engine and on Redis in both layouts, and on each store with sessions.
 ///
 /// A case takes a [`Stage`], or a [`blocking::Pair`] if it is not async. `#[needs(..)]` before a case names the
 /// [capabilities](capability::Capability) without which it is skipped. `#![needs(..)]` does that for the whole list.
@@ -101,7 +101,7 @@ macro_rules! on_topology {
 }
 pub(crate) use on_topology;
 
-/// Compiles each case once, into the module `cases`. Adds its tests on the given stages, on etcd and on ZooKeeper.
+/// Compiles each case once, into the module `cases`. Adds its tests on the given stages and each store with sessions.
 macro_rules! declare {
     ($stages:tt $(#![needs($($all:ident),*)])? $($(#[needs($($own:ident),*)])? $case:ident),* $(,)?) => {
         mod cases {
@@ -117,6 +117,8 @@ macro_rules! declare {
         $crate::conformance::tests!($stages [$($case)*]);
         $crate::conformance::on_topology!(etcd, Etcd, $($case),*);
         $crate::conformance::on_topology!(zookeeper, ZooKeeper, $($case),*);
+        $crate::conformance::on_topology!(postgres, Postgres, $($case),*);
+        $crate::conformance::on_topology!(pgbouncer, PgBouncer, $($case),*);
     };
 }
 pub(crate) use declare;
