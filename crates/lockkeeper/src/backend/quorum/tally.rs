@@ -50,7 +50,7 @@ impl<'a> NodeTally<'a> {
             Cause::Unreachable(detail) => NodeOutcome::Unreachable(detail.clone()),
             Cause::NoReply(_, silence) if *silence < NO_REPLY_AFTER => NodeOutcome::Pending,
             Cause::NoReply(_, silence) => NodeOutcome::Unreachable(no_reply("answer", *silence)),
-            Cause::Late | Cause::Revoked => NodeOutcome::Unreachable("too slow".to_owned()),
+            Cause::Late | Cause::Revoked | Cause::Backlog => NodeOutcome::Unreachable("too slow".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
             Cause::WrongKind(found) | Cause::WrongMember(_, found) => {
                 self.wrong_kind.get_or_insert_with(|| error.cause.clone());
