@@ -39,7 +39,7 @@ pub(crate) type ServerStream = Box<dyn Duplex>;
 #[derive(Clone, Debug)]
 pub(crate) struct HostAddress {
     /// The host's index in the list that was searched.
-    index: usize,
+    pub(crate) index: usize,
     /// The name or address as the user wrote it. The server's certificate must contain it.
     pub(crate) host: String,
     pub(crate) socket: SocketAddr,

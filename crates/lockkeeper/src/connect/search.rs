@@ -34,6 +34,8 @@ pub(crate) struct HostSearch<'a> {
     pub(crate) hosts: &'a [(String, u16)],
     /// The address that was used before. It is tried last.
     pub(crate) previous: Option<&'a HostAddress>,
+    /// The index of the host to begin with, if there is no `previous` address.
+    pub(crate) first: usize,
     /// How long a silent attempt delays the next one.
     pub(crate) stagger: Duration,
     /// After this time the silent addresses get a further attempt. The earlier one may have been lost in an outage.
@@ -47,6 +49,7 @@ impl<'a> HostSearch<'a> {
         Self {
             hosts,
             previous: None,
+            first: 0,
             stagger: Duration::from_millis(50),
             repeat_after: Duration::MAX,
             limit: Duration::MAX,
@@ -132,7 +135,10 @@ impl<'a> HostSearch<'a> {
 
     /// All hosts, beginning after the one that was used before.
     fn round(&self) -> VecDeque<Candidate> {
-        let (first, count) = (self.previous.map_or(0, |previous| previous.index + 1), self.hosts.len());
+        let (first, count) = (
+            self.previous.map_or(self.first, |previous| previous.index + 1),
+            self.hosts.len(),
+        );
         (first..first + count).map(|index| (index % count, None)).collect()
     }
 }

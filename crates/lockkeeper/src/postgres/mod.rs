@@ -102,6 +102,7 @@ pub(crate) fn identifier(name: &str) -> Result<String, Error> {
 pub(crate) fn grants(schema: &str) -> String {
     format!(
         "GRANT USAGE ON SCHEMA {schema} TO app; GRANT EXECUTE ON ALL ROUTINES IN SCHEMA {schema} TO app; \
-         GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO app;"
+         GRANT SELECT, INSERT, UPDATE, DELETE ON {schema}.session, {schema}.entry, {schema}.record, {schema}.counter \
+         TO app; GRANT SELECT ON {schema}.holders TO app;"
     )
 }

@@ -3,7 +3,33 @@
 CREATE TYPE lockkeeper.change AS (call integer, name text, position bigint, role text);
 
 -- The result of a step. `changes` may let waiters go on.
-CREATE TYPE lockkeeper.outcome AS (reply json, changes lockkeeper.change[], needs_flush boolean);
+CREATE TYPE lockkeeper.outcome AS (reply json, changes lockkeeper.change[], needs_snapshots boolean, needs_flush boolean);
+
+-- Makes the commit wait for the disk and the synchronous standby. If that wait is cancelled, the commit still succeeds,
+-- and only a warning says so.
+CREATE FUNCTION lockkeeper.flush_at_commit() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text;
+BEGIN
+    ignored := set_config('synchronous_commit', 'on', true) || set_config('client_min_messages', 'warning', true);
+END $$;
+
+-- Marks a session as expired if it `is_own`, or has run out of time, or is missing. Returns whether it did.
+-- It always writes and flushes, so a primary that is cut off from its standby cannot answer.
+CREATE FUNCTION lockkeeper.expire(ended bigint, is_own boolean) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM lockkeeper.flush_at_commit();
+    INSERT INTO lockkeeper.session AS s VALUES (ended, '0', 'epoch')
+    ON CONFLICT (id) DO UPDATE SET expires_at = 'epoch' WHERE is_own OR s.expires_at <= clock_timestamp();
+    RETURN FOUND;
+END $$;
+
+-- The reply to a session that has ended. It ends all holds of the keeper, so it is flushed too.
+CREATE FUNCTION lockkeeper.gone(me bigint) RETURNS json LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM lockkeeper.expire(me, false);
+    RETURN '"gone"';
+END $$;
 
 CREATE FUNCTION lockkeeper.slot(name text) RETURNS integer LANGUAGE sql IMMUTABLE RETURN hashtext(name) & 1023;
 
@@ -127,7 +153,7 @@ BEGIN
     ) waiting;
 END $$;
 
--- Performs the transactions of several calls, and then reads. Each call is applied or refused by itself. Only the first
+-- Performs the transactions of several calls. Each call is applied or refused by itself. Only the first
 -- call that writes a name may have conditions on it, apart from `if_empty`.
 CREATE FUNCTION lockkeeper.transact(request jsonb, OUT result lockkeeper.outcome) LANGUAGE plpgsql AS $$
 DECLARE
@@ -145,7 +171,7 @@ BEGIN
         PERFORM pg_advisory_xact_lock_shared(me);
         SELECT * INTO stored FROM lockkeeper.session WHERE id = me AND expires_at > clock_timestamp();
         IF NOT FOUND OR stored.generation > (request->>'generation')::bigint THEN
-            result.reply := CASE WHEN FOUND THEN '"settled"' ELSE '"gone"' END;
+            result.reply := CASE WHEN FOUND THEN '"settled"'::json ELSE lockkeeper.gone(me) END;
             RETURN;
         END IF;
     END IF;
@@ -222,9 +248,6 @@ BEGIN
     ELSE
         result.needs_flush := added <> '{}' OR (request->>'must_flush')::boolean;
     END IF;
-    result.reply := json_build_object('done', json_build_array(
-        refused,
-        CASE WHEN removed <> '{}' THEN ARRAY(SELECT call FROM unnest(removed)) END,
-        CASE WHEN request->'reads' <> '[]' THEN lockkeeper.snapshots(request->'reads', me) END
-    ));
+    result.reply := json_build_array(refused, CASE WHEN removed <> '{}' THEN ARRAY(SELECT call FROM unnest(removed)) END);
+    result.needs_snapshots := request->'reads' <> '[]';
 END $$;

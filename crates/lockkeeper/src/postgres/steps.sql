@@ -1,17 +1,14 @@
 -- The steps of a keeper, and the one procedure that runs them.
 
--- Makes the commit wait for the disk and the synchronous standby. If that wait is cancelled, the commit still succeeds,
--- and only a warning says so.
-CREATE FUNCTION lockkeeper.flush_at_commit() RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    ignored text;
+-- The expired ones among the next sessions in the ring of ids. So each is found, and only by a few keepers.
+CREATE FUNCTION lockkeeper.expired_after(me bigint) RETURNS json LANGUAGE plpgsql AS $$
 BEGIN
-    ignored := set_config('synchronous_commit', 'on', true) || set_config('client_min_messages', 'warning', true);
-END $$;
-
-CREATE FUNCTION lockkeeper.expired_sessions() RETURNS bigint[] LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN ARRAY(SELECT id FROM lockkeeper.session WHERE expires_at <= statement_timestamp() LIMIT 16);
+    RETURN to_json(ARRAY(
+        SELECT id FROM (
+            (SELECT * FROM lockkeeper.session WHERE id > me ORDER BY id LIMIT 8)
+            UNION ALL (SELECT * FROM lockkeeper.session WHERE id < me ORDER BY id LIMIT 8) LIMIT 8
+        ) next WHERE expires_at <= statement_timestamp()
+    ));
 END $$;
 
 -- Deletes some of what belongs to an expired session, and at last its row. Replies whether it is done.
@@ -40,7 +37,8 @@ BEGIN
     PERFORM lockkeeper.advance(names || records, 0);
     result.reply := to_json(greatest(cardinality(names), cardinality(records)) < 100);
     IF result.reply::text = 'true' THEN
-        DELETE FROM lockkeeper.session WHERE id = ended;
+        DELETE FROM lockkeeper.session
+        WHERE id = (SELECT id FROM lockkeeper.session WHERE id = ended FOR UPDATE SKIP LOCKED);
     END IF;
 END $$;
 
@@ -65,39 +63,38 @@ BEGIN
                 SELECT json_build_array(w.session, w.id)
                 FROM jsonb_to_recordset(request->'entries') AS w (session bigint, owner text, id bigint)
                 WHERE (SELECT true FROM lockkeeper.entry WHERE (session, owner, id) = (w.session, w.owner, w.id)) IS NULL
-            ),
-            lockkeeper.expired_sessions()
+            )
         ) INTO result.reply;
     WHEN 'open' THEN
         INSERT INTO lockkeeper.session
         SELECT me, ms * interval '1 ms', clock_timestamp() + ms * interval '1 ms'
         FROM jsonb_to_record(request) AS (ms bigint);
+        result.reply := lockkeeper.expired_after(me);
     WHEN 'heartbeat' THEN
         PERFORM lockkeeper.flush_at_commit();
         UPDATE lockkeeper.session SET expires_at = greatest(expires_at, clock_timestamp() + timeout)
         WHERE id = me AND expires_at > clock_timestamp();
-        result.reply := CASE WHEN FOUND THEN to_json(lockkeeper.expired_sessions()) END;
+        result.reply := CASE WHEN FOUND THEN lockkeeper.expired_after(me) ELSE lockkeeper.gone(me) END;
     WHEN 'settle' THEN
         PERFORM pg_advisory_xact_lock(me), lockkeeper.flush_at_commit();
         UPDATE lockkeeper.session SET generation = greatest(generation, (request->>'generation')::bigint)
         WHERE id = me AND expires_at > clock_timestamp();
-        result.reply := to_json(FOUND);
+        result.reply := CASE WHEN NOT FOUND THEN lockkeeper.gone(me) END;
     WHEN 'expire' THEN
-        -- It writes again if the mark is there, because only a write is flushed.
-        PERFORM lockkeeper.flush_at_commit();
-        UPDATE lockkeeper.session SET expires_at = 'epoch'
-        WHERE id = me AND ((request->>'is_own')::boolean OR expires_at <= clock_timestamp());
-        result.reply := to_json(FOUND OR NOT EXISTS (SELECT FROM lockkeeper.session WHERE id = me));
+        result.reply := to_json(lockkeeper.expire(me, (request->>'is_own')::boolean));
     WHEN 'purge' THEN
         result := lockkeeper.purge(me);
     WHEN 'cool_down' THEN
-        PERFORM lockkeeper.lock_slots(ARRAY[request->>'name']), lockkeeper.flush_at_commit();
+        PERFORM lockkeeper.lock_slots(ARRAY[request->>'name']);
         INSERT INTO lockkeeper.entry AS e (session, id, owner, name, role, is_shared, position, cooldown_until)
         SELECT 0, position, owner, name, 'cooldown', false, position,
             clock_timestamp() + (request->>'ms')::bigint * interval '1 ms'
         FROM lockkeeper.entry WHERE (session, owner, id) = (me, request->>'owner', (request->>'id')::bigint)
+            -- The grant may have come from a deposed primary, which lacks the cooldown of the last run.
+            AND position = (SELECT position FROM lockkeeper.head(request->>'name', false, 1))
         ON CONFLICT (session, owner, id) DO UPDATE SET cooldown_until = greatest(e.cooldown_until, excluded.cooldown_until);
         result.reply := to_json(FOUND);
+        result.needs_flush := FOUND;
         PERFORM lockkeeper.advance(ARRAY[request->>'name'], 0);
     WHEN 'entries' THEN
         result.needs_flush := request->>'must_flush';
@@ -126,7 +123,26 @@ BEGIN
     PERFORM lockkeeper.wake(c) FROM unnest(changes) c WHERE (SELECT true FROM lockkeeper.entry WHERE name = c.name LIMIT 1);
 END $$;
 
--- Runs a step in up to three transactions: the change, the messages, and the flush. It commits by itself, so no lock
+-- Reads and flushes after the slots are unlocked. Locking a row writes to the log, and a flush covers all log before it.
+CREATE FUNCTION lockkeeper.finish(result lockkeeper.outcome, request jsonb, lane bigint) RETURNS json LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    me bigint := request->>'session';
+BEGIN
+    IF result.needs_snapshots THEN
+        result.reply := json_build_array(result.reply->0, result.reply->1, lockkeeper.snapshots(request->'reads', me));
+    END IF;
+    IF result.needs_flush THEN
+        PERFORM lockkeeper.flush_at_commit(), pg_try_advisory_xact_lock(lane), set_config('lock_timeout', '0', true);
+        PERFORM FROM lockkeeper.session WHERE id = me FOR KEY SHARE;
+        IF NOT FOUND THEN
+            RETURN lockkeeper.gone(me);
+        END IF;
+    END IF;
+    RETURN result.reply;
+END $$;
+
+-- Runs a step in up to three transactions: the change, the messages, and the rest. It commits by itself, so no lock
 -- depends on the client's next packet, and it leaves no state on the connection.
 --
 -- A step that may flush has the random number of its client's `lane`. A backend that waits for the standby outlives its
@@ -145,24 +161,21 @@ BEGIN
     END IF;
     ignored := set_config('synchronous_commit', 'off', true) || set_config('lock_timeout', '1500ms', true);
     result := lockkeeper.step(step, request);
-    reply := coalesce(result.reply::text, 'null');
     COMMIT AND CHAIN;
 
-    -- NOTIFY holds a lock for the whole server until its commit ends, so that commit must not flush.
+    -- NOTIFY holds a lock for the whole server until its commit ends, so that commit must not flush. Another
+    -- application's may, and then only one backend of a client waits for it.
     IF result.changes <> '{}' THEN
-        ignored := set_config('synchronous_commit', 'off', true) || set_config('lock_timeout', '0', true);
-        PERFORM lockkeeper.wake_all(result.changes);
+        IF pg_try_advisory_xact_lock(coalesce(lane, -(request->>'session')::bigint)) IS NOT FALSE THEN
+            ignored := set_config('synchronous_commit', 'off', true) || set_config('lock_timeout', '0', true);
+            PERFORM lockkeeper.wake_all(result.changes);
+        END IF;
         COMMIT AND CHAIN;
     END IF;
 
-    -- The slots are unlocked by now. Locking a row writes to the log, and a flush covers all the log before it.
-    IF result.needs_flush THEN
-        ignored := set_config('lock_timeout', '0', true) || pg_try_advisory_xact_lock(lane);
-        PERFORM lockkeeper.flush_at_commit() FROM lockkeeper.session
-        WHERE id = (request->>'session')::bigint FOR KEY SHARE;
-        IF NOT FOUND THEN
-            reply := '"gone"';
-        END IF;
+    IF result.needs_snapshots OR result.needs_flush THEN
+        result.reply := lockkeeper.finish(result, request, lane);
         COMMIT;
     END IF;
+    reply := coalesce(result.reply::text, 'null');
 END $$;

@@ -8,7 +8,6 @@ CREATE TABLE lockkeeper.session (
     -- Commits of an older generation are refused.
     generation bigint NOT NULL DEFAULT 0
 ) WITH (fillfactor = 50);
-CREATE INDEX ON lockkeeper.session (expires_at);
 
 -- One row for each holder and waiter. It counts until it is deleted, also if its session has expired.
 -- Names and texts are percent-encoded.

@@ -300,7 +300,11 @@ impl RecordWriter {
         let mut is_applied = false;
         if self.engine.is_alive(&**session) {
             session.settle().await?;
-            if let Some(receipt) = session.read(&receipt_name(receipt)).await?.entry_of(receipt) {
+            let read = NameChange {
+                must_be_durable: true,
+                ..NameChange::of(&receipt_name(receipt))
+            };
+            if let Some(receipt) = session.commit_one(read).await?.entry_of(receipt) {
                 self.engine.discard(session, receipt);
                 is_applied = true;
             } else {

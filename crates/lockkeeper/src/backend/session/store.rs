@@ -117,6 +117,9 @@ pub(crate) struct NameChange {
     pub(crate) if_empty: bool,
     /// Allows a read to miss the latest writes of other clients, though nothing that this session has seen.
     pub(crate) may_lag: bool,
+    /// Requires a read that no crash or failover can take back. Only PostgreSQL has other reads.
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "all reads are like that"))]
+    pub(crate) must_be_durable: bool,
     /// Allows the snapshot of a name without a record to be an [excerpt](super::snapshot::excerpt) for this owner id.
     pub(crate) excerpt_for: Option<Owner>,
     /// Refuses the transaction unless the record has this version, where `Some(None)` stands for no record.
@@ -137,6 +140,7 @@ impl NameChange {
             name: name.clone(),
             if_empty: false,
             may_lag: false,
+            must_be_durable: false,
             excerpt_for: None,
             if_record: None,
             add: Vec::new(),
@@ -156,8 +160,9 @@ impl NameChange {
 
     /// The same read, without the writes and their conditions.
     #[cfg(feature = "postgres")]
-    pub(super) fn only_reading(&self) -> Self {
+    pub(super) fn only_reading(&self, must_be_durable: bool) -> Self {
         Self {
+            must_be_durable: must_be_durable || self.must_be_durable,
             excerpt_for: self.excerpt_for.clone(),
             ..Self::of(&self.name)
         }

@@ -190,6 +190,7 @@ impl EtcdClient {
         let search = HostSearch {
             hosts: &self.config.members,
             previous,
+            first: 0,
             stagger: self.hedge_delay.min(self.config.options.connect_limit / 4),
             // A session that outlasts an outage must not end while the client waits for an attempt from that outage.
             repeat_after: (self.config.session_timeout / 8).max(NO_REPLY_AFTER),

@@ -6,13 +6,12 @@
 use std::iter::from_fn;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
 
 use super::connection::{PostgresConnection, PrimarySearch};
 use super::error::malformed_reply;
@@ -50,23 +49,29 @@ impl QueuedCall {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CallKind {
+    /// Reads and releases, which never wait for a flush.
+    Quick,
+    /// The calls that wait for the disk and the standby.
+    Flushed,
+    /// No other call can delay these.
+    Heartbeat,
+}
+
 #[derive(Debug)]
 pub(super) struct CallQueue {
     search: Arc<PrimarySearch>,
-    /// Set if the calls may flush. The server lets only one backend with this number wait for a flush.
-    lane: Option<i64>,
-    /// After this time without a reply, the connection is replaced.
-    limit: Duration,
+    kind: CallKind,
     /// The task starts with the first call, which runs on the keeper's thread.
     calls: OnceLock<mpsc::UnboundedSender<QueuedCall>>,
 }
 
 impl CallQueue {
-    pub(super) fn new(search: &Arc<PrimarySearch>, lane: Option<i64>, limit: Duration) -> Self {
+    pub(super) fn new(search: &Arc<PrimarySearch>, kind: CallKind) -> Self {
         Self {
             search: Arc::clone(search),
-            lane,
-            limit,
+            kind,
             calls: OnceLock::new(),
         }
     }
@@ -88,11 +93,11 @@ impl CallQueue {
             let (sender, calls) = mpsc::unbounded_channel();
             let sending = CallSender {
                 search: Arc::clone(&self.search),
-                lane: self.lane,
-                limit: self.limit,
+                kind: self.kind,
+                lane: (self.kind != CallKind::Quick).then(random_id),
+                timeouts: 0,
                 calls,
                 next: None,
-                moves: self.search.moves.subscribe(),
             };
             task::spawn(&Handle::current(), sending.run());
             sender
@@ -103,62 +108,65 @@ impl CallQueue {
 
 struct CallSender {
     search: Arc<PrimarySearch>,
+    kind: CallKind,
+    /// Set if the calls may flush. The server lets only one backend with this number wait for a flush.
     lane: Option<i64>,
-    limit: Duration,
+    /// The requests that went unanswered since the last prompt reply.
+    timeouts: u32,
     calls: mpsc::UnboundedReceiver<QueuedCall>,
     /// The call that has left the channel, and is sent next.
     next: Option<QueuedCall>,
-    moves: watch::Receiver<()>,
 }
 
 impl CallSender {
     async fn run(mut self) {
-        let (mut backoff, mut connect_after) = (Backoff::reconnecting(), None);
-        let (mut current, mut has_connected) = (None::<PostgresConnection>, false);
+        let (mut backoff, mut connect_after, mut current) = (Backoff::reconnecting(), None, None);
         loop {
             if self.next.is_none() {
                 let Some(call) = self.calls.recv().await else { return };
                 self.next = Some(call);
             }
-            let must_follow = self.lane.is_none() && self.moves.has_changed().unwrap_or(false);
-            let connection = match current.take().filter(|old| !old.is_closed() && !must_follow) {
+            let connection = match current.take().filter(|old| self.may_use(old)) {
                 Some(connection) => Ok(connection),
                 None => {
                     if let Some(time) = connect_after.take() {
                         sleep_until(time).await;
                     }
-                    self.moves.mark_unchanged();
-                    let connected = self.search.connect(None).await;
-                    if connected.is_ok() && self.lane.is_some() && has_connected {
-                        self.search.moves.send_replace(());
-                    }
-                    has_connected |= connected.is_ok();
-                    connected
+                    self.search.connect(None).await
                 }
             };
             let failure = match connection {
-                Err(error) => error.cause,
                 Ok(connection) => match self.send(&connection).await {
-                    Err(cause) if needs_new_connection(&cause) => {
-                        self.search.avoid(&connection);
-                        connect_after = Some(Instant::now() + backoff.next());
-                        // A broken connection says nothing about the next one.
-                        if matches!(cause, Cause::Unreachable(_)) {
-                            continue;
+                    Err(cause @ (Cause::NoReply(..) | Cause::Refused(Refusal::Durability | Refusal::ReadOnly, _))) => {
+                        if self.kind != CallKind::Quick {
+                            self.search.avoid(&connection);
                         }
-                        cause
+                        Some(cause)
                     }
-                    _ => {
+                    // A broken connection says nothing about the next one.
+                    Err(Cause::Unreachable(_) | Cause::Tls(..)) => None,
+                    answered => {
+                        if answered.is_ok() && self.kind == CallKind::Heartbeat {
+                            self.search.follow(&connection);
+                        }
                         current = Some(connection);
                         backoff.reset();
                         continue;
                     }
                 },
+                Err(error) => Some(error.cause),
             };
+            connect_after = Some(Instant::now() + backoff.next());
             // Otherwise each of the queued calls would wait for its own timeout, one after the other.
-            connect_after.get_or_insert_with(|| Instant::now() + backoff.next());
-            from_fn(|| self.take_call()).for_each(|call| call.fail_unsent(&failure));
+            if let Some(cause) = failure {
+                from_fn(|| self.take_call()).for_each(|call| call.fail_unsent(&cause));
+            }
         }
+    }
+
+    /// Heartbeats stay where they are confirmed.
+    fn may_use(&self, connection: &PostgresConnection) -> bool {
+        !connection.is_closed() && (self.kind == CallKind::Heartbeat || self.search.is_current(connection))
     }
 
     fn take_call(&mut self) -> Option<QueuedCall> {
@@ -200,14 +208,31 @@ impl CallSender {
         Ok(())
     }
 
-    async fn perform(&self, connection: &PostgresConnection, step: &str, request: &str) -> Result<String, StepError> {
+    async fn perform(
+        &mut self,
+        connection: &PostgresConnection,
+        step: &str,
+        request: &str,
+    ) -> Result<String, StepError> {
         (self.search.round_trips).fetch_add((!UNCOUNTED_STEPS.contains(&step)).into(), Ordering::Relaxed);
-        let reply = timeout(self.limit, connection.perform(step, request, self.lane)).await;
-        reply.unwrap_or_else(|_| Err(connection.silence(self.limit)))
+        let (config, sent) = (&self.search.config.session, Instant::now());
+        let mut limit = config.options.response_limit;
+        if self.kind == CallKind::Heartbeat {
+            // A silent connection is replaced early, but a disk that is always slow must not end the session.
+            limit = (limit * (1 << self.timeouts.min(4))).min(config.session_timeout / 3);
+        }
+        let reply = connection.perform(step, request, self.lane, limit).await;
+        match &reply {
+            Ok(_) if sent.elapsed() < config.options.response_limit => self.timeouts = 0,
+            Err(error) if matches!(error.cause, Cause::NoReply(..)) => self.timeouts += 1,
+            _ => {}
+        }
+        reply
     }
 }
 
-/// Whether the server is in trouble, is no longer the primary, or has lost the schema.
-const fn needs_new_connection(cause: &Cause) -> bool {
-    !matches!(cause, Cause::Refused(Refusal::Permission | Refusal::Other, _))
+/// A number that no other keeper has, above zero.
+pub(super) fn random_id() -> i64 {
+    let random = getrandom::u64().expect("the operating system must provide random bytes");
+    (random >> 1 | 1).cast_signed()
 }

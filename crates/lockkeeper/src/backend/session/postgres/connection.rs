@@ -1,10 +1,11 @@
 //! One connection, and the search for the primary.
 
 use std::future::poll_fn;
+use std::mem::replace;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -19,7 +20,7 @@ use tokio_postgres::{AsyncMessage, Client, NoTls, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::config::PostgresConfig;
-use super::error::{PRIMARY_ADVICE, malformed_reply, to_error};
+use super::error::{PRIMARY_ADVICE, SETTLED, malformed_reply, session_gone, to_error};
 use crate::base::{lock, task};
 use crate::connect::{Duplex, HostAddress, HostSearch, ServerStream};
 use crate::engine::{Cause, NO_REPLY_AFTER, StepError};
@@ -34,6 +35,8 @@ const SCHEMA_VERSION: i32 = 1;
 /// Receives the payload of each notification.
 pub(super) type NotificationSink = Arc<dyn Fn(&str) + Send + Sync>;
 
+type QueryValues<'a> = [(&'a (dyn ToSql + Sync), Type)];
+
 /// A connection that has at most one request in flight, so that a warning belongs to that request.
 pub(super) struct PostgresConnection {
     client: Client,
@@ -41,6 +44,8 @@ pub(super) struct PostgresConnection {
     server: String,
     /// `None` for a unix socket.
     address: Option<HostAddress>,
+    /// When the server was started.
+    pub(super) started: Option<SystemTime>,
     /// Whether the server has warned that a commit may not have reached the standby.
     is_unconfirmed: Arc<AtomicBool>,
     /// Dropping it closes the socket, even during a request.
@@ -52,9 +57,11 @@ pub(super) struct PostgresConnection {
 pub(super) struct PrimarySearch {
     pub(super) config: Arc<PostgresConfig>,
     pub(super) round_trips: AtomicU64,
-    /// Changes when a connection that flushes is replaced. Only a flush reveals a deposed primary, so the others follow.
-    pub(super) moves: watch::Sender<()>,
-    last_failed: Mutex<Option<HostAddress>>,
+    /// When the current server was started, which identifies it even behind a proxy. Only a flush reveals a deposed
+    /// primary, so all connections follow the latest new connection or confirmed heartbeat.
+    pub(super) current: watch::Sender<Option<SystemTime>>,
+    /// The address of the current server, and whether a flush has failed there.
+    last_used: Mutex<Option<(HostAddress, bool)>>,
 }
 
 impl PrimarySearch {
@@ -62,25 +69,46 @@ impl PrimarySearch {
         Self {
             config: Arc::new(config),
             round_trips: AtomicU64::new(0),
-            moves: watch::Sender::new(()),
-            last_failed: Mutex::default(),
+            current: watch::Sender::new(None),
+            last_used: Mutex::default(),
         }
     }
 
     /// Connects to a server that accepts writes, and creates the schema if it is missing.
     pub(super) async fn connect(&self, sink: Option<NotificationSink>) -> Result<PostgresConnection, StepError> {
-        let (hosts, previous) = (&self.config.session.members, lock(&self.last_failed).clone());
+        let last_used = lock(&self.last_used).clone();
+        let search = HostSearch {
+            previous: last_used
+                .as_ref()
+                .filter(|(_, has_failed)| *has_failed)
+                .map(|(address, _)| address),
+            first: last_used.as_ref().map_or(0, |(address, _)| address.index),
+            ..HostSearch::of(&self.config.session.members)
+        };
         let connected = async {
-            let connection = PostgresConnection::open(&self.config, hosts, previous.as_ref(), sink, true).await?;
+            let connection = PostgresConnection::open(&self.config, search, sink, true).await?;
             connection.prepare_schema().await?;
+            self.follow(&connection);
             Ok(connection)
         };
         connected.await.map_err(|error: StepError| StepError::none(error.cause))
     }
 
-    /// Makes the next search try this connection's server last.
+    /// Makes this connection's server the current one.
+    pub(super) fn follow(&self, connection: &PostgresConnection) {
+        *lock(&self.last_used) = connection.address.clone().map(|address| (address, false));
+        (self.current).send_if_modified(|current| replace(current, connection.started) != connection.started);
+    }
+
+    /// Makes the next search try this connection's server last, unless another is already in use.
     pub(super) fn avoid(&self, connection: &PostgresConnection) {
-        lock(&self.last_failed).clone_from(&connection.address);
+        if let Some((_, has_failed)) = &mut *lock(&self.last_used) {
+            *has_failed |= self.is_current(connection);
+        }
+    }
+
+    pub(super) fn is_current(&self, connection: &PostgresConnection) -> bool {
+        *self.current.borrow() == connection.started
     }
 }
 
@@ -88,8 +116,7 @@ impl PostgresConnection {
     /// Connects to the first of the hosts that responds, and that is a primary if `needs_primary`.
     pub(super) async fn open(
         config: &Arc<PostgresConfig>,
-        hosts: &[(String, u16)],
-        previous: Option<&HostAddress>,
+        search: HostSearch<'_>,
         sink: Option<NotificationSink>,
         needs_primary: bool,
     ) -> Result<Self, StepError> {
@@ -102,20 +129,19 @@ impl PostgresConnection {
                 let plain = Self::log_in(config, address, SslMode::Disable, sink.clone()).await;
                 connection = plain.or(connection);
             }
-            let connection = connection?;
-            connection.check_server(needs_primary).await?;
+            let mut connection = connection?;
+            connection.started = Some(connection.check_server(needs_primary).await?);
             Ok(connection)
         };
-        let limit = config.session.options.connect_limit;
+        let (hosts, limit) = (search.hosts, config.session.options.connect_limit);
         if hosts[0].0.starts_with('/') {
             let silence = |_| Err(StepError::none(Cause::no_reply("connection", &hosts[0].0, limit)));
             return timeout(limit, attempt(None)).await.unwrap_or_else(silence);
         }
         let search = HostSearch {
-            previous,
             stagger: NO_REPLY_AFTER.min(limit / 4),
             limit,
-            ..HostSearch::of(hosts)
+            ..search
         };
         search.run(|address| attempt(Some(address)).boxed()).await
     }
@@ -174,14 +200,16 @@ impl PostgresConnection {
             config: Arc::clone(config),
             server,
             address,
+            started: None,
             is_unconfirmed,
             driver,
         })
     }
 
-    async fn check_server(&self, needs_primary: bool) -> Result<(), StepError> {
+    /// Returns when the server was started.
+    async fn check_server(&self, needs_primary: bool) -> Result<SystemTime, StepError> {
         let facts = "SELECT version(), current_setting('server_version_num')::int4 / 10000, \
-            current_setting('transaction_read_only')::bool";
+            current_setting('transaction_read_only')::bool, pg_postmaster_start_time()";
         let row = self.query(facts, &[]).await?;
         let (program, major, is_read_only): (String, i32, bool) =
             (column(&row, 0)?, column(&row, 1)?, column(&row, 2)?);
@@ -201,7 +229,7 @@ impl PostgresConnection {
                 format!("it is a standby, or read-only for this role; {PRIMARY_ADVICE}"),
             )
         } else {
-            return Ok(());
+            return column(&row, 3);
         };
         Err(StepError::none(Cause::Refused(
             refusal,
@@ -236,46 +264,58 @@ impl PostgresConnection {
     }
 
     /// Runs a step of the schema's procedure, and returns its reply in JSON.
-    pub(super) async fn perform(&self, step: &str, request: &str, lane: Option<i64>) -> Result<String, StepError> {
+    pub(super) async fn perform(
+        &self,
+        step: &str,
+        request: &str,
+        lane: Option<i64>,
+        limit: Duration,
+    ) -> Result<String, StepError> {
         let call = format!("CALL {}.perform($1, $2::jsonb, $3, NULL)", self.config.quoted_schema);
         self.is_unconfirmed.store(false, Ordering::Relaxed);
-        let row = (self.query(
-            &call,
-            &[(&step, Type::TEXT), (&request, Type::TEXT), (&lane, Type::INT8)],
-        ))
-        .await?;
+        let values: &QueryValues<'_> = &[(&step, Type::TEXT), (&request, Type::TEXT), (&lane, Type::INT8)];
+        let row = self.query_within(limit, &call, values).await?;
         if self.is_unconfirmed.load(Ordering::Relaxed) {
             let detail = format!("{}: the wait for the synchronous standby was cancelled", self.server);
             return Err(StepError::possible(Cause::Refused(Refusal::Durability, detail)));
         }
-        column(&row, 0)
+        match column(&row, 0)? {
+            "\"gone\"" => Err(session_gone()),
+            "\"settled\"" => Err(SETTLED),
+            reply => Ok(reply.to_owned()),
+        }
     }
 
     /// Returns the only row of a query. The statement has no name, which is safe behind a pooler.
-    pub(super) async fn query(&self, sql: &str, values: &[(&(dyn ToSql + Sync), Type)]) -> Result<Row, StepError> {
-        let rows = self.within_limit(self.client.query_typed(sql, values)).await?;
+    pub(super) async fn query(&self, sql: &str, values: &QueryValues<'_>) -> Result<Row, StepError> {
+        self.query_within(self.config.session.options.response_limit, sql, values)
+            .await
+    }
+
+    async fn query_within(&self, limit: Duration, sql: &str, values: &QueryValues<'_>) -> Result<Row, StepError> {
+        let rows = self.within(limit, self.client.query_typed(sql, values)).await?;
         rows.into_iter().next().ok_or_else(|| malformed_reply("no row"))
     }
 
     /// Runs statements without parameters, in one transaction.
     pub(super) async fn execute(&self, sql: &str) -> Result<(), StepError> {
-        self.within_limit(self.client.batch_execute(sql)).await
+        self.within(
+            self.config.session.options.response_limit,
+            self.client.batch_execute(sql),
+        )
+        .await
     }
 
     /// It never sends a cancel request, which would end a wait for the standby as if that had confirmed.
-    async fn within_limit<T>(
+    async fn within<T>(
         &self,
+        limit: Duration,
         reply: impl Future<Output = Result<T, tokio_postgres::Error>>,
     ) -> Result<T, StepError> {
-        let limit = self.config.session.options.response_limit;
         match timeout(limit, reply).await {
             Ok(reply) => reply.map_err(|error| to_error(&self.config, &self.server, &error)),
-            Err(_) => Err(self.silence(limit)),
+            Err(_) => Err(StepError::possible(Cause::no_reply("answer", &self.server, limit))),
         }
-    }
-
-    pub(super) fn silence(&self, length: Duration) -> StepError {
-        StepError::possible(Cause::no_reply("answer", &self.server, length))
     }
 }
 

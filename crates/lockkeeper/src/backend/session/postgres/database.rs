@@ -1,59 +1,47 @@
 //! The connections that all sessions of a keeper share, and the calls that need no session.
 
-use std::sync::Arc;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use serde_json::json;
 use tokio::runtime::Handle;
+use tokio::sync::SetOnce;
 
-use super::calls::CallQueue;
+use super::calls::{CallKind, CallQueue};
 use super::config::PostgresConfig;
 use super::connection::PrimarySearch;
-use super::error::malformed_reply;
 use super::rows::{escape, is_overdue, unescape};
-use super::transaction::{TransactReply, TransactRequest};
+use super::transaction::TransactRequest;
 use crate::backend::session::snapshot::{Entry, Snapshot};
 use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameAccess, NameChange, SessionFuture};
 use crate::base::name::Name;
-use crate::base::task;
+use crate::base::{lock, task};
 use crate::engine::{Cursor, Page, StepError};
 
 pub(super) const ROWS_PER_PAGE: usize = 1_000;
 
-/// The most requests with which a caller purges a session, each for 100 entries. The background does the rest.
-pub(super) const PURGES_PER_CALLER: usize = 10;
-
 #[derive(Debug)]
 pub(super) struct PostgresDatabase {
     pub(super) search: Arc<PrimarySearch>,
-    /// The calls that wait for the disk and the standby.
     pub(super) flushed: CallQueue,
-    /// Reads and releases, which never wait for a flush.
     pub(super) quick: CallQueue,
-    /// No other call can delay a heartbeat.
     pub(super) heartbeats: CallQueue,
-    /// Locked while expired sessions are removed in the background.
-    reaping: Arc<tokio::sync::Mutex<()>>,
+    /// The sessions that a task is expiring, each with whether it was marked.
+    expiring: Mutex<HashMap<i64, Arc<SessionMark>>>,
     is_reached: AtomicBool,
 }
 
-/// A number that no other keeper has, above zero.
-pub(super) fn random_id() -> i64 {
-    let random = getrandom::u64().expect("the operating system must provide random bytes");
-    (random >> 1 | 1).cast_signed()
-}
+type SessionMark = SetOnce<Result<bool, StepError>>;
 
 impl PostgresDatabase {
     pub(super) fn new(config: PostgresConfig) -> Self {
-        let limit = config.session.options.response_limit;
-        // After a silent connection, the next heartbeat must still be in time.
-        let heartbeat_limit = limit.min(config.session.session_timeout / 3);
         let search = Arc::new(PrimarySearch::new(config));
         Self {
-            flushed: CallQueue::new(&search, Some(random_id()), limit),
-            quick: CallQueue::new(&search, None, limit),
-            heartbeats: CallQueue::new(&search, Some(random_id()), heartbeat_limit),
-            reaping: Arc::default(),
+            flushed: CallQueue::new(&search, CallKind::Flushed),
+            quick: CallQueue::new(&search, CallKind::Quick),
+            heartbeats: CallQueue::new(&search, CallKind::Heartbeat),
+            expiring: Mutex::default(),
             is_reached: AtomicBool::new(false),
             search,
         }
@@ -78,8 +66,7 @@ impl PostgresDatabase {
         for (index, chunk) in entries.chunks(MAX_ENTRIES_PER_COMMIT).enumerate() {
             let request = TransactRequest::removing(session, chunk);
             match self.queue(request.may_flush()).transact(request).await {
-                Ok(TransactReply::Done { removed, .. }) => count += removed,
-                Ok(_) => return Err(malformed_reply("a removal was refused")),
+                Ok(reply) => count += reply.removed,
                 Err(error) if index > 0 => return Err(StepError::possible(error.cause)),
                 Err(error) => return Err(error),
             }
@@ -87,40 +74,43 @@ impl PostgresDatabase {
         Ok(count)
     }
 
-    /// Ends a session if it `is_own` or its time has passed, and deletes its entries with at most `purges` requests.
+    /// Marks a session as expired if it `is_own` or its time has passed. Returns whether its entries may be deleted.
     ///
-    /// The first call flushes. Without that, a primary that is cut off would free the locks of a holder that lives on at
-    /// its successor. Only the client learns whether the flush was confirmed, so deleting takes another call.
-    pub(super) async fn expire(&self, session: i64, is_own: bool, purges: usize) -> Result<(), StepError> {
-        let request = json!({ "session": session, "is_own": is_own });
-        if self.flushed.step("expire", request.clone()).await? {
-            for _ in 0..purges {
-                if self.quick.step("purge", request.clone()).await? {
-                    break;
-                }
-            }
-        }
+    /// Without this flush, a primary that is cut off would free the locks of a holder that lives on at its successor.
+    /// Only the client learns whether the flush was confirmed, so deleting takes another call.
+    pub(super) async fn mark(&self, session: i64, is_own: bool) -> Result<bool, StepError> {
+        self.flushed
+            .step("expire", json!({ "session": session, "is_own": is_own }))
+            .await
+    }
+
+    /// Deletes all that belongs to a marked session. Other calls get their turn after each 100 entries.
+    pub(super) async fn purge(&self, session: i64) -> Result<(), StepError> {
+        while !self.quick.step::<bool>("purge", json!({ "session": session })).await? {}
         Ok(())
     }
 
-    /// Expires sessions in the background, unless that is already going on. The next report names any that remain.
-    pub(super) fn reap(self: &Arc<Self>, sessions: Vec<i64>) {
-        let Some(reaping) = Arc::clone(&self.reaping)
-            .try_lock_owned()
-            .ok()
-            .filter(|_| !sessions.is_empty())
-        else {
-            return;
-        };
-        let this = Arc::clone(self);
-        task::spawn(&Handle::current(), async move {
-            for session in sessions {
-                if let Err(error) = this.expire(session, false, 100 * PURGES_PER_CALLER).await {
+    /// Marks and purges another keeper's session in the background. Concurrent callers share that.
+    pub(super) fn expire(self: &Arc<Self>, session: i64) -> Arc<SessionMark> {
+        let start = || {
+            let (this, mark) = (Arc::clone(self), Arc::<SessionMark>::default());
+            let result = Arc::clone(&mark);
+            task::spawn(&Handle::current(), async move {
+                let marked = this.mark(session, false).await;
+                drop(result.set(marked.clone()));
+                let purged = if marked == Ok(true) {
+                    this.purge(session).await
+                } else {
+                    marked.map(drop)
+                };
+                if let Err(error) = purged {
                     tracing::debug!(?error, "cannot remove an expired session");
                 }
-            }
-            drop(reaping);
-        });
+                lock(&this.expiring).remove(&session);
+            });
+            mark
+        };
+        Arc::clone(lock(&self.expiring).entry(session).or_insert_with(start))
     }
 
     /// Returns up to `limit` escaped names in `from..to` in order, each as often as it has entries and records.
@@ -142,10 +132,13 @@ impl NameAccess for PostgresDatabase {
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
         Box::pin(async move {
             let request = TransactRequest::of(None, &[NameChange::of(name)], || 0);
-            match self.quick.transact(request).await? {
-                TransactReply::Done { mut snapshots, .. } => Ok(snapshots.remove(0).into_snapshot(name)),
-                _ => Err(malformed_reply("a read was refused")),
-            }
+            Ok(self
+                .quick
+                .transact(request)
+                .await?
+                .snapshots
+                .remove(0)
+                .into_snapshot(name))
         })
     }
 

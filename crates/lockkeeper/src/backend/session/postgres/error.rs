@@ -9,7 +9,7 @@ use tokio_postgres::error::DbError;
 use super::config::PostgresConfig;
 use crate::connect::TlsSettings;
 use crate::engine::{Cause, StepError};
-use crate::error::{Refusal, TlsFault};
+use crate::error::{Effect, Refusal, TlsFault};
 use crate::postgres::grants;
 
 /// Converts the failure of a request to `server`, or of connecting to it.
@@ -77,10 +77,10 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
         "57P03" => none(refused(Refusal::NotReady, "the keeper tries again")),
         "55P03" => none(refused(Refusal::NotReady, "look for the blocking backend in pg_locks")),
         "LK002" => none(refused(Refusal::Durability, "check pg_stat_replication")),
-        "3F000" | "42883" | "42P01" => possible(refused(
-            Refusal::NotReady,
-            "if Lockkeeper's schema is damaged, drop it, and the keeper creates it again",
-        )),
+        // The next connection looks for the schema again.
+        "3F000" | "42883" | "42P01" => possible(Cause::Unreachable(format!(
+            "{server}: {text}; if Lockkeeper's schema is damaged, drop it, and the keeper creates it again"
+        ))),
         "42P07" | "42710" | "42723" => none(refused(Refusal::Other, "give Lockkeeper a schema of its own")),
         "0A000" | "2D000" => none(refused(Refusal::Unsupported, "check the URL and the pooler")),
         "53100" | "53200" => possible(refused(Refusal::OutOfMemory, "free disk space or memory on the server")),
@@ -106,3 +106,15 @@ pub(super) fn malformed_reply(error: impl std::fmt::Display) -> StepError {
     let detail = format!("Lockkeeper's procedure gave an unknown reply: {error}; drop its schema, which was changed");
     StepError::possible(Cause::Refused(Refusal::Unsupported, detail))
 }
+
+/// The error for the reply `"gone"`.
+pub(super) fn session_gone() -> StepError {
+    let detail = "the session has expired; the next request opens a new one";
+    StepError::none(Cause::Refused(Refusal::NotReady, detail.to_owned()))
+}
+
+/// The error for the reply `"settled"`: the request is of a generation that has ended.
+pub(super) const SETTLED: StepError = StepError {
+    cause: Cause::Late,
+    effect: Effect::None,
+};

@@ -5,12 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use super::calls::random_id;
 use super::connection::{NotificationSink, PostgresConnection};
-use super::database::{PostgresDatabase, random_id};
+use super::database::PostgresDatabase;
 use super::watch::PolledWatches;
 use crate::base::backoff::Backoff;
 use crate::engine::StepError;
@@ -26,14 +28,15 @@ pub(super) async fn keep_listening(database: Arc<PostgresDatabase>, watches: Arc
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
     loop {
         drop(waiters.wait_for(|count| *count > 0).await);
-        let (mut moves, receiver) = (database.search.moves.subscribe(), Arc::clone(&watches));
+        let (mut current, receiver) = (database.search.current.subscribe(), Arc::clone(&watches));
         match listen(&database, session, Arc::new(move |message| receiver.deliver(message))).await {
             Ok(Some(mut connection)) => {
                 backoff.reset();
                 watches.set_listening(true);
                 let idle =
                     async { while timeout(IDLE_LIMIT, waiters.changed()).await.is_ok() || *waiters.borrow() > 0 {} };
-                tokio::select! { () = idle => {}, () = connection.driver.closed() => {}, _ = moves.changed() => {} }
+                let moved = current.wait_for(|current| *current != connection.started).map(drop);
+                tokio::select! { () = idle => {}, () = connection.driver.closed() => {}, () = moved => {} }
             }
             Ok(None) => {
                 tracing::debug!("polling, because notifications do not arrive through this connection");

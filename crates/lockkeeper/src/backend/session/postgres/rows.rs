@@ -57,7 +57,7 @@ impl RowKey {
 }
 
 /// The fields are in the order of `describe` in the schema.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 pub(super) struct EntryRow {
     session: i64,
     pub(super) id: i64,
@@ -96,7 +96,7 @@ impl EntryRow {
 }
 
 /// The fields are in the order of `snapshots` in the schema.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 pub(super) struct SnapshotRow {
     revision: Option<u64>,
     record: Option<(u64, String)>,

@@ -1,20 +1,22 @@
 //! A session, and the changes that a keeper makes in it.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use serde::Deserialize;
+use futures_util::{FutureExt, TryFutureExt};
 use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
-use super::database::{PURGES_PER_CALLER, PostgresDatabase, ROWS_PER_PAGE, random_id, successor};
+use super::calls::random_id;
+use super::database::{PostgresDatabase, ROWS_PER_PAGE, successor};
+use super::error::{SETTLED, session_gone};
 use super::listen::keep_listening;
 use super::rows::{EntryRow, RowKey, escape, is_overdue, unescape};
-use super::transaction::{TransactReply, TransactRequest};
+use super::transaction::TransactRequest;
 use super::watch::PolledWatches;
 use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, Snapshot, TokenBlock};
 use crate::backend::session::store::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
@@ -22,11 +24,13 @@ use crate::base::clock::{Clock, Moment};
 use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::{lock, task};
-use crate::engine::{Cause, Cursor, Page, SessionProof, StepError};
-use crate::error::Refusal;
+use crate::engine::{Cursor, Page, SessionProof, StepError};
 
 /// How often one commit removes dead entries and looks again. The excerpt of a long queue shows only some of them.
 const MAX_CLEARINGS: usize = 8;
+
+/// The pause before the next try, if a session is overdue and could not be expired.
+const MIN_WATCH: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(super) struct PostgresSession {
@@ -46,13 +50,6 @@ pub(super) struct PostgresSession {
     _tasks: oneshot::Sender<()>,
 }
 
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum EntryPage {
-    Rows(Vec<(String, EntryRow)>),
-    Gone(serde::de::IgnoredAny),
-}
-
 impl PostgresSession {
     pub(super) async fn open(database: Arc<PostgresDatabase>, clock: Arc<dyn Clock>) -> Result<Self, StepError> {
         let (id, timeout, sent) = (
@@ -62,7 +59,9 @@ impl PostgresSession {
         );
         // The first commit flushes the row, before anything relies on it.
         let request = json!({ "session": id, "ms": whole_milliseconds(timeout) });
-        database.quick.step::<()>("open", request).await?;
+        // The heartbeats have their connection before anything depends on them, in case the server runs out.
+        let expired: Vec<_> = database.heartbeats.step("open", request).await?;
+        expired.into_iter().for_each(|session| drop(database.expire(session)));
         let (watches, (tasks, dropped)) = (Arc::new(PolledWatches::new(id)), oneshot::channel());
         let polling = Arc::clone(&watches).keep_polling(Arc::clone(&database));
         let listening = keep_listening(Arc::clone(&database), Arc::clone(&watches), id);
@@ -83,24 +82,25 @@ impl PostgresSession {
         })
     }
 
-    fn gone(&self) -> StepError {
-        self.proof.mark_gone();
-        let detail = "the session has expired; the next request opens a new one".to_owned();
-        StepError::none(Cause::Refused(Refusal::NotReady, detail))
+    /// Marks the session as gone if a call has found that it is.
+    fn note_error(&self, error: &StepError) {
+        if *error == session_gone() {
+            self.proof.mark_gone();
+        }
     }
 
     /// Commits, and then removes the dead entries that it has found. So a dead holder never makes a name look busy.
     async fn commit_and_clear(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
-        let mut committed = self.send(changes, false).await?;
+        let mut committed = self.send(changes).await?;
         let mut is_flushed = changes.iter().any(|change| !change.add.is_empty());
-        let reads = || Vec::from_iter(changes.iter().map(NameChange::only_reading));
+        let reads = |must_be_durable| Vec::from_iter(changes.iter().map(|change| change.only_reading(must_be_durable)));
         for _ in 0..MAX_CLEARINGS {
             // After a failure the first reply is still true, because an entry counts until it is deleted.
-            if self.clear(&committed.snapshots).boxed().await != Ok(true) {
+            if self.clear(&committed.snapshots).await != Ok(true) {
                 break;
             } else if !committed.is_applied {
-                committed = self.send(changes, false).await?;
-            } else if let Ok(later) = self.send(&reads(), false).await {
+                committed = self.send(changes).await?;
+            } else if let Ok(later) = self.send(&reads(false)).await {
                 (committed.snapshots, is_flushed) = (later.snapshots, false);
             } else {
                 break;
@@ -109,53 +109,51 @@ impl PostgresSession {
         // A writer's token is the revision, which a crash must not take back.
         let mut found = changes.iter().zip(&committed.snapshots);
         if committed.is_applied && !is_flushed && found.any(|(change, snapshot)| grants_writer(change, snapshot)) {
-            let flushed = self.send(&reads(), true).await;
+            let flushed = self.send(&reads(true)).await;
             committed.snapshots = flushed.map_err(|error| StepError::possible(error.cause))?.snapshots;
         }
         Ok(committed)
     }
 
-    async fn send(&self, changes: &[NameChange], must_flush: bool) -> Result<Committed, StepError> {
-        loop {
+    async fn send(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
+        let reply = loop {
             let next_id = || self.next_entry.fetch_add(1, Ordering::Relaxed);
             let mut request = TransactRequest::of(Some(self.id), changes, next_id);
-            request.must_flush = must_flush;
-            let (generation, is_read) = (self.generation.load(Ordering::Relaxed), request.is_read());
-            request.generation = (!is_read).then_some(generation);
-            let (is_applied, rows) = match self.database.queue(request.may_flush()).transact(request).await? {
-                TransactReply::Done {
-                    is_applied, snapshots, ..
-                } => (is_applied, snapshots),
+            let generation = self.generation.load(Ordering::Relaxed);
+            request.generation = (!request.is_read()).then_some(generation);
+            match self.database.queue(request.may_flush()).transact(request).await {
                 // The failure of another caller has ended the generation.
-                TransactReply::Settled if generation < self.generation.load(Ordering::Relaxed) => continue,
-                TransactReply::Settled | TransactReply::Gone => return Err(self.gone()),
-            };
-            for change in changes.iter().filter(|_| is_applied) {
-                self.note_removal(&change.remove);
-                if change.record.is_some() {
-                    self.watches.after_own_change(&escape(change.name.as_str()));
-                }
+                Err(error) if error == SETTLED && generation < self.generation.load(Ordering::Relaxed) => {}
+                reply => break reply.inspect_err(|error| self.note_error(error))?,
             }
-            let snapshots = rows.into_iter().zip(changes);
-            let snapshots = snapshots.map(|(row, change)| row.into_snapshot(&change.name)).collect();
-            return Ok(Committed { is_applied, snapshots });
+        };
+        for change in changes.iter().filter(|_| reply.is_applied) {
+            self.note_removal(&change.remove);
+            if change.record.is_some() {
+                self.watches.after_own_change(&escape(change.name.as_str()));
+            }
         }
+        let snapshots = reply.snapshots.into_iter().zip(changes);
+        Ok(Committed {
+            is_applied: reply.is_applied,
+            snapshots: snapshots.map(|(row, change)| row.into_snapshot(&change.name)).collect(),
+        })
     }
 
-    /// Removes restored entries and expired sessions. Returns whether the snapshots had any.
+    /// Removes restored entries, and those of expired sessions. Returns whether the snapshots had any.
     async fn clear(&self, snapshots: &[Snapshot]) -> Result<bool, StepError> {
-        let entries = || snapshots.iter().flat_map(|snapshot| &snapshot.entries);
-        let restored = Vec::from_iter(entries().filter(|entry| self.is_restored(entry)).cloned());
-        let overdue = BTreeSet::from_iter(
-            entries()
-                .filter(|entry| is_overdue(entry))
-                .map(|entry| RowKey::numbers_of(entry).0),
-        );
-        self.remove(&restored).await?;
-        for &session in &overdue {
-            self.database.expire(session, false, PURGES_PER_CALLER).await?;
+        let mut dead = BTreeMap::<_, Vec<_>>::new();
+        for entry in snapshots.iter().flat_map(|snapshot| &snapshot.entries) {
+            if is_overdue(entry) || self.is_restored(entry) {
+                dead.entry(RowKey::numbers_of(entry).0).or_default().push(entry.clone());
+            }
         }
-        Ok(!restored.is_empty() || !overdue.is_empty())
+        for (&session, entries) in &dead {
+            if session == self.id || self.database.expire(session).wait().await.clone()? {
+                self.database.remove_for(Some(session), entries).await?;
+            }
+        }
+        Ok(!dead.is_empty())
     }
 
     fn is_restored(&self, entry: &Entry) -> bool {
@@ -178,9 +176,7 @@ impl PostgresSession {
             let request = json!({
                 "session": self.id, "owner": after.0, "id": after.1, "limit": ROWS_PER_PAGE, "must_flush": must_flush,
             });
-            let EntryPage::Rows(rows) = self.database.queue(must_flush).step("entries", request).await? else {
-                return Err(self.gone());
-            };
+            let rows: Vec<(String, EntryRow)> = self.database.queue(must_flush).step("entries", request).await?;
             let last = rows.get(ROWS_PER_PAGE - 1).map(|(_, row)| (row.owner.clone(), row.id));
             for (name, row) in rows {
                 absent.remove(&row.id);
@@ -203,9 +199,7 @@ impl PostgresSession {
         if *settled <= latest_in_use {
             let generation = self.generation.fetch_add(1, Ordering::Relaxed) + 1;
             let request = json!({ "session": self.id, "generation": generation });
-            if self.proof.is_gone() || !self.database.flushed.step::<bool>("settle", request).await? {
-                return Err(self.gone());
-            }
+            self.database.flushed.step::<()>("settle", request).await?;
             *settled = generation;
         }
         Ok(())
@@ -268,12 +262,15 @@ impl Session for PostgresSession {
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
         Box::pin(async {
             let sent = Moment::of(&*self.clock);
-            let expired: Option<_> = (self
+            let expired = self
                 .database
                 .heartbeats
-                .step("heartbeat", json!({ "session": self.id })))
-            .await?;
-            self.database.reap(expired.ok_or_else(|| self.gone())?);
+                .step::<Vec<_>>("heartbeat", json!({ "session": self.id }))
+                .await;
+            let expired = expired.inspect_err(|error| self.note_error(error))?;
+            expired
+                .into_iter()
+                .for_each(|session| drop(self.database.expire(session)));
             self.proof.confirm(sent);
             Ok(())
         })
@@ -284,7 +281,9 @@ impl Session for PostgresSession {
     }
 
     fn settle(&self) -> SessionFuture<'_, ()> {
-        self.raise_generation().boxed()
+        self.raise_generation()
+            .inspect_err(|error| self.note_error(error))
+            .boxed()
     }
 
     fn add_cooldown<'a>(&'a self, entry: &'a Entry, length: Duration) -> SessionFuture<'a, bool> {
@@ -312,12 +311,23 @@ impl Session for PostgresSession {
     }
 
     fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
+        // No server ends a session by itself. So the watch ends when one that it waits for may have run out of time.
+        let awaited = if entries.is_empty() { &seen.entries } else { &entries };
+        let in_sessions = awaited.iter().filter(|entry| entry.role != Role::Cooldown);
+        let time_left = in_sessions.filter_map(|entry| entry.time_left).min();
+        let limit = time_left.map_or(Duration::MAX, |left| left.max(MIN_WATCH));
         let watch = Arc::clone(&self.watches).watch(escape(seen.name.as_str()), seen.revision, entries);
-        // The session polls only for as long as it lives.
-        watch.inspect(move |_| drop(self)).boxed()
+        Box::pin(async move {
+            // The session polls only for as long as it lives.
+            let _session = self;
+            timeout(limit, watch).await.unwrap_or(Ok(WatchEvent::Changed))
+        })
     }
 
     fn close(&self) -> SessionFuture<'_, ()> {
-        self.database.expire(self.id, true, 100 * PURGES_PER_CALLER).boxed()
+        Box::pin(async {
+            self.database.mark(self.id, true).await?;
+            self.database.purge(self.id).await
+        })
     }
 }

@@ -8,13 +8,14 @@ use serde::Deserialize;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::types::Type;
 
+use super::calls::random_id;
 use super::config::PostgresConfig;
 use super::connection::{PostgresConnection, column};
-use super::database::{PostgresDatabase, random_id};
+use super::database::PostgresDatabase;
 use super::error::{malformed_reply, rights_advice};
 use super::listen::listen;
 use crate::backend::session::store::{SessionFacts, SessionFuture};
-use crate::connect::CertificateCheck;
+use crate::connect::{CertificateCheck, HostSearch};
 use crate::engine::StepError;
 use crate::engine::diagnosis::Severity::{Note, Serious, Warning};
 use crate::engine::diagnosis::{Diagnosis, Findings, Guarantee, counted};
@@ -132,7 +133,7 @@ pub(super) async fn diagnose(
 }
 
 async fn survey(config: &Arc<PostgresConfig>, host: &(String, u16)) -> Result<PostgresFacts, StepError> {
-    let connection = PostgresConnection::open(config, from_ref(host), None, None, false).await?;
+    let connection = PostgresConnection::open(config, HostSearch::of(from_ref(host)), None, false).await?;
     let row = connection.query(FACTS, &[(&config.schema, Type::TEXT)]).await?;
     serde_json::from_str(column(&row, 0)?).map_err(malformed_reply)
 }

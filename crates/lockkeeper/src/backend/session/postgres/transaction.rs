@@ -22,7 +22,7 @@ pub(super) struct TransactRequest {
     /// Whether the changes must be flushed before anyone sees them.
     is_durable: bool,
     /// Whether what the request has read must be flushed before the reply.
-    pub(super) must_flush: bool,
+    must_flush: bool,
     /// The names that are written or have a condition.
     locks: Vec<String>,
     /// The largest number of calls that add entries under one name.
@@ -76,7 +76,7 @@ struct RecordRow {
     is_ephemeral: bool,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct ReadRow {
     name: String,
     /// The owner ids for which an excerpt is enough.
@@ -85,25 +85,19 @@ struct ReadRow {
 
 /// What became of one call.
 #[derive(Debug)]
-pub(super) enum TransactReply {
-    Done {
-        is_applied: bool,
-        removed: usize,
-        snapshots: Vec<SnapshotRow>,
-    },
-    /// The generation is outdated, so nothing happened.
-    Settled,
-    /// The session has ended.
-    Gone,
+pub(super) struct TransactReply {
+    pub(super) is_applied: bool,
+    pub(super) removed: usize,
+    pub(super) snapshots: Vec<SnapshotRow>,
 }
 
 #[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum TransactRows {
-    /// The refused calls, the call of each removed entry, and the snapshots.
-    Done(Vec<usize>, Option<Vec<usize>>, Option<Vec<SnapshotRow>>),
-    Settled,
-    Gone,
+struct TransactRows {
+    refused_calls: Vec<usize>,
+    /// The call of each removed entry.
+    removed: Option<Vec<usize>>,
+    #[serde(default)]
+    snapshots: Vec<SnapshotRow>,
 }
 
 const fn first_call<T>(row: T) -> CallRow<T> {
@@ -131,6 +125,7 @@ impl TransactRequest {
     fn add(&mut self, change: &NameChange, next_id: impl Fn() -> i64) {
         let escaped = escape(change.name.as_str());
         let name = || escaped.clone();
+        self.must_flush |= change.must_be_durable;
         if change.if_empty || change.if_record.is_some() || !change.add.is_empty() {
             self.locks.push(name());
         }
@@ -188,7 +183,7 @@ impl TransactRequest {
     }
 
     pub(super) const fn may_flush(&self) -> bool {
-        self.is_durable || self.must_flush || !self.additions.is_empty()
+        self.is_durable || self.must_flush || self.generation.is_some()
     }
 }
 
@@ -198,8 +193,8 @@ pub(super) struct TransactBatch {
     request: TransactRequest,
     /// How many calls lock each name.
     writers: HashMap<String, usize>,
-    /// The number of reads of each call.
-    reads: Vec<usize>,
+    /// For each call, the indices of its reads. Equal reads are sent once.
+    reads: Vec<Vec<usize>>,
 }
 
 impl TransactBatch {
@@ -210,7 +205,7 @@ impl TransactBatch {
         let shares_name = || next.locks.iter().any(|name| self.writers.contains_key(name));
         let size = |request: &TransactRequest| request.reads.len() + request.removals.len() + request.additions.len();
         self.reads.is_empty()
-            || ((own.session, own.generation) == (next.session, next.generation)
+            || ((own.session, own.generation, own.is_durable) == (next.session, next.generation, next.is_durable)
                 && self.reads.len() < MAX_CALLS
                 && size(own) + size(next) <= 2 * MAX_ENTRIES_PER_COMMIT
                 && !(next.conditions.iter().any(is_binding) && shares_name()))
@@ -237,8 +232,15 @@ impl TransactBatch {
         append(&mut own.removals, next.removals, call);
         append(&mut own.additions, next.additions, call);
         append(&mut own.records, next.records, call);
-        self.reads.push(next.reads.len());
-        own.reads.extend(next.reads);
+        let index = |read: ReadRow| {
+            let is_whole = read.owners.is_none();
+            let known = own.reads.iter().position(|known| is_whole && *known == read);
+            known.unwrap_or_else(|| {
+                own.reads.push(read);
+                own.reads.len() - 1
+            })
+        };
+        self.reads.push(next.reads.into_iter().map(index).collect());
     }
 
     pub(super) fn encode(&mut self) -> String {
@@ -248,21 +250,15 @@ impl TransactBatch {
 
     /// Returns one reply for each call.
     pub(super) fn decode(&self, reply: &str) -> Result<Vec<TransactReply>, StepError> {
-        let calls = self.reads.iter().copied().enumerate();
-        let (refused, removed, snapshots) = match serde_json::from_str(reply).map_err(malformed_reply)? {
-            TransactRows::Done(refused, removed, snapshots) => (refused, removed, snapshots.unwrap_or_default()),
-            TransactRows::Settled => return Ok(calls.map(|_| TransactReply::Settled).collect()),
-            TransactRows::Gone => return Ok(calls.map(|_| TransactReply::Gone).collect()),
-        };
-        if snapshots.len() != self.request.reads.len() {
+        let rows: TransactRows = serde_json::from_str(reply).map_err(malformed_reply)?;
+        if rows.snapshots.len() != self.request.reads.len() {
             return Err(malformed_reply("a snapshot is missing"));
         }
-        let mut snapshots = snapshots.into_iter();
-        let reply = |(call, reads)| TransactReply::Done {
-            is_applied: !refused.contains(&call),
-            removed: removed.iter().flatten().filter(|by| **by == call).count(),
-            snapshots: snapshots.by_ref().take(reads).collect(),
+        let reply = |(call, reads): (_, &Vec<usize>)| TransactReply {
+            is_applied: !rows.refused_calls.contains(&call),
+            removed: rows.removed.iter().flatten().filter(|by| **by == call).count(),
+            snapshots: reads.iter().map(|&read| rows.snapshots[read].clone()).collect(),
         };
-        Ok(calls.map(reply).collect())
+        Ok(self.reads.iter().enumerate().map(reply).collect())
     }
 }

@@ -47,12 +47,8 @@ type PollKey = (String, u64);
 /// The position of the watch's own entry, and the number of the watch.
 type WatchKey = (i64, u64);
 
-/// The revision and the exclusive holder of each name, the entries that are gone, and the expired sessions.
-type PollReply = (
-    Vec<(Option<u64>, Option<EntryNumbers>)>,
-    HashSet<EntryNumbers>,
-    Vec<i64>,
-);
+/// The revision and the exclusive holder of each name, and the entries that are gone.
+type PollReply = (Vec<(Option<u64>, Option<EntryNumbers>)>, HashSet<EntryNumbers>);
 
 #[derive(Debug)]
 pub(super) struct PolledWatches {
@@ -69,7 +65,8 @@ struct WatchTable {
     last_number: u64,
     is_listening: bool,
     names: HashMap<PollKey, PolledName>,
-    schedule: BTreeSet<(Instant, PollKey)>,
+    /// When the waiters are due, and the holders. Waiters go first.
+    schedules: [BTreeSet<(Instant, PollKey)>; 2],
     unclaimed: VecDeque<String>,
 }
 
@@ -112,7 +109,7 @@ impl Drop for WatchRegistration<'_> {
 impl WatchTable {
     fn unschedule(&mut self, key: &PollKey) {
         if let Some(due) = self.names.get_mut(key).and_then(|name| name.due.take()) {
-            self.schedule.remove(&(due, key.clone()));
+            self.schedules[usize::from(key.1 > 0)].remove(&(due, key.clone()));
         }
     }
 
@@ -131,8 +128,15 @@ impl WatchTable {
             .get_mut(key)
             .into_iter()
             .for_each(|name| name.due = Some(due));
-        self.schedule.insert((due, key.clone()));
-        self.schedule.first().is_some_and(|(first, _)| *first == due)
+        self.schedules[usize::from(key.1 > 0)].insert((due, key.clone()));
+        self.next_due() == Some(due)
+    }
+
+    fn next_due(&self) -> Option<Instant> {
+        self.schedules
+            .iter()
+            .filter_map(|schedule| Some(schedule.first()?.0))
+            .min()
     }
 
     fn interval(&self, key: &PollKey) -> Duration {
@@ -159,13 +163,21 @@ impl WatchTable {
         let Some(name) = self.names.get_mut(key) else {
             return false;
         };
-        let first = name.watches.iter().take(POLLED_PER_NAME);
+        let first = name.first_watches();
         let ended = Vec::from_iter(first.filter_map(|(key, watch)| Some((*key, event(watch)?))));
         let has_ended = !ended.is_empty();
         for (key, event) in ended {
             drop(name.watches.remove(&key).map(|watch| watch.event.send(event)));
         }
         has_ended
+    }
+}
+
+impl PolledName {
+    /// The watches without entries, which have position 0, and the first of the others.
+    fn first_watches(&self) -> impl Iterator<Item = (&WatchKey, &PolledWatch)> {
+        let with_entries = self.watches.range((1, 0)..).take(POLLED_PER_NAME);
+        self.watches.range(..(1, 0)).chain(with_entries)
     }
 }
 
@@ -219,12 +231,12 @@ impl PolledWatches {
             let interval = table.interval(&key);
             self.poll_within(&mut table, &key, interval);
             let is_about_name = |message: &String| is_waiting && message.split('\n').next() == Some(&key.0);
-            let overtaken = table.unclaimed.iter().rposition(is_about_name);
+            let overtaken = table.unclaimed.iter().position(is_about_name);
             let overtaken = overtaken.and_then(|index| table.unclaimed.remove(index));
             (WatchRegistration(&self, key, (position, number)), overtaken)
         };
         self.change_waiters(&registration.1, usize::saturating_add);
-        overtaken.inspect(|message| self.deliver(message));
+        overtaken.inspect(|message| _ = self.apply_message(message));
         reply_of(ended).await
     }
 
@@ -244,20 +256,23 @@ impl PolledWatches {
     ///
     /// Any role may send one, but only those that may read the tables know the owner id.
     pub(super) fn deliver(&self, message: &str) {
+        if !self.apply_message(message) {
+            let unclaimed = &mut lock(&self.table).unclaimed;
+            unclaimed.truncate(KEPT_MESSAGES - 1);
+            unclaimed.push_front(message.to_owned());
+        }
+    }
+
+    /// Returns whether the message has granted a lock.
+    fn apply_message(&self, message: &str) -> bool {
         let (name, grant) = message.split_once('\n').unwrap_or((message, ""));
         let (id, owner) = grant.split_once('\n').unwrap_or_default();
         let (key, mut table) = ((name.to_owned(), 0), lock(&self.table));
         let is_granted = |own: &&RowKey| own.session == self.session && id.parse() == Ok(own.id) && own.owner == owner;
-        if table.end_watches(&key, |watch| watch.own_entry().filter(is_granted).map(|_| Ok(GRANTED))) {
-            return;
-        }
         if grant.is_empty() {
             self.poll_within(&mut table, &key, Duration::ZERO);
         }
-        if table.unclaimed.len() == KEPT_MESSAGES {
-            table.unclaimed.pop_front();
-        }
-        table.unclaimed.push_back(message.to_owned());
+        table.end_watches(&key, |watch| watch.own_entry().filter(is_granted).map(|_| Ok(GRANTED)))
     }
 
     /// Without notifications, this lets the session's waiters notice its own releases at once.
@@ -282,7 +297,7 @@ impl PolledWatches {
         loop {
             let (started, (keys, entries)) = (Instant::now(), self.take_due());
             if keys.is_empty() {
-                let due = lock(&self.table).schedule.first().map(|(due, _)| *due);
+                let due = lock(&self.table).next_due();
                 match due {
                     Some(due) => drop(timeout_at(due, self.rescheduled.notified()).await),
                     None => self.rescheduled.notified().await,
@@ -294,7 +309,7 @@ impl PolledWatches {
                 .quick
                 .step("poll", json!({ "names": names, "entries": entries }))
                 .await;
-            database.reap(self.apply(&keys, reply));
+            self.apply(&keys, &reply);
             // However many watches there are, they take at most a quarter of the connection's time.
             if keys.len() + entries.len() >= ROWS_PER_POLL {
                 sleep(3 * started.elapsed()).await;
@@ -305,36 +320,38 @@ impl PolledWatches {
     /// Once a name is due, its poll includes those that would be due soon, so that one request serves many.
     fn take_due(&self) -> (Vec<PollKey>, Vec<RowKey>) {
         let (mut keys, mut entries, table, now) = (Vec::new(), Vec::new(), &mut *lock(&self.table), Instant::now());
-        while let Some((due, key)) = table.schedule.first().cloned()
-            && keys.len() + entries.len() < ROWS_PER_POLL
-            && due
-                <= now
-                    + if keys.is_empty() {
-                        Duration::ZERO
-                    } else {
-                        table.interval(&key) / 2
-                    }
-        {
-            table.unschedule(&key);
-            let watches = table.names[&key].watches.values().take(POLLED_PER_NAME);
-            entries.extend(watches.flat_map(|watch| &watch.entries).cloned());
-            keys.push(key);
+        for schedule in 0..table.schedules.len() {
+            while let Some((due, key)) = table.schedules[schedule].first().cloned()
+                && keys.len() + entries.len() < ROWS_PER_POLL
+                && due
+                    <= now
+                        + if keys.is_empty() {
+                            Duration::ZERO
+                        } else {
+                            table.interval(&key) / 2
+                        }
+            {
+                table.unschedule(&key);
+                let watches = table.names[&key].first_watches();
+                entries.extend(watches.flat_map(|(_, watch)| &watch.entries).cloned());
+                keys.push(key);
+            }
         }
         (keys, entries)
     }
 
-    /// Ends the watches that a poll has decided. Returns the expired sessions.
+    /// Ends the watches that a poll has decided.
     ///
     /// A watch may be newer than the poll. That can end it needlessly, but a grant stays true.
-    fn apply(&self, keys: &[PollKey], reply: Result<PollReply, StepError>) -> Vec<i64> {
+    fn apply(&self, keys: &[PollKey], reply: &Result<PollReply, StepError>) {
         let mut table = lock(&self.table);
         for (index, key) in keys.iter().enumerate() {
             let found = reply.as_ref().ok().and_then(|(names, ..)| names.get(index));
             let (revision, holder) = found.copied().unwrap_or_default();
-            let has_ended = table.end_watches(key, |watch| match &reply {
+            let has_ended = table.end_watches(key, |watch| match reply {
                 Err(error) => Some(Err(StepError::none(error.cause.clone()))),
                 Ok(_) if watch.own_entry().is_some_and(|own| Some(own.numbers()) == holder) => Some(Ok(GRANTED)),
-                Ok((_, gone, _)) => {
+                Ok((_, gone)) => {
                     let has_changed = watch.entries.is_empty() && watch.revision != revision.unwrap_or(0);
                     let has_lost = watch.entries.iter().any(|entry| gone.contains(&entry.numbers()));
                     (has_changed || has_lost).then_some(Ok(WatchEvent::Changed))
@@ -349,6 +366,5 @@ impl PolledWatches {
             let pause = if has_more { Duration::ZERO } else { table.interval(key) };
             table.poll_within(key, pause);
         }
-        reply.map(|(.., expired)| expired).unwrap_or_default()
     }
 }
