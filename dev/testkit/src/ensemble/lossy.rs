@@ -1,4 +1,4 @@
-//! A relay that knows where the replies of etcd and ZooKeeper end, and loses exactly one of them.
+//! A relay that knows where the replies of etcd, ZooKeeper and PostgreSQL end, and loses exactly one of them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,7 +10,6 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::Store;
 use crate::free_address;
 
 /// The type of an HTTP/2 frame that carries a message.
@@ -18,6 +17,16 @@ const DATA_FRAME: u8 = 0;
 
 /// The request id in ZooKeeper's reply to a ping.
 const PING_ID: [u8; 4] = (-2_i32).to_be_bytes();
+
+/// The type of PostgreSQL's message with one row.
+const DATA_ROW: u8 = b'D';
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Framing {
+    Http2,
+    ZooKeeper,
+    Postgres,
+}
 
 #[derive(Debug, Default)]
 struct ReplyCount {
@@ -36,14 +45,14 @@ pub struct LossyRelay {
 
 impl LossyRelay {
     /// Starts the relay on the caller's runtime.
-    pub(super) async fn start(store: Store, server: SocketAddr) -> Self {
+    pub(crate) async fn start(framing: Framing, server: SocketAddr) -> Self {
         let (address, count) = (free_address(), Arc::<ReplyCount>::default());
         let listener = TcpListener::bind(address).await.expect("the relay's port is free");
         let shared = Arc::clone(&count);
         let task = tokio::spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
-                connections.spawn(serve(store, client, server, Arc::clone(&shared)));
+                connections.spawn(serve(framing, client, server, Arc::clone(&shared)));
             }
         });
         Self { address, count, task }
@@ -74,40 +83,42 @@ impl Drop for LossyRelay {
     }
 }
 
-async fn serve(store: Store, mut client: TcpStream, server: SocketAddr, count: Arc<ReplyCount>) -> io::Result<()> {
+async fn serve(framing: Framing, mut client: TcpStream, server: SocketAddr, count: Arc<ReplyCount>) -> io::Result<()> {
     let mut server = TcpStream::connect(server).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let ((mut from_client, to_client), (from_server, mut to_server)) = (client.split(), server.split());
     tokio::select! {
         ended = copy(&mut from_client, &mut to_server) => ended.map(drop),
-        ended = forward_replies(store, from_server, to_client, &count) => ended,
+        ended = forward_replies(framing, from_server, to_client, &count) => ended,
     }
 }
 
 /// Forwards frames, until the next one is the reply to lose.
 async fn forward_replies(
-    store: Store,
+    framing: Framing,
     from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     count: &ReplyCount,
 ) -> io::Result<()> {
-    // The header of each frame starts with the length of its body.
-    let (length_bytes, header_bytes) = match store {
-        Store::Etcd => (3, 9),
-        Store::ZooKeeper => (4, 4),
+    // Where a frame's header has the length, the size of the header, and how much of the header that length counts.
+    let (length_bytes, header_bytes, counted) = match framing {
+        Framing::Http2 => (0..3, 9, 0),
+        Framing::ZooKeeper => (0..4, 4, 0),
+        Framing::Postgres => (1..5, 5, 4),
     };
     let mut from = BufReader::new(from);
     loop {
         let mut frame = vec![0; header_bytes];
         from.read_exact(&mut frame).await?;
-        let digits = frame[..length_bytes].iter();
+        let digits = frame[length_bytes.clone()].iter();
         let length = digits.fold(0, |length, digit| (length << 8) | usize::from(*digit));
-        frame.resize(header_bytes + length, 0);
+        frame.resize(header_bytes + length - counted, 0);
         from.read_exact(&mut frame[header_bytes..]).await?;
-        let is_reply = match store {
-            Store::Etcd => frame[length_bytes] == DATA_FRAME && length > 0,
-            Store::ZooKeeper => !frame[header_bytes..].starts_with(&PING_ID),
+        let is_reply = match framing {
+            Framing::Http2 => frame[length_bytes.end] == DATA_FRAME && length > 0,
+            Framing::ZooKeeper => !frame[header_bytes..].starts_with(&PING_ID),
+            Framing::Postgres => frame[0] == DATA_ROW,
         };
         if is_reply && count.seen.fetch_add(1, Ordering::SeqCst) + 1 == count.doomed.load(Ordering::SeqCst) {
             return Ok(());

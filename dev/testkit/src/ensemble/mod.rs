@@ -16,6 +16,7 @@ use tokio::sync::OnceCell;
 
 pub use builder::EnsembleBuilder;
 pub(crate) use builder::stores_folder;
+pub(crate) use lossy::Framing;
 pub use lossy::LossyRelay;
 use member::Member;
 
@@ -186,7 +187,11 @@ impl Ensemble {
 
     /// Starts a relay in front of a member that can lose one reply. It runs on the caller's runtime.
     pub async fn lossy_relay(&self, index: usize) -> LossyRelay {
-        LossyRelay::start(self.store(), self.address(index)).await
+        let framing = match self.store() {
+            Store::Etcd => Framing::Http2,
+            Store::ZooKeeper => Framing::ZooKeeper,
+        };
+        LossyRelay::start(framing, self.address(index)).await
     }
 
     /// Starts etcd's gRPC proxy in front of a member. Returns its address, and its process.

@@ -24,8 +24,9 @@ pub use client::{SqlClient, SqlError};
 pub use pooler::PgBouncer;
 use postmaster::Postmaster;
 
+use crate::ensemble::Framing;
 use crate::server::wall_clock;
-use crate::{Relay, free_address, signal, wait_until};
+use crate::{LossyRelay, Relay, free_address, signal, wait_until};
 
 /// Time limit for starting, recovering and catching up.
 const READY_LIMIT: Duration = Duration::from_secs(90);
@@ -147,6 +148,11 @@ impl PostgresServer {
     #[must_use]
     pub fn relay(&self) -> Relay {
         Relay::start(self.address)
+    }
+
+    /// Starts a relay that can lose one reply, for clients with `sslmode=disable`. It runs on the caller's runtime.
+    pub async fn lossy_relay(&self) -> LossyRelay {
+        LossyRelay::start(Framing::Postgres, self.address).await
     }
 
     async fn try_client(&self) -> Result<SqlClient, String> {

@@ -40,7 +40,8 @@ impl PgBouncer {
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\n\
              unix_socket_dir =\nauth_type = trust\nauth_file = users\npool_mode = transaction\nserver_round_robin = 1\n\
-             default_pool_size = {pool_size}\nmax_client_conn = 900\nlog_connections = 0\nlog_disconnections = 0\n",
+             default_pool_size = {pool_size}\nmax_client_conn = 900\nlog_connections = 0\nlog_disconnections = 0\n\
+             server_login_retry = 1\n",
             server.address().port(),
             address.port(),
         );

@@ -10,6 +10,7 @@ mod checker;
 mod cluster;
 mod driver;
 mod job;
+mod postgres;
 pub(crate) mod processes;
 mod quorum;
 mod sentinel;

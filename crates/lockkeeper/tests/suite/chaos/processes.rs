@@ -73,11 +73,11 @@ fn jobs(mix: &str) -> Vec<Job> {
     vec![job.doing(works, &[HOT]), cold]
 }
 
-async fn start_worker(run: &mut Run, server: &RedisServer, mix: &str) -> (String, Process) {
+pub(super) async fn start_worker(run: &mut Run, url: &str, mix: &str) -> (String, Process) {
     let seed = run.random.u64(..).to_string();
     let (folder, [fenced, blind]) = run.folder_and_registers();
     let arguments = [
-        server.url(),
+        url.to_owned(),
         mix.to_owned(),
         folder.display().to_string(),
         fenced.to_string(),
@@ -89,6 +89,14 @@ async fn start_worker(run: &mut Run, server: &RedisServer, mix: &str) -> (String
     (seed, process)
 }
 
+pub(super) async fn stop_workers(workers: &mut [(String, Process)]) {
+    workers.iter_mut().for_each(|(_, process)| process.close_input());
+    for (name, process) in workers {
+        let status = process.wait(WAIT + SOON).await;
+        assert!(status.as_ref().is_ok_and(ExitStatus::success), "{name}: {status:?}");
+    }
+}
+
 /// The worker's main function. The seed is also its name. Runs until standard input closes.
 pub(crate) async fn work(arguments: &[&str]) {
     let [url, mix, folder, fenced, blind, seed] = arguments else {
@@ -96,8 +104,7 @@ pub(crate) async fn work(arguments: &[&str]) {
     };
     let registers = [fenced, blind].map(|address| address.parse().unwrap());
     let mut callers = Callers::new(jobs(mix), Path::new(folder), seed, registers);
-    let url = format!("{url}?response-limit=500ms");
-    let keeper = Keeper::builder().fair_grace(ms(500)).connect(&url).await.unwrap();
+    let keeper = Keeper::builder().fair_grace(ms(500)).connect(url).await.unwrap();
     callers.start(&keeper, 4, &mut fastrand::Rng::with_seed(seed.parse().unwrap()));
     println!("> ready");
     // The callers run on other threads meanwhile.
@@ -110,9 +117,10 @@ pub(crate) async fn work(arguments: &[&str]) {
 async fn run(mix: &str) {
     let server = RedisServer::builder().append_only().config("appendfsync", "always");
     let (server, mut run) = (server.start(), Run::new(Vec::new(), SOON));
+    let url = format!("{}?response-limit=500ms", server.url());
     let (mut workers, mut healed) = (Vec::new(), Vec::new());
     for _ in 0..4 {
-        workers.push(start_worker(&mut run, &server, mix).await);
+        workers.push(start_worker(&mut run, &url, mix).await);
     }
     let faults = [
         Fault::KillWorker,
@@ -144,7 +152,7 @@ async fn run(mix: &str) {
         }
         healed.push(boot_time_ns());
         if workers.len() < 4 {
-            workers.push(start_worker(run, &server, mix).await);
+            workers.push(start_worker(run, &url, mix).await);
         }
     })
     .await;
@@ -154,11 +162,7 @@ async fn run(mix: &str) {
         run.fenced_writes() > 100
     })
     .await;
-    workers.iter_mut().for_each(|(_, process)| process.close_input());
-    for (name, process) in &mut workers {
-        let status = process.wait(WAIT + SOON).await;
-        assert!(status.as_ref().is_ok_and(ExitStatus::success), "{name}: {status:?}");
-    }
+    stop_workers(&mut workers).await;
 
     let history = run.check(Promise::Exclusion).await;
     assert!(history.grants() > 500, "{} grants prove little", history.grants());

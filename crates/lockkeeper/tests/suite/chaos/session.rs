@@ -17,7 +17,7 @@ crate::faults::session::on_both_stores!(
     no_holds_overlap_whichever_member_fails,
 );
 
-const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -45,7 +45,7 @@ async fn no_holds_overlap_whichever_member_fails(store: Store) {
     run(store, &faults).await;
 }
 
-fn jobs() -> Vec<Job> {
+pub(super) fn jobs() -> Vec<Job> {
     let job = Job {
         leases: vec![
             Lease::fixed(ms(1_000)),
@@ -89,11 +89,14 @@ async fn run(store: Store, faults: &[Fault]) {
     })
     .await;
     run.check(Promise::Exclusion).await;
+    all_names_become_free(&keepers[3]).await;
+}
 
-    // The sessions are still open, so an entry that was forgotten would stay for good.
+/// While the sessions are open, an entry that was forgotten stays for good.
+pub(super) async fn all_names_become_free(keeper: &Keeper) {
     for name in jobs().iter().flat_map(|job| &job.names) {
         wait_until("the last entry's removal", PATIENCE, async || {
-            match keepers[3].inspect(name).await {
+            match keeper.inspect(name).await {
                 Ok(found) if found.holders.is_empty() && found.waiting.is_empty() => Ok(()),
                 other => Err(other),
             }

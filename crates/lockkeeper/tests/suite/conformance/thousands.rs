@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use lockkeeper::{Keeper, Lease};
-use lockkeeper_testkit::{RedisServer, Relay, Store};
+use lockkeeper_testkit::{Need, RedisServer, Relay, Store, needs};
 
-use crate::fixture::Site;
+use crate::fixture::{SessionStore, Site};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -52,8 +52,7 @@ async fn closing_keeps_its_limit_on_redis() {
     closes_within_its_limit(keeper, other, 10_000, Some(relay)).await;
 }
 
-async fn closing_keeps_its_limit_on(store: Store) {
-    lockkeeper_testkit::needs!(store);
+async fn closing_keeps_its_limit_on(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, other) = (
         site.relayed("session-timeout=4m").await,
@@ -64,10 +63,18 @@ async fn closing_keeps_its_limit_on(store: Store) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closing_keeps_its_limit_on_etcd() {
-    closing_keeps_its_limit_on(Store::Etcd).await;
+    needs!(Store::Etcd);
+    closing_keeps_its_limit_on(Store::Etcd.into()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closing_keeps_its_limit_on_zookeeper() {
-    closing_keeps_its_limit_on(Store::ZooKeeper).await;
+    needs!(Store::ZooKeeper);
+    closing_keeps_its_limit_on(Store::ZooKeeper.into()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_keeps_its_limit_on_postgres() {
+    needs!(Need::Postgres);
+    closing_keeps_its_limit_on(SessionStore::Postgres).await;
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use lockkeeper::{Error, HoldState, Keeper, LatchEnd, Lease};
 use lockkeeper_testkit::{
-    Ensemble, LossyRelay, Matcher, Proxy, RedisCluster, RedisServer, ReplicatedGroup, Store, real_time, wait_until,
+    Ensemble, LossyRelay, Matcher, Need, PostgresServer, Proxy, RedisCluster, RedisServer, ReplicatedGroup, Store,
+    real_time, wait_until,
 };
 use redis::cmd;
 
@@ -218,6 +219,21 @@ async fn on_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn on_zookeeper() {
     in_sessions(Store::ZooKeeper).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_postgres() {
+    lockkeeper_testkit::needs!(Need::Postgres);
+    let (server, schema) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
+    let query = format!("?schema={schema}&sslmode=disable&session-timeout=10m&connect-limit=20s");
+    let routes = join_all((0..ROUTES / 3).map(async |_| {
+        let relay = server.lossy_relay().await;
+        (
+            PostgresServer::url_of(&[relay.address()]) + &query,
+            Network::Session(relay),
+        )
+    }));
+    lose_each_reply(&ALL, &routes.await, &(server.url() + &query)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{Ensemble, Store, needs, wait_until};
+use lockkeeper_testkit::{Ensemble, Need, Store, needs, wait_until};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::PATIENCE;
-use crate::fixture::Site;
+use crate::fixture::{SessionStore, Site};
 
-super::on_both_stores!(
+super::on_every_store!(
     fair_waiters_do_not_each_read_the_queue,
     readers_do_not_each_read_the_queue,
     multi_mutexes_do_not_each_read_the_queue,
@@ -27,7 +27,7 @@ const CALLERS: usize = 300;
 const MAX_BYTES_PER_CALLER: usize = 8_000;
 
 /// A site, a keeper whose traffic its relay counts, and a keeper for everything else.
-async fn two_keepers(store: Store, more: &str) -> (Site, Keeper, Keeper) {
+async fn two_keepers(store: SessionStore, more: &str) -> (Site, Keeper, Keeper) {
     let (site, parameters) = (
         Site::on(store).await,
         format!("response-limit=2s&connect-limit=30s{more}"),
@@ -91,19 +91,19 @@ async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, distu
     assert!(served.iter().map(|one| &one.1).eq(queue.iter().map(|one| &one.owner)));
 }
 
-async fn fair_waiters_do_not_each_read_the_queue(store: Store) {
+async fn fair_waiters_do_not_each_read_the_queue(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store, "").await;
     serve_fair_waiters(&keeper, &other, CALLERS, || {}).await;
     assert_cheap(&site);
 }
 
-async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: Store) {
+async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store, "").await;
     serve_fair_waiters(&keeper, &other, 40, || site.relay.cut()).await;
 }
 
 /// The first writer downgrades, so that a new entry takes a position ahead of all waiters.
-async fn readers_do_not_each_read_the_queue(store: Store) {
+async fn readers_do_not_each_read_the_queue(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store, "").await;
     let guard = other.rwlock("hot").write().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
@@ -129,7 +129,7 @@ async fn readers_do_not_each_read_the_queue(store: Store) {
     assert_cheap(&site);
 }
 
-async fn multi_mutexes_do_not_each_read_the_queue(store: Store) {
+async fn multi_mutexes_do_not_each_read_the_queue(store: SessionStore) {
     let (site, keeper, other) = two_keepers(store, "").await;
     let guard = other.mutex("hot").lock().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
@@ -149,7 +149,7 @@ async fn multi_mutexes_do_not_each_read_the_queue(store: Store) {
     assert_cheap(&site);
 }
 
-async fn permits_do_not_each_read_all_others(store: Store) {
+async fn permits_do_not_each_read_all_others(store: SessionStore) {
     let (site, keeper, _other) = two_keepers(store, "").await;
     let semaphore = keeper.semaphore("hot").permits(u32::try_from(CALLERS).unwrap());
     let mut permits = Vec::new();
@@ -166,7 +166,17 @@ async fn permits_do_not_each_read_all_others(store: Store) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_heartbeat_on_etcd_does_not_share_the_fate_of_other_requests() {
     needs!(Store::Etcd);
-    let (site, keeper, _other) = two_keepers(Store::Etcd, "&session-timeout=12s").await;
+    heartbeats_pass_a_jammed_request(Store::Etcd.into()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_heartbeat_on_postgres_does_not_share_the_fate_of_other_requests() {
+    needs!(Need::Postgres);
+    heartbeats_pass_a_jammed_request(SessionStore::Postgres).await;
+}
+
+async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
+    let (site, keeper, _other) = two_keepers(store, "&session-timeout=12s").await;
     let guard = keeper.mutex("held").lock().await.unwrap();
     let next_heartbeat = async || {
         let mut least = guard.remaining();
@@ -189,7 +199,7 @@ async fn a_heartbeat_on_etcd_does_not_share_the_fate_of_other_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
     needs!(Store::ZooKeeper);
-    let (site, keeper, _other) = two_keepers(Store::ZooKeeper, "").await;
+    let (site, keeper, _other) = two_keepers(Store::ZooKeeper.into(), "").await;
     keeper.mutex("first").lock().await.unwrap().unlock().await.unwrap();
     site.relay.hold_requests();
     let name = |number| format!("{number:0400}");

@@ -5,14 +5,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockkeeper::{Error, Keeper, Refusal};
-use lockkeeper_testkit::{Ensemble, Store, needs, wait_until};
+use lockkeeper_testkit::{Ensemble, Store, needs, wait_until, with_parameters};
 use tokio::sync::OnceCell;
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::PATIENCE;
-use crate::fixture::Site;
+use crate::fixture::{SessionStore, Site};
 
-super::on_both_stores!(
+super::on_every_store!(
     names_that_were_locked_once_leave_nothing,
     a_later_keeper_sweeps_what_has_ended_and_nothing_else,
 );
@@ -29,7 +29,7 @@ async fn lazy_site() -> (Site, Client) {
 async fn patient_keeper(url: &str) -> Keeper {
     let builder = Keeper::builder().record_process(false).unreachable_after(PATIENCE);
     builder
-        .connect(&format!("{url}?response-limit=2s&connect-limit=30s"))
+        .connect(&with_parameters(url, "response-limit=2s&connect-limit=30s"))
         .await
         .unwrap()
 }
@@ -158,10 +158,10 @@ async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent
     assert_eq!(children(&client, &site.root).await, ["curator", "kazoo"]);
 }
 
-async fn names_that_were_locked_once_leave_nothing(store: Store) {
+async fn names_that_were_locked_once_leave_nothing(store: SessionStore) {
     let (site, client) = match store {
-        Store::Etcd => (Site::on(store).await, None),
-        Store::ZooKeeper => lazy_site().map(|(site, client)| (site, Some(client))).await,
+        SessionStore::Consensus(Store::ZooKeeper) => lazy_site().map(|(site, client)| (site, Some(client))).await,
+        _ => (Site::on(store).await, None),
     };
     let keeper = patient_keeper(&site.url()).await;
     let use_names = async |task: usize| {
@@ -179,16 +179,19 @@ async fn names_that_were_locked_once_leave_nothing(store: Store) {
     keeper.close().await;
     let left = match client {
         Some(client) => children(&client, &site.root).await,
+        None if store == SessionStore::Postgres => site.postgres_names("").await,
         None => site.etcd_keys(&site.path("")),
     };
     assert_eq!(left, [""; 0]);
 }
 
-async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: Store) {
-    let (site, client) = if store == Store::Etcd {
+async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionStore) {
+    let (site, client) = if store == SessionStore::Postgres {
+        (Site::on(store).await, None)
+    } else if store == Store::Etcd.into() {
         let site = Site::on(store).await;
         let put = site
-            .ensemble
+            .ensemble()
             .etcdctl()
             .args(["put", &site.path("foreign/key"), "value"])
             .output();
@@ -204,13 +207,18 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: Store) {
     let names = async || {
         if let Some(client) = &client {
             return children(client, &site.root).await;
+        } else if store == SessionStore::Postgres {
+            return site.postgres_names("").await;
         }
         let prefix = site.path("");
         let name_of = |key: &String| Some(key.strip_prefix(&prefix)?.split_once('/')?.0.to_owned());
         site.etcd_keys(&prefix).iter().filter_map(name_of).collect()
     };
     let connect = async |session_timeout: &str, records_process: bool| {
-        let url = format!("{}?connect-limit=30s&session-timeout={session_timeout}", site.url());
+        let url = with_parameters(
+            &site.url(),
+            &format!("connect-limit=30s&session-timeout={session_timeout}"),
+        );
         Keeper::builder()
             .record_process(records_process)
             .connect(&url)
@@ -247,7 +255,9 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: Store) {
         drop(later.latch("latch").try_set_count(1).await);
         let mut names = names().await;
         names.dedup();
-        let expected = ["declared", "foreign", "held", "lasting", "latch", "running"];
+        let mut expected = vec!["declared", "foreign", "held", "lasting", "latch", "running"];
+        // No other program writes to the tables.
+        expected.retain(|name| *name != "foreign" || store != SessionStore::Postgres);
         if names == expected { Ok(()) } else { Err(names) }
     })
     .await;

@@ -1,4 +1,4 @@
-//! etcd and ZooKeeper. The ignored tests are slow.
+//! etcd, ZooKeeper and PostgreSQL. The ignored tests are slow.
 
 mod crowds;
 mod etcd;
@@ -11,6 +11,7 @@ mod objects;
 mod operators;
 mod periods;
 mod permits;
+mod postgres;
 mod sessions;
 mod zookeeper;
 
@@ -29,7 +30,31 @@ async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, E
     waiter
 }
 
-/// Runs each named case on both stores. A case takes a `Store`, and its name may follow attributes such as `#[ignore]`.
+/// Runs each named case on etcd, ZooKeeper and PostgreSQL. A case takes a `SessionStore`, and its name may follow
+/// attributes such as `#[ignore]`.
+///
+/// The cases after `; consensus:` take a `Store`, and run only on etcd and ZooKeeper.
+macro_rules! on_every_store {
+    (
+        $($(#[$attribute:meta])* $case:ident),* $(,)?
+        $(; consensus: $($(#[$other_attribute:meta])* $other:ident),* $(,)?)?
+    ) => {
+        $crate::faults::session::on_both_stores!(
+            $($(#[$attribute])* $case,)* $($($(#[$other_attribute])* $other,)*)?
+        );
+        mod postgres { $(
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            $(#[$attribute])*
+            async fn $case() {
+                lockkeeper_testkit::needs!(lockkeeper_testkit::Need::Postgres);
+                super::$case($crate::fixture::SessionStore::Postgres).await;
+            }
+        )* }
+    };
+}
+use on_every_store;
+
+/// Runs each named case on etcd and ZooKeeper. See [`on_every_store`].
 macro_rules! on_both_stores {
     ($($(#[$attribute:meta])* $case:ident),* $(,)?) => {
         mod etcd { $(
@@ -37,7 +62,7 @@ macro_rules! on_both_stores {
             $(#[$attribute])*
             async fn $case() {
                 lockkeeper_testkit::needs!(lockkeeper_testkit::Store::Etcd);
-                super::$case(lockkeeper_testkit::Store::Etcd).await;
+                super::$case(lockkeeper_testkit::Store::Etcd.into()).await;
             }
         )* }
         mod zookeeper { $(
@@ -45,7 +70,7 @@ macro_rules! on_both_stores {
             $(#[$attribute])*
             async fn $case() {
                 lockkeeper_testkit::needs!(lockkeeper_testkit::Store::ZooKeeper);
-                super::$case(lockkeeper_testkit::Store::ZooKeeper).await;
+                super::$case(lockkeeper_testkit::Store::ZooKeeper.into()).await;
             }
         )* }
     };

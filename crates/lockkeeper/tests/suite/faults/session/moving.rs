@@ -4,11 +4,12 @@ use std::sync::Mutex;
 
 use futures_util::future::{OptionFuture, join_all};
 use lockkeeper::{Keeper, MutexGuard, Token};
-use lockkeeper_testkit::{Ensemble, RedisServer, Store};
+use lockkeeper_testkit::RedisServer;
 
 use super::PATIENCE;
+use crate::fixture::{SessionStore, Site};
 
-super::on_both_stores!(neighbouring_stages_of_a_move_exclude_and_fence_each_other);
+super::on_every_store!(neighbouring_stages_of_a_move_exclude_and_fence_each_other);
 
 /// A row with one fence for each store.
 #[derive(Default)]
@@ -17,9 +18,9 @@ struct Row {
     count: u32,
 }
 
-async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: Store) {
+async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: SessionStore) {
     let redis = RedisServer::start();
-    let (old, new) = (redis.url(), Ensemble::shared(store).await.fresh_url());
+    let (old, new) = (redis.url(), Site::on(store).await.url());
     let row = Mutex::<Row>::default();
     let process = async |urls: [Option<&String>; 2]| {
         let keepers = join_all(urls.map(|url| OptionFuture::from(url.map(|url| Keeper::connect(url))))).await;
@@ -50,6 +51,6 @@ async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: Store
     }
     let Row { fences, count } = row.into_inner().unwrap();
     assert_eq!(count, 2 * 4 * 20);
-    // A single fence would have rejected every new token.
-    assert!(fences[1] < fences[0]);
+    // A single fence would have rejected every new token, except those of PostgreSQL, which also follow the clock.
+    assert!(fences[1] < fences[0] || store == SessionStore::Postgres);
 }

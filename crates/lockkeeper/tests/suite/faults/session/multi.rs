@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{Ensemble, Store, wait_until};
+use lockkeeper_testkit::wait_until;
 use tokio::task::JoinSet;
 
 use super::PATIENCE;
-use crate::fixture::spawn;
+use crate::fixture::{SessionStore, Site, spawn};
 
-super::on_both_stores!(
+super::on_every_store!(
     a_multi_mutex_gets_names_that_are_never_free,
     a_multi_mutex_in_all_queues_does_not_deadlock_with_nested_locks,
 );
 
-async fn keepers(store: Store) -> (Keeper, Keeper) {
-    let url = Ensemble::shared(store).await.fresh_url();
+async fn keepers(store: SessionStore) -> (Keeper, Keeper) {
+    let url = Site::on(store).await.url();
     tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).unwrap()
 }
 
@@ -28,7 +28,7 @@ async fn has_entries(keeper: &Keeper, name: &str, count: usize) {
     .await;
 }
 
-async fn a_multi_mutex_gets_names_that_are_never_free(store: Store) {
+async fn a_multi_mutex_gets_names_that_are_never_free(store: SessionStore) {
     let (keeper, crowd) = keepers(store).await;
     let mut callers = JoinSet::new();
     for name in ["a", "b"].repeat(3) {
@@ -44,7 +44,7 @@ async fn a_multi_mutex_gets_names_that_are_never_free(store: Store) {
     drop(keeper.multi_mutex(["a", "b"]).wait(PATIENCE).lock().await.unwrap());
 }
 
-async fn a_multi_mutex_in_all_queues_does_not_deadlock_with_nested_locks(store: Store) {
+async fn a_multi_mutex_in_all_queues_does_not_deadlock_with_nested_locks(store: SessionStore) {
     let (keeper, other) = keepers(store).await;
     let lock = async |name| other.mutex(name).wait(PATIENCE).lock().await.unwrap();
     let mut guard = lock("a").await;

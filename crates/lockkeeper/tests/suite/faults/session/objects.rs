@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::{Error, Keeper, LatchEnd};
-use lockkeeper_testkit::{Store, wait_until};
+use lockkeeper_testkit::wait_until;
 
 use super::PATIENCE;
-use crate::fixture::{Site, spawn};
+use crate::fixture::{SessionStore, Site, spawn};
 
-super::on_both_stores!(
+super::on_every_store!(
     a_count_down_whose_reply_is_lost_counts_once,
     a_change_that_arrives_after_its_retry_has_no_effect,
     an_arrival_whose_reply_is_lost_takes_one_seat,
@@ -29,7 +29,12 @@ super::on_both_stores!(
 );
 
 /// Part of each request that writes a record for an operation.
-const WRITE: &str = "process-";
+fn write(store: SessionStore) -> &'static str {
+    match store {
+        SessionStore::Consensus(_) => "process-",
+        SessionStore::Postgres => r#""role":"process""#,
+    }
+}
 
 /// The start of the names under which a keeper stores the receipts for those writes.
 const RECEIPTS: &str = "lockkeeper_result";
@@ -56,14 +61,14 @@ async fn has_waiters(keeper: &Keeper, name: &str, count: usize) {
 }
 
 /// The record is deleted and created again before the retry, so it cannot say what happened.
-async fn a_count_down_whose_reply_is_lost_counts_once(store: Store) {
+async fn a_count_down_whose_reply_is_lost_counts_once(store: SessionStore) {
     let site = Site::on(store).await;
     let (latch, other) = (
         warm_relayed(&site, "30s").await.latch("l"),
         site.keeper().await.latch("l"),
     );
     other.try_set_count(2).await.unwrap();
-    site.relay.hold_replies_from(WRITE);
+    site.relay.hold_replies_from(write(store));
     let (left, ()) = tokio::join!(latch.count_down(), async {
         wait_until("the write", PATIENCE, async || other.count().await == Ok(1)).await;
         assert_eq!(other.count_down().await, Ok(0));
@@ -74,14 +79,14 @@ async fn a_count_down_whose_reply_is_lost_counts_once(store: Store) {
     site.is_without(RECEIPTS).await;
 }
 
-async fn a_count_down_is_not_repeated_in_a_new_session(store: Store) {
+async fn a_count_down_is_not_repeated_in_a_new_session(store: SessionStore) {
     let site = Site::on(store).await;
     let (latch, other) = (
         warm_relayed(&site, "3s").await.latch("l"),
         site.keeper().await.latch("l"),
     );
     other.try_set_count(5).await.unwrap();
-    site.relay.hold_replies_from(WRITE);
+    site.relay.hold_replies_from(write(store));
     let (left, ()) = tokio::join!(latch.count_down(), async {
         wait_until("the write", PATIENCE, async || other.count().await == Ok(4)).await;
         site.relay.hold();
@@ -93,10 +98,10 @@ async fn a_count_down_is_not_repeated_in_a_new_session(store: Store) {
 }
 
 /// The late request expects no record, and finds none again.
-async fn a_change_that_arrives_after_its_retry_has_no_effect(store: Store) {
+async fn a_change_that_arrives_after_its_retry_has_no_effect(store: SessionStore) {
     let site = Site::on(store).await;
     let semaphore = warm_relayed(&site, "30s").await.semaphore("s");
-    site.relay.hold_requests_from(WRITE);
+    site.relay.hold_requests_from(write(store));
     let (added, ()) = tokio::join!(semaphore.add_permits(3), async {
         wait_until("the request", PATIENCE, async || site.relay.held_bytes() > 0).await;
         site.relay.strand();
@@ -109,14 +114,14 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(store: Store) {
     }
 }
 
-async fn an_arrival_whose_reply_is_lost_takes_one_seat(store: Store) {
+async fn an_arrival_whose_reply_is_lost_takes_one_seat(store: SessionStore) {
     let site = Site::on(store).await;
     let keeper = site.keeper().await;
     let (barrier, other) = (warm_relayed(&site, "30s").await.barrier("b", 2), keeper.barrier("b", 2));
     other.reset().await.unwrap();
     for index in [0, 1] {
         site.is_without(RECEIPTS).await;
-        site.relay.hold_replies_from(WRITE);
+        site.relay.hold_replies_from(write(store));
         let unanswered = async {
             has_waiters(&keeper, "b", index).await;
             soon(barrier.wait()).await.unwrap()
@@ -132,7 +137,7 @@ async fn an_arrival_whose_reply_is_lost_takes_one_seat(store: Store) {
     }
 }
 
-async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(store: Store) {
+async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(store: SessionStore) {
     let site = Site::on(store).await;
     let barrier = warm_relayed(&site, "30s").await.barrier("b", 2);
     site.relay.hold_requests();
@@ -141,7 +146,7 @@ async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(stor
     wait_until("the break", PATIENCE, async || barrier.is_broken().await == Ok(true)).await;
 }
 
-async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(store: Store) {
+async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(store: SessionStore) {
     let site = Site::on(store).await;
     let semaphore = warm_relayed(&site, "2m").await.semaphore("s").permits(3);
     let other = site.keeper().await.semaphore("s");
@@ -154,7 +159,7 @@ async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(store: Store) 
     drop(soon(other.acquire_many(3)).await.unwrap());
 }
 
-async fn competing_count_downs_all_succeed_and_leave_nothing(store: Store) {
+async fn competing_count_downs_all_succeed_and_leave_nothing(store: SessionStore) {
     let site = Site::on(store).await;
     let keepers = site.keepers(8).await;
     let latch = keepers[0].latch("done");
@@ -172,7 +177,7 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(store: Store) {
 }
 
 /// All callers find the permits available at the same time.
-async fn competing_processes_never_exceed_the_total(store: Store) {
+async fn competing_processes_never_exceed_the_total(store: SessionStore) {
     let keepers = Site::on(store).await.keepers(6).await;
     let inside = AtomicU32::new(0);
     let callers = keepers.iter().zip(0..).map(async |(keeper, number)| {
@@ -193,7 +198,7 @@ async fn competing_processes_never_exceed_the_total(store: Store) {
     assert_eq!(keepers[0].semaphore("s").available_permits().await, Ok(3));
 }
 
-async fn a_permit_is_either_drained_or_granted(store: Store) {
+async fn a_permit_is_either_drained_or_granted(store: SessionStore) {
     let site = Site::on(store).await;
     let semaphore = warm_relayed(&site, "30s").await.semaphore("s");
     let other = site.keeper().await.semaphore("s");
@@ -209,7 +214,7 @@ async fn a_permit_is_either_drained_or_granted(store: Store) {
 }
 
 /// The first waiter wants more than there are, and the third must not take the free permit from the second.
-async fn permits_go_to_processes_in_arrival_order(store: Store) {
+async fn permits_go_to_processes_in_arrival_order(store: SessionStore) {
     let keepers = Site::on(store).await.keepers(4).await;
     let held = keepers[3].semaphore("s").permits(2).acquire().await.unwrap();
     let mut waits = Vec::new();
@@ -226,7 +231,7 @@ async fn permits_go_to_processes_in_arrival_order(store: Store) {
     has_waiters(&keepers[0], "s", 0).await;
 }
 
-async fn a_cancelled_wait_leaves_the_latch(store: Store) {
+async fn a_cancelled_wait_leaves_the_latch(store: SessionStore) {
     let keeper = Site::on(store).await.keeper().await;
     let latch = keeper.latch("l");
     latch.try_set_count(1).await.unwrap();
@@ -238,7 +243,7 @@ async fn a_cancelled_wait_leaves_the_latch(store: Store) {
 }
 
 /// Each process has more participants than fit into one transaction.
-async fn a_large_barrier_opens_and_ends_with_its_keepers(store: Store) {
+async fn a_large_barrier_opens_and_ends_with_its_keepers(store: SessionStore) {
     let site = Site::on(store).await;
     let keepers = site.keepers(2).await;
     let wait = async |keeper: &Keeper| keeper.barrier("b", 300).wait().await.unwrap();
@@ -252,7 +257,7 @@ async fn a_large_barrier_opens_and_ends_with_its_keepers(store: Store) {
     assert!(next.round > met[0].round);
 }
 
-async fn a_dead_process_breaks_its_round_and_returns_its_permits(store: Store) {
+async fn a_dead_process_breaks_its_round_and_returns_its_permits(store: SessionStore) {
     let site = Site::on(store).await;
     let (dying, keeper) = (warm_relayed(&site, "3s").await, site.keeper().await);
     let _permit = dying.semaphore("s").permits(1).acquire().await.unwrap();
@@ -267,7 +272,7 @@ async fn a_dead_process_breaks_its_round_and_returns_its_permits(store: Store) {
     assert_eq!(permit.unwrap().num_permits(), 1);
 }
 
-async fn an_expired_semaphore_frees_its_name_without_its_creator(store: Store) {
+async fn an_expired_semaphore_frees_its_name_without_its_creator(store: SessionStore) {
     let site = Site::on(store).await;
     let (creator, keeper) = (warm_relayed(&site, "30s").await, site.keeper().await);
     for name in ["listed", "reused"] {

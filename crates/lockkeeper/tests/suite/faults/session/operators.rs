@@ -3,21 +3,23 @@
 use std::time::Duration;
 
 use lockkeeper::{HoldState, Keeper, Lease, LossReason};
-use lockkeeper_testkit::{Ensemble, Store, wait_until};
+use lockkeeper_testkit::{Ensemble, Store, wait_until, with_parameters};
 use tokio::time::timeout;
 
 use super::{PATIENCE, enqueue};
+use crate::fixture::{SessionStore, Site};
 
-super::on_both_stores!(
-    a_forced_unlock_reaches_the_holder_without_a_renewal,
+super::on_every_store!(
+    a_forced_unlock_reaches_the_holder_without_a_renewal;
+    consensus:
     a_restored_backup_revives_no_released_entry,
 );
 
 /// No renewal is due during a test.
 const LONG: Duration = Duration::from_secs(3_600);
 
-async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: Store) {
-    let url = Ensemble::shared(store).await.fresh_url() + "?session-timeout=1h";
+async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStore) {
+    let url = with_parameters(&Site::on(store).await.url(), "session-timeout=1h");
     let (keeper, operator) = tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).unwrap();
     let lease = Lease::renewed(LONG);
     let spared = keeper.mutex("spared").lease(lease).lock().await.unwrap();

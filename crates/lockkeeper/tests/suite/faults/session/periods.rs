@@ -3,22 +3,25 @@
 use std::time::{Duration, Instant};
 
 use lockkeeper::{JobLock, Keeper, Unlocked};
-use lockkeeper_testkit::{Relay, Store, wait_until};
+use lockkeeper_testkit::{Relay, wait_until};
 
 use super::{PATIENCE, enqueue};
-use crate::fixture::{Site, spawn};
+use crate::fixture::{SessionStore, Site, spawn};
 
-super::on_both_stores!(
+super::on_every_store!(
     a_run_whose_session_ends_keeps_its_period,
     a_grant_that_reached_no_caller_leaves_no_period,
     a_lost_reply_to_storing_the_period_still_starts_the_run,
     a_waiter_that_queued_before_the_run_respects_its_period,
 );
 
+/// Part of the request that stores a period.
+const PERIOD: &str = "cool";
+
 const HOUR: Duration = Duration::from_secs(3_600);
 
 /// A keeper that reaches the shared server directly, and an hourly job of one that uses the relay.
-async fn observer_and_job(store: Store, session_timeout: &str) -> (Keeper, JobLock, Relay) {
+async fn observer_and_job(store: SessionStore, session_timeout: &str) -> (Keeper, JobLock, Relay) {
     let site = Site::on(store).await;
     let runner = site.relayed(&format!("session-timeout={session_timeout}")).await;
     (
@@ -36,7 +39,7 @@ async fn wait_until_free(observer: &Keeper) {
     .await;
 }
 
-async fn a_run_whose_session_ends_keeps_its_period(store: Store) {
+async fn a_run_whose_session_ends_keeps_its_period(store: SessionStore) {
     let (observer, job, relay) = observer_and_job(store, "4s").await;
     let _run = job.try_start().await.unwrap().unwrap();
     relay.hold();
@@ -47,14 +50,14 @@ async fn a_run_whose_session_ends_keeps_its_period(store: Store) {
     assert!(HOUR / 2 < left && left < HOUR, "{left:?}");
 }
 
-async fn a_grant_that_reached_no_caller_leaves_no_period(store: Store) {
+async fn a_grant_that_reached_no_caller_leaves_no_period(store: SessionStore) {
     // The last fault lasts until the session has ended, so that another session must remove the period.
     for (holds_request, session_timeout) in [(true, "5m"), (false, "5m"), (false, "4s")] {
         let (observer, job, relay) = observer_and_job(store, session_timeout).await;
         if holds_request {
-            relay.hold_requests_from("cooldown");
+            relay.hold_requests_from(PERIOD);
         } else {
-            relay.hold_replies_from("cooldown");
+            relay.hold_replies_from(PERIOD);
         }
         let keeps_keeper = job.clone();
         let call = spawn(async move { job.try_start().await });
@@ -77,9 +80,9 @@ async fn a_grant_that_reached_no_caller_leaves_no_period(store: Store) {
     }
 }
 
-async fn a_lost_reply_to_storing_the_period_still_starts_the_run(store: Store) {
+async fn a_lost_reply_to_storing_the_period_still_starts_the_run(store: SessionStore) {
     let (observer, job, relay) = observer_and_job(store, "5m").await;
-    relay.hold_replies_from("cooldown");
+    relay.hold_replies_from(PERIOD);
     let lose_reply = async {
         wait_until("the reply", PATIENCE, async || relay.held_bytes() > 0).await;
         relay.strand();
@@ -89,7 +92,7 @@ async fn a_lost_reply_to_storing_the_period_still_starts_the_run(store: Store) {
     wait_until_free(&observer).await;
 }
 
-async fn a_waiter_that_queued_before_the_run_respects_its_period(store: Store) {
+async fn a_waiter_that_queued_before_the_run_respects_its_period(store: SessionStore) {
     let (observer, job, _relay) = observer_and_job(store, "5m").await;
     let (period, held) = (Duration::from_secs(2), observer.fair_mutex("a").lock().await.unwrap());
     let run = spawn(async move { job.at_least(period).run(async |_| ()).await });

@@ -6,9 +6,9 @@ use lockkeeper::{Error, Keeper, LossReason, Semaphore, SemaphorePermit, Unlocked
 use lockkeeper_testkit::{Store, wait_until};
 
 use super::PATIENCE;
-use crate::fixture::{SOON, Site, soon};
+use crate::fixture::{SOON, SessionStore, Site, soon};
 
-super::on_both_stores!(
+super::on_every_store!(
     waiters_share_their_requests_and_keep_their_order,
     concurrent_tries_take_exactly_the_free_permits,
     followers_leave_permits_to_an_earlier_waiter,
@@ -43,7 +43,7 @@ async fn queued<'a>(semaphore: &'a Semaphore, count: usize, observer: &Keeper, a
     queue
 }
 
-async fn waiters_share_their_requests_and_keep_their_order(store: Store) {
+async fn waiters_share_their_requests_and_keep_their_order(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, other) = tokio::join!(site.keeper(), site.keeper());
     let all = other.semaphore(NAME).permits(100).acquire_many(100).await.unwrap();
@@ -60,7 +60,7 @@ async fn waiters_share_their_requests_and_keep_their_order(store: Store) {
     assert_eq!(semaphore.acquired_permits().await, Ok(100));
 }
 
-async fn concurrent_tries_take_exactly_the_free_permits(store: Store) {
+async fn concurrent_tries_take_exactly_the_free_permits(store: SessionStore) {
     let site = Site::on(store).await;
     let keepers = site.keepers(2).await;
     let semaphores: Vec<_> = keepers.iter().map(|keeper| keeper.semaphore(NAME)).collect();
@@ -72,7 +72,7 @@ async fn concurrent_tries_take_exactly_the_free_permits(store: Store) {
     assert_eq!(semaphores[0].acquired_permits().await, Ok(130));
 }
 
-async fn followers_leave_permits_to_an_earlier_waiter(store: Store) {
+async fn followers_leave_permits_to_an_earlier_waiter(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, other) = tokio::join!(site.keeper(), site.keeper());
     let semaphore = keeper.semaphore(NAME).permits(20);
@@ -94,12 +94,16 @@ async fn followers_leave_permits_to_an_earlier_waiter(store: Store) {
     }
 }
 
-async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(store: Store) {
+async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, other) = tokio::join!(site.relayed("response-limit=2s"), site.keeper());
     let (semaphore, observed) = (keeper.semaphore(NAME).wait(PATIENCE), other.semaphore(NAME));
     observed.set_permits(30).await.unwrap();
-    let text = if store == Store::Etcd { "-permit-" } else { "~permit-" };
+    let text = match store {
+        SessionStore::Consensus(Store::Etcd) => "-permit-",
+        SessionStore::Consensus(Store::ZooKeeper) => "~permit-",
+        SessionStore::Postgres => r#""role":"permit""#,
+    };
     site.relay.hold_replies_from(text);
     let mut callers: Vec<_> = (0..30).map(|_| semaphore.acquire().boxed()).collect();
     let is_stored = async || observed.acquired_permits().await.unwrap() > 0;
@@ -117,7 +121,7 @@ async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(store: Store) {
     wait_until("the clean-up", SOON, is_unused).await;
 }
 
-async fn a_permit_that_is_gone_fails_no_other_release(store: Store) {
+async fn a_permit_that_is_gone_fails_no_other_release(store: SessionStore) {
     let site = Site::on(store).await;
     let (keeper, operator) = tokio::join!(site.keeper(), site.keeper());
     let semaphore = keeper.semaphore(NAME).permits(20);

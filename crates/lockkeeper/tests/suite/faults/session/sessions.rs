@@ -8,18 +8,19 @@ use lockkeeper_testkit::{Ensemble, Relay, Store, wait_until};
 use tokio::time::sleep;
 
 use super::{PATIENCE, enqueue};
-use crate::fixture::{Site, spawn};
+use crate::fixture::{SessionStore, Site, spawn};
 
-super::on_both_stores!(
-    a_waiter_does_not_rely_on_its_entry_in_a_lost_session,
-    an_unlock_during_an_outage_reports_no_loss,
+super::on_every_store!(
     an_unanswered_request_does_not_shorten_a_later_grant,
     #[ignore = "waits for a long time limit"]
     a_silent_server_is_no_busy_lock,
     an_outage_is_reported_with_the_address_and_the_name,
     a_waiter_that_is_no_longer_polled_leaves_the_queue,
     a_waiting_mutex_respects_the_cooldown_of_a_job,
-    a_forced_unlock_needs_the_right_name,
+    a_forced_unlock_needs_the_right_name;
+    consensus:
+    a_waiter_does_not_rely_on_its_entry_in_a_lost_session,
+    an_unlock_during_an_outage_reports_no_loss,
 );
 
 async fn connect(url: &str, session_timeout: &str) -> Keeper {
@@ -28,7 +29,7 @@ async fn connect(url: &str, session_timeout: &str) -> Keeper {
 }
 
 /// A keeper that reaches the shared server directly, and one that uses the relay.
-async fn direct_and_relayed(store: Store, session_timeout: &str) -> (Keeper, Keeper, Relay) {
+async fn direct_and_relayed(store: SessionStore, session_timeout: &str) -> (Keeper, Keeper, Relay) {
     let site = Site::on(store).await;
     let direct = site.direct("session-timeout=5m").await;
     (
@@ -85,7 +86,7 @@ async fn an_unlock_during_an_outage_reports_no_loss(store: Store) {
     drop(keeper.mutex("a").wait(PATIENCE).lock().await.unwrap());
 }
 
-async fn an_unanswered_request_does_not_shorten_a_later_grant(store: Store) {
+async fn an_unanswered_request_does_not_shorten_a_later_grant(store: SessionStore) {
     let (holder, keeper, relay) = direct_and_relayed(store, "5m").await;
     let held = holder.mutex("a").lock().await.unwrap();
     relay.hold_replies();
@@ -101,7 +102,7 @@ async fn an_unanswered_request_does_not_shorten_a_later_grant(store: Store) {
     assert!(lease > 2 * PATIENCE - Duration::from_secs(5), "{lease:?}");
 }
 
-async fn a_silent_server_is_no_busy_lock(store: Store) {
+async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
     // No heartbeat falls into the wait.
     let (holder, keeper, relay) = direct_and_relayed(store, "5m").await;
     let _held = holder.mutex("a").lock().await.unwrap();
@@ -115,7 +116,7 @@ async fn a_silent_server_is_no_busy_lock(store: Store) {
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
 }
 
-async fn an_outage_is_reported_with_the_address_and_the_name(store: Store) {
+async fn an_outage_is_reported_with_the_address_and_the_name(store: SessionStore) {
     let (_, keeper, relay) = direct_and_relayed(store, "5m").await;
     relay.hold();
     let waited = keeper.mutex("a").wait(Duration::from_millis(600)).lock().await;
@@ -123,7 +124,7 @@ async fn an_outage_is_reported_with_the_address_and_the_name(store: Store) {
     assert!(message.contains(&address) && message.contains("\"a\""), "{message}");
 }
 
-async fn a_waiter_that_is_no_longer_polled_leaves_the_queue(store: Store) {
+async fn a_waiter_that_is_no_longer_polled_leaves_the_queue(store: SessionStore) {
     let (holder, keeper, relay) = direct_and_relayed(store, "4s").await;
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = keeper.mutex("a");
@@ -136,7 +137,7 @@ async fn a_waiter_that_is_no_longer_polled_leaves_the_queue(store: Store) {
     waiters(&holder, 0).await;
 }
 
-async fn a_waiting_mutex_respects_the_cooldown_of_a_job(store: Store) {
+async fn a_waiting_mutex_respects_the_cooldown_of_a_job(store: SessionStore) {
     let (runner, keeper, _relay) = direct_and_relayed(store, "5m").await;
     let job = runner.job_lock("a").at_least(Duration::from_secs(2));
     let started = std::time::Instant::now();
@@ -146,7 +147,7 @@ async fn a_waiting_mutex_respects_the_cooldown_of_a_job(store: Store) {
     assert!(started.elapsed() >= Duration::from_millis(1_990));
 }
 
-async fn a_forced_unlock_needs_the_right_name(store: Store) {
+async fn a_forced_unlock_needs_the_right_name(store: SessionStore) {
     let (keeper, other, _relay) = direct_and_relayed(store, "5m").await;
     let guard = keeper.mutex("a").lock().await.unwrap();
     assert!(!keeper.force_unlock_holder("b", guard.owner()).await.unwrap());

@@ -33,7 +33,7 @@ async fn wait_for_no_nodes(site: &Site, client: &Client) {
 }
 
 async fn wait_for_watches(site: &Site, count: usize) {
-    let agrees = async || site.ensemble.ask(0, "wchp").await.matches(&site.root).count() == count;
+    let agrees = async || site.ensemble().ask(0, "wchp").await.matches(&site.root).count() == count;
     wait_until("the server has the expected watches", PATIENCE, agrees).await;
 }
 
@@ -207,9 +207,9 @@ async fn a_cooldown_outlives_its_keeper_and_then_ends() {
 async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
     needs!(Store::ZooKeeper);
     let (site, _) = eager_site().await;
-    let relays = [site.ensemble.relay(0), site.ensemble.relay(0)];
+    let relays = [site.ensemble().relay(0), site.ensemble().relay(0)];
     relays[1].hold();
-    let members = site.ensemble.url_of(&[relays[0].address(), relays[1].address()]);
+    let members = site.ensemble().url_of(&[relays[0].address(), relays[1].address()]);
     let keeper = connect(&format!("{members}{}?session-timeout=4s", site.root)).await;
     let guard = keeper.mutex("a").lock().await.unwrap();
     let other = connect(&site.url()).await;
@@ -261,11 +261,11 @@ async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
 async fn each_unusable_member_is_named_with_its_reason() {
     needs!(Store::ZooKeeper);
     let ((site, _), dead) = (eager_site().await, free_address());
-    let silent = site.ensemble.relay(0);
+    let silent = site.ensemble().relay(0);
     silent.hold();
-    let members = [dead, silent.address(), site.ensemble.address(0)];
-    connect(&site.ensemble.url_of(&members)).await;
-    let url = site.ensemble.url_of(&members[..2]) + "?connect-limit=300ms";
+    let members = [dead, silent.address(), site.ensemble().address(0)];
+    connect(&site.ensemble().url_of(&members)).await;
+    let url = site.ensemble().url_of(&members[..2]) + "?connect-limit=300ms";
     let text = Keeper::connect(&url).await.unwrap_err().to_string();
     assert!(text.contains(&format!("{dead}: Connection refused")), "{text}");
     assert!(text.contains(&format!("{}: timed out", silent.address())), "{text}");
@@ -378,7 +378,7 @@ async fn tls_checks_both_certificates() {
             "{error:?}"
         );
     }
-    let plain = eager_site().await.0.ensemble.address(0).to_string();
+    let plain = eager_site().await.0.ensemble().address(0).to_string();
     for (url, advice) in [
         (ensemble.url(), "tls-ca"),
         (good.clone() + "&tls-server-name=a", "tls-server-name"),

@@ -162,7 +162,7 @@ async fn a_full_server_refuses_a_group_and_still_releases_its_names() {
 
 /// The create revisions of the entries of the callers, one for each key.
 fn revisions(site: &Site) -> Vec<String> {
-    let fields = etcdctl(site.ensemble, &format!("get --prefix -w fields {}", site.path("row")));
+    let fields = etcdctl(site.ensemble(), &format!("get --prefix -w fields {}", site.path("row")));
     let lines = fields.lines().filter(|line| line.contains("CreateRevision"));
     lines.map(str::to_owned).collect()
 }

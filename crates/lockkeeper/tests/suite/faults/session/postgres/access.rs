@@ -1,0 +1,141 @@
+//! Logging in: TLS, passwords, the unix socket, and servers that refuse.
+
+use std::sync::{Arc, Mutex};
+
+use lockkeeper::{Credentials, Error, Keeper, Refusal};
+use lockkeeper_testkit::{Authority, PostgresServer, assert_invalid, with_parameters};
+
+use super::{assert_refused, is_busy, lock, quiet, site, try_connect};
+
+super::on_postgres!(
+    each_sslmode_checks_what_libpq_checks,
+    a_server_without_tls_is_refused_only_on_request,
+    a_changed_password_is_fetched_for_the_next_connection,
+    the_unix_socket_leads_to_the_same_locks,
+    a_missing_database_or_role_is_named,
+    a_server_without_free_connections_says_so,
+);
+
+#[track_caller]
+fn assert_tls_fault(result: Result<Keeper, Error>, expected: &str) {
+    assert!(
+        matches!(result, Err(Error::Tls { fault, .. }) if fault == expected),
+        "{result:?}"
+    );
+}
+
+/// The server accepts only TLS, and its certificate has the name `localhost` but no address.
+async fn each_sslmode_checks_what_libpq_checks() {
+    let (authority, stranger) = (Authority::new(), Authority::new());
+    let rules = "hostssl all certified 127.0.0.1/32 trust clientcert=verify-ca\n\
+        hostssl all bound 127.0.0.1/32 scram-sha-256\nhostssl all postgres 127.0.0.1/32 trust";
+    let builder = PostgresServer::builder().tls(&authority.issue(&["localhost"]), &authority);
+    let server = builder.access_rules(rules).start().await;
+    server
+        .sql("CREATE USER certified SUPERUSER; CREATE USER bound SUPERUSER PASSWORD 'secret'")
+        .await;
+    let [ours, theirs] = [&authority, &stranger].map(|one| format!("sslrootcert={}", one.file().display()));
+    let connect = async |parameters: &str| try_connect(&with_parameters(&server.url(), parameters)).await;
+    let port = server.address().port();
+    let client = authority.issue(&["certified"]);
+    let (certificate, key) = (client.certificate().display(), client.key().display());
+
+    for accepted in [
+        "application_name=default".to_owned(),
+        "sslmode=allow".to_owned(),
+        "sslmode=require".to_owned(),
+        format!("sslmode=require&{ours}"),
+        format!("sslmode=verify-ca&{ours}"),
+        format!("sslmode=verify-full&{ours}&host=localhost&port={port}"),
+        format!("sslmode=require&user=certified&sslcert={certificate}&sslkey={key}"),
+        "user=bound&password=secret&channel_binding=require".to_owned(),
+    ] {
+        assert!(!is_busy(&connect(&accepted).await.expect(&accepted), "a").await);
+    }
+    assert_tls_fault(connect(&format!("sslmode=verify-full&{ours}")).await, "wrong name");
+    for mode in ["require", "verify-ca", "verify-full"] {
+        assert_tls_fault(connect(&format!("sslmode={mode}&{theirs}")).await, "unknown issuer");
+    }
+    assert_refused(
+        connect("sslmode=disable").await,
+        Refusal::Permission,
+        "remove sslmode=disable",
+    );
+    assert_refused(connect("user=certified").await, Refusal::Permission, "certificate");
+    assert_refused(
+        connect("channel_binding=require").await,
+        Refusal::Permission,
+        "channel_binding",
+    );
+    assert_invalid(connect("sslmode=verify-ca").await, "sslrootcert");
+}
+
+async fn a_server_without_tls_is_refused_only_on_request() {
+    let url = site().await.url();
+    quiet(&with_parameters(&url, "sslmode=prefer")).await;
+    assert_tls_fault(try_connect(&with_parameters(&url, "sslmode=require")).await, "not TLS");
+}
+
+async fn a_changed_password_is_fetched_for_the_next_connection() {
+    let builder = PostgresServer::builder().access_rules("host all all 127.0.0.1/32 scram-sha-256");
+    let server = builder.start().await;
+    server.sql("CREATE USER app SUPERUSER PASSWORD 'p@ss+1'").await;
+    let with_login = |login: &str| server.url().replace("postgres@", &format!("{login}@"));
+    quiet(&with_login("app:p%40ss+1")).await;
+    assert_refused(try_connect(&with_login("app")).await, Refusal::Permission, "PGPASSWORD");
+    let wrong = try_connect(&with_login("app:hunter2")).await;
+    assert!(!format!("{wrong:?}").contains("hunter2"));
+    assert_refused(wrong, Refusal::Permission, "check the user and the password");
+
+    let current = Arc::new(Mutex::new("p@ss+1"));
+    let source = Arc::clone(&current);
+    let builder = Keeper::builder().credentials(move |_| {
+        let password = *source.lock().unwrap();
+        async move { Ok(Credentials::password(password).user("app")) }
+    });
+    let keeper = builder.connect(&(server.url() + "?connect-limit=20s")).await.unwrap();
+    let guard = lock(&keeper, "a").await;
+    server.sql("ALTER USER app PASSWORD 'second'").await;
+    *current.lock().unwrap() = "second";
+    server
+        .sql("SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'app'")
+        .await;
+    lock(&keeper, "b").await;
+    guard.unlock().await.unwrap();
+}
+
+async fn the_unix_socket_leads_to_the_same_locks() {
+    let site = site().await;
+    let _guard = lock(&quiet(&site.url()).await, "a").await;
+    let (server, schema) = (site.postgres(), &site.root);
+    let (folder, port) = (server.folder().to_str().unwrap(), server.address().port());
+    for url in [
+        format!("postgresql:///postgres?host={folder}&port={port}&user=postgres"),
+        format!("postgres://postgres@{}:{port}/postgres", folder.replace('/', "%2F")),
+    ] {
+        assert!(is_busy(&quiet(&with_parameters(&url, &format!("schema={schema}"))).await, "a").await);
+    }
+}
+
+async fn a_missing_database_or_role_is_named() {
+    let url = site().await.url();
+    let without = async |parameter| try_connect(&with_parameters(&url, parameter)).await;
+    assert_refused(
+        without("dbname=shop").await,
+        Refusal::Other,
+        "\"shop\" does not exist; create it",
+    );
+    assert_refused(
+        without("user=clerk").await,
+        Refusal::Permission,
+        "\"clerk\" does not exist",
+    );
+}
+
+async fn a_server_without_free_connections_says_so() {
+    let site = site().await;
+    let role = &site.root;
+    site.sql(&format!("CREATE USER {role} CONNECTION LIMIT 0")).await;
+    let refused = try_connect(&with_parameters(&site.url(), &format!("user={role}"))).await;
+    assert_refused(refused, Refusal::TooManyClients, "four connections");
+}

@@ -1,0 +1,190 @@
+//! Commits that compete, arrive late or are cut short.
+
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::future::join_all;
+use lockkeeper_testkit::{PostgresServer, wait_until};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::yield_now;
+
+use super::{PATIENCE, beating, enqueue, is_busy, lock, mutex, quiet, site};
+use crate::fixture::{soon, spawn};
+
+super::on_postgres!(
+    a_condition_is_checked_only_after_the_change_before_it,
+    a_link_that_falls_silent_within_a_request_costs_one_session_timeout,
+    a_cancelled_acquire_that_arrives_late_is_refused,
+    a_cancelled_acquire_that_still_runs_is_awaited_and_undone,
+    tokens_that_lead_the_clock_come_in_small_blocks,
+    contention_logs_nothing_whatever_the_default_isolation,
+    a_contended_lock_lets_an_index_be_built_concurrently,
+);
+
+/// Part of each request that adds the entry of a mutex.
+const ADDITION: &str = r#""role":"mutex""#;
+
+/// Without the lock on the name's slot, both would find the count 5.
+async fn a_condition_is_checked_only_after_the_change_before_it() {
+    let site = site().await;
+    let latches = join_all([(); 2].map(async |()| quiet(&site.url()).await.latch("l"))).await;
+    latches[0].try_set_count(5).await.unwrap();
+    let stall = site.stall_inserts("counter").await;
+    let (one, two, ()) = tokio::join!(latches[0].count_down(), latches[1].count_down(), async {
+        site.has_blocked_backends(2).await;
+        drop(stall);
+    });
+    assert_eq!((one.unwrap() + two.unwrap(), latches[0].count().await), (4 + 3, Ok(3)));
+}
+
+/// Forwards traffic up to an addition, which loses its closing `Sync` message. Then all connections stay open and silent.
+async fn relay_until_addition(listener: TcpListener, server: SocketAddr, is_silent: &AtomicBool) {
+    let serve = async |mut client: TcpStream| {
+        let mut server = TcpStream::connect(server).await.unwrap();
+        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
+        let requests = async {
+            let mut bytes = Vec::new();
+            while from_client.read_buf(&mut bytes).await.is_ok_and(|count| count > 0) {
+                if is_silent.load(Ordering::SeqCst) {
+                    break;
+                }
+                // The rest of an addition may still be on its way.
+                if String::from_utf8_lossy(&bytes).contains(ADDITION) {
+                    if let Some(start) = bytes.strip_suffix(b"S\0\0\0\x04") {
+                        is_silent.store(true, Ordering::SeqCst);
+                        to_server.write_all(start).await.unwrap();
+                    }
+                } else {
+                    to_server.write_all(&std::mem::take(&mut bytes)).await.unwrap();
+                }
+            }
+        };
+        let _ = tokio::join!(requests, copy(&mut from_server, &mut to_client));
+        std::future::pending::<()>().await;
+    };
+    let accept = async |listener: TcpListener| Some((listener.accept().await.ok()?.0, listener));
+    let clients = futures_util::stream::unfold(listener, accept);
+    futures_util::StreamExt::for_each_concurrent(clients, None, serve).await;
+}
+
+/// A function would commit only at the `Sync`, and keep the name's slot locked. From liquibase/liquibase#872.
+async fn a_link_that_falls_silent_within_a_request_costs_one_session_timeout() {
+    let (site, listener) = (site().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (url, is_silent) = (site.url_of(&[listener.local_addr().unwrap()]), AtomicBool::new(false));
+    let test = async {
+        let (other, vanishing) = (quiet(&site.url()).await, beating(&url, 4).await);
+        let _call = spawn(async move { vanishing.mutex("a").lock().await });
+        let entries = "SELECT count(*) FROM lockkeeper.entry WHERE name = 'a'";
+        soon("the commit", site.wait_for_rows(entries, &["1"])).await;
+        assert!(is_silent.load(Ordering::SeqCst));
+        lock(&other, "a").await;
+    };
+    tokio::select! {
+        () = relay_until_addition(listener, site.postgres().address(), &is_silent) => panic!("the relay has failed"),
+        () = test => {}
+    }
+}
+
+/// From transact-rs/sqlx#4198.
+async fn a_cancelled_acquire_that_arrives_late_is_refused() {
+    let site = site().await;
+    let keeper = quiet(&site.relayed_url()).await;
+    site.relay.hold_requests_from(ADDITION);
+    tokio::select! {
+        _ = lock(&keeper, "a") => panic!("the request was not held"),
+        () = wait_until("the request", PATIENCE, async || site.relay.held_bytes() > 0) => {}
+    }
+    let stranded = site.sql("SELECT now()").await.remove(0);
+    site.relay.strand();
+    let has_settled = "SELECT bool_or(generation > 0) FROM lockkeeper.session";
+    site.wait_for_rows(has_settled, &["t"]).await;
+    assert!(!is_busy(&keeper, "a").await);
+
+    site.relay.release();
+    let is_late = format!("state = 'idle' AND backend_start < '{stranded}' AND query_start > '{stranded}'");
+    site.wait_for_rows(&site.backends("count(*) > 0", &is_late), &["t"])
+        .await;
+    assert_eq!(site.postgres_names("a").await, [""; 0]);
+}
+
+/// A keeper that looked for the entry now would not find it, and never remove it.
+async fn a_cancelled_acquire_that_still_runs_is_awaited_and_undone() {
+    let site = site().await;
+    let keeper = quiet(&site.relayed_url()).await;
+    let stall = site.stall_inserts("entry").await;
+    tokio::select! {
+        _ = lock(&keeper, "a") => panic!("the request was not stalled"),
+        () = site.has_blocked_backends(1) => {}
+    }
+    site.relay.cut();
+    // The keeper cannot end the generation while a commit of that generation runs.
+    let generations = "SELECT max(generation) FROM lockkeeper.session";
+    let before = keeper.round_trips();
+    wait_until("several attempts", PATIENCE, async || keeper.round_trips() > before + 1).await;
+    assert_eq!(site.sql(generations).await, ["0"]);
+    drop(stall);
+    lock(&quiet(&site.url()).await, "a").await;
+}
+
+/// A standby that has missed these tokens starts at its clock, so their lead must grow slowly.
+async fn tokens_that_lead_the_clock_come_in_small_blocks() {
+    let site = site().await;
+    let keepers = [quiet(&site.url()).await, quiet(&site.url()).await];
+    lock(&keepers[0], "a").await.unlock().await.unwrap();
+    site.sql("UPDATE lockkeeper.counter SET last = last + 3600e6").await;
+    let tokens = Mutex::new(Vec::new());
+    join_all(keepers.iter().cycle().take(100).map(async |keeper| {
+        let guard = lock(keeper, "a").await;
+        tokens.lock().unwrap().push(guard.token().get());
+        guard.unlock().await.unwrap();
+    }))
+    .await;
+    // A keeper that took a block for larger than it is would reach the tokens of the next.
+    let tokens = tokens.into_inner().unwrap();
+    let is_small_step = |one: &u64, next: &u64| one < next && next - one < 1_000;
+    assert!(tokens.is_sorted_by(is_small_step), "{tokens:?}");
+}
+
+/// From cirello-io/pglock#29 and lukas-krecan/ShedLock#75.
+async fn contention_logs_nothing_whatever_the_default_isolation() {
+    let server = PostgresServer::start().await;
+    for isolation in ["read committed", "serializable"] {
+        server.set("default_transaction_isolation", isolation).await;
+        let (logged, url) = (server.log().len(), server.fresh_url());
+        let keepers = join_all((0..4).map(|_| quiet(&url))).await;
+        let is_inside = AtomicBool::new(false);
+        join_all(keepers.iter().map(async |keeper| {
+            for round in 0..15 {
+                let guard = keeper.multi_mutex(["a", "b", "c"]).wait(PATIENCE).lock().await.unwrap();
+                assert!(!is_inside.swap(true, Ordering::SeqCst));
+                yield_now().await;
+                is_inside.store(false, Ordering::SeqCst);
+                guard.unlock().await.unwrap();
+                let tried = keeper.mutex(["a", "b", "c"][round % 3]).try_lock().await;
+                assert!(
+                    tried.as_ref().err().is_none_or(lockkeeper::Error::is_contention),
+                    "{tried:?}"
+                );
+                drop(tried);
+                drop(keeper.semaphore("s").permits(2).wait(PATIENCE).acquire().await.unwrap());
+            }
+        }))
+        .await;
+        assert_eq!(&server.log()[logged..], "", "{isolation}");
+        join_all(keepers.iter().map(lockkeeper::Keeper::close)).await;
+    }
+}
+
+/// The build waits for every older snapshot, so a waiter must not have one. From flyway/flyway#1654.
+async fn a_contended_lock_lets_an_index_be_built_concurrently() {
+    let server = PostgresServer::start().await;
+    let (holder, other) = (quiet(&server.url()).await, quiet(&server.url()).await);
+    server.sql("CREATE TABLE t (n integer)").await;
+    let guard = mutex(&holder, "migration").lock().await.unwrap();
+    let waiter = enqueue(&other, "migration").await;
+    soon("the index", server.sql("CREATE INDEX CONCURRENTLY ON t (n)")).await;
+    guard.unlock().await.unwrap();
+    waiter.await.unwrap().unwrap();
+}

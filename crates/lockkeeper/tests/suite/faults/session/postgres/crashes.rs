@@ -1,0 +1,149 @@
+//! One server that crashes, and loses the commits that it has not flushed.
+
+use std::time::Duration;
+
+use lockkeeper::HoldState;
+use lockkeeper_testkit::{Need, PostgresServer, Relay, needs, wait_until};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, next_heartbeat, quiet};
+use crate::fixture::spawn;
+
+super::on_postgres!(
+    each_answered_write_but_a_release_survives_a_crash,
+    a_confirmed_heartbeat_survives_a_crash,
+    a_writers_token_survives_a_crash,
+    a_keeper_removes_its_entries_that_a_crash_has_restored,
+    holds_survive_an_outage_only_within_their_session_timeout,
+    tokens_rise_and_holds_stay_when_the_clock_steps_back,
+);
+
+/// A server that flushes only on request, a relay in front of it, and the URL of that.
+async fn forgetful() -> (PostgresServer, Relay, String) {
+    let builder = PostgresServer::builder().setting("synchronous_commit", "off");
+    let server = builder.setting("autovacuum", "off").start().await;
+    server.freeze_log_writer().await;
+    let relay = server.relay();
+    let url = PostgresServer::url_of(&[relay.address()]);
+    (server, relay, url)
+}
+
+/// A later flush would cover an earlier write, so each has a crash of its own.
+async fn each_answered_write_but_a_release_survives_a_crash() {
+    let (server, _relay, url) = forgetful().await;
+    let (keeper, other) = (quiet(&url).await, quiet(&url).await);
+    let crash = async || {
+        server.restart().await;
+        server.freeze_log_writer().await;
+    };
+    let _guard = lock(&keeper, "mutex").await;
+    crash().await;
+    assert!(is_busy(&other, "mutex").await);
+
+    assert_eq!(other.force_unlock("mutex").await, Ok(true));
+    crash().await;
+    assert!(!is_busy(&keeper, "mutex").await);
+
+    assert_eq!(keeper.latch("latch").try_set_count(3).await, Ok(true));
+    crash().await;
+    assert_eq!(server.sql("SELECT name FROM lockkeeper.record").await, ["latch"]);
+
+    let _run = keeper.job_lock("job").at_least(HOUR).try_start().await.unwrap();
+    crash().await;
+    let cooldowns = "SELECT name FROM lockkeeper.holders WHERE state = 'cooldown'";
+    assert_eq!(server.sql(cooldowns).await, ["job"]);
+}
+
+async fn a_confirmed_heartbeat_survives_a_crash() {
+    let (server, relay, url) = forgetful().await;
+    let guard = lock(&beating(&url, 12).await, "a").await;
+    let first = server.sql("SELECT expires_at FROM lockkeeper.session").await.remove(0);
+    next_heartbeat(&guard).await;
+    relay.hold();
+    server.restart().await;
+    let is_extended = format!("SELECT expires_at > '{first}' FROM lockkeeper.session");
+    assert_eq!(server.sql(&is_extended).await, ["t"]);
+}
+
+/// The token is the number of the reader's release, which that did not flush.
+async fn a_writers_token_survives_a_crash() {
+    let (server, _relay, url) = forgetful().await;
+    let (keeper, other) = (quiet(&url).await, quiet(&url).await);
+    let (reader, lock) = (other.rwlock("a").read().await.unwrap(), keeper.rwlock("a"));
+    let writer = spawn(async move { lock.wait(PATIENCE).write().await });
+    let is_queued = async || other.inspect("a").await.unwrap().waiting.len() == 1;
+    wait_until("the writer", PATIENCE, is_queued).await;
+    // This flush covers the writer's entry, which may have been visible before its own.
+    other.mutex("b").lock().await.unwrap().unlock().await.unwrap();
+    reader.unlock().await.unwrap();
+    let writer = writer.await.unwrap().unwrap();
+    server.restart().await;
+    let last = "SELECT last FROM lockkeeper.counter WHERE slot = lockkeeper.slot('a')";
+    assert!(server.sql(last).await[0].parse::<u64>().unwrap() >= writer.token().get());
+}
+
+/// The session lives on, so nothing else would remove them.
+async fn a_keeper_removes_its_entries_that_a_crash_has_restored() {
+    let (server, relay, url) = forgetful().await;
+    let keeper = quiet(&url).await;
+    let _kept = lock(&keeper, "kept").await;
+    for guard in [lock(&keeper, "again").await, lock(&keeper, "never again").await] {
+        guard.unlock().await.unwrap();
+    }
+    relay.hold();
+    server.restart().await;
+    let names = server.sql("SELECT name FROM lockkeeper.holders").await;
+    assert_eq!(names, ["again", "kept", "never again"]);
+    relay.cut();
+    relay.release();
+
+    assert!(!is_busy(&keeper, "again").await);
+    let other = quiet(&server.url()).await;
+    lock(&other, "never again").await;
+    assert!(is_busy(&other, "kept").await);
+}
+
+/// From cirello-io/pglock#18.
+async fn holds_survive_an_outage_only_within_their_session_timeout() {
+    let (server, relay, url) = forgetful().await;
+    let (keeper, other) = (quiet(&server.url()).await, quiet(&server.url()).await);
+    let (long, released) = (lock(&keeper, "long").await, lock(&keeper, "released").await);
+    let waiter = enqueue(&other, "long").await;
+    let short = lock(&beating(&url, 4).await, "short").await;
+    let queue = "SELECT state, token FROM lockkeeper.holders WHERE name = 'long'";
+    let before = server.sql(queue).await;
+    server.kill();
+    // Its keeper must not end the session itself.
+    relay.hold();
+    let session_end = Instant::now() + Duration::from_secs(4);
+    timeout(PATIENCE, short.lost()).await.unwrap();
+    sleep_until(session_end).await;
+    drop(released);
+    server.restart().await;
+
+    assert!(!is_busy(&other, "short").await);
+    assert!(!matches!(long.state(), HoldState::Lost(_)));
+    assert_eq!(server.sql(queue).await, before);
+    long.unlock().await.unwrap();
+    waiter.await.unwrap().unwrap();
+    lock(&other, "released").await;
+}
+
+async fn tokens_rise_and_holds_stay_when_the_clock_steps_back() {
+    needs!(Need::CCompiler);
+    let server = PostgresServer::builder().own_clock().start().await;
+    let (keeper, other) = (quiet(&server.url()).await, quiet(&server.url()).await);
+    let _held = lock(&keeper, "held").await;
+    let token = async || {
+        let guard = lock(&keeper, "a").await;
+        let token = guard.token();
+        guard.unlock().await.unwrap();
+        token
+    };
+    let first = token().await;
+    server.set_clock(-3_600_000);
+    let second = token().await;
+    server.restart().await;
+    assert!(first < second && second < token().await);
+    assert!(is_busy(&other, "held").await);
+}

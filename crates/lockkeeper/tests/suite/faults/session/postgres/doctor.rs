@@ -1,0 +1,127 @@
+//! The doctor's findings about PostgreSQL.
+
+use lockkeeper::postgres::schema;
+use lockkeeper::{Diagnosis, Keeper, Verdict};
+use lockkeeper_testkit::{Need, PgBouncer, PostgresServer, Replication, free_address, needs, with_parameters};
+
+use super::site;
+
+super::on_postgres!(
+    it_says_whether_a_failover_can_give_two_holders,
+    it_reports_a_pooler_and_finds_that_all_objects_work_through_it,
+    it_reports_unsafe_settings_and_an_old_snapshot,
+    it_reports_missing_rights,
+);
+
+async fn diagnose(url: &str, name: Option<&str>) -> Vec<Diagnosis> {
+    let url = with_parameters(url, "connect-limit=20s");
+    Keeper::builder().diagnose(&url, name).await.unwrap()
+}
+
+/// What the first diagnosis has found under this id.
+fn found<'a>(diagnoses: &'a [Diagnosis], id: &str) -> Option<&'a str> {
+    let finding = diagnoses[0].findings.iter().find(|finding| finding.id == id);
+    finding.map(|finding| &*finding.found)
+}
+
+#[track_caller]
+fn assert_found(diagnoses: &[Diagnosis], id: &str, text: &str) {
+    assert!(
+        found(diagnoses, id).is_some_and(|found| found.contains(text)),
+        "{diagnoses:#?}"
+    );
+}
+
+async fn it_says_whether_a_failover_can_give_two_holders() {
+    let primary = PostgresServer::start().await;
+    let promise = |diagnoses: &[Diagnosis]| diagnoses[0].guarantee.unwrap().id;
+    assert_eq!(promise(&diagnose(&primary.url(), None).await), "P11");
+
+    let standby = primary.start_standby(Replication::Asynchronous).await;
+    // A role that may not read the state of replication must get the warning too.
+    primary
+        .sql("CREATE USER app IN ROLE pg_read_all_data, pg_write_all_data")
+        .await;
+    for user in ["postgres", "app"] {
+        let diagnoses = diagnose(&format!("{}?user={user}", primary.url()), None).await;
+        assert_eq!(promise(&diagnoses), "P12", "{user}");
+        assert_found(&diagnoses, "asynchronous-standby", "1 standby");
+    }
+
+    primary.set("synchronous_standby_names", "*").await;
+    let both = PostgresServer::url_of(&[standby.address(), primary.address()]);
+    let diagnoses = diagnose(&both, None).await;
+    assert_eq!(
+        (promise(&diagnoses), found(&diagnoses, "asynchronous-standby")),
+        ("P13", None)
+    );
+    assert_eq!(diagnoses[0].server, primary.address().to_string());
+    assert!(diagnoses[1].version.ends_with("standby"), "{diagnoses:#?}");
+
+    standby.promote().await;
+    primary.wait_for_rows("SELECT pid FROM pg_stat_replication", &[]).await;
+    assert_found(&diagnose(&primary.url(), None).await, "no-standby", "has none");
+    assert_found(&diagnose(&both, None).await, "several-primaries", "accept writes");
+    let diagnoses = diagnose(&PostgresServer::url_of(&[free_address(), standby.address()]), None).await;
+    assert_found(&diagnoses[1..], "host-unavailable", "refused");
+}
+
+/// From rails/rails#31190.
+async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
+    needs!(Need::PgBouncer);
+    let diagnoses = diagnose(&PgBouncer::shared().await.fresh_url(), Some("order")).await;
+    assert_found(&diagnoses, "pooler", "notifications do not arrive");
+    assert_eq!(
+        found(&diagnoses, "cannot-lock").or(found(&diagnoses, "cannot-operate")),
+        None
+    );
+    let works = diagnoses[0]
+        .trials
+        .iter()
+        .filter(|trial| trial.verdict == Verdict::Works);
+    assert!(works.count() > 0, "{diagnoses:#?}");
+    assert_eq!(found(&diagnose(&site().await.url(), None).await, "pooler"), None);
+}
+
+async fn it_reports_unsafe_settings_and_an_old_snapshot() {
+    let server = PostgresServer::builder().setting("autovacuum", "off").start().await;
+    let client = server.client().await;
+    let pid = client
+        .sql("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT pg_backend_pid()")
+        .await;
+    assert_eq!(found(&diagnose(&server.url(), None).await, "old-snapshot"), None);
+    server
+        .sql("DO 'BEGIN FOR n IN 1..10001 LOOP PERFORM txid_current(); COMMIT; END LOOP; END'")
+        .await;
+    let diagnoses = diagnose(&server.url(), None).await;
+    assert_found(&diagnoses, "old-snapshot", &format!("pid {}", pid[0]));
+    assert_found(&diagnoses, "no-fsync", "off");
+    assert_found(&diagnoses, "no-autovacuum", "off");
+
+    server.set("autovacuum", "on").await;
+    server.set("fsync", "on").await;
+    server
+        .sql(&format!("SELECT pg_terminate_backend({}, 60000)", pid[0]))
+        .await;
+    let diagnoses = diagnose(&server.url(), None).await;
+    assert_eq!(diagnoses[0].worst(), None, "{diagnoses:#?}");
+}
+
+async fn it_reports_missing_rights() {
+    let site = site().await;
+    let role = &site.root;
+    site.sql(&format!("CREATE USER {role}")).await;
+    let url = with_parameters(&site.url(), &format!("user={role}"));
+    assert_found(&diagnose(&url, None).await, "missing-rights", "CREATE");
+    site.postgres().sql(&schema(role).unwrap()).await;
+    assert_found(&diagnose(&url, None).await, "missing-rights", "USAGE on the schema");
+
+    let grant = async |rights| site.sql(&format!("GRANT {rights} SCHEMA {role} TO {role}")).await;
+    grant("USAGE ON").await;
+    grant("SELECT, INSERT, UPDATE ON ALL TABLES IN").await;
+    assert_found(&diagnose(&url, None).await, "missing-rights", "DELETE on entry");
+    grant("DELETE ON ALL TABLES IN").await;
+    let diagnoses = diagnose(&url, None).await;
+    assert_eq!(found(&diagnoses, "missing-rights"), None);
+    assert_found(&diagnoses, "no-fence", "fence");
+}

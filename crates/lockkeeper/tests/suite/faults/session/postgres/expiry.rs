@@ -1,0 +1,147 @@
+//! The server expires nothing by itself, so keepers extend their own sessions and remove those of others.
+
+use futures_util::future::join_all;
+use lockkeeper::{Error, HoldState};
+use lockkeeper_testkit::{wait_until, with_parameters};
+use tokio::time::timeout;
+
+use super::{HOUR, PATIENCE, beating, enqueue, is_busy, lock, next_heartbeat, quiet, site};
+use crate::fixture::{Site, soon};
+
+super::on_postgres!(
+    a_late_heartbeat_revives_no_session,
+    a_lock_stays_while_its_timely_heartbeat_is_committing,
+    one_attempt_gets_a_dead_holders_lock,
+    a_waiter_gets_a_dead_holders_lock,
+    a_heartbeat_removes_a_dead_session_that_blocks_no_caller,
+    a_hold_survives_failed_heartbeats_and_terminated_backends,
+    clients_in_different_time_zones_agree,
+    holds_are_lost_with_their_rows_and_locking_goes_on,
+);
+
+/// Lets the time run out for the holder of "a".
+const RUN_OUT: &str = "UPDATE lockkeeper.session SET expires_at = now()
+    WHERE id = (SELECT session FROM lockkeeper.exclusive_holder('a'))";
+
+/// Makes the keeper behind the relay a dead holder of "a".
+async fn die(site: &Site) {
+    site.relay.hold();
+    site.sql(RUN_OUT).await;
+}
+
+async fn a_late_heartbeat_revives_no_session() {
+    let site = site().await;
+    let _guard = lock(&quiet(&site.relayed_url()).await, "a").await;
+    let session = site.sql("SELECT id FROM lockkeeper.session").await.remove(0);
+    let heartbeat = format!(r#"CALL lockkeeper.perform('heartbeat', '{{"session": {session}}}', NULL, NULL)"#);
+    assert_ne!(site.sql(&heartbeat).await, ["null"]);
+    die(&site).await;
+    assert_eq!(site.sql(&heartbeat).await, ["null"]);
+    assert_eq!(site.sql("TABLE lockkeeper.holders").await, [""; 0]);
+}
+
+/// Until that commit, every read finds the session expired.
+async fn a_lock_stays_while_its_timely_heartbeat_is_committing() {
+    let site = site().await;
+    let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
+    let (_guard, heartbeat) = (lock(&holder, "a").await, site.postgres().client().await);
+    die(&site).await;
+    let extend = site.localized(&RUN_OUT.replace("now()", "now() + '1h'"));
+    heartbeat.sql(&format!("BEGIN; {extend}")).await;
+    let attempt = is_busy(&other, "a");
+    let (is_busy, _) = tokio::join!(attempt, async {
+        soon("the attempt to expire it", site.has_blocked_backends(1)).await;
+        heartbeat.sql("COMMIT").await
+    });
+    assert!(is_busy);
+    assert_eq!(site.sql("SELECT name FROM lockkeeper.holders").await, ["a"]);
+}
+
+/// The holder has more entries than one request removes.
+async fn one_attempt_gets_a_dead_holders_lock() {
+    let site = site().await;
+    let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
+    let _others = join_all((0..250).map(async |number| lock(&holder, &format!("b{number}")).await)).await;
+    let guard = lock(&holder, "a").await;
+    die(&site).await;
+    assert!(other.mutex("a").try_lock().await.unwrap().token() > guard.token());
+    assert_eq!(site.postgres_names("b").await, [""; 0]);
+}
+
+async fn a_waiter_gets_a_dead_holders_lock() {
+    let site = site().await;
+    let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
+    let (_guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
+    die(&site).await;
+    soon("the waiter", waiter).await.unwrap().unwrap();
+}
+
+/// The session has no entry, so no read of a name finds it.
+async fn a_heartbeat_removes_a_dead_session_that_blocks_no_caller() {
+    let site = site().await;
+    let bystander = beating(&site.url(), 6).await;
+    bystander.mutex("b").lock().await.unwrap().unlock().await.unwrap();
+    site.sql("INSERT INTO lockkeeper.session VALUES (7, '1s', now())").await;
+    let dead = "SELECT id FROM lockkeeper.session WHERE id = 7";
+    soon("the removal", site.wait_for_rows(dead, &[])).await;
+}
+
+/// From cirello-io/pglock#18 and cirello-io/pglock#40.
+async fn a_hold_survives_failed_heartbeats_and_terminated_backends() {
+    let site = site().await;
+    let guard = lock(&beating(&site.url(), 12).await, "a").await;
+    // So many heartbeats would take the whole session timeout, unless they are retried sooner.
+    site.sql(
+        "CREATE SEQUENCE lockkeeper.attempts;
+        CREATE FUNCTION lockkeeper.fail() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN ASSERT nextval(''lockkeeper.attempts'') > 6; RETURN NULL; END';
+        CREATE TRIGGER fail BEFORE UPDATE ON lockkeeper.session EXECUTE FUNCTION lockkeeper.fail()",
+    )
+    .await;
+    let has_failed = "SELECT last_value > 6 FROM lockkeeper.attempts";
+    soon("the retries", site.wait_for_rows(has_failed, &["t"])).await;
+    assert!(
+        !site
+            .sql(&site.backends("pg_terminate_backend(pid)", "true"))
+            .await
+            .is_empty()
+    );
+    next_heartbeat(&guard).await;
+    assert_eq!(guard.state(), HoldState::Held);
+    guard.unlock().await.unwrap();
+}
+
+/// From lukas-krecan/ShedLock#91.
+async fn clients_in_different_time_zones_agree() {
+    let site = site().await;
+    let in_zone = async |zone| {
+        let options = format!("options=-cTimeZone%3D{zone}%20-cDateStyle%3DGerman");
+        quiet(&with_parameters(&site.url(), &options)).await
+    };
+    let (east, west) = (in_zone("EAST-12").await, in_zone("WEST12").await);
+    for (one, other, name) in [(&east, &west, "a"), (&west, &east, "b")] {
+        let run = one.job_lock(name).at_least(HOUR).try_start().await.unwrap().unwrap();
+        assert!(is_busy(other, name).await && other.inspect(name).await.unwrap().is_held());
+        run.unlock().await.unwrap();
+        let left = other.inspect(name).await.unwrap().cooldown.unwrap();
+        assert!(HOUR / 2 < left && left <= HOUR, "{left:?}");
+    }
+}
+
+/// From lukas-krecan/ShedLock#27.
+async fn holds_are_lost_with_their_rows_and_locking_goes_on() {
+    let truncate = "TRUNCATE lockkeeper.session, lockkeeper.entry, lockkeeper.record, lockkeeper.counter";
+    for is_dropped in [false, true] {
+        let site = site().await;
+        let keeper = quiet(&site.url()).await;
+        let guard = lock(&keeper, "a").await;
+        let drop_schema = format!("DROP SCHEMA {} CASCADE", site.root);
+        let (client, removal) = (site.postgres().client().await, site.localized(truncate));
+        // The statement may lose a deadlock with the holder's poll.
+        let remove = async || client.try_sql(if is_dropped { &drop_schema } else { &removal }).await;
+        wait_until("the removal", PATIENCE, remove).await;
+        timeout(PATIENCE, guard.lost()).await.unwrap();
+        assert!(lock(&keeper, "a").await.token() > guard.token());
+        assert!(matches!(guard.unlock().await, Err(Error::Lost(_))));
+    }
+}

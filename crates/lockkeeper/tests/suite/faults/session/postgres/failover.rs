@@ -1,0 +1,175 @@
+//! A primary that is cut off from its standby, and the promotion of that.
+
+use lockkeeper::{HoldState, Refusal};
+use lockkeeper_testkit::{PostgresServer, Replication, free_address, wait_until, with_parameters};
+use tokio::time::timeout;
+
+use super::fence::{STALE, fenced};
+use super::{HOUR, PATIENCE, assert_refused, enqueue, is_busy, lock, mutex, quiet, try_connect};
+use crate::fixture::{soon, spawn};
+
+super::on_postgres!(
+    a_keeper_finds_the_primary_and_follows_a_failover,
+    a_cancelled_wait_for_the_standby_is_no_grant,
+    a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder,
+    a_deposed_primary_expires_no_session,
+    retries_leave_few_backends_waiting_for_the_standby,
+    an_asynchronous_failover_gives_a_second_holder_whom_fence_orders,
+);
+
+const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name LIKE 'lockkeeper%'";
+
+async fn pair(replication: Replication) -> (PostgresServer, PostgresServer) {
+    let primary = PostgresServer::start().await;
+    let standby = primary.start_standby(replication).await;
+    (primary, standby)
+}
+
+/// Waits until a keeper's commit waits for the standby, and cancels that. The server then reports success.
+async fn cancel_wait(primary: &PostgresServer) {
+    let (client, cancel) = (
+        primary.client().await,
+        format!("SELECT pg_cancel_backend(pid) {WAITING}"),
+    );
+    wait_until("a commit", PATIENCE, async || !client.sql(&cancel).await.is_empty()).await;
+}
+
+async fn a_keeper_finds_the_primary_and_follows_a_failover() {
+    let (primary, standby) = pair(Replication::Synchronous).await;
+    assert_refused(try_connect(&standby.url()).await, Refusal::ReadOnly, "name the primary");
+    let url = PostgresServer::url_of(&[free_address(), standby.address(), primary.address()]);
+    let (keeper, other) = (
+        quiet(&url).await,
+        quiet(&format!("{url}?target_session_attrs=any")).await,
+    );
+    let (guard, waiter) = (lock(&keeper, "a").await, enqueue(&other, "a").await);
+    primary.kill();
+    standby.promote().await;
+
+    assert!(is_busy(&quiet(&url).await, "a").await);
+    let token = guard.token();
+    wait_until("a renewal", PATIENCE, async || guard.extend(HOUR).await).await;
+    guard.unlock().await.unwrap();
+    assert!(waiter.await.unwrap().unwrap().token() > token);
+}
+
+/// The entry is visible and first in its queue, and only a warning says that the standby lacks it.
+async fn a_cancelled_wait_for_the_standby_is_no_grant() {
+    let (primary, standby) = pair(Replication::Synchronous).await;
+    let hostile = "options=-cclient_min_messages%3Derror%20-csynchronous_commit%3Dlocal";
+    let keeper = quiet(&with_parameters(&primary.url(), hostile)).await;
+    standby.upstream().hold();
+    // The keeper's attempts to find out what happened are cancelled too.
+    let cancels = async {
+        for _ in 0..6 {
+            cancel_wait(&primary).await;
+        }
+    };
+    tokio::select! {
+        _ = lock(&keeper, "a") => panic!("the standby lacks this lock"),
+        () = cancels => {}
+    }
+    standby.promote().await;
+    assert!(!is_busy(&quiet(&standby.url()).await, "a").await);
+}
+
+/// The latecomer waits for its flush with the name unlocked, so it delays neither the release nor the grant.
+async fn a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder() {
+    let (primary, standby) = pair(Replication::Synchronous).await;
+    let url = PostgresServer::url_of(&[primary.address(), standby.address()]);
+    let (first, second, late) = (quiet(&url).await, quiet(&url).await, quiet(&primary.url()).await);
+    let (guard, waiter) = (lock(&first, "a").await, enqueue(&second, "a").await);
+    // Its flush comes after that of the waiter's entry.
+    drop(lock(&second, "b").await);
+    standby.upstream().hold();
+    let latecomer = spawn(async move { mutex(&late, "a").lock().await });
+    primary
+        .wait_for_rows(&format!("SELECT count(*) > 0 {WAITING}"), &["t"])
+        .await;
+    guard.unlock().await.unwrap();
+    let guard = soon("the hand-off", waiter).await.unwrap().unwrap();
+    assert!(!latecomer.is_finished());
+
+    primary.kill();
+    standby.promote().await;
+    // The standby has missed the release, which the first keeper repeats.
+    let holders = "SELECT state, token FROM lockkeeper.holders WHERE name = 'a'";
+    standby
+        .wait_for_rows(holders, &[&format!("holding|{}", guard.token())])
+        .await;
+    assert!(is_busy(&first, "a").await);
+}
+
+/// The holder lives on at the new primary, while its time runs out at the old one.
+async fn a_deposed_primary_expires_no_session() {
+    let (primary, standby) = pair(Replication::Synchronous).await;
+    let relay = primary.relay();
+    let holder = quiet(&PostgresServer::url_of(&[relay.address(), standby.address()])).await;
+    let guard = lock(&holder, "a").await;
+    let stranded = quiet(&primary.url()).await;
+    let waiter = enqueue(&stranded, "a").await;
+    drop(lock(&stranded, "b").await);
+    standby.upstream().hold();
+    relay.hold();
+    standby.promote().await;
+    let run_out = "SET synchronous_commit = local; UPDATE lockkeeper.session SET expires_at = now()
+        WHERE id = (SELECT session FROM lockkeeper.exclusive_holder('a'))";
+    primary.sql(run_out).await;
+
+    // The first cancelled commit makes the mark visible. That is no reason to delete anything either.
+    let cancels = async {
+        for _ in 0..6 {
+            cancel_wait(&primary).await;
+        }
+    };
+    tokio::select! {
+        result = waiter => panic!("{result:?}"),
+        () = cancels => {}
+    }
+    let holders = "SELECT token FROM lockkeeper.exclusive_holder('a')";
+    assert_eq!(primary.sql(holders).await, [guard.token().to_string()]);
+    wait_until("a renewal", PATIENCE, async || guard.extend(HOUR).await).await;
+}
+
+/// Such a backend outlives its connection, so each retry could use up another of `max_connections`.
+async fn retries_leave_few_backends_waiting_for_the_standby() {
+    let (primary, standby) = pair(Replication::Synchronous).await;
+    let (keeper, client) = (quiet(&primary.url()).await, primary.client().await);
+    standby.upstream().hold();
+    let before = keeper.round_trips();
+    let locking = lock(&keeper, "a");
+    let outage = async {
+        wait_until("several retries", PATIENCE, async || keeper.round_trips() > before + 4).await;
+        assert_eq!(client.sql(&format!("SELECT count(*) {WAITING}")).await, ["1"]);
+        standby.upstream().release();
+    };
+    timeout(PATIENCE, async { tokio::join!(locking, outage) })
+        .await
+        .unwrap();
+}
+
+async fn an_asynchronous_failover_gives_a_second_holder_whom_fence_orders() {
+    let (primary, standby) = pair(Replication::Asynchronous).await;
+    let keeper = quiet(&primary.url()).await;
+    primary.sql("CREATE TABLE stock AS SELECT 'nobody' AS buyer").await;
+    standby.catch_up_with(&primary).await;
+    standby.upstream().hold();
+    let first = lock(&keeper, "a").await;
+    primary.kill();
+    standby.promote().await;
+
+    let successor = quiet(&standby.url()).await;
+    let second = successor.mutex("a").try_lock().await.unwrap();
+    assert_eq!((first.state(), second.state()), (HoldState::Held, HoldState::Held));
+    assert!(second.token() > first.token());
+
+    let client = standby.client().await;
+    let buy = |buyer| format!("UPDATE stock SET buyer = '{buyer}'");
+    assert_eq!(
+        fenced(&client, "lockkeeper", second.token(), &buy("second")).await,
+        Ok(())
+    );
+    let late = fenced(&client, "lockkeeper", first.token(), &buy("first")).await;
+    assert_eq!(late, Err(STALE.to_owned()));
+    assert_eq!(client.sql("TABLE stock").await, ["second"]);
+}

@@ -1,0 +1,135 @@
+//! The function `fence`, in the user's own transactions.
+
+use std::fmt::Display;
+
+use futures_util::future::join_all;
+use lockkeeper::postgres::{is_stale, schema};
+use lockkeeper_testkit::SqlClient;
+
+use super::site;
+use crate::fixture::{Site, soon};
+
+super::on_postgres!(
+    a_lower_token_is_refused_once_a_higher_one_has_committed,
+    a_successor_waits_for_the_open_transaction,
+    fenced_transactions_never_overlap_and_commit_in_token_order,
+    an_idle_transaction_is_ended_and_commits_nothing,
+    the_idle_limit_is_never_loosened_and_ends_with_the_transaction,
+    a_role_needs_only_the_right_to_call_it,
+);
+
+pub(super) const STALE: &str = "LK001";
+
+/// Runs statements in a transaction that is fenced for the name "a". The error is the SQLSTATE.
+pub(super) async fn fenced(client: &SqlClient, schema: &str, token: impl Display, work: &str) -> Result<(), String> {
+    attempt(client, &format!("SELECT {schema}.fence('a', {token}); {work}")).await
+}
+
+async fn attempt(client: &SqlClient, statements: &str) -> Result<(), String> {
+    client.try_sql(statements).await.map(drop).map_err(|error| error.code)
+}
+
+/// A schema that no keeper uses, as for locks on another store, with a table of the user.
+async fn installed() -> Site {
+    let site = site().await;
+    site.postgres().sql(&schema(&site.root).unwrap()).await;
+    site.sql("CREATE TABLE lockkeeper.writes (token bigint, earlier bigint)")
+        .await;
+    site
+}
+
+async fn client(site: &Site) -> SqlClient {
+    let (client, name) = (site.postgres().client().await, &site.root);
+    client
+        .sql(&format!("SET search_path = {name}; SET application_name = {name}"))
+        .await;
+    client
+}
+
+async fn a_lower_token_is_refused_once_a_higher_one_has_committed() {
+    let client = client(&installed().await).await;
+    client.sql("BEGIN; SELECT fence('a', 9); ROLLBACK").await;
+    client.sql("SELECT fence('a', 5), fence('a', 5), fence('b', 1)").await;
+    let code = attempt(&client, "SELECT fence('a', 4)").await.unwrap_err();
+    assert!(is_stale(&code), "{code}");
+    // A missing token must not pass for a fenced transaction.
+    for arguments in ["'a', NULL", "NULL, 6", "'a', 6, 0", "'a', 6, NULL"] {
+        let result = attempt(&client, &format!("SELECT fence({arguments})")).await;
+        assert_eq!(result, Err("22023".to_owned()), "{arguments}");
+    }
+}
+
+async fn a_successor_waits_for_the_open_transaction() {
+    let site = installed().await;
+    let (first, second) = (client(&site).await, client(&site).await);
+    // Above READ COMMITTED its snapshot lacks the first one's writes, so it must start again.
+    let cases = [
+        (1, "READ COMMITTED", Ok(())),
+        (3, "REPEATABLE READ", Err("40001".to_owned())),
+    ];
+    for (token, level, expected) in cases {
+        first.sql(&format!("BEGIN; SELECT fence('a', {token})")).await;
+        let next = format!("SET TRANSACTION ISOLATION LEVEL {level}; SELECT fence('a', {token} + 1)");
+        let (result, _) = tokio::join!(attempt(&second, &next), async {
+            soon("the wait", site.has_blocked_backends(1)).await;
+            first.sql("COMMIT").await
+        });
+        assert_eq!(result, expected);
+    }
+}
+
+/// Each transaction counts the earlier ones, and pauses before it writes. All writers use the same tokens.
+async fn fenced_transactions_never_overlap_and_commit_in_token_order() {
+    let site = installed().await;
+    join_all((0..4).map(async |_| {
+        let client = client(&site).await;
+        for token in 0..25 {
+            let write =
+                format!("INSERT INTO writes SELECT {token}, (SELECT count(*) FROM writes) FROM pg_sleep(0.002)");
+            let result = fenced(&client, &site.root, token, &write).await;
+            assert!(result.as_ref().err().is_none_or(|code| code == STALE), "{result:?}");
+        }
+    }))
+    .await;
+    let writes = "SELECT count(*) >= 25, count(DISTINCT earlier) = count(*),
+        array_agg(token ORDER BY earlier) = array_agg(token ORDER BY token) FROM lockkeeper.writes";
+    assert_eq!(site.sql(writes).await, ["t|t|t"]);
+}
+
+async fn an_idle_transaction_is_ended_and_commits_nothing() {
+    let site = installed().await;
+    let (frozen, successor) = (client(&site).await, client(&site).await);
+    frozen
+        .sql("BEGIN; SELECT fence('a', 1, 200); INSERT INTO writes VALUES (1)")
+        .await;
+    soon(
+        "the successor",
+        successor.sql("SELECT fence('a', 2); INSERT INTO writes VALUES (2)"),
+    )
+    .await;
+    assert!(frozen.try_sql("COMMIT").await.is_err());
+    assert_eq!(successor.sql("SELECT token FROM writes").await, ["2"]);
+}
+
+async fn the_idle_limit_is_never_loosened_and_ends_with_the_transaction() {
+    let (client, limit) = (client(&installed().await).await, "idle_in_transaction_session_timeout");
+    for (own, third, expected) in [("0", "", "30s"), ("1min", ", 40000", "40s"), ("20s", "", "20s")] {
+        client.sql(&format!("SET {limit} = '{own}'")).await;
+        let during = client.sql(&format!("SELECT fence('a', 1{third}); SHOW {limit}")).await;
+        assert_eq!(during[1], expected);
+        assert_eq!(client.sql(&format!("SHOW {limit}")).await, [own]);
+    }
+}
+
+/// One huge token would block a name, so not every role may call it.
+async fn a_role_needs_only_the_right_to_call_it() {
+    let site = installed().await;
+    let (name, client) = (&site.root, client(&site).await);
+    site.sql(&format!("CREATE ROLE {name}; GRANT USAGE ON SCHEMA {name} TO {name}"))
+        .await;
+    client.sql(&format!("SET ROLE {name}")).await;
+    assert_eq!(fenced(&client, name, 1, "").await, Err("42501".to_owned()));
+    site.sql(&format!("GRANT EXECUTE ON FUNCTION lockkeeper.fence TO {name}"))
+        .await;
+    assert_eq!(fenced(&client, name, 1, "").await, Ok(()));
+}

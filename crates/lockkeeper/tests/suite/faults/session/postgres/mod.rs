@@ -1,0 +1,125 @@
+//! What only PostgreSQL needs: commits that may be lost, sessions that keepers expire, and its ways to connect.
+
+mod access;
+mod commits;
+mod crashes;
+mod doctor;
+mod expiry;
+mod failover;
+mod fence;
+mod schema;
+mod watches;
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard, Refusal};
+use lockkeeper_testkit::{SqlClient, wait_until, with_parameters};
+
+use super::{PATIENCE, enqueue};
+use crate::fixture::{SessionStore, Site};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Declares tests that are skipped without a server.
+macro_rules! on_postgres {
+    ($($case:ident),* $(,)?) => {
+        mod tests { $(
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn $case() {
+                lockkeeper_testkit::needs!(lockkeeper_testkit::Need::Postgres);
+                super::$case().await;
+            }
+        )* }
+    };
+}
+use on_postgres;
+
+async fn site() -> Site {
+    Site::on(SessionStore::Postgres).await
+}
+
+async fn try_connect(url: &str) -> Result<Keeper, Error> {
+    let builder = Keeper::builder().recheck(HOUR);
+    builder.connect(&with_parameters(url, "connect-limit=20s")).await
+}
+
+/// A keeper that sends no heartbeat during a test, and whose waiters do not ask again by themselves.
+async fn quiet(url: &str) -> Keeper {
+    try_connect(&with_parameters(url, "session-timeout=2h")).await.unwrap()
+}
+
+/// A keeper with a short session.
+async fn beating(url: &str, seconds: u32) -> Keeper {
+    let url = with_parameters(url, &format!("session-timeout={seconds}s"));
+    try_connect(&url).await.unwrap()
+}
+
+/// A mutex whose holds depend only on their session.
+fn mutex(keeper: &Keeper, name: &str) -> Mutex {
+    keeper.mutex(name).lease(Lease::renewed(HOUR)).wait(PATIENCE)
+}
+
+async fn lock(keeper: &Keeper, name: &str) -> MutexGuard {
+    mutex(keeper, name).lock().await.unwrap()
+}
+
+/// Tries the lock until the server answers, because the first attempt may use a connection that has broken.
+async fn is_busy(keeper: &Keeper, name: &str) -> bool {
+    wait_until("an answer", PATIENCE, async || {
+        match keeper.mutex(name).try_lock().await {
+            Ok(guard) => guard.unlock().await.map(|_| false),
+            Err(Error::Busy { .. }) => Ok(true),
+            Err(error) => Err(error),
+        }
+    })
+    .await
+}
+
+async fn next_heartbeat(guard: &MutexGuard) {
+    let mut least = guard.remaining();
+    wait_until("a heartbeat", PATIENCE, async || {
+        least = least.min(guard.remaining());
+        guard.remaining() > least + Duration::from_millis(100)
+    })
+    .await;
+}
+
+#[track_caller]
+fn assert_refused<T: Debug>(result: Result<T, Error>, expected: Refusal, advice: &str) {
+    let is_expected = |error: &Error| {
+        matches!(error, Error::Refused { refusal, .. } if *refusal == expected) && error.to_string().contains(advice)
+    };
+    assert!(result.as_ref().is_err_and(is_expected), "{result:?}");
+}
+
+impl Site {
+    /// A query for `columns` of those connections of the site's keepers that meet a condition.
+    fn backends(&self, columns: &str, condition: &str) -> String {
+        let name = &self.root;
+        format!("SELECT {columns} FROM pg_stat_activity WHERE application_name = '{name}' AND {condition}")
+    }
+
+    async fn wait_for_rows(&self, query: &str, expected: &[&str]) {
+        self.postgres().wait_for_rows(&self.localized(query), expected).await;
+    }
+
+    async fn has_blocked_backends(&self, count: usize) {
+        let query = self.backends(&format!("count(*) >= {count}"), "wait_event_type = 'Lock'");
+        self.wait_for_rows(&query, &["t"]).await;
+    }
+
+    /// Stops each transaction that inserts into `table`, until the returned client is dropped.
+    async fn stall_inserts(&self, table: &str) -> SqlClient {
+        let (client, key) = (self.postgres().client().await, format!("hashtext('{}')", self.root));
+        let statements = format!(
+            "CREATE FUNCTION lockkeeper.stall() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
+                AS 'BEGIN PERFORM pg_advisory_xact_lock_shared({}); RETURN NULL; END';
+            CREATE TRIGGER stall BEFORE INSERT ON lockkeeper.{table} EXECUTE FUNCTION lockkeeper.stall();
+            SELECT pg_advisory_lock({key})",
+            key.replace('\'', "''")
+        );
+        client.sql(&self.localized(&statements)).await;
+        client
+    }
+}

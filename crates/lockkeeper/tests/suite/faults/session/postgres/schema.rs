@@ -1,0 +1,184 @@
+//! Creating the schema, and what it stores.
+
+use futures_util::future::join_all;
+use lockkeeper::postgres::schema;
+use lockkeeper::{Keeper, Refusal};
+use lockkeeper_testkit::{wait_until, with_parameters};
+
+use super::{HOUR, PATIENCE, assert_refused, enqueue, is_busy, lock, quiet, site, try_connect};
+use crate::fixture::spawn;
+
+super::on_postgres!(
+    keepers_that_start_at_once_all_succeed,
+    a_role_without_rights_is_told_the_statements_that_it_needs,
+    a_schema_of_an_unknown_version_stays_untouched,
+    names_with_any_bytes_stay_distinct_in_any_encoding,
+    names_of_one_slot_stay_distinct,
+    the_view_shows_who_holds_and_who_waits,
+    no_step_scans_a_whole_table,
+);
+
+async fn keepers_that_start_at_once_all_succeed() {
+    let site = site().await;
+    let url = with_parameters(&site.url(), "options=-cdefault_transaction_isolation%3Dserializable");
+    // The keepers find no schema, and then wait for this transaction, so that they all go on together.
+    let installer = site.postgres().client().await;
+    installer.sql(&format!("BEGIN; {}", schema(&site.root).unwrap())).await;
+    let (keepers, _) = tokio::join!(join_all((0..4).map(|_| try_connect(&url))), async {
+        site.has_blocked_backends(2).await;
+        installer.sql("ROLLBACK").await
+    });
+    let keepers = Vec::from_iter(keepers.into_iter().map(Result::unwrap));
+    let _guard = lock(&keepers[0], "a").await;
+    assert!(is_busy(&keepers[3], "a").await);
+}
+
+async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
+    let site = site().await;
+    let role = &site.root;
+    site.sql(&format!("CREATE ROLE {role} LOGIN")).await;
+    let url = site.url().replace("postgres@", &format!("{role}@"));
+    let command = format!("`lockkeeper schema {role}`");
+    assert_refused(try_connect(&url).await, Refusal::Permission, &command);
+
+    site.postgres().sql(&schema(role).unwrap()).await;
+    let message = try_connect(&url).await.unwrap_err().to_string();
+    let grants = &message[message.find("GRANT").expect(&message)..=message.rfind(';').unwrap()];
+    site.sql(&grants.replace("TO app", &format!("TO {role}"))).await;
+    let keeper = quiet(&url).await;
+    let (guard, waiter) = (lock(&keeper, "a").await, enqueue(&quiet(&url).await, "a").await);
+    guard.unlock().await.unwrap();
+    waiter.await.unwrap().unwrap();
+    assert_eq!(keeper.latch("l").try_set_count(1).await, Ok(true));
+}
+
+async fn a_schema_of_an_unknown_version_stays_untouched() {
+    let site = site().await;
+    site.postgres().sql(&schema(&site.root).unwrap()).await;
+    site.sql("CREATE OR REPLACE FUNCTION lockkeeper.version() RETURNS integer LANGUAGE sql RETURN 2")
+        .await;
+    assert_refused(try_connect(&site.url()).await, Refusal::Unsupported, "has version 2");
+    let lazy = Keeper::connect_lazy(&site.url()).unwrap();
+    assert_refused(lazy.mutex("a").try_lock().await, Refusal::Unsupported, "has version 2");
+    site.postgres().sql(&schema(&site.root).unwrap()).await;
+    let state = "SELECT lockkeeper.version(), count(*) FROM lockkeeper.session";
+    assert_eq!(site.sql(state).await, ["2|0"]);
+}
+
+async fn names_with_any_bytes_stay_distinct_in_any_encoding() {
+    let site = site().await;
+    let database = &site.root;
+    site.sql(&format!(
+        "CREATE DATABASE {database} ENCODING 'LATIN1' TEMPLATE template0"
+    ))
+    .await;
+    let url = site.url().replace("/postgres?", &format!("/{database}?"));
+    let (keeper, other) = (quiet(&url).await, quiet(&url).await);
+    let longest = "🔒".repeat(128);
+    let mut names = [
+        "a",
+        "A",
+        "a ",
+        "a\0",
+        "a%00",
+        "a\n1\nb",
+        "'; DROP TABLE entry; --",
+        "\"",
+        "\\",
+        "\\u0000",
+        "$1",
+        "%",
+        "_",
+        "é",
+        "e\u{301}",
+        "\x7f",
+        &longest,
+    ];
+    let guards = join_all(names.map(async |name| keeper.mutex(name).try_lock().await.unwrap())).await;
+    let (mut scan, mut listed) = (other.scan("*").unwrap(), Vec::new());
+    while let Some(found) = scan.next().await.unwrap() {
+        listed.push(found.name);
+    }
+    let waiters = join_all(names.map(|name| enqueue(&other, name))).await;
+    drop(guards);
+    for (name, waiter) in names.iter().zip(waiters) {
+        assert_eq!(waiter.await.unwrap().unwrap().name(), *name);
+    }
+    names.sort_unstable();
+    listed.sort();
+    assert_eq!(listed, names);
+}
+
+/// From symfony/symfony#58838.
+async fn names_of_one_slot_stay_distinct() {
+    let site = site().await;
+    let (keeper, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let neighbour = "SELECT n FROM generate_series(1, 100000) n WHERE lockkeeper.slot(n::text) = lockkeeper.slot('a')";
+    let neighbour = site.sql(neighbour).await.remove(0);
+    let _guard = lock(&keeper, "a").await;
+    assert!(!is_busy(&other, &neighbour).await);
+    assert!(is_busy(&other, "a").await);
+}
+
+async fn the_view_shows_who_holds_and_who_waits() {
+    let site = site().await;
+    let named = async |name| quiet(&with_parameters(&site.url(), &format!("client-name={name}"))).await;
+    let (shop, report) = (named("shop").await, named("report").await);
+    let (guard, _waiter) = (lock(&shop, "a").await, enqueue(&report, "a").await);
+    let run = shop.job_lock("job").at_least(HOUR).try_start().await.unwrap();
+    run.unwrap().unlock().await.unwrap();
+    let _permit = shop.semaphore("pool").permits(1).acquire().await.unwrap();
+    let _readers = (
+        shop.rwlock("rw").read().await.unwrap(),
+        shop.rwlock("rw").read().await.unwrap(),
+    );
+    let (pool, rwlock) = (report.semaphore("pool"), report.rwlock("rw"));
+    let _applicant = spawn(async move { pool.acquire().await });
+    let _writer = spawn(async move { rwlock.write().await });
+    let expected = [
+        "a|mutex|holding|shop",
+        "a|mutex|waiting|report",
+        "job|job|cooldown|",
+        "pool|permit|holding|shop",
+        "pool|permit|waiting|report",
+        "rw|reader|holding|shop",
+        "rw|reader|holding|shop",
+        "rw|writer|waiting|report",
+    ];
+    let all = "SELECT name, kind, state, program FROM lockkeeper.holders";
+    site.wait_for_rows(all, &expected).await;
+    let details = "SELECT host <> '', pid, token, now() BETWEEN since AND expires_at FROM lockkeeper.holders LIMIT 1";
+    let expected = format!("t|{}|{}|t", std::process::id(), guard.token());
+    assert_eq!(site.sql(details).await, [expected]);
+}
+
+/// The tables are usually almost empty when they are analysed, and a plan outlives that state.
+async fn no_step_scans_a_whole_table() {
+    let site = site().await;
+    site.postgres().sql(&schema(&site.root).unwrap()).await;
+    site.sql("ANALYZE lockkeeper.session, lockkeeper.entry, lockkeeper.record, lockkeeper.counter")
+        .await;
+    let (keeper, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let (guard, waiter) = (lock(&keeper, "a").await, enqueue(&other, "a").await);
+    guard.unlock().await.unwrap();
+    waiter.await.unwrap().unwrap().unlock().await.unwrap();
+    keeper.latch("l").try_set_count(2).await.unwrap();
+    keeper.latch("l").count_down().await.unwrap();
+    drop(keeper.job_lock("job").at_least(HOUR).try_start().await.unwrap());
+    other.scan("*").unwrap().next().await.unwrap();
+    tokio::join!(keeper.close(), other.close());
+
+    // A backend reports its counts when it ends.
+    site.sql(&site.backends("pg_terminate_backend(pid, 60000)", "true"))
+        .await;
+    let name = &site.root;
+    let counts =
+        format!("SELECT sum(n_tup_ins) > 0, sum(seq_tup_read) FROM pg_stat_user_tables WHERE schemaname = '{name}'");
+    let reported = async || {
+        site.sql(&counts).await[0]
+            .strip_prefix("t|")
+            .map(str::to_owned)
+            .ok_or(())
+    };
+    assert_eq!(wait_until("the counts", PATIENCE, reported).await, "0");
+}

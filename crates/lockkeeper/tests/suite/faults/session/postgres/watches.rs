@@ -1,0 +1,145 @@
+//! Polling, notifications, and the connections that they take.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkeeper::Keeper;
+use lockkeeper_testkit::{wait_until, with_parameters};
+use tokio::time::timeout;
+
+use super::{PATIENCE, beating, enqueue, lock, mutex, next_heartbeat, quiet, site};
+use crate::fixture::{Site, soon, spawn};
+
+super::on_postgres!(
+    polling_finds_a_release_that_sent_no_notification,
+    a_notification_grants_the_lock_without_a_request,
+    only_the_next_waiter_is_notified_and_never_in_a_flushed_commit,
+    a_forged_notification_grants_nothing,
+    a_keeper_listens_only_while_callers_wait,
+    a_thousand_holds_and_a_thousand_waiters_use_four_connections,
+);
+
+/// The number of the site's connections that listen on the channel of a session.
+fn listeners(site: &Site) -> String {
+    site.backends(
+        "count(*)",
+        "query IN (SELECT 'LISTEN lockkeeper_' || id FROM lockkeeper.session)",
+    )
+}
+
+async fn polling_finds_a_release_that_sent_no_notification() {
+    let site = site().await;
+    let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
+    site.wait_for_rows(&listeners(&site), &["1"]).await;
+    site.sql(&format!("DELETE FROM lockkeeper.entry WHERE token = {}", guard.token()))
+        .await;
+    soon("the waiter", waiter).await.unwrap().unwrap();
+    soon("the loss", guard.lost()).await;
+}
+
+async fn a_notification_grants_the_lock_without_a_request() {
+    let site = site().await;
+    let (holder, other) = (quiet(&site.url()).await, quiet(&site.relayed_url()).await);
+    // A grant that a slow machine delivers late is checked with a request, so one success is enough.
+    for _ in 0..10 {
+        let (guard, mut waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
+        site.wait_for_rows(&listeners(&site), &["1"]).await;
+        site.relay.hold_requests();
+        guard.unlock().await.unwrap();
+        if let Ok(granted) = timeout(Duration::from_secs(1), &mut waiter).await {
+            return drop(granted.unwrap().unwrap());
+        }
+        site.relay.release();
+        waiter.await.unwrap().unwrap().unlock().await.unwrap();
+    }
+    panic!("each grant needed a request");
+}
+
+/// A notification locks the whole server until its commit ends. From LFDT-Panurus/panurus#1934.
+async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
+    let site = site().await;
+    let options = format!("options=-csearch_path%3D{},pg_catalog", site.root);
+    let url = with_parameters(&site.url(), &options);
+    let operator = quiet(&url).await;
+    site.sql(
+        "CREATE TABLE lockkeeper.sent (channel text, flush text);
+        CREATE FUNCTION lockkeeper.pg_notify(text, text) RETURNS void LANGUAGE sql AS $$
+            INSERT INTO lockkeeper.sent SELECT $1, current_setting('synchronous_commit') WHERE $2 <> '';
+            SELECT pg_catalog.pg_notify($1, $2)
+        $$",
+    )
+    .await;
+    let (next, last) = (quiet(&url).await, quiet(&url).await);
+    for _ in 0..3 {
+        lock(&next, "a").await.unlock().await.unwrap();
+    }
+    assert_eq!(site.sql("TABLE lockkeeper.sent").await, [""; 0]);
+
+    let _guard = lock(&operator, "a").await;
+    let (first, _second) = (enqueue(&next, "a").await, enqueue(&last, "a").await);
+    // This removal is flushed before anyone sees it.
+    let holder = operator.inspect("a").await.unwrap().holders.remove(0).owner;
+    assert_eq!(last.force_unlock_holder("a", &holder).await, Ok(true));
+    let _granted = first.await.unwrap().unwrap();
+    let sent =
+        "SELECT channel = 'lockkeeper_' || session, flush FROM lockkeeper.sent, lockkeeper.exclusive_holder('a')";
+    assert_eq!(site.sql(sent).await, ["t|off"]);
+}
+
+/// Any role may notify, and may see the channel in `pg_stat_activity`. It cannot know the owner id.
+async fn a_forged_notification_grants_nothing() {
+    let site = site().await;
+    let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let _guards = (lock(&holder, "a").await, lock(&holder, "b").await);
+    let (fooled, told) = (enqueue(&other, "a").await, enqueue(&other, "b").await);
+    site.wait_for_rows(&listeners(&site), &["1"]).await;
+    // The second message knows the owner id. Its effect shows that the first has arrived.
+    site.sql(
+        r"SELECT pg_notify('lockkeeper_' || session, concat_ws(E'\n', name, id, CASE name WHEN 'a' THEN 'x' ELSE owner END))
+        FROM (SELECT * FROM lockkeeper.entry WHERE role = 'mutex' ORDER BY name) entries",
+    )
+    .await;
+    soon("the second message", told).await.unwrap().unwrap();
+    other.inspect("a").await.unwrap();
+    assert!(!fooled.is_finished());
+}
+
+/// Each listening connection slows down every notification on the server.
+async fn a_keeper_listens_only_while_callers_wait() {
+    let site = site().await;
+    let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
+    site.wait_for_rows(&listeners(&site), &["1"]).await;
+    guard.unlock().await.unwrap();
+    let _held = waiter.await.unwrap().unwrap();
+    site.wait_for_rows(&listeners(&site), &["0"]).await;
+}
+
+/// From pikkujs/pikku#1314.
+async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
+    let site = site().await;
+    let lock_all = async |keeper: &Keeper, start| {
+        join_all((0..1_000).map(async |number| lock(keeper, &format!("{start}{number}")).await)).await
+    };
+    let other = quiet(&site.url().replace("application_name=", "application_name=other_")).await;
+    let keeper = beating(&site.url(), 30).await;
+    let (held, wanted) = (lock_all(&keeper, "held").await, lock_all(&other, "wanted").await);
+    let waiters = Vec::from_iter(wanted.iter().map(|guard| {
+        let mutex = mutex(&keeper, guard.name());
+        spawn(async move { mutex.lock().await })
+    }));
+    let waiting = "SELECT count(*) FROM lockkeeper.entry WHERE name LIKE 'wanted%'";
+    site.wait_for_rows(waiting, &["2000"]).await;
+    site.wait_for_rows(&listeners(&site), &["1"]).await;
+    next_heartbeat(&held[0]).await;
+    // A connection that a slow server has made the keeper replace takes a moment to end.
+    let connections = async || site.sql(&site.backends("pid", "true")).await.len();
+    wait_until("four connections", PATIENCE / 2, async || connections().await <= 4).await;
+    assert!(!waiters.iter().any(tokio::task::JoinHandle::is_finished));
+
+    drop(wanted);
+    for granted in join_all(waiters).await {
+        granted.unwrap().unwrap();
+    }
+}
