@@ -100,7 +100,7 @@ async fn a_changed_password_is_fetched_for_the_next_connection() {
     server
         .sql("SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'app'")
         .await;
-    lock(&keeper, "b").await;
+    drop(lock(&keeper, "b").await);
     guard.unlock().await.unwrap();
 }
 

@@ -79,7 +79,7 @@ async fn a_link_that_falls_silent_within_a_request_costs_one_session_timeout() {
         let entries = "SELECT count(*) FROM lockkeeper.entry WHERE name = 'a'";
         soon("the commit", site.wait_for_rows(entries, &["1"])).await;
         assert!(is_silent.load(Ordering::SeqCst));
-        lock(&other, "a").await;
+        drop(lock(&other, "a").await);
     };
     tokio::select! {
         () = relay_until_addition(listener, site.postgres().address(), &is_silent) => panic!("the relay has failed"),
@@ -125,7 +125,7 @@ async fn a_cancelled_acquire_that_still_runs_is_awaited_and_undone() {
     wait_until("several attempts", PATIENCE, async || keeper.round_trips() > before + 1).await;
     assert_eq!(site.sql(generations).await, ["0"]);
     drop(stall);
-    lock(&quiet(&site.url()).await, "a").await;
+    drop(lock(&quiet(&site.url()).await, "a").await);
 }
 
 /// A standby that has missed these tokens starts at its clock, so their lead must grow slowly.
@@ -186,5 +186,5 @@ async fn a_contended_lock_lets_an_index_be_built_concurrently() {
     let waiter = enqueue(&other, "migration").await;
     soon("the index", server.sql("CREATE INDEX CONCURRENTLY ON t (n)")).await;
     guard.unlock().await.unwrap();
-    waiter.await.unwrap().unwrap();
+    drop(waiter.await.unwrap().unwrap());
 }

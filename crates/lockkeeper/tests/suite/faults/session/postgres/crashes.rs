@@ -99,7 +99,7 @@ async fn a_keeper_removes_its_entries_that_a_crash_has_restored() {
 
     assert!(!is_busy(&keeper, "again").await);
     let other = quiet(&server.url()).await;
-    lock(&other, "never again").await;
+    drop(lock(&other, "never again").await);
     assert!(is_busy(&other, "kept").await);
 }
 
@@ -125,8 +125,8 @@ async fn holds_survive_an_outage_only_within_their_session_timeout() {
     assert!(!matches!(long.state(), HoldState::Lost(_)));
     assert_eq!(server.sql(queue).await, before);
     long.unlock().await.unwrap();
-    waiter.await.unwrap().unwrap();
-    lock(&other, "released").await;
+    drop(waiter.await.unwrap().unwrap());
+    drop(lock(&other, "released").await);
 }
 
 async fn tokens_rise_and_holds_stay_when_the_clock_steps_back() {

@@ -73,7 +73,7 @@ async fn a_waiter_gets_a_dead_holders_lock() {
     let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
     let (_guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
     die(&site).await;
-    soon("the waiter", waiter).await.unwrap().unwrap();
+    drop(soon("the waiter", waiter).await.unwrap().unwrap());
 }
 
 /// The session has no entry, so no read of a name finds it.

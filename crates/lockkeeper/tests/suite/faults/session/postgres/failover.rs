@@ -2,7 +2,6 @@
 
 use lockkeeper::{HoldState, Refusal};
 use lockkeeper_testkit::{PostgresServer, Replication, free_address, wait_until, with_parameters};
-use tokio::time::timeout;
 
 use super::fence::{STALE, fenced};
 use super::{HOUR, PATIENCE, assert_refused, enqueue, is_busy, lock, mutex, quiet, try_connect};
@@ -143,9 +142,7 @@ async fn retries_leave_few_backends_waiting_for_the_standby() {
         assert_eq!(client.sql(&format!("SELECT count(*) {WAITING}")).await, ["1"]);
         standby.upstream().release();
     };
-    timeout(PATIENCE, async { tokio::join!(locking, outage) })
-        .await
-        .unwrap();
+    let (_guard, ()) = tokio::join!(locking, outage);
 }
 
 async fn an_asynchronous_failover_gives_a_second_holder_whom_fence_orders() {

@@ -48,7 +48,7 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
     let keeper = quiet(&url).await;
     let (guard, waiter) = (lock(&keeper, "a").await, enqueue(&quiet(&url).await, "a").await);
     guard.unlock().await.unwrap();
-    waiter.await.unwrap().unwrap();
+    drop(waiter.await.unwrap().unwrap());
     assert_eq!(keeper.latch("l").try_set_count(1).await, Ok(true));
 }
 

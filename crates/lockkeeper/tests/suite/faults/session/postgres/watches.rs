@@ -34,7 +34,7 @@ async fn polling_finds_a_release_that_sent_no_notification() {
     site.wait_for_rows(&listeners(&site), &["1"]).await;
     site.sql(&format!("DELETE FROM lockkeeper.entry WHERE token = {}", guard.token()))
         .await;
-    soon("the waiter", waiter).await.unwrap().unwrap();
+    drop(soon("the waiter", waiter).await.unwrap().unwrap());
     soon("the loss", guard.lost()).await;
 }
 
@@ -100,7 +100,7 @@ async fn a_forged_notification_grants_nothing() {
         FROM (SELECT * FROM lockkeeper.entry WHERE role = 'mutex' ORDER BY name) entries",
     )
     .await;
-    soon("the second message", told).await.unwrap().unwrap();
+    drop(soon("the second message", told).await.unwrap().unwrap());
     other.inspect("a").await.unwrap();
     assert!(!fooled.is_finished());
 }
@@ -140,6 +140,6 @@ async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
 
     drop(wanted);
     for granted in join_all(waiters).await {
-        granted.unwrap().unwrap();
+        drop(granted.unwrap().unwrap());
     }
 }
