@@ -42,7 +42,7 @@ const GRANTED: WatchEvent = WatchEvent::FirstRemoved {
 type EntryNumbers = (i64, i64);
 
 /// An escaped name, and the number of a holder's watch. All waiters of a name share the number 0.
-type PollKey = (String, u64);
+type PolledKey = (String, u64);
 
 /// The position of the watch's own entry, and the number of the watch.
 type WatchKey = (i64, u64);
@@ -64,9 +64,9 @@ pub(super) struct PolledWatches {
 struct WatchTable {
     last_number: u64,
     is_listening: bool,
-    names: HashMap<PollKey, PolledName>,
+    names: HashMap<PolledKey, PolledName>,
     /// When the waiters are due, and the holders. Waiters go first.
-    schedules: [BTreeSet<(Instant, PollKey)>; 2],
+    schedules: [BTreeSet<(Instant, PolledKey)>; 2],
     unclaimed: VecDeque<String>,
 }
 
@@ -90,7 +90,7 @@ struct PolledWatch {
 }
 
 /// Removes a watch whose future is dropped.
-struct WatchRegistration<'a>(&'a PolledWatches, PollKey, WatchKey);
+struct WatchRegistration<'a>(&'a PolledWatches, PolledKey, WatchKey);
 
 impl Drop for WatchRegistration<'_> {
     fn drop(&mut self) {
@@ -107,14 +107,14 @@ impl Drop for WatchRegistration<'_> {
 }
 
 impl WatchTable {
-    fn unschedule(&mut self, key: &PollKey) {
+    fn unschedule(&mut self, key: &PolledKey) {
         if let Some(due) = self.names.get_mut(key).and_then(|name| name.due.take()) {
             self.schedules[usize::from(key.1 > 0)].remove(&(due, key.clone()));
         }
     }
 
     /// Polls the name after `pause` at the latest. Returns whether no other name is due before it.
-    fn poll_within(&mut self, key: &PollKey, pause: Duration) -> bool {
+    fn poll_within(&mut self, key: &PolledKey, pause: Duration) -> bool {
         let due = Instant::now() + pause;
         if self
             .names
@@ -139,7 +139,7 @@ impl WatchTable {
             .min()
     }
 
-    fn interval(&self, key: &PollKey) -> Duration {
+    fn interval(&self, key: &PolledKey) -> Duration {
         let Some(name) = self.names.get(key).filter(|_| key.1 == 0) else {
             return HOLDER_INTERVAL;
         };
@@ -157,7 +157,7 @@ impl WatchTable {
     /// Ends those of the name's first watches that have an event. Returns whether there were any.
     fn end_watches(
         &mut self,
-        key: &PollKey,
+        key: &PolledKey,
         event: impl Fn(&PolledWatch) -> Option<Result<WatchEvent, StepError>>,
     ) -> bool {
         let Some(name) = self.names.get_mut(key) else {
@@ -240,13 +240,13 @@ impl PolledWatches {
         reply_of(ended).await
     }
 
-    fn change_waiters(&self, key: &PollKey, change: fn(usize, usize) -> usize) {
+    fn change_waiters(&self, key: &PolledKey, change: fn(usize, usize) -> usize) {
         if key.1 == 0 {
             self.waiters.send_modify(|count| *count = change(*count, 1));
         }
     }
 
-    fn poll_within(&self, table: &mut WatchTable, key: &PollKey, pause: Duration) {
+    fn poll_within(&self, table: &mut WatchTable, key: &PolledKey, pause: Duration) {
         if table.poll_within(key, pause) {
             self.rescheduled.notify_one();
         }
@@ -318,7 +318,7 @@ impl PolledWatches {
     }
 
     /// Once a name is due, its poll includes those that would be due soon, so that one request serves many.
-    fn take_due(&self) -> (Vec<PollKey>, Vec<RowKey>) {
+    fn take_due(&self) -> (Vec<PolledKey>, Vec<RowKey>) {
         let (mut keys, mut entries, table, now) = (Vec::new(), Vec::new(), &mut *lock(&self.table), Instant::now());
         for schedule in 0..table.schedules.len() {
             while let Some((due, key)) = table.schedules[schedule].first().cloned()
@@ -343,7 +343,7 @@ impl PolledWatches {
     /// Ends the watches that a poll has decided.
     ///
     /// A watch may be newer than the poll. That can end it needlessly, but a grant stays true.
-    fn apply(&self, keys: &[PollKey], reply: &Result<PollReply, StepError>) {
+    fn apply(&self, keys: &[PolledKey], reply: &Result<PollReply, StepError>) {
         let mut table = lock(&self.table);
         for (index, key) in keys.iter().enumerate() {
             let found = reply.as_ref().ok().and_then(|(names, ..)| names.get(index));
